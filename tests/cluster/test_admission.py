@@ -82,7 +82,7 @@ class Tenants:
         return self.world.finish(self.start(timed()))
 
     def exhaust(self, user):
-        """Use up the allowance of a role that may have 1 % of the time, so that its next statements wait."""
+        """Use up the CPU allowance of a role that is limited to 1 %, so that its next statements are queued."""
         (session,) = self.sessions(user)
         self.ask(session, SCAN, ADD.format(0), READ)
         session.context.job.tenant.allowed_us = self.scheduler.now_us() + 2_000_000
@@ -90,15 +90,15 @@ class Tenants:
 
 @pytest.fixture
 def tenants():
-    made = Tenants()
+    cluster = Tenants()
     undo = [variant.put() for variant in slow_processor(1000)]
-    yield made
+    yield cluster
     for variant in undo:
         variant.put()
 
 
 @pytest.mark.parametrize("sql", [READ, SCAN])
-def test_q5_time_is_divided_by_weight_and_not_by_connections(tenants, sql):
+def test_q5_cpu_time_is_shared_by_weight_not_by_connection_count(tenants, sql):
     tenants.admin("ALTER ROLE bob SET txndb.cpu_weight = 300")
     tenants.flood("ann", 60, sql)
     tenants.flood("bob", 20, sql)
@@ -128,7 +128,7 @@ def test_statements_wait_at_their_gateway_while_the_leaseholder_is_congested(ten
         tenants.world.finish(task, bound_s=1)
 
 
-def test_a_limit_holds_on_an_idle_node_and_reaches_open_sessions(tenants):
+def test_cpu_limit_applies_on_an_idle_node_and_to_open_sessions(tenants):
     tenants.flood("ann", 5, READ)
     unlimited = tenants.rates(0.3)["ann"]
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 10")
@@ -159,7 +159,7 @@ def test_lock_holders_go_first_and_do_not_starve_new_statements(tenants):
     assert rates["holders"] > 3 * rates["ann"] > 0
 
 
-def test_q2_statements_that_wait_for_a_lock_or_sleep_keep_nobody_out(tenants):
+def test_q2_statements_that_sleep_or_wait_for_a_lock_do_not_block_admission(tenants):
     holder, *others = tenants.sessions("ann", 61)
     tenants.ask(holder, "BEGIN", ADD.format(1))
     waiting = [tenants.start(one.execute(ADD.format(1))) for one in others[:30]]
@@ -172,7 +172,7 @@ def test_q2_statements_that_wait_for_a_lock_or_sleep_keep_nobody_out(tenants):
 
 
 @pytest.mark.parametrize("sql", [ADD.format(1), "UPDATE t SET v = v + 1 WHERE k < 2"])
-def test_q3_the_excess_is_refused_at_once_and_has_no_effect(tenants, sql):
+def test_q3_statements_beyond_the_queue_limit_are_refused_immediately_without_effect(tenants, sql):
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1", "ALTER ROLE ann SET txndb.max_queue_length = 3")
     sessions = tenants.sessions("ann", 5)
     tenants.ask(sessions[0], sql)
@@ -206,8 +206,8 @@ def test_q4_only_the_first_query_of_a_transaction_is_refused(tenants):
     assert tenants.seconds_for(holder, "COMMIT") < 0.05
 
 
-def test_k3_a_retry_that_is_refused_keeps_its_age(tenants):
-    """Seed 93284: each refusal made the transaction the youngest again, so it lost every deadlock."""
+def test_k3_retry_refused_by_admission_keeps_its_transaction_age(tenants):
+    """Regression test (seed 93284): each refusal made the transaction the youngest, so it lost every deadlock."""
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1", "ALTER ROLE ann SET txndb.max_queue_delay = 10")
     (retrying, queued), (oldest, youngest) = tenants.sessions("ann", 2), tenants.sessions("bob", 2)
 
@@ -238,7 +238,7 @@ def test_k3_a_retry_that_is_refused_keeps_its_age(tenants):
 
 
 @pytest.mark.parametrize("sql", [ADD.format(1), "UPDATE t SET v = v + 1 WHERE k < 2"])
-def test_a_waiting_statement_ends_with_a_cancel_a_timeout_or_its_session(tenants, sql):
+def test_queued_statement_is_ended_by_cancel_timeout_or_session_termination(tenants, sql):
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1")
     sessions = tenants.sessions("ann", 3)
     tenants.ask(sessions[1], sql, "SET statement_timeout = 30")
@@ -291,14 +291,14 @@ def test_no_tenant_can_change_its_own_share(tenants):
         tenants.admin("ALTER ROLE ann SET txndb.cpu_weight = 0")
 
     tenants.admin("CREATE ROLE cy LOGIN")
-    of = {
+    tenant_of = {
         user: tenants.sessions(user, database="shop")[0].context.job.tenant for user in ("ann", "bob", "cy")
     }
-    assert of["bob"] is of["cy"] and of["bob"].share.limit_percent == 50
-    assert (of["ann"].share.weight, of["ann"].share.limit_percent) == (5, 50)
+    assert tenant_of["bob"] is tenant_of["cy"] and tenant_of["bob"].share.limit_percent == 50
+    assert (tenant_of["ann"].share.weight, tenant_of["ann"].share.limit_percent) == (5, 50)
 
 
-def test_shares_need_cluster_version_9():
+def test_cpu_shares_require_cluster_version_9():
     world = LeaseWorld(binary_version=8)
     with pytest.raises(TxndbError, match="all members of the cluster"):
         world.at(1, "CREATE ROLE ann", "ALTER ROLE ann SET txndb.cpu_weight = 5")
@@ -312,7 +312,7 @@ def test_a_peer_with_an_older_catalog_does_not_restore_an_old_limit(tenants):
     assert tenants.scheduler.tenant(old).share.limit_percent == 10
 
 
-def test_commits_of_the_extended_protocol_do_not_wait(tenants):
+def test_extended_protocol_commit_does_not_wait_for_admission(tenants):
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1")
     (session,) = tenants.sessions("ann")
 

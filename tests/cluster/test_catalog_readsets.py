@@ -1,4 +1,4 @@
-"""Rule D9: DDL disturbs only who uses what it changes."""
+"""Catalog read sets (rule D9): DDL affects only the transactions that use the objects it changes."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from txndb.sql.catalog.readset import lookup_keys
 from txndb.sql.ddl.context import DdlContext
 
 LEASE_S = LEASE_US / 1e6
-AT_ONCE_S = LEASE_S / 8
+NO_WAIT_S = LEASE_S / 8
 
 Build = Callable[..., LeaseWorld]
 
 
 @pytest.fixture
 def build() -> Build:
-    """Makes worlds with two tables; rules named are switched off."""
+    """Return a factory for clusters with two tables. Its arguments name the rules to disable."""
     return partial(leased, tables=("t", "other"))
 
 
@@ -37,21 +37,21 @@ def world(build: Build) -> LeaseWorld:
     return build()
 
 
-def _at_once(world: LeaseWorld, number: int, *statements: str) -> None:
-    """They wait for nobody, nor does who connects."""
+def _run_without_waiting(world: LeaseWorld, number: int, *statements: str) -> None:
+    """Assert that connecting and running the statements takes far less time than a catalog lease lasts."""
     since_us = world.loop.now_us
     world.at(number, *statements)
-    assert world.loop.now_us - since_us < AT_ONCE_S * 1e6
+    assert world.loop.now_us - since_us < NO_WAIT_S * 1e6
 
 
 @pytest.mark.parametrize("gateway", [1, 3])
 @pytest.mark.parametrize("done", ["SELECT 1", "SELECT k FROM t", "INSERT INTO t VALUES (2, 20)"])
-def test_d9_ddl_passes_an_idle_transaction_that_uses_something_else(
+def test_d9_ddl_does_not_wait_for_an_idle_transaction_on_other_tables(
     world: LeaseWorld, gateway: int, done: str
 ) -> None:
     idle = world.connect(gateway)
     world.execute(idle, "BEGIN", done)
-    _at_once(
+    _run_without_waiting(
         world, 1, "CREATE TABLE u (k INT PRIMARY KEY)", "ALTER TABLE other ADD COLUMN w INT", "DROP TABLE u"
     )
     assert world.at(2, "SELECT * FROM other") == [(1, 10, None)]
@@ -60,8 +60,8 @@ def test_d9_ddl_passes_an_idle_transaction_that_uses_something_else(
     assert world.at(2, "SELECT w FROM other WHERE k = 2") == [(200,)]
 
 
-def test_d9_ddl_wounds_nobody_who_uses_something_else(world: LeaseWorld) -> None:
-    """In one database or another: it was begun first, so all others are younger."""
+def test_d9_ddl_does_not_wound_transactions_on_other_tables(world: LeaseWorld) -> None:
+    """The DDL transaction begins first, so it would wound the younger writers if they conflicted with it."""
     ddl, writers = world.connect(1), [world.connect(number) for number in (1, 2, 3)]
     world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)", "DROP TABLE other")
     for k, writer in enumerate(writers, 2):
@@ -72,7 +72,7 @@ def test_d9_ddl_wounds_nobody_who_uses_something_else(world: LeaseWorld) -> None
     assert world.at(2, "SELECT count(*) FROM t") == [(7,)]
 
 
-def test_d9_different_extensions_and_their_users_are_unrelated(world: LeaseWorld) -> None:
+def test_d9_creating_or_using_different_extensions_does_not_conflict(world: LeaseWorld) -> None:
     world.at(1, "CREATE EXTENSION citext")
     statements = ("EXTENSION pgcrypto", "EXTENSION pg_trgm", "TABLE a (c citext)", "TABLE b (c citext)")
     sessions = [world.connect(number) for number in (1, 2, 3, 1)]
@@ -83,8 +83,8 @@ def test_d9_different_extensions_and_their_users_are_unrelated(world: LeaseWorld
     assert world.at(2, "SELECT count(*) FROM pg_extension") == [(4,)]
 
 
-def test_d9_an_alter_waits_for_the_users_of_its_table_alone(world: LeaseWorld) -> None:
-    """And nobody waits for it: neither statements on its own table, nor renewals, nor other DDL."""
+def test_d9_alter_table_waits_only_for_transactions_that_use_the_table(world: LeaseWorld) -> None:
+    """The waiting ALTER does not block statements on its table, lease renewals or other DDL."""
     reader, unrelated = world.connect(2), world.connect(3)
     world.execute(unrelated, "BEGIN", "SELECT k FROM other")
     world.execute(reader, "BEGIN", "SELECT k FROM t WHERE k = 1")
@@ -93,15 +93,17 @@ def test_d9_an_alter_waits_for_the_users_of_its_table_alone(world: LeaseWorld) -
         world.wait(LEASE_S)
         assert not alter.done()
         for number in (1, 2, 3):
-            _at_once(world, number, "SELECT k FROM t", f"INSERT INTO t VALUES ({10 * turn + number + 1}, 0)")
-        _at_once(world, 3, f"CREATE TABLE u{turn} (k INT PRIMARY KEY)")
+            _run_without_waiting(
+                world, number, "SELECT k FROM t", f"INSERT INTO t VALUES ({10 * turn + number + 1}, 0)"
+            )
+        _run_without_waiting(world, 3, f"CREATE TABLE u{turn} (k INT PRIMARY KEY)")
     world.execute(reader, "COMMIT")
-    world.finish(alter, bound_s=AT_ONCE_S)
+    world.finish(alter, bound_s=NO_WAIT_S)
     assert world.execute(unrelated, "SELECT count(w) FROM t") == [(13,)]
 
 
-def test_d9_what_was_not_there_is_used_too(world: LeaseWorld) -> None:
-    """Two transactions make one table: the younger one waits, and then finds that it exists."""
+def test_d9_lookup_of_a_missing_name_is_part_of_the_read_set(world: LeaseWorld) -> None:
+    """Two transactions create the same table: the younger one waits, and then finds that it exists."""
     older, younger = world.connect(2), world.connect(3)
     world.execute(older, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)")
     second = world.start(younger.execute("CREATE TABLE u (k INT PRIMARY KEY, another INT)"))
@@ -113,8 +115,8 @@ def test_d9_what_was_not_there_is_used_too(world: LeaseWorld) -> None:
     assert world.at(1, "SELECT * FROM u") == []
 
 
-def _join_while_a_table_changes(world: LeaseWorld) -> bool:
-    """A DDL has asked all nodes but a deaf one. Does an older transaction get through that wants the table now?"""
+def _older_txn_proceeds_during_ddl(world: LeaseWorld) -> bool:
+    """Return whether an older transaction can start using a table while DDL on it waits for an unresponsive node."""
     older, younger = world.connect(3), world.connect(3)
     world.execute(older, "BEGIN")
     world.node(2).sql.leases.on_message = lambda sender, payload: None  # type: ignore[method-assign]
@@ -125,7 +127,7 @@ def _join_while_a_table_changes(world: LeaseWorld) -> bool:
     waits = world.start(younger.execute("INSERT INTO t (k) VALUES (3)"))
     world.wait(0.1)
     assert not waits.done() and not alter.done()
-    _at_once(world, 3, "SELECT k FROM other", "INSERT INTO other VALUES (3, 30)")
+    _run_without_waiting(world, 3, "SELECT k FROM other", "INSERT INTO other VALUES (3, 30)")
     joined = world.start(older.execute("INSERT INTO t (k) VALUES (2)"))
     world.wait(0.5)
     through = joined.done()
@@ -138,18 +140,18 @@ def _join_while_a_table_changes(world: LeaseWorld) -> bool:
 
 
 def test_d6_an_older_transaction_does_not_wait_for_a_younger_ddl(world: LeaseWorld) -> None:
-    assert _join_while_a_table_changes(world)
+    assert _older_txn_proceeds_during_ddl(world)
 
 
-def test_d6_without_it_the_older_one_waits(build: Build) -> None:
-    assert not _join_while_a_table_changes(build("D6"))
+def test_without_d6_an_older_transaction_waits_for_younger_ddl(build: Build) -> None:
+    assert not _older_txn_proceeds_during_ddl(build("D6"))
 
 
 @pytest.mark.parametrize(("canaries", "may"), [((), False), (("D5",), True)])
-def test_d5_a_lease_that_was_still_being_taken_ends_too(
+def test_d5_change_notice_applies_to_a_lease_that_is_still_being_acquired(
     build: Build, canaries: tuple[str, ...], may: bool
 ) -> None:
-    """A DDL has changed t; then node 3 learns that it had renewed its lease before."""
+    """Node 3 is notified that t has changed, and only then learns that its earlier lease renewal committed."""
     world = build(*canaries)
     node, process = world.node(3), world.hosts[2].incarnation
     leases = node.sql.leases
@@ -158,7 +160,7 @@ def test_d5_a_lease_that_was_still_being_taken_ends_too(
     uses = frozenset(lookup_keys(held.catalog.tables(DEFAULTDB_ID)[0]))
     row = LeaseRow(held.number + 5, held.not_after, node.incarnation)
     change = ChangeNotice(1, row.number, Timestamp(1), b"", node.incarnation, list(uses), True)
-    leases._acquiring = process.spawn(asyncio.sleep(1.0))  # so that it takes no newer one
+    leases._acquiring = process.spawn(asyncio.sleep(1.0))  # Keep the node from acquiring a newer lease.
     process.call_soon(leases.on_message, NodeId(1), _encode(change))
     world.wait(0.1)
     world.finish(process.spawn(leases._install(row, held.catalog.version, node.clock.now())))
@@ -168,8 +170,8 @@ def test_d5_a_lease_that_was_still_being_taken_ends_too(
     leases.release(lease, Timestamp(0))
 
 
-def test_d9_ddl_beside_ddl(world: LeaseWorld) -> None:
-    """An open one is the same change of the version that another has made meanwhile."""
+def test_d9_concurrent_ddl_transactions_on_different_objects_both_commit(world: LeaseWorld) -> None:
+    """The open transaction's changes are reapplied to the catalog version that the other one committed."""
     world.at(1, "CREATE TABLE gone (k SERIAL)")
     first, second = world.connect(1), world.connect(3)
     world.execute(first, "BEGIN", "DROP TABLE gone")
@@ -184,7 +186,7 @@ def test_d9_ddl_beside_ddl(world: LeaseWorld) -> None:
 
 
 @pytest.mark.parametrize("begin", ["BEGIN", "BEGIN READ ONLY"])
-def test_d9_a_new_table_is_there_for_open_transactions_too(world: LeaseWorld, begin: str) -> None:
+def test_d9_new_table_is_visible_to_open_transactions(world: LeaseWorld, begin: str) -> None:
     users = [world.connect(number) for number in (1, 2, 3)]
     for user in users:
         world.execute(user, begin, "SELECT 1")
@@ -193,7 +195,7 @@ def test_d9_a_new_table_is_there_for_open_transactions_too(world: LeaseWorld, be
         assert world.execute(user, "SELECT k FROM u", "COMMIT") == []
 
 
-def test_d9_a_snapshot_stays_in_the_catalog_of_its_time(world: LeaseWorld) -> None:
+def test_d9_snapshot_does_not_see_later_ddl(world: LeaseWorld) -> None:
     reader = world.connect(3)
     world.execute(reader, "BEGIN READ ONLY", "SELECT k FROM t")
     world.at(1, "CREATE TABLE u (k INT PRIMARY KEY)", "ALTER TABLE other ADD COLUMN w INT")
@@ -202,10 +204,10 @@ def test_d9_a_snapshot_stays_in_the_catalog_of_its_time(world: LeaseWorld) -> No
         world.execute(reader, "SELECT * FROM u")
 
 
-def test_d10_a_listing_survives_ddl_and_then_shows_it(world):
+def test_d10_transaction_that_listed_tables_survives_ddl_and_sees_the_new_table(world):
     lister, listing = world.connect(2), "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"
     assert world.execute(lister, "BEGIN", listing) == [(2,)]
-    _at_once(world, 1, "CREATE TABLE u (k INT PRIMARY KEY)")
+    _run_without_waiting(world, 1, "CREATE TABLE u (k INT PRIMARY KEY)")
     assert world.execute(lister, listing) == [(3,)]
     world.execute(lister, "INSERT INTO t VALUES (3, 30)", "COMMIT")
     assert world.at(1, "SELECT k FROM t") == [(1,), (3,)]
@@ -214,13 +216,15 @@ def test_d10_a_listing_survives_ddl_and_then_shows_it(world):
 def test_d10_a_snapshot_keeps_the_catalog_of_its_first_query(world):
     reader, listing = world.connect(2), "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"
     assert world.execute(reader, "BEGIN READ ONLY", listing) == [(2,)]
-    _at_once(world, 1, "CREATE TABLE u (k INT)", "INSERT INTO t VALUES (2, 20)", "ALTER TABLE t ADD w INT")
+    _run_without_waiting(
+        world, 1, "CREATE TABLE u (k INT)", "INSERT INTO t VALUES (2, 20)", "ALTER TABLE t ADD w INT"
+    )
     assert world.execute(reader, listing) == [(2,)]
     assert world.execute(reader, "SELECT * FROM t") == [(1, 10)]
 
 
 @pytest.mark.parametrize(("log_versions", "incremental"), [(256, True), (1, False)])
-def test_a_node_reads_only_what_changed_while_the_log_reaches_back(
+def test_catalog_is_loaded_incrementally_if_the_change_log_covers_the_gap(
     world, monkeypatch, log_versions, incremental
 ):
     monkeypatch.setattr(store, "CHANGE_LOG_VERSIONS", log_versions)
@@ -243,13 +247,13 @@ def test_a_node_reads_only_what_changed_while_the_log_reaches_back(
     assert found.table(DEFAULTDB_ID, "t") is known.table(DEFAULTDB_ID, "t")
 
 
-def test_d9_a_node_that_was_cut_off_misses_no_index(world: LeaseWorld) -> None:
-    """Node 2 makes an index and cannot speak to node 3, where an INSERT waits for its lock."""
+def test_d9_insert_on_a_partitioned_node_does_not_skip_a_new_index(world: LeaseWorld) -> None:
+    """Node 2 creates an index but cannot reach node 3, where an INSERT waits for the lock that the DDL holds."""
     ddl, writer = world.connect(2), world.connect(3)
     world.execute(ddl, "BEGIN", "CREATE INDEX t_v ON t (v)")
     world.execute(writer, "BEGIN")
     insert = world.start(writer.execute("INSERT INTO t VALUES (2, 20)"))
-    world.wait(AT_ONCE_S)
+    world.wait(NO_WAIT_S)
     world.network.block(both(2, 3))
     world.execute(ddl, "COMMIT")
     with pytest.raises(RetryError):
@@ -268,10 +272,10 @@ def test_d9_a_node_that_was_cut_off_misses_no_index(world: LeaseWorld) -> None:
         "SELECT count(*) FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE 't' = c.relname",
     ],
 )
-def test_d10_a_catalog_query_blocks_nobody_and_is_not_aborted(world: LeaseWorld, asked: str) -> None:
+def test_d10_catalog_query_neither_blocks_ddl_nor_is_aborted_by_it(world: LeaseWorld, asked: str) -> None:
     asker = world.connect(2)
     world.execute(asker, "BEGIN", asked)
-    _at_once(world, 1, "CREATE TABLE nobody (k INT)", "ALTER TABLE t ADD COLUMN w INT")
+    _run_without_waiting(world, 1, "CREATE TABLE nobody (k INT)", "ALTER TABLE t ADD COLUMN w INT")
     world.execute(asker, asked, "INSERT INTO t VALUES (2, 20, 200)", "COMMIT")
     assert world.at(3, "SELECT w FROM t WHERE k = 2") == [(200,)]
 
@@ -289,18 +293,18 @@ def test_d10_a_catalog_query_blocks_nobody_and_is_not_aborted(world: LeaseWorld,
         "CREATE VIEW asks AS SELECT f() AS found",
     ],
 )
-def test_d10_a_catalog_function_that_the_text_does_not_show_sees_the_newest_catalog(world, definition):
+def test_d10_catalog_function_called_through_a_view_sees_the_newest_catalog(world, definition):
     world.at(1, "CREATE ROLE ann", *definition.split(";"))
     asker = world.connect(2)
     world.execute(asker, "BEGIN READ ONLY", "SELECT 1")
-    _at_once(world, 1, "CREATE TABLE late (k INT)", "GRANT SELECT ON other TO ann")
+    _run_without_waiting(world, 1, "CREATE TABLE late (k INT)", "GRANT SELECT ON other TO ann")
     assert world.execute(asker, "SELECT found FROM asks") == [(True,)]
 
 
-def test_d9_ddl_of_members_on_both_sides_of_a_version_raise(
+def test_d9_ddl_is_correct_while_nodes_disagree_on_the_cluster_version(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One member asks back whole leases while another ends them for what it changes."""
+    """One node revokes whole catalog leases, while another invalidates only the objects that it changes."""
     reader = world.connect(3)
     for turn in range(6):
         monkeypatch.setattr(catalogleases.Since, "CATALOG_READ_SETS", 2 + turn % 2)
@@ -317,9 +321,11 @@ def test_d9_ddl_of_members_on_both_sides_of_a_version_raise(
         assert world.at(2, "SELECT k, v FROM t") == [(number, turn) for number in (1, 2, 3)]
 
 
-def _insert_beside_a_truncate(world: LeaseWorld) -> list[tuple[int, ...]]:
-    """Node 2 empties a table and cannot speak to node 3, which learns of it from range 1, with a row to commit.
-    The rows after that."""
+def _insert_during_truncate(world: LeaseWorld) -> list[tuple[int, ...]]:
+    """Commit an INSERT on node 3 after a TRUNCATE on node 2, and return the table's rows.
+
+    The two nodes cannot reach each other, so node 3 learns of the TRUNCATE only from range 1.
+    """
     ddl, writer = world.connect(2), world.connect(3)
     world.execute(ddl, "BEGIN", "TRUNCATE t")
     world.execute(writer, "BEGIN", "INSERT INTO t VALUES (2, 20)")
@@ -330,20 +336,21 @@ def _insert_beside_a_truncate(world: LeaseWorld) -> list[tuple[int, ...]]:
     return world.at(1, "SELECT k FROM t")
 
 
-def test_d9_a_node_that_was_cut_off_carries_nobody_over_a_change(world: LeaseWorld) -> None:
+def test_d9_transaction_on_a_partitioned_node_is_aborted_if_its_table_changed(world: LeaseWorld) -> None:
     with pytest.raises(RetryError):
-        _insert_beside_a_truncate(world)
+        _insert_during_truncate(world)
 
 
-def test_d9_without_it_an_acknowledged_row_is_lost(build: Build) -> None:
-    assert _insert_beside_a_truncate(build("D9")) == []
+def test_without_d9_an_acknowledged_row_is_lost(build: Build) -> None:
+    assert _insert_during_truncate(build("D9")) == []
 
 
-def test_d9_a_name_looked_up_after_the_lease_has_moved_on_is_compared_too(
+def test_d9_name_looked_up_after_a_lease_renewal_is_checked_for_conflicts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """CREATE TABLE waits for its ids, and looks for its name afterwards, in the catalog that it began with. Another
-    node makes a table of that name meanwhile."""
+    """CREATE TABLE waits for object ids and then looks up its name in the catalog that it began with. Meanwhile,
+    another node creates a table with that name.
+    """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k INT PRIMARY KEY)")
     for number in (1, 2, 3):
@@ -370,8 +377,8 @@ def test_d9_a_name_looked_up_after_the_lease_has_moved_on_is_compared_too(
     assert world.at(3, "SELECT b FROM u") == [(2,)]
 
 
-def test_d9_a_migration_does_not_pay_for_versions_that_nobody_uses(world):
-    """Each DDL went through the leases of all versions of the last seconds."""
+def test_d9_leases_on_unused_catalog_versions_do_not_accumulate(world):
+    """Regression test: each DDL statement iterated over the leases of all recent catalog versions."""
     reader = world.connect(1)
     world.execute(reader, "BEGIN READ ONLY", "SELECT * FROM t")
     world.at(1, *(f"CREATE TABLE m{n} (k INT PRIMARY KEY)" for n in range(12)))
@@ -379,7 +386,7 @@ def test_d9_a_migration_does_not_pay_for_versions_that_nobody_uses(world):
     assert world.execute(reader, "SELECT * FROM other") == [(1, 10)]
 
 
-SHARED_BY_ALL = (
+SHARED_DEPENDENCIES = (
     "CREATE TYPE mood AS ENUM ('ok')",
     "CREATE TYPE pair AS (a int, b int)",
     "CREATE SEQUENCE numbers",
@@ -389,7 +396,7 @@ SHARED_BY_ALL = (
     "CREATE TABLE part PARTITION OF parted DEFAULT",
     "CREATE TABLE first (k int REFERENCES parted)",
 )
-UNRELATED = (
+INDEPENDENT_DDL = (
     "CREATE SCHEMA s#",
     "CREATE FUNCTION s#.same_name() RETURNS int RETURN 1",
     "CREATE TABLE s#.same_name (k int DEFAULT s#.same_name())",
@@ -417,7 +424,7 @@ UNRELATED = (
     "ALTER TABLE c# ADD CONSTRAINT u# UNIQUE (n) DEFERRABLE",
     "SET CONSTRAINTS u# DEFERRED",
 )
-UNDOING = (
+CLEANUP_DDL = (
     "ALTER TABLE c# DROP j",
     "ALTER VIEW v# RENAME TO w#",
     "ALTER TABLE like# SET SCHEMA s#",
@@ -432,17 +439,17 @@ UNDOING = (
 )
 
 
-def test_d10_transactions_whose_objects_only_depend_on_the_same_ones_all_commit(world):
-    world.at(1, *SHARED_BY_ALL)
+def test_d10_ddl_transactions_that_only_share_dependencies_all_commit(world):
+    world.at(1, *SHARED_DEPENDENCIES)
     sessions = [world.connect(number) for number in (1, 2, 3)]
-    for statements in (UNRELATED, UNDOING):
+    for statements in (INDEPENDENT_DDL, CLEANUP_DDL):
         for number, session in enumerate(sessions):
             world.execute(session, "BEGIN", *(sql.replace("#", str(number)) for sql in statements))
         for session in reversed(sessions):
             world.execute(session, "COMMIT")
 
 
-def test_d10_schemas_of_one_name_in_two_databases_are_unrelated(world):
+def test_d10_schemas_with_the_same_name_in_different_databases_do_not_conflict(world):
     world.at(1, "CREATE DATABASE second")
     here, there = world.connect(1), world.connect(2, database="second")
     for session in (here, there):
@@ -451,7 +458,7 @@ def test_d10_schemas_of_one_name_in_two_databases_are_unrelated(world):
         world.execute(session, "COMMIT")
 
 
-def test_d9_a_new_foreign_key_disturbs_only_who_may_remove_a_referenced_row(world):
+def test_d9_new_foreign_key_aborts_deletes_from_the_referenced_table_but_not_inserts(world):
     world.at(1, "INSERT INTO t VALUES (5, 50)")
     ddl, inserter, deleter = (world.connect(number) for number in (1, 2, 3))
     world.execute(ddl, "BEGIN", "CREATE TABLE child (k int REFERENCES t)")

@@ -1,7 +1,7 @@
-"""Catalog leases: one test per rule D1–D8 of the transaction protocol, and what the rule's absence breaks.
+"""Catalog leases (rules D1–D8 of the transaction protocol): each rule holds, and disabling it causes an anomaly.
 
-Each runs twice: where DDL asks whole leases back, as long as a member speaks version 1, and where it ends them for what
-it changes (D9, `test_catalog_readsets.py`).
+The tests run at two cluster versions. At version 1, DDL revokes whole leases. At version 2, it invalidates only the
+objects that it changes (rule D9, see `test_catalog_readsets.py`).
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ LEASE_S = LEASE_US / 1e6
 
 Build = Callable[..., LeaseWorld]
 WHOLE_LEASES = pytest.mark.parametrize("build", [1], indirect=True)
-"""For what happens only while DDL that waits holds up every lease."""
+"""Runs a test only at cluster version 1, where waiting DDL blocks every lease acquisition."""
 
 
 @pytest.fixture(params=[1, 2])
 def build(request: pytest.FixtureRequest) -> Build:
-    """Makes worlds; rules named are switched off."""
+    """Return a factory for clusters. Its arguments name the rules to disable."""
     return partial(leased, binary_version=request.param)
 
 
@@ -42,8 +42,8 @@ def world(build: Build) -> LeaseWorld:
     return build()
 
 
-def _complaint(world: LeaseWorld, number: int) -> str:
-    """Which invariant a node finds broken; empty: none."""
+def _violated_invariant(world: LeaseWorld, number: int) -> str:
+    """Return the invariant that the node's `validate()` reports as violated, or "" if all hold."""
     try:
         world.node(number).validate()
     except InternalError as error:
@@ -51,30 +51,33 @@ def _complaint(world: LeaseWorld, number: int) -> str:
     return ""
 
 
-def _truncate_past_a_paused_node(world: LeaseWorld) -> list[tuple[int, ...]]:
-    """A reader at node 3 has bound nothing but its catalog; it sleeps through a TRUNCATE. What it reads then."""
+def _truncate_while_node_is_paused(world: LeaseWorld) -> list[tuple[int, ...]]:
+    """Pause node 3 during a TRUNCATE, and return the rows that its open transaction reads afterwards.
+
+    Before the pause, that transaction has taken a catalog lease but read no table.
+    """
     reader = world.connect(3)
     world.execute(reader, "BEGIN READ ONLY", "SELECT 1")
     world.pause(3)
     truncate = world.start(world.connect(1).execute("TRUNCATE t"))
     world.wait(LEASE_S / 4)
-    assert not truncate.done(), "an unreturned lease is waited out"
+    assert not truncate.done(), "TRUNCATE must wait for the paused node's lease to expire"
     world.finish(truncate)
     world.resume(3)
     return world.execute(reader, "SELECT k FROM t")
 
 
-def test_d1_a_paused_node_wakes_to_refusals(world: LeaseWorld) -> None:
+def test_d1_transaction_must_retry_if_its_lease_expired_while_the_node_was_paused(world: LeaseWorld) -> None:
     with pytest.raises(RetryError):
-        _truncate_past_a_paused_node(world)
+        _truncate_while_node_is_paused(world)
     assert world.at(3, "SELECT k FROM t") == []
 
 
-def test_an_acquisition_whose_outcome_is_learned_late_begins_again(world: LeaseWorld) -> None:
-    """So late that the catalog of its timestamp is collected: nobody who waits for it is told so."""
+def test_lease_acquisition_is_retried_if_its_outcome_arrives_too_late(world: LeaseWorld) -> None:
+    """The catalog at the lease's timestamp is garbage-collected by then. The waiting statement must not fail."""
     reader, node = world.connect(3), world.node(3)
     world.isolate(3)
-    world.at(1, "CREATE TABLE another (k INT PRIMARY KEY)")  # once the lease is over
+    world.at(1, "CREATE TABLE another (k INT PRIMARY KEY)")  # Waits for the lease to expire.
     waiting = world.start(reader.execute("SELECT k FROM t"))
     world.rejoin(3)
     for _ in range(100_000):
@@ -88,8 +91,8 @@ def test_an_acquisition_whose_outcome_is_learned_late_begins_again(world: LeaseW
     assert world.finish(waiting).rows == [(1,)]
 
 
-def test_d4_giving_up_does_not_wait_for_an_outcome_that_nobody_tells(world: LeaseWorld) -> None:
-    """A commit that was sent is not cancelled (M7), but a graceful stop has a bound: then the lease runs out."""
+def test_d4_lease_release_times_out_if_its_commit_gets_no_reply(world: LeaseWorld) -> None:
+    """A commit that was sent cannot be cancelled (M7), so a graceful stop gives up and lets the lease expire."""
     node, process = world.node(3), world.hosts[2].incarnation
     assert process is not None
     giving = process.spawn(node.sql.leases.give_up())
@@ -103,13 +106,13 @@ def test_d4_giving_up_does_not_wait_for_an_outcome_that_nobody_tells(world: Leas
     assert giving.done()
     closing = process.spawn(node.close())
     world.wait(1.0)
-    assert closing.done(), "the end of the node ends the asking, too"
+    assert closing.done(), "closing the node must stop the wait for the commit's outcome"
 
 
-def test_the_outcome_of_an_acquisition_is_not_that_of_who_waits_for_it(
+def test_unknown_outcome_of_a_lease_acquisition_is_reported_as_unavailable(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A SELECT was told that its commit may have happened."""
+    """Regression test: a SELECT that waited for the lease was told that its own commit might have happened."""
     leases = world.node(3).sql.leases
     assert isinstance(leases, NodeLeases)
 
@@ -122,8 +125,8 @@ def test_the_outcome_of_an_acquisition_is_not_that_of_who_waits_for_it(
         world.at(3, "SELECT k FROM t")
 
 
-def test_d4_giving_up_ends_an_acquisition_that_waits(world: LeaseWorld) -> None:
-    """It went on behind the DDL that it waited for, and left a new lease of a node that was gone."""
+def test_d4_lease_release_cancels_a_pending_acquisition(world: LeaseWorld) -> None:
+    """Regression test: the acquisition resumed after the DDL that blocked it, and left a lease for a stopped node."""
     node, process = world.node(3), world.hosts[2].incarnation
     leases = node.sql.leases
     assert isinstance(leases, NodeLeases)
@@ -147,14 +150,14 @@ def test_d4_giving_up_ends_an_acquisition_that_waits(world: LeaseWorld) -> None:
     world.isolate(3)
     before_us = world.loop.now_us
     world.at(1, "CREATE TABLE w (k INT PRIMARY KEY)")
-    assert world.loop.now_us - before_us < LEASE_US // 4, "nobody waits for a node that has stopped"
+    assert world.loop.now_us - before_us < LEASE_US // 4, "DDL must not wait for a stopped node"
 
 
-def test_d1_without_it_the_paused_node_reads_with_the_old_catalog(build: Build) -> None:
-    assert _truncate_past_a_paused_node(build("D1")) == [(1,)]
+def test_without_d1_a_paused_node_reads_with_a_stale_catalog(build: Build) -> None:
+    assert _truncate_while_node_is_paused(build("D1")) == [(1,)]
 
 
-def test_d1_bounds_a_transaction_that_wrote_nothing(world: LeaseWorld) -> None:
+def test_d1_expired_lease_fails_the_commit_of_a_transaction_without_writes(world: LeaseWorld) -> None:
     reader = world.connect(3)
     world.execute(reader, "BEGIN", "SELECT 1")
     world.pause(3)
@@ -164,7 +167,7 @@ def test_d1_bounds_a_transaction_that_wrote_nothing(world: LeaseWorld) -> None:
         world.execute(reader, "COMMIT")
 
 
-def test_d2_an_open_ddl_transaction_stops_nobody(world: LeaseWorld) -> None:
+def test_d2_uncommitted_ddl_does_not_block_writes(world: LeaseWorld) -> None:
     ddl = world.connect(1)
     world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)", "TRUNCATE t")
     for n in (1, 2, 3):
@@ -173,7 +176,7 @@ def test_d2_an_open_ddl_transaction_stops_nobody(world: LeaseWorld) -> None:
     assert world.at(2, "SELECT count(*) FROM t") == [(4,)]
 
 
-def test_d2_younger_users_are_wounded_when_the_ddl_commits(world: LeaseWorld) -> None:
+def test_d2_ddl_commit_wounds_younger_transactions(world: LeaseWorld) -> None:
     ddl, user = world.connect(1), world.connect(2)
     world.execute(ddl, "BEGIN", "TRUNCATE t")
     world.execute(user, "BEGIN", "INSERT INTO t VALUES (2, 20)")
@@ -183,8 +186,12 @@ def test_d2_younger_users_are_wounded_when_the_ddl_commits(world: LeaseWorld) ->
     assert world.at(3, "SELECT k FROM t") == []
 
 
-def _truncate_beside_an_older_insert(world: LeaseWorld) -> list[tuple[int, ...]]:
-    """An older transaction uses the catalog while TRUNCATE commits; then it inserts, and commits later."""
+def _truncate_during_older_insert(world: LeaseWorld) -> list[tuple[int, ...]]:
+    """Start a TRUNCATE while an older transaction uses the table, and then let that transaction insert and commit.
+
+    Return the remaining rows, each preceded by a flag that is 1 if the TRUNCATE finished first. If no row remains,
+    return only the flag.
+    """
     older = world.connect(2)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 7")
     truncate = world.start(world.connect(1).execute("TRUNCATE t"))
@@ -196,16 +203,18 @@ def _truncate_beside_an_older_insert(world: LeaseWorld) -> list[tuple[int, ...]]
     return [(int(first), *row) for row in rows] or [(int(first),)]
 
 
-def test_d2_an_older_user_is_waited_for(world: LeaseWorld) -> None:
-    assert _truncate_beside_an_older_insert(world) == [(0,)], "TRUNCATE comes after the row"
+def test_d2_ddl_waits_for_an_older_transaction(world: LeaseWorld) -> None:
+    assert _truncate_during_older_insert(world) == [(0,)], "TRUNCATE must commit after the INSERT"
 
 
-def test_d2_without_it_an_acknowledged_row_is_lost(build: Build) -> None:
-    assert _truncate_beside_an_older_insert(build("D2")) == [(1,)], "TRUNCATE came first, the row is gone"
+def test_without_d2_an_acknowledged_row_is_lost(build: Build) -> None:
+    assert _truncate_during_older_insert(build("D2")) == [(1,)], (
+        "the row inserted after TRUNCATE should be lost"
+    )
 
 
 def _two_ddls_on_one_version(world: LeaseWorld) -> list[str]:
-    """Node 3's ALTER TABLE sleeps through another one; then it commits. The columns there are."""
+    """Pause node 3's ALTER TABLE while another one commits, then commit it. Return the table's column names."""
     late = world.connect(3)
     world.execute(late, "BEGIN", "ALTER TABLE t ADD COLUMN late INT")
     world.pause(3)
@@ -221,17 +230,20 @@ def _two_ddls_on_one_version(world: LeaseWorld) -> list[str]:
     return names
 
 
-def test_d2_a_ddl_commits_only_on_the_version_it_was_bound_against(world: LeaseWorld) -> None:
+def test_d2_ddl_planned_against_a_stale_catalog_must_retry(world: LeaseWorld) -> None:
     with pytest.raises(RetryError):
         _two_ddls_on_one_version(world)
 
 
-def test_d2_without_the_version_check_a_ddl_undoes_another(build: Build) -> None:
+def test_without_d2_version_check_one_ddl_undoes_another(build: Build) -> None:
     assert "early" not in _two_ddls_on_one_version(build("D2-version"))
 
 
-def _renew_over_a_ddl(world: LeaseWorld) -> tuple[str, list[tuple[int, ...]]]:
-    """Node 3 is cut off while t gets a column; then it takes a lease again, and an old user of its reads."""
+def _renew_after_missed_ddl(world: LeaseWorld) -> tuple[str, list[tuple[int, ...]]]:
+    """Add a column while node 3 is isolated, let it renew its lease, and read in a transaction from before the DDL.
+
+    Return the violated invariant, if any, and the rows read (none if the transaction must retry).
+    """
     reader = world.connect(3)
     world.execute(reader, "BEGIN READ ONLY", "SELECT 1")
     world.isolate(3)
@@ -240,22 +252,22 @@ def _renew_over_a_ddl(world: LeaseWorld) -> tuple[str, list[tuple[int, ...]]]:
     world.wait(2.0)
     other = world.connect(3)
     world.execute(other, "SELECT 1")
-    complaint = _complaint(world, 3)
+    violation = _violated_invariant(world, 3)
     try:
-        return complaint, world.execute(reader, "SELECT * FROM t")
+        return violation, world.execute(reader, "SELECT * FROM t")
     except RetryError:
-        return complaint, []
+        return violation, []
 
 
-def test_d3_a_renewal_of_another_version_extends_nobody(world: LeaseWorld) -> None:
-    assert _renew_over_a_ddl(world) == ("", [])
+def test_d3_renewal_after_missed_ddl_does_not_extend_open_transactions(world: LeaseWorld) -> None:
+    assert _renew_after_missed_ddl(world) == ("", [])
 
 
-def test_d3_without_it_an_old_user_goes_on(build: Build) -> None:
-    assert _renew_over_a_ddl(build("D3")) == ("catalog leases, invariant 7", [(1, 10)])
+def test_without_d3_an_open_transaction_keeps_using_a_stale_catalog(build: Build) -> None:
+    assert _renew_after_missed_ddl(build("D3")) == ("catalog leases, invariant 7", [(1, 10)])
 
 
-def test_d3_a_renewal_of_the_same_version_carries_its_users_on(world: LeaseWorld) -> None:
+def test_d3_renewal_at_the_same_catalog_version_extends_open_transactions(world: LeaseWorld) -> None:
     user = world.connect(2)
     world.execute(user, "BEGIN", "INSERT INTO t VALUES (2, 20)")
     world.wait(3 * LEASE_S)
@@ -263,8 +275,8 @@ def test_d3_a_renewal_of_the_same_version_carries_its_users_on(world: LeaseWorld
     assert world.at(3, "SELECT count(*) FROM t") == [(2,)]
 
 
-def _alter_past_a_deaf_node(world: LeaseWorld) -> tuple[bool, list[tuple[int, ...]]]:
-    """Node 3's SQL layer hears of no revocation. Whether ALTER was answered at once, and what node 3 reads then."""
+def _alter_while_node_ignores_revocations(world: LeaseWorld) -> tuple[bool, list[tuple[int, ...]]]:
+    """Run ALTER while node 3 ignores revocations. Return whether it finished early, and the rows node 3 reads."""
     world.node(3).sql.leases.on_message = lambda sender, payload: None  # type: ignore[method-assign]
     reader = world.connect(3)
     alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT DEFAULT 5"))
@@ -275,27 +287,27 @@ def _alter_past_a_deaf_node(world: LeaseWorld) -> tuple[bool, list[tuple[int, ..
     return done, rows
 
 
-def test_d4_a_ddl_commits_above_what_was_not_returned(world: LeaseWorld) -> None:
-    assert _alter_past_a_deaf_node(world) == (False, [(1, 10)])
+def test_d4_ddl_waits_for_an_unreleased_lease_to_expire(world: LeaseWorld) -> None:
+    assert _alter_while_node_ignores_revocations(world) == (False, [(1, 10)])
     assert world.at(3, "SELECT * FROM t") == [(1, 10, 5)]
 
 
-def test_d4_without_it_a_node_reads_with_the_old_catalog(build: Build) -> None:
-    assert _alter_past_a_deaf_node(build("D4")) == (True, [(1, 10)])
+def test_without_d4_a_node_reads_with_a_stale_catalog(build: Build) -> None:
+    assert _alter_while_node_ignores_revocations(build("D4")) == (True, [(1, 10)])
 
 
-def test_d4_a_restarted_node_does_not_return_its_predecessors_lease(world: LeaseWorld) -> None:
+def test_d4_restarted_node_does_not_release_the_lease_of_its_previous_process(world: LeaseWorld) -> None:
     world.restart(3)
     before_us = world.loop.now_us
-    row = world.node(3).sql.leases  # of the new process: it took none yet
+    row = world.node(3).sql.leases  # The new process has not acquired a lease yet.
     assert row.acquired_count == 0
     world.at(1, "TRUNCATE t")
     assert world.loop.now_us - before_us > LEASE_US / 2, (
-        "what the dead process sent might still have committed"
+        "DDL must wait, because writes sent by the killed process could still commit"
     )
 
 
-def test_d4_a_node_that_stops_gracefully_has_returned_its_lease(world: LeaseWorld) -> None:
+def test_d4_graceful_stop_releases_the_lease(world: LeaseWorld) -> None:
     user = world.connect(3)
     world.execute(user, "BEGIN", "INSERT INTO t VALUES (3, 30)")
     world.run(world.hosts[2].stop())
@@ -306,11 +318,11 @@ def test_d4_a_node_that_stops_gracefully_has_returned_its_lease(world: LeaseWorl
 
 
 @pytest.mark.parametrize(
-    ("canaries", "usable", "complaint"),
+    ("canaries", "usable", "violation"),
     [((), False, ""), (("D5",), True, "catalog leases, invariant 1")],
 )
-def test_d5_a_lease_asked_back_before_it_was_known_is_dead_on_arrival(
-    build: Build, canaries: tuple[str, ...], usable: bool, complaint: str
+def test_d5_lease_revoked_before_it_is_installed_is_unusable(
+    build: Build, canaries: tuple[str, ...], usable: bool, violation: str
 ) -> None:
     world = build(*canaries)
     node = world.node(3)
@@ -325,12 +337,13 @@ def test_d5_a_lease_asked_back_before_it_was_known_is_dead_on_arrival(
     row = LeaseRow(number, Timestamp(node.clock.now() + (LEASE_US << 12)), node.incarnation)
     world.finish(incarnation.spawn(leases._install(row, 1, node.clock.now())))
     assert (leases.cached(None) is not None) is usable
-    assert _complaint(world, 3) == complaint
+    assert _violated_invariant(world, 3) == violation
 
 
-def test_an_acquisition_whose_outcome_is_learned_late_takes_nobodys_place(world: LeaseWorld) -> None:
-    """It was replaced while its commit was under way, by one that found another version: the lease in use stays the one
-    that the next DDL asks back, with its users."""
+def test_late_acquisition_does_not_replace_a_newer_lease(world: LeaseWorld) -> None:
+    """While one acquisition was committing, another obtained a lease on a newer catalog version. The newer lease must
+    stay current, so that the next DDL waits for the transactions that use it.
+    """
     node, incarnation = world.node(3), world.hosts[2].incarnation
     first = node.sql.leases._held
     assert incarnation is not None and first is not None
@@ -344,13 +357,17 @@ def test_an_acquisition_whose_outcome_is_learned_late_takes_nobodys_place(world:
     world.finish(incarnation.spawn(node.sql.leases._install(late, first.catalog.version, node.clock.now())))
     drop = world.start(world.connect(1).execute("DROP TABLE t"))
     world.wait(0.5)
-    assert not drop.done(), "its user is older"
+    assert not drop.done(), "DROP must wait for the older transaction"
     world.execute(user, "COMMIT")
     world.finish(drop)
 
 
-def _old_joiner(world: LeaseWorld) -> tuple[bool, str]:
-    """A DDL waits for an old user at node 3, a young acquisition there for the DDL. Does an older one get through?"""
+def _older_txn_joins_blocked_acquisition(world: LeaseWorld) -> tuple[bool, str]:
+    """Return whether an older transaction gets a lease despite waiting DDL, and the violated invariant, if any.
+
+    The DDL waits for an old transaction on node 3, and a younger transaction's lease acquisition there waits for the
+    DDL.
+    """
     user, joiner, ddl = world.connect(3), world.connect(3), world.connect(1)
     world.execute(user, "BEGIN", "SELECT k FROM t WHERE k = 1")
     world.execute(joiner, "BEGIN")
@@ -362,46 +379,48 @@ def _old_joiner(world: LeaseWorld) -> tuple[bool, str]:
     assert not commit.done() and not young.done()
     joined = world.start(joiner.execute("SELECT k FROM t"))
     world.wait(0.5)
-    through, complaint = joined.done(), _complaint(world, 3)
+    through, violation = joined.done(), _violated_invariant(world, 3)
     world.execute(user, "COMMIT")
     world.finish(joined)
     world.finish(young)
     with pytest.raises(RetryError):
         world.finish(commit)
         raise RetryError("it was not wounded")
-    return through, complaint
+    return through, violation
 
 
 @WHOLE_LEASES
-def test_d6_an_acquisition_has_the_age_of_the_oldest_that_waits(world: LeaseWorld) -> None:
-    assert _old_joiner(world) == (True, "")
+def test_d6_lease_acquisition_inherits_the_age_of_its_oldest_waiter(world: LeaseWorld) -> None:
+    assert _older_txn_joins_blocked_acquisition(world) == (True, "")
 
 
 @WHOLE_LEASES
-def test_d6_without_it_the_oldest_waits_behind_a_younger_ddl(build: Build) -> None:
-    assert _old_joiner(build("D6")) == (False, "catalog leases, invariant 3")
+def test_without_d6_an_older_transaction_waits_behind_younger_ddl(build: Build) -> None:
+    assert _older_txn_joins_blocked_acquisition(build("D6")) == (False, "catalog leases, invariant 3")
 
 
-def _number(leases: NodeLeases) -> int:
-    """Of the lease in use."""
+def _lease_number(leases: NodeLeases) -> int:
+    """Return the sequence number of the node's current lease."""
     assert leases._held is not None
     return leases._held.number
 
 
 def _is_committing(world: LeaseWorld, number: int) -> bool:
-    """Whether a node has sent what decides a transaction."""
+    """Return whether the node has sent the commit request of any open transaction."""
     attempts = world.node(number).transactions.values()
     return any(isinstance(attempt, Transaction) and attempt.sealed for attempt in attempts)
 
 
 @WHOLE_LEASES
-def test_d6_an_acquisition_that_was_replaced_amid_its_commit_does_not_try_again(world: LeaseWorld) -> None:
-    """Node 3 is cut off just then, an older joiner begins another, and the first one learns that it was aborted."""
+def test_d6_acquisition_replaced_during_its_commit_is_not_retried(world: LeaseWorld) -> None:
+    """Node 3 is isolated while an acquisition commits. An older transaction starts a second acquisition, and the
+    first one then learns that it was aborted.
+    """
     leases = world.node(3).sql.leases
     older, younger = world.connect(3), world.connect(3)
     world.execute(older, "BEGIN")
     world.execute(younger, "BEGIN")
-    number = _number(leases)
+    number = _lease_number(leases)
     world.at(1, "ALTER TABLE t ADD COLUMN w INT DEFAULT 5")
     waits = world.start(younger.execute("SELECT k FROM t"))
     while not _is_committing(world, 3):
@@ -414,13 +433,16 @@ def test_d6_an_acquisition_that_was_replaced_amid_its_commit_does_not_try_again(
     world.rejoin(3)
     assert world.finish(joined).rows == world.finish(waits).rows == [(1,)]
     world.wait(0.5)
-    assert _number(leases) == number + 1, "one acquisition, that of the older one"
+    assert _lease_number(leases) == number + 1, "only the older transaction's acquisition may commit"
 
 
 @pytest.mark.parametrize("gateway", [1, 2])
-def test_d6_an_older_idle_user_outlives_its_lease_beside_a_ddl(world: LeaseWorld, gateway: int) -> None:
-    """Its node renews the lease that was asked back, in the name of the oldest user: the younger DDL is wounded, begins
-    again and waits on – at another node, and at the user's own."""
+def test_d6_lease_of_an_older_idle_transaction_is_renewed_while_ddl_waits(
+    world: LeaseWorld, gateway: int
+) -> None:
+    """The node renews the revoked lease with the age of its oldest transaction. This wounds the younger DDL, which
+    retries and keeps waiting, whether it runs on the same node or on another.
+    """
     older = world.connect(gateway)
     world.execute(older, "BEGIN", "INSERT INTO t VALUES (2, 20)")
     ddl = world.connect(1)
@@ -436,7 +458,7 @@ def test_d6_an_older_idle_user_outlives_its_lease_beside_a_ddl(world: LeaseWorld
 
 
 @WHOLE_LEASES
-def test_d6_a_wounded_ddl_of_a_block_is_told_to_begin_again(world: LeaseWorld) -> None:
+def test_d6_wounded_ddl_in_a_transaction_block_gets_a_retry_error(world: LeaseWorld) -> None:
     older, ddl = world.connect(2), world.connect(1)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
     world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)")
@@ -447,7 +469,7 @@ def test_d6_a_wounded_ddl_of_a_block_is_told_to_begin_again(world: LeaseWorld) -
     assert world.at(3, "SELECT v FROM t") == [(11,)]
 
 
-def test_d6_others_get_through_while_a_ddl_waits_for_an_idle_user(world: LeaseWorld) -> None:
+def test_d6_reads_proceed_while_ddl_waits_for_an_idle_transaction(world: LeaseWorld) -> None:
     older = world.connect(2)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
     alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT"))
@@ -460,10 +482,10 @@ def test_d6_others_get_through_while_a_ddl_waits_for_an_idle_user(world: LeaseWo
     world.finish(alter)
 
 
-def test_a_ddl_waits_for_an_idle_user_as_long_as_for_a_lock(world: LeaseWorld) -> None:
+def test_lock_timeout_limits_how_long_ddl_waits_for_an_idle_transaction(world: LeaseWorld) -> None:
     older, ddl = world.connect(2), world.connect(1)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
-    for timeout_s in (1, 10):  # before it is wounded for the first time, and after
+    for timeout_s in (1, 10):  # Time out before and after the DDL is first wounded.
         world.execute(ddl, f"SET lock_timeout = '{timeout_s}s'")
         before_us = world.loop.now_us
         with pytest.raises(LockTimeoutError):
@@ -473,8 +495,8 @@ def test_a_ddl_waits_for_an_idle_user_as_long_as_for_a_lock(world: LeaseWorld) -
     assert world.at(3, "SELECT v FROM t") == [(11,)]
 
 
-def test_a_lease_that_cannot_be_renewed_still_ends(world: LeaseWorld) -> None:
-    """D1: the user's node is cut off; the DDL waits for the expiry and no longer, and the user comes too late."""
+def test_lease_of_an_isolated_node_expires_and_unblocks_ddl(world: LeaseWorld) -> None:
+    """The DDL waits only until the lease expires, and the isolated node's transaction must then retry (rule D1)."""
     older = world.connect(3)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
     world.isolate(3)
@@ -486,19 +508,19 @@ def test_a_lease_that_cannot_be_renewed_still_ends(world: LeaseWorld) -> None:
         world.execute(older, "UPDATE t SET v = 11 WHERE k = 1", "COMMIT")
 
 
-def test_d7_rows_written_beside_create_index_are_in_the_index(world: LeaseWorld) -> None:
+def test_d7_rows_written_during_create_index_are_indexed(world: LeaseWorld) -> None:
     ddl = world.connect(1)
     world.execute(ddl, "BEGIN", "CREATE INDEX t_v ON t (v)")
     insert = world.start(world.connect(2).execute("INSERT INTO t VALUES (2, 20)"))
     world.wait(0.3)
-    assert not insert.done(), "the whole primary key is locked shared"
+    assert not insert.done(), "CREATE INDEX must hold a shared lock on the whole table"
     world.execute(ddl, "INSERT INTO t VALUES (3, 30)", "COMMIT")
     world.finish(insert)
     for k in (1, 2, 3):
         assert world.at(3, f"SELECT k FROM t WHERE v = {10 * k}") == [(k,)]
 
 
-def test_d7_an_older_writer_makes_create_index_start_again(world: LeaseWorld) -> None:
+def test_d7_older_writer_forces_create_index_to_retry(world: LeaseWorld) -> None:
     older, ddl = world.connect(2), world.connect(1)
     world.execute(older, "BEGIN")
     world.execute(ddl, "BEGIN", "CREATE INDEX t_v ON t (v)")
@@ -508,11 +530,12 @@ def test_d7_an_older_writer_makes_create_index_start_again(world: LeaseWorld) ->
     assert world.at(3, "SELECT count(*) FROM pg_indexes WHERE indexname = 't_v'") == [(0,)]
 
 
-def test_d2_acquisitions_that_end_together_forget_no_user(
+def test_d2_concurrent_acquisitions_keep_track_of_all_lease_users(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Seed 72895: while the second one loads the catalog the first one's lease gets a user, whom the next DDL must
-    find. It did not, and he read an emptied table."""
+    """Regression test (seed 72895): a transaction started using the first lease while the second acquisition was
+    loading the catalog. The next DDL missed that transaction, which then read a truncated table.
+    """
     node, process = world.node(3), world.hosts[2].incarnation
     leases = node.sql.leases
     assert isinstance(leases, NodeLeases)
@@ -546,8 +569,8 @@ def test_d2_acquisitions_that_end_together_forget_no_user(
     leases.release(lease, Timestamp(0))
 
 
-def test_d2_a_copy_whose_data_stops_coming_is_nobody_to_wait_for(world: LeaseWorld) -> None:
-    """Whatever ended the connection: a COPY's own transaction ends with its session. DDL waited for it for ever."""
+def test_d2_abandoned_copy_does_not_block_ddl(world: LeaseWorld) -> None:
+    """Regression test: the implicit transaction of a COPY outlived its session, and DDL waited for it forever."""
     process = world.hosts[2].incarnation
     assert process is not None
 
@@ -566,7 +589,7 @@ def test_d2_a_copy_whose_data_stops_coming_is_nobody_to_wait_for(world: LeaseWor
     assert world.at(2, "SELECT count(*) FROM t WHERE k = 7") == [(0,)]
 
 
-def test_d8_a_default_is_evaluated_once_for_all_rows(world: LeaseWorld) -> None:
+def test_d8_default_of_an_added_column_is_evaluated_once_for_existing_rows(world: LeaseWorld) -> None:
     world.at(1, "ALTER TABLE t ADD COLUMN since TIMESTAMPTZ DEFAULT now()")
     first = world.at(2, "SELECT since FROM t WHERE k = 1")
     world.wait(1.0)
@@ -575,6 +598,6 @@ def test_d8_a_default_is_evaluated_once_for_all_rows(world: LeaseWorld) -> None:
     assert world.at(3, "SELECT count(DISTINCT since) FROM t") == [(2,)]
 
 
-def test_d8_a_dropped_columns_values_do_not_come_back(world: LeaseWorld) -> None:
+def test_d8_readding_a_dropped_column_does_not_restore_its_values(world: LeaseWorld) -> None:
     world.at(1, "ALTER TABLE t DROP COLUMN v", "ALTER TABLE t ADD COLUMN v INT DEFAULT 5")
     assert world.at(2, "SELECT v FROM t") == [(5,)]

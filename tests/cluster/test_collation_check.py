@@ -11,7 +11,7 @@ from txndb.errors import TxndbError
 from txndb.sql.collation_check import SAMPLE_WAIT_S, CollationCheck
 from txndb.versions import Since
 
-BEFORE = Since.COLLATION_FINGERPRINTS - 1
+OLD_VERSION = Since.COLLATION_FINGERPRINTS - 1
 
 
 def world_with_index(version: int, row_count: int = 1) -> LeaseWorld:
@@ -44,7 +44,7 @@ def fingerprints(world: LeaseWorld) -> list[str]:
     ]
 
 
-@pytest.mark.parametrize("version", [BEFORE, Since.COLLATION_FINGERPRINTS])
+@pytest.mark.parametrize("version", [OLD_VERSION, Since.COLLATION_FINGERPRINTS])
 def test_a_mismatch_is_reported_until_the_database_is_reindexed(monkeypatch, version):
     world = world_with_index(version)
     change_finnish_keys(monkeypatch)
@@ -63,15 +63,15 @@ def test_a_mismatch_is_reported_until_the_database_is_reindexed(monkeypatch, ver
 
 
 def test_one_wrong_key_in_the_middle_of_an_old_index_is_found(monkeypatch):
-    world = world_with_index(BEFORE, row_count=600)
+    world = world_with_index(OLD_VERSION, row_count=600)
     change_finnish_keys(monkeypatch, only="1300")
     restart_all(world, Since.COLLATION_FINGERPRINTS)
     world.wait(15)
     assert_insert_is_refused(world, "1300", "55000")
 
 
-def test_sound_old_indexes_get_fingerprints_after_the_upgrade():
-    world = world_with_index(BEFORE)
+def test_valid_old_indexes_get_fingerprints_after_the_upgrade():
+    world = world_with_index(OLD_VERSION)
     world.at(
         1,
         "INSERT INTO t VALUES (2, NULL), (3, 'Ä')",
@@ -86,7 +86,7 @@ def test_sound_old_indexes_get_fingerprints_after_the_upgrade():
     assert not world.node(1).health.warnings()
 
 
-def test_clients_are_sent_to_a_node_whose_library_matches(monkeypatch):
+def test_node_with_mismatched_icu_is_unhealthy_if_another_node_matches(monkeypatch):
     async def report(_):
         return CollationReport("ICU 1.0", outdated_count=0)
 
@@ -99,8 +99,8 @@ def test_clients_are_sent_to_a_node_whose_library_matches(monkeypatch):
     assert "REINDEX" in world.node(2).health.why_not_serving()
 
 
-def test_the_waits_for_unreadable_indexes_do_not_add_up():
-    world = world_with_index(BEFORE)
+def test_checks_of_unreadable_indexes_share_one_timeout():
+    world = world_with_index(OLD_VERSION)
     world.at(1, "CREATE INDEX ON t (s, k)", "CREATE INDEX ON t (k, s)", "TABLE t")
     sql = world.node(1).sql
     check = CollationCheck(sql.services, print)

@@ -1,8 +1,10 @@
-"""Short commits under late copies of their requests, cancels, splits, lease transfers and dying gateways (K2, K9, M8).
+"""Stress test of small commits under delayed duplicate requests, cancels, splits, lease transfers and crashes.
 
-Each transaction adds one to some counters, writes some keys blindly, and writes a receipt. Afterwards every counter
-equals the number of its receipts, every acknowledged transaction has all its receipts at its timestamp, and no refused
-one has any.
+It covers commits that take their own locks (K2), the grace period before wounding (K9) and parallel commits (M8).
+
+Each transaction increments some counters, writes some keys blindly, and writes receipt keys that record what it did.
+Afterwards, every counter must equal the number of its receipts, every acknowledged transaction must have all its
+receipts at its commit timestamp, and no failed transaction may have any.
 """
 
 from __future__ import annotations
@@ -26,9 +28,9 @@ from txndb.txn.commit import Commit
 from txndb.txn.routing import Transmissions
 
 PREFIX = index_prefix(9_000, 1)
-PLACES = [PREFIX + bytes([letter]) for letter in b"abcdef"]
-"""Each place is a counter. After it come a key for blind writes, a key that is inserted once, and receipts."""
-COPIED = (
+COUNTER_KEYS = [PREFIX + bytes([letter]) for letter in b"abcdef"]
+"""Each counter's key is also the prefix of a blindly written key, a key that is inserted once, and receipts."""
+DUPLICATED_REQUESTS = (
     api.OnePhase,
     api.Prepare,
     api.Settle,
@@ -45,24 +47,24 @@ class Storm(LeaseWorld):
         super().__init__(*canaries, seed=seed)
         self.rng = Random(seed)
         self.receipts: list[list[bytes]] = []
-        self.told: dict[int, Timestamp] = {}
-        """By transaction, the commit timestamp that its caller learned, or 0 for a certain failure."""
+        self.reported_ts: dict[int, Timestamp] = {}
+        """Maps each transaction to the commit timestamp reported to its caller, or to 0 if it definitely failed."""
         self.copies: list[tuple[bytes, api.Request]] = []
         self.running: list[asyncio.Task[None]] = []
-        for cut in (PREFIX, PLACES[3]):
+        for cut in (PREFIX, COUNTER_KEYS[3]):
             self.run(self.node(1).split_queue.split(cut))
         for number in (1, 2, 3):
-            self._disturb(self.node(number))
+            self._inject_send_faults(self.node(number))
 
     def _serving(self) -> list[Node]:
         return [self.node(host.machine) for host in self.hosts if host.ready]
 
-    def _disturb(self, node: Node) -> None:
+    def _inject_send_faults(self, node: Node) -> None:
         sender: Any = node.sender
         send = sender.send
 
-        async def disturbed(key: bytes, request: api.Request, *rest: Any) -> Any:
-            if key.startswith(PREFIX) and isinstance(request, COPIED):
+        async def faulty_send(key: bytes, request: api.Request, *rest: Any) -> Any:
+            if key.startswith(PREFIX) and isinstance(request, DUPLICATED_REQUESTS):
                 self.copies.append((key, request))
                 if isinstance(rest[-1], Transmissions):
                     rest[-1].copies += 1  # the copy has left the node, even if the original never does
@@ -72,7 +74,7 @@ class Storm(LeaseWorld):
                     self._suspect(request.txn.attempt)
             return await send(key, request, *rest)
 
-        sender.send = disturbed
+        sender.send = faulty_send
 
     def _suspect(self, attempt: AttemptId) -> None:
         """Start recoveries, each in the process of its own node, so that it does not die with the gateway."""
@@ -86,40 +88,47 @@ class Storm(LeaseWorld):
 
     async def _transact(self, node: Node) -> None:
         rng, number, txn = self.rng, len(self.receipts), node.begin()
-        counted = rng.sample(PLACES, rng.randint(0, 2))
-        receipts = [place + b"r%05d" % number for place in counted] + [rng.choice(PLACES) + b"s%05d" % number]
+        counted = rng.sample(COUNTER_KEYS, rng.randint(0, 2))
+        receipts = [counter_key + b"r%05d" % number for counter_key in counted] + [
+            rng.choice(COUNTER_KEYS) + b"s%05d" % number
+        ]
         self.receipts.append(receipts)
         try:
-            for place in counted:
-                (value,) = await txn.get([place], rng.choice((Lock.SHARED, Lock.EXCLUSIVE, Lock.EXCLUSIVE)))
-                txn.put(place, b"%d" % (int(value or 0) + 1))
+            for counter_key in counted:
+                (value,) = await txn.get(
+                    [counter_key], rng.choice((Lock.SHARED, Lock.EXCLUSIVE, Lock.EXCLUSIVE))
+                )
+                txn.put(counter_key, b"%d" % (int(value or 0) + 1))
             if rng.random() < 0.3:
-                await txn.get([rng.choice(PLACES) + b"b"])
+                await txn.get([rng.choice(COUNTER_KEYS) + b"b"])
                 await asyncio.sleep(0.01)
             if rng.random() < 0.1:
-                once = rng.choice(PLACES) + b"i"
+                once = rng.choice(COUNTER_KEYS) + b"i"
                 txn.expect_absent([once])
                 txn.put(once, b"1")
                 receipts.append(once + b"%05d" % number)
-            for key in (*receipts, *(place + b"b" for place in rng.sample(PLACES, rng.randint(0, 1)))):
+            for key in (
+                *receipts,
+                *(counter_key + b"b" for counter_key in rng.sample(COUNTER_KEYS, rng.randint(0, 1))),
+            ):
                 txn.put(key, b"1")
-            self.told[number] = await txn.commit()
+            self.reported_ts[number] = await txn.commit()
         except OutcomeUnknownError:
             pass
         except (TxndbError, asyncio.CancelledError):
             if not node._closed:
-                self.told[number] = Timestamp(0)
+                self.reported_ts[number] = Timestamp(0)
             await txn.rollback()
 
-    def _replay(self) -> None:
+    def _deliver_duplicate(self) -> None:
         key, request = self.rng.choice(self.copies[-self.rng.choice((5, 20, 200)) :])
         for node in self._serving():
             for replica in list(node.store.leaders()):
                 if replica.state is not None and replica.state.descriptor.contains(key):
                     node.store.handle(replica.range_id, request, self.loop.create_future())
 
-    async def _rearrange(self, node: Node) -> None:
-        key = self.rng.choice(PLACES) + self.rng.choice((b"", b"b", b"r", b"s"))
+    async def _split_or_transfer_lease(self, node: Node) -> None:
+        key = self.rng.choice(COUNTER_KEYS) + self.rng.choice((b"", b"b", b"r", b"s"))
         with suppress(TxndbError):
             if self.rng.random() < 0.5:
                 await node.split_queue.split(key, mergeable=True)
@@ -127,7 +136,7 @@ class Storm(LeaseWorld):
                 request = api.TransferLease(key, NodeId(self.rng.randint(1, 3)))
                 node.store.handle(self.rng.choice(led).range_id, request, None)
 
-    def rage(self, steps: int) -> None:
+    def run_with_faults(self, steps: int) -> None:
         for _ in range(steps):
             number, draw = self.rng.randint(1, 3), self.rng.random()
             host, node = self.hosts[number - 1], self.node(number)
@@ -136,14 +145,14 @@ class Storm(LeaseWorld):
             if draw < 0.45 and len(self.running) < 6:
                 self.running.append(host.incarnation.spawn(self._transact(node)))
             elif 0.45 <= draw < 0.9 and self.copies:
-                self.loop.call_soon(self._replay)
+                self.loop.call_soon(self._deliver_duplicate)
             elif 0.9 <= draw < 0.96 and self.running:
                 self.rng.choice(self.running).cancel()
             elif 0.96 <= draw < 0.995:
-                host.incarnation.spawn(self._rearrange(node))
+                host.incarnation.spawn(self._split_or_transfer_lease(node))
             elif draw >= 0.995:
                 self.restart(number)
-                self._disturb(self.node(number))
+                self._inject_send_faults(self.node(number))
                 self.running = []
             self.loop.run_until_us(self.loop.now_us + self.rng.choice((300, 2_000, 15_000)))
 
@@ -153,36 +162,38 @@ class Storm(LeaseWorld):
     def written_at(self, key: bytes) -> int:
         return max(mvcc.get(self.node(number).engine, key)[1] for number in (1, 2, 3))
 
-    def judge(self) -> None:
+    def check_results(self) -> None:
         self._until(lambda: not any(self.node(number).pending() for number in (1, 2, 3)))
         every = [key for receipts in self.receipts for key in receipts]
         stored = {key for key, value in zip(every, self.read(every), strict=True) if value}
         for number, receipts in enumerate(self.receipts):
             found = stored.intersection(receipts)
-            assert len(found) in (0, len(receipts)), f"half of transaction {number}"
-            if number in self.told:
-                assert set(map(self.written_at, receipts)) == {self.told[number]}, f"transaction {number}"
-        for place, value in zip(PLACES, self.read(PLACES), strict=True):
-            assert int(value or 0) == sum(key.startswith(place + b"r") for key in stored), (
+            assert len(found) in (0, len(receipts)), f"transaction {number} is partly applied"
+            if number in self.reported_ts:
+                assert set(map(self.written_at, receipts)) == {self.reported_ts[number]}, (
+                    f"transaction {number}"
+                )
+        for counter_key, value in zip(COUNTER_KEYS, self.read(COUNTER_KEYS), strict=True):
+            assert int(value or 0) == sum(key.startswith(counter_key + b"r") for key in stored), (
                 "a transaction is lost"
             )
-            assert sum(key.startswith(place + b"i") for key in stored) <= 1
+            assert sum(key.startswith(counter_key + b"i") for key in stored) <= 1
 
 
 @pytest.mark.parametrize("seed", [2, 3])
-def test_every_commit_is_whole_and_as_its_caller_was_told(seed: int) -> None:
+def test_commits_are_atomic_and_match_their_reported_outcome(seed: int) -> None:
     storm = Storm(seed)
-    storm.rage(400)
-    storm.judge()
-    assert sum(map(bool, storm.told.values())) > 10
+    storm.run_with_faults(400)
+    storm.check_results()
+    assert sum(map(bool, storm.reported_ts.values())) > 10
     dispose_worlds()
 
 
-def test_a_gateway_that_takes_a_refusal_as_final_deceives_its_caller(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_treating_a_declined_commit_as_final_reports_wrong_outcomes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Commit, "_unless_aborted", lambda self: asyncio.sleep(0))
     with pytest.raises(AssertionError, match="transaction"):
         for seed in range(1, 30):
             storm = Storm(seed)
-            storm.rage(400)
-            storm.judge()
+            storm.run_with_faults(400)
+            storm.check_results()
     dispose_worlds()

@@ -1,4 +1,4 @@
-"""Transactions that merely overlap all commit, and those in a deadlock do not wait out the grace (K9)."""
+"""The grace period before wounding (rule K9): overlapping transactions commit, and deadlocks are broken early."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def _disposed() -> Iterator[None]:
 
 
 def accounts(*, apart: bool, version: int = BINARY_VERSION) -> LeaseWorld:
-    """Three rows, in one range or each in its own."""
+    """Return a cluster with a table of three rows. With `apart`, each row is in its own range."""
     world = LeaseWorld(binary_version=version)
     world.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (0, 0), (1, 0), (2, 0)")
     if apart:
@@ -34,43 +34,43 @@ def add(key: int) -> str:
     return f"UPDATE t SET v = v + 1 WHERE k = {key}"
 
 
-def count_losses(world: LeaseWorld, statements: Callable[[int], list[str]], nodes: int = NODES) -> int:
-    """Let all clients run their transactions at the same time, without retries."""
+def count_aborts(world: LeaseWorld, statements: Callable[[int], list[str]], nodes: int = NODES) -> int:
+    """Run all clients' transactions concurrently without retries, and return how many were aborted."""
 
     async def client(number: int, session: SimConnection) -> int:
-        losses = 0
+        aborts = 0
         for _ in range(TURNS):
             try:
                 for sql in ("BEGIN", *statements(number), "COMMIT"):
                     await session.execute(sql)
-                    await asyncio.sleep((CLIENTS - number) / 2000)  # the older are the slower
+                    await asyncio.sleep((CLIENTS - number) / 2000)  # Older transactions run slower.
             except RetryError:
-                losses += 1
+                aborts += 1
                 await session.execute("ROLLBACK")
-        return losses
+        return aborts
 
     sessions = [world.connect(1 + number % nodes) for number in range(CLIENTS)]
     return sum(map(world.finish, [world.start(client(*each)) for each in enumerate(sessions)]))
 
 
 @pytest.mark.parametrize("version", [BINARY_VERSION, Since.WOUND_AFTER_GRACE - 1])
-def test_children_that_count_themselves_in_their_parent_lose_only_in_an_older_cluster(version: int) -> None:
+def test_inserting_a_child_then_updating_its_parent_aborts_only_at_old_cluster_versions(version: int) -> None:
     world = accounts(apart=True, version=version)
     world.at(1, "CREATE TABLE child (parent INT REFERENCES t)")
-    losses = count_losses(world, lambda _: ["INSERT INTO child VALUES (1)", add(1)])
-    assert (losses == 0) == (version == BINARY_VERSION)
+    aborts = count_aborts(world, lambda _: ["INSERT INTO child VALUES (1)", add(1)])
+    assert (aborts == 0) == (version == BINARY_VERSION)
     assert world.at(2, "SELECT v, (SELECT count(*) FROM child) FROM t WHERE k = 1") == [
-        (CLIENTS * TURNS - losses,) * 2
+        (CLIENTS * TURNS - aborts,) * 2
     ]
 
 
-def test_transfers_in_the_order_of_their_keys_lose_nothing() -> None:
+def test_updates_in_key_order_cause_no_aborts() -> None:
     pairs = [(0, 1), (1, 2), (0, 2)]
-    assert count_losses(accounts(apart=True), lambda number: [add(key) for key in pairs[number % 3]]) == 0
+    assert count_aborts(accounts(apart=True), lambda number: [add(key) for key in pairs[number % 3]]) == 0
 
 
 @pytest.mark.parametrize("apart", [False, True], ids=["one range", "three ranges"])
-def test_a_deadlock_ends_however_long_the_grace_is_and_the_oldest_wins(apart: bool) -> None:
+def test_deadlock_is_broken_before_the_grace_period_ends_and_the_oldest_wins(apart: bool) -> None:
     world = accounts(apart=apart)
     sessions = [world.connect(number) for number in (1, 2, 3)]
     for key, session in enumerate(sessions):
@@ -88,17 +88,17 @@ def test_a_deadlock_ends_however_long_the_grace_is_and_the_oldest_wins(apart: bo
         world.execute(sessions[1], "COMMIT")
 
 
-def test_a_statement_whose_rows_are_updated_next_locks_them_at_once_until_that_stops() -> None:
+def test_select_takes_update_locks_only_while_it_is_usually_followed_by_an_update() -> None:
     world = accounts(apart=False)
     read = "SELECT v FROM t WHERE k = 0"
-    assert count_losses(world, lambda _: [read, add(0)], nodes=1) > 0
-    assert count_losses(world, lambda _: [read, add(0)], nodes=1) == 0
-    count_losses(world, lambda _: [read], nodes=1)
+    assert count_aborts(world, lambda _: [read, add(0)], nodes=1) > 0
+    assert count_aborts(world, lambda _: [read, add(0)], nodes=1) == 0
+    count_aborts(world, lambda _: [read], nodes=1)
     for reader in (world.connect(1), world.connect(1)):
         world.execute(reader, "SET lock_timeout = '10ms'", "BEGIN", read)
 
 
-def test_nobody_waits_out_the_grace_for_a_holder_that_has_lost_already() -> None:
+def test_grace_period_is_skipped_if_the_lock_holder_is_already_wounded() -> None:
     world = accounts(apart=True)
     hasty, patient, loser = (world.connect(number) for number in (1, 2, 3))
     world.execute(hasty, "SET deadlock_timeout = '1ms'", "BEGIN", "SELECT 1")

@@ -1,4 +1,4 @@
-"""Reads of the past at followers (G15)."""
+"""Follower reads: historical queries that are served by a replica other than the leaseholder (rule G15)."""
 
 import pytest
 
@@ -8,16 +8,19 @@ from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.sql.session.planning.planner import Planner
 
-NEW = "SELECT count(*) FROM t AS OF SYSTEM TIME {} WHERE v = 'new'"
-FOLLOWER, BOUNDED = NEW.format("follower_read_timestamp()"), NEW.format("with_max_staleness('10s')")
+COUNT_UPDATED = "SELECT count(*) FROM t AS OF SYSTEM TIME {} WHERE v = 'new'"
+FOLLOWER, BOUNDED = (
+    COUNT_UPDATED.format("follower_read_timestamp()"),
+    COUNT_UPDATED.format("with_max_staleness('10s')"),
+)
 
 
 @pytest.fixture(autouse=True)
-def versions_stay(monkeypatch):
+def disable_mvcc_gc(monkeypatch):
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
 
 
-def test_a_follower_answers_alone_once_a_read_has_woken_its_range():
+def test_isolated_follower_serves_reads_after_a_read_unquiesced_its_range():
     world = PlaceWorld(3, 2, rebalance=False)
     world.wait(8)
     reader = world.connect(3)
@@ -34,7 +37,7 @@ def test_a_follower_answers_alone_once_a_read_has_woken_its_range():
     assert world.loop.now_us - began_us < 100_000
 
 
-def test_a_node_without_a_replica_asks_the_nearest():
+def test_node_without_a_replica_reads_from_the_nearest_replica():
     world = PlaceWorld(4, localities=("site=a", "site=b", "site=c", "site=c"))
     world.wait(5)
     world.sql("UPDATE t SET v = 'new'")
@@ -45,7 +48,7 @@ def test_a_node_without_a_replica_asks_the_nearest():
     assert world.execute(reader, FOLLOWER) == [(0,)]
 
 
-def test_no_follower_shows_half_a_transaction(monkeypatch):
+def test_follower_read_never_sees_a_partial_transaction(monkeypatch):
     world = PlaceWorld(3, 2)
     world.wait(5)
     reader, handle = world.connect(3), Leaseholder.handle
@@ -67,15 +70,15 @@ def test_no_follower_shows_half_a_transaction(monkeypatch):
     assert world.finish(waiting).rows == [(100,)]
 
 
-def test_the_bound_is_kept():
+def test_historical_reads_respect_their_staleness_bound():
     world = PlaceWorld()
     world.sql("UPDATE t SET v = 'new'")
-    assert world.at(2, NEW.format("with_max_staleness(INTERVAL '1ms')")) == [(100,)]
-    assert world.refusal(NEW.format("with_max_staleness('-1s')"))[0] == "22023"
+    assert world.at(2, COUNT_UPDATED.format("with_max_staleness(INTERVAL '1ms')")) == [(100,)]
+    assert world.refusal(COUNT_UPDATED.format("with_max_staleness('-1s')"))[0] == "22023"
     assert world.sql("SELECT now() - follower_read_timestamp() BETWEEN '3s' AND '5s'") == [(True,)]
 
 
-def test_a_table_that_is_younger_than_what_is_closed_is_read_in_the_present():
+def test_bounded_staleness_read_sees_a_table_created_after_the_closed_timestamp():
     world = PlaceWorld()
     world.wait(2)
     assert world.sql(
@@ -84,21 +87,21 @@ def test_a_table_that_is_younger_than_what_is_closed_is_read_in_the_present():
 
 
 @pytest.mark.parametrize("time", ["with_max_staleness('100ms')", "'-100ms'"])
-def test_a_clock_that_is_not_trusted_chooses_no_time_relative_to_now(time):
+def test_relative_timestamps_are_refused_while_the_clock_is_untrusted(time):
     world = PlaceWorld(3)
     world.wait(5)
     world.sql("UPDATE t SET v = 'new'")
     world.wait(0.5)
     reader = world.connect(3)
-    assert world.execute(reader, NEW.format(time)) == [(100,)]
+    assert world.execute(reader, COUNT_UPDATED.format(time)) == [(100,)]
     clock = world.hosts[2].clock
     clock.lose_bound(5_000_000)
     clock.jump(-2_000_000)
     with pytest.raises(UnavailableError, match="clock"):
-        world.execute(reader, NEW.format(time))
+        world.execute(reader, COUNT_UPDATED.format(time))
 
 
-def test_the_past_shares_the_plans_of_the_present_while_the_catalog_is_the_same(monkeypatch):
+def test_historical_query_reuses_its_cached_plan_while_the_catalog_is_unchanged(monkeypatch):
     world = PlaceWorld()
     world.wait(5)
     reader = world.connect(2)

@@ -1,4 +1,4 @@
-"""A node whose disk fills up: others lead and take writes, and it can go on, or start again, when there is room."""
+"""Full disks and write stalls: leases move to other nodes, and the node recovers once space is freed."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ def leader(world: LeaseWorld) -> int:
     return next(number for number in (1, 2, 3) if any(True for _ in world.node(number).store.leaders()))
 
 
-def table() -> LeaseWorld:
+def cluster_with_table() -> LeaseWorld:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v TEXT)")
     return world
 
 
-def test_a_leader_with_a_full_disk_hands_its_leases_over_and_writes_go_on() -> None:
-    world = table()
+def test_leader_with_a_full_disk_transfers_its_leases_and_writes_continue() -> None:
+    world = cluster_with_table()
     full = leader(world)
     leave(world, full, LOG_ROOM_BYTES_MIN - 1)
     world.wait(5)
@@ -37,9 +37,9 @@ def test_a_leader_with_a_full_disk_hands_its_leases_over_and_writes_go_on() -> N
     assert world.node(full).metrics()["txndb_disk_has_room"]
 
 
-def test_writes_are_refused_where_most_replicas_have_no_room_and_reads_go_on() -> None:
-    """What was proposed would wait behind the full followers for ever, and with it the catalog's leases."""
-    world = table()
+def test_writes_fail_but_reads_continue_when_a_majority_of_disks_are_full() -> None:
+    """A proposed write would wait forever for the full followers, and would block catalog lease renewals."""
+    world = cluster_with_table()
     leads = leader(world)
     for number in (1, 2, 3):
         if number != leads:
@@ -54,8 +54,8 @@ def test_writes_are_refused_where_most_replicas_have_no_room_and_reads_go_on() -
     assert world.at(leads, "INSERT INTO t VALUES (1, 'x') RETURNING k") == [(1,)]
 
 
-def test_a_follower_keeps_enough_to_start_again_and_catches_up() -> None:
-    world = table()
+def test_full_follower_reserves_enough_space_to_restart_and_catch_up() -> None:
+    world = cluster_with_table()
     full = next(number for number in (1, 2, 3) if number != leader(world))
     leave(world, full, LOG_ROOM_BYTES_MIN // 2 - 1)
     world.wait(2)
@@ -72,13 +72,13 @@ def test_a_follower_keeps_enough_to_start_again_and_catches_up() -> None:
     assert digests[0] == digests[1] == digests[2]
 
 
-def test_p1_a_full_disk_refuses_what_fills_an_index() -> None:
+def test_p1_index_backfill_counts_as_a_write_that_a_full_disk_refuses() -> None:
     assert brings_data(IngestCommand(1, 1, Timestamp(1), [(b"\x80key", b"value")]))
 
 
 @pytest.mark.parametrize("behind", ["leader", "followers"])
-def test_writes_wait_for_engines_that_are_behind_and_reads_go_on(behind: str, monkeypatch) -> None:
-    world = table()
+def test_storage_engine_backlog_stalls_writes_but_not_reads(behind: str, monkeypatch) -> None:
+    world = cluster_with_table()
     first = leader(world)
     nodes = [world.node(n) for n in (1, 2, 3) if (n == first) == (behind == "leader")]
     connection = world.connect(first)
@@ -94,8 +94,8 @@ def test_writes_wait_for_engines_that_are_behind_and_reads_go_on(behind: str, mo
     assert world.finish(insert).tag == "INSERT 0 1"
 
 
-def test_reads_go_on_in_a_stall_that_outlasts_the_catalog_lease(monkeypatch) -> None:
-    world = table()
+def test_reads_continue_during_a_write_stall_longer_than_the_catalog_lease(monkeypatch) -> None:
+    world = cluster_with_table()
     first = leader(world)
     for number in (1, 2, 3):
         monkeypatch.setattr(world.node(number).engine, "is_behind", lambda: True)
@@ -105,9 +105,9 @@ def test_reads_go_on_in_a_stall_that_outlasts_the_catalog_lease(monkeypatch) -> 
     assert read.done() and not read.exception()
 
 
-def test_a_full_follower_takes_only_a_bounded_amount_of_statistics(monkeypatch) -> None:
+def test_full_follower_accepts_a_limited_amount_of_statistics_writes(monkeypatch) -> None:
     monkeypatch.setattr("txndb.cluster.replicas.store.LATE_STATISTICS_BYTES_MAX", 100_000)
-    world = table()
+    world = cluster_with_table()
     world.at(1, "INSERT INTO t SELECT k, repeat('x', 900) || k FROM generate_series(1, 50) k")
     leads = leader(world)
     full = next(number for number in (1, 2, 3) if number != leads)

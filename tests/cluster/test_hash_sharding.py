@@ -13,7 +13,7 @@ FILL = "INSERT INTO s SELECT 10 * i, 0 FROM generate_series(1, 60) i"
 BUCKETS = ["/s/s_pkey", "/s/s_pkey/bucket 1", "/s/s_pkey/bucket 2"]
 
 
-def starts(world):
+def range_start_keys(world):
     found = world.sql("SELECT start_key FROM txndb_internal.ranges WHERE start_key LIKE '/s/%' ORDER BY 1")
     return [key for (key,) in found]
 
@@ -23,19 +23,19 @@ def test_each_bucket_has_a_range_that_is_not_merged_away():
     world.sql("BEGIN", CREATE, "ROLLBACK")
     assert len(world.ranges()) == 1
     world.sql("BEGIN", CREATE, FILL, "COMMIT")
-    assert starts(world) == BUCKETS
+    assert range_start_keys(world) == BUCKETS
     world.sql("ALTER TABLE s SPLIT AT VALUES (300)")
-    assert starts(world) == sorted(BUCKETS + [f"/s/s_pkey/bucket {n}/300" for n in range(3)])
+    assert range_start_keys(world) == sorted(BUCKETS + [f"/s/s_pkey/bucket {n}/300" for n in range(3)])
     assert world.at(2, "SELECT id FROM s WHERE id > 280 ORDER BY id LIMIT 3") == [(290,), (300,), (310,)]
     world.sql("ALTER TABLE s UNSPLIT ALL")
     world.until(lambda: len(world.ranges()) == 4)
     world.wait(3)
-    assert starts(world) == BUCKETS
+    assert range_start_keys(world) == BUCKETS
     world.sql("TRUNCATE s", "VACUUM")
-    world.until(lambda: starts(world) == BUCKETS)
+    world.until(lambda: range_start_keys(world) == BUCKETS)
 
 
-def test_splits_that_failed_are_made_up_for(monkeypatch):
+def test_failed_bucket_splits_are_retried_by_garbage_collection(monkeypatch):
     async def fail(self, key):
         raise UnavailableError("no leader")
 
@@ -43,9 +43,9 @@ def test_splits_that_failed_are_made_up_for(monkeypatch):
     with monkeypatch.context() as patched:
         patched.setattr(SqlNode, "split", fail)
         world.sql(CREATE)
-    assert starts(world) == []
+    assert range_start_keys(world) == []
     world.hosts[0].incarnation.spawn(world.node(1).sql.collect_garbage())
-    world.until(lambda: starts(world) == BUCKETS)
+    world.until(lambda: range_start_keys(world) == BUCKETS)
 
 
 @pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
@@ -70,7 +70,7 @@ def test_the_splits_of_a_new_index_leave_no_locks_behind():
         assert len(connection.execute("SELECT FROM s FOR UPDATE SKIP LOCKED").fetchall()) == 60
 
 
-def test_a_conflict_names_the_key():
+def test_conflict_error_shows_the_key_without_its_bucket():
     world = PlaceWorld()
     world.sql(CREATE, FILL, "BEGIN", "SELECT FROM s WHERE id = 10")
     younger = world.connect(2)
@@ -81,6 +81,6 @@ def test_a_conflict_names_the_key():
     assert 'table "s" key (id)=(20)' in caught.value.detail
 
 
-def test_it_needs_cluster_version_9():
+def test_hash_sharding_requires_cluster_version_9():
     with pytest.raises(TxndbError, match="hash-sharded indexes cannot be made before"):
         LeaseWorld(binary_version=8).at(1, CREATE)

@@ -1,4 +1,4 @@
-"""What nodes say of themselves when others are gone, and how they wait for them."""
+"""Node health, waiting for peers at startup, statement traces and the slow-statement log."""
 
 import pytest
 
@@ -16,7 +16,7 @@ def logged(world, text):
     return [line for line in world.network.trace.story if " n1 " in line.replace(":", " ") and text in line]
 
 
-def test_health_follows_the_quorum(world):
+def test_health_and_metrics_report_loss_and_recovery_of_quorum(world):
     node = world.node(1)
 
     def state():
@@ -28,7 +28,7 @@ def test_health_follows_the_quorum(world):
     assert state() == ("", False, False)
     world.hosts[1].kill()
     assert state() == ("", True, False)
-    world.pause(3)  # its connections stay
+    world.pause(3)  # A paused node keeps its connections open.
     assert state() == ("the catalog's range has no quorum", True, True)
     world.resume(3)
     world.hosts[1].start()
@@ -39,7 +39,7 @@ def test_health_follows_the_quorum(world):
     assert logged(world, "leases lost: 1") and logged(world, "elections won")
 
 
-def test_a_full_disk_is_not_healthy(world):
+def test_node_with_a_full_disk_is_unhealthy(world):
     disk = world.node(1).env.log_disk
     disk.capacity_bytes -= disk.free_bytes() - 200_000
     world.wait(3)
@@ -47,7 +47,7 @@ def test_a_full_disk_is_not_healthy(world):
 
 
 @pytest.mark.parametrize("rebooted", [False, True])
-def test_after_a_full_stop_a_node_waits_as_long_as_it_takes(world, rebooted):
+def test_first_node_to_restart_keeps_waiting_for_its_peers(world, rebooted):
     for host in world.hosts:
         host.kill()
     world.hosts[0].moves += rebooted
@@ -61,7 +61,7 @@ def test_after_a_full_stop_a_node_waits_as_long_as_it_takes(world, rebooted):
     assert world.at(1, "TABLE t") == [(1, 10)]
 
 
-def test_a_trace_shows_locks_prepares_log_rounds_and_syncs(world):
+def test_trace_shows_lock_waits_replication_rounds_and_syncs(world):
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (2)", "INSERT INTO t VALUES (2, 20)")
     holder = world.connect(3)
     world.execute(holder, "BEGIN", "UPDATE t SET v = 0 WHERE k = 1")
@@ -76,11 +76,11 @@ def test_a_trace_shows_locks_prepares_log_rounds_and_syncs(world):
     assert max(float(line.split()[3]) for line in lines if line.endswith("Get lock wait")) > 400
     assert sum(line.endswith("Prepare log round") for line in lines) == 2
     assert len({line.split()[1] for line in lines if line.endswith("sync")}) >= 2
-    assert not [line for line in lines if "OnePhase" in line]  # the holder's
+    assert not [line for line in lines if "OnePhase" in line]  # The lock holder's commit is not traced.
     assert [world.node(n).store.recorder for n in (1, 2, 3)] == [None] * 3
 
 
-def test_a_slow_statement_is_one_line_without_its_constants(world):
+def test_slow_statement_is_logged_on_one_line_with_constants_redacted(world):
     world.at(1, "SELECT pg_sleep(1.5),\n'secret'")
     (line,) = logged(world, "slow statement")
     assert "pg_sleep" in line and "secret" not in line
@@ -90,7 +90,7 @@ def test_a_slow_statement_is_one_line_without_its_constants(world):
     )
 
 
-def test_rare_statements_make_room_and_costly_ones_stay():
+def test_statement_statistics_evict_cheap_entries_and_keep_costly_ones():
     statements = Statements(10**9)
     for number in range(3 * KINDS_MAX):
         statements.count(10, 100, f"TABLE t{number}", None, 1 if number else 1000, failed=False)

@@ -1,4 +1,4 @@
-"""Commits of many keys leave others alone, and come through splits between two of their steps."""
+"""Commits of many keys do not block unrelated transactions, and survive range splits between their steps."""
 
 from __future__ import annotations
 
@@ -11,10 +11,12 @@ from txndb.ranges import locks
 from txndb.txn import commit
 
 
-def test_r5_a_range_without_writes_between_two_of_a_part_bounds_nothing(
+def test_r5_commit_survives_a_split_that_leaves_a_range_without_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A part reaches from one table to another; the table between them becomes a range of its own before the bound."""
+    """One batch of writes spans tables a and z. Before the commit collects its timestamp bounds, table m between them
+    is split, which creates a range that holds none of the writes.
+    """
     monkeypatch.setattr(commit, "ENTRY_WRITES_MAX", 4)
     world = LeaseWorld()
     for table in ("a", "m", "z"):
@@ -38,11 +40,12 @@ def test_r5_a_range_without_writes_between_two_of_a_part_bounds_nothing(
 
 
 @pytest.mark.parametrize(("points_max", "is_older"), [(1_000_000, False), (100, False), (100, True)])
-def test_a_page_of_locks_covers_no_table_between_two_others(
+def test_large_commit_does_not_lock_a_table_between_the_tables_it_writes(
     monkeypatch: pytest.MonkeyPatch, points_max: int, is_older: bool
 ) -> None:
-    """While a large transaction commits, others write in a table of which it has nothing. A younger one does not wait
-    for it, and an older one, which wounds whoever is in its way, does not end it."""
+    """While a large transaction commits, another one writes to an unrelated table. If the writer is younger it must
+    not wait, and if it is older it must not wound the large transaction.
+    """
     monkeypatch.setattr(locks, "POINTS_MAX", points_max)
     world = LeaseWorld()
     for table in ("a", "m", "z"):

@@ -1,4 +1,4 @@
-"""What tools that dump and load need from a cluster: exported snapshots, disabled foreign keys, a forced DROP."""
+"""Features that dump and restore tools need: exported snapshots, disabled foreign keys and forced DROP DATABASE."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from txndb.tools.localcluster import LocalCluster
 from txndb.versions import Since
 
 EXPORT = "SELECT pg_export_snapshot()"
-FAMILY = (
+PARENT_AND_CHILD = (
     "CREATE TABLE p (id int PRIMARY KEY)",
     "CREATE TABLE c (p int REFERENCES p)",
     "INSERT INTO p VALUES (1)",
 )
 
 
-def code_of(world: LeaseWorld, connection, *statements: str) -> str:
+def sqlstate_of(world: LeaseWorld, connection, *statements: str) -> str:
     with pytest.raises(TxndbError) as raised:
         world.execute(connection, *statements)
     return raised.value.code
@@ -40,16 +40,16 @@ def test_another_node_reads_the_data_and_the_catalog_of_an_exported_snapshot() -
 
     assert world.execute(importer, *importing, "LOCK t IN ACCESS SHARE MODE NOWAIT", "TABLE t") == [(1, 10)]
     assert world.execute(exporter, "TABLE t") == [(1, 10)]
-    assert code_of(world, world.connect(3), *importing, "DELETE FROM t") == "25006"
-    assert code_of(world, world.connect(3, "other"), *importing) == "0A000"
+    assert sqlstate_of(world, world.connect(3), *importing, "DELETE FROM t") == "25006"
+    assert sqlstate_of(world, world.connect(3, "other"), *importing) == "0A000"
     world.execute(exporter, "COMMIT")
     assert world.execute(importer, "TABLE t") == [(1, 10)]
-    assert code_of(world, world.connect(3), *importing) == "22023"
+    assert sqlstate_of(world, world.connect(3), *importing) == "22023"
     world.execute(exporter, "BEGIN", *[EXPORT] * EXPORTED_SNAPSHOTS_MAX)
-    assert code_of(world, exporter, EXPORT) == "54000"
+    assert sqlstate_of(world, exporter, EXPORT) == "54000"
 
 
-def test_a_shared_snapshot_outlives_the_versions_that_are_usually_kept() -> None:
+def test_exported_snapshot_stays_readable_beyond_the_gc_ttl() -> None:
     world = leased()
     exporter, importer = world.connect(2), world.connect(3)
     [(name,)] = world.execute(exporter, "BEGIN READ ONLY", EXPORT)
@@ -59,7 +59,7 @@ def test_a_shared_snapshot_outlives_the_versions_that_are_usually_kept() -> None
     world.wait(1.2 * ttl_s)
     world.execute(importer, "BEGIN", f"SET TRANSACTION SNAPSHOT '{name}'")
     world.execute(exporter, "COMMIT")
-    world.wait(0.6 * ttl_s)  # The simulator protects versions for twice as long as it keeps them.
+    world.wait(0.6 * ttl_s)  # In the simulator, a protected timestamp lasts twice the GC TTL.
     assert world.execute(importer, "TABLE t") == [(1, 10)]
     world.execute(importer, "COMMIT")
     world.wait(ttl_s)
@@ -68,7 +68,7 @@ def test_a_shared_snapshot_outlives_the_versions_that_are_usually_kept() -> None
 
 def test_deleting_a_parent_without_checks_still_conflicts_with_a_new_child() -> None:
     world = LeaseWorld()
-    world.at(1, *FAMILY)
+    world.at(1, *PARENT_AND_CHILD)
     inserter, deleter = world.connect(1), world.connect(2)
     world.execute(inserter, "BEGIN", "INSERT INTO c VALUES (1)")
     world.execute(deleter, "SET session_replication_role = replica")
@@ -79,12 +79,12 @@ def test_deleting_a_parent_without_checks_still_conflicts_with_a_new_child() -> 
     assert world.finish(deleting).tag == "DELETE 1"
 
 
-def test_older_members_keep_foreign_keys_in_force_and_export_nothing() -> None:
+def test_old_cluster_version_cannot_disable_foreign_keys_or_export_snapshots() -> None:
     world = LeaseWorld(binary_version=Since.DISABLED_FOREIGN_KEYS - 1)
     connection = world.connect(1)
-    world.execute(connection, *FAMILY, "ALTER TABLE c DISABLE TRIGGER ALL")
-    assert code_of(world, connection, "INSERT INTO c VALUES (2)") == "23503"
-    assert code_of(world, connection, EXPORT) == "0A000"
+    world.execute(connection, *PARENT_AND_CHILD, "ALTER TABLE c DISABLE TRIGGER ALL")
+    assert sqlstate_of(world, connection, "INSERT INTO c VALUES (2)") == "23503"
+    assert sqlstate_of(world, connection, EXPORT) == "0A000"
 
 
 @pytest.mark.process

@@ -1,4 +1,4 @@
-"""Waits for locks in a cluster of three: bounded wherever the leaseholder is; no bound ends a commit that was sent."""
+"""Lock waits on three nodes: timeouts apply from every gateway, but never interrupt a commit that was sent."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from txndb.sql.session.session import Session
 
 @pytest.fixture
 def world() -> Iterator[LeaseWorld]:
-    made = LeaseWorld()
-    made.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 10)")
-    yield made
-    made.loop.dispose()
-    made.loop.close()
+    cluster = LeaseWorld()
+    cluster.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 10)")
+    yield cluster
+    cluster.loop.dispose()
+    cluster.loop.close()
 
 
-def test_lock_timeout_holds_from_every_gateway(world: LeaseWorld) -> None:
+def test_lock_timeout_applies_from_every_gateway(world: LeaseWorld) -> None:
     holder = world.connect(1)
     world.execute(holder, "BEGIN", "UPDATE t SET v = 11 WHERE k = 1")
     for n in range(1, NODES + 1):
@@ -35,7 +35,7 @@ def test_lock_timeout_holds_from_every_gateway(world: LeaseWorld) -> None:
     assert world.at(2, "SELECT v FROM t") == [(11,)]
 
 
-def test_a_wait_behind_a_live_idle_transaction_has_a_bound_by_default(world: LeaseWorld) -> None:
+def test_lock_wait_behind_an_idle_transaction_times_out_by_default(world: LeaseWorld) -> None:
     holder, waiter = world.connect(1), world.connect(3)
     waiter._timeout_us = 2 * LOCK_WAIT_US
     world.execute(holder, "BEGIN", "UPDATE t SET v = 11 WHERE k = 1")
@@ -47,8 +47,8 @@ def test_a_wait_behind_a_live_idle_transaction_has_a_bound_by_default(world: Lea
     assert world.at(2, "SELECT v FROM t") == [(11,)]
 
 
-def test_m7_a_timeout_never_ends_a_commit_that_was_sent(world: LeaseWorld) -> None:
-    """The 1PC is in the leader's log and no follower is reachable when the timeout comes: the answer waits for both."""
+def test_m7_statement_timeout_does_not_interrupt_a_commit_in_flight(world: LeaseWorld) -> None:
+    """The timeout fires while the one-phase commit is in the isolated leader's log. The reply waits for a quorum."""
     leader = next(n for n in range(1, NODES + 1) if world.node(n).store.leaders())
     session = world.connect(leader)
     world.execute(session, "SET statement_timeout = '50ms'")
@@ -61,8 +61,8 @@ def test_m7_a_timeout_never_ends_a_commit_that_was_sent(world: LeaseWorld) -> No
     assert world.at(3, "SELECT v FROM t WHERE k = 2") == [(20,)]
 
 
-def test_a_cancelled_statement_leaves_neither_its_place_in_the_queue_nor_its_lock(world: LeaseWorld) -> None:
-    """It waited for a lock when its time was over; who comes after it does not wait for what it had asked for."""
+def test_timed_out_statement_leaves_no_lock_or_queued_lock_request(world: LeaseWorld) -> None:
+    """The statement times out while it waits for a lock. A later statement must get that lock without delay."""
     for n in range(1, NODES + 1):
         holder, late, after = world.connect(1), world.connect(n), world.connect(2)
         world.execute(holder, "BEGIN", "UPDATE t SET v = 11 WHERE k = 1")
@@ -76,9 +76,11 @@ def test_a_cancelled_statement_leaves_neither_its_place_in_the_queue_nor_its_loc
 
 
 @pytest.mark.parametrize("statement", ["FETCH ALL c", "UPDATE t SET v = 0 WHERE k = 2"])
-def test_a_cursor_that_was_interrupted_is_not_at_its_end(world: LeaseWorld, statement: str) -> None:
-    """It waited for a lock when the time was over, read by a FETCH, or to its end before a write. After the savepoint
-    it seemed to have no more rows."""
+def test_interrupted_cursor_fails_instead_of_appearing_exhausted(world: LeaseWorld, statement: str) -> None:
+    """Regression test: after a timeout and ROLLBACK TO, the cursor seemed to have no more rows.
+
+    The timeout fires during a lock wait, either in FETCH or while the cursor is materialized before a write.
+    """
     holder, reader = world.connect(1), world.connect(2)
     world.execute(holder, "BEGIN", "UPDATE t SET v = 11 WHERE k = 1")
     world.execute(reader, "SET statement_timeout = '50ms'", "BEGIN", "DECLARE c CURSOR FOR SELECT v FROM t")
@@ -91,14 +93,14 @@ def test_a_cursor_that_was_interrupted_is_not_at_its_end(world: LeaseWorld, stat
         world.execute(reader, "FETCH ALL c")
 
 
-def test_a_portal_that_was_interrupted_is_not_at_its_end(world: LeaseWorld) -> None:
+def test_interrupted_portal_fails_instead_of_appearing_exhausted(world: LeaseWorld) -> None:
     holder, reader = world.connect(1), world.connect(2)
     world.execute(holder, "BEGIN", "UPDATE t SET v = 11 WHERE k = 1")
     world.execute(reader, "SET statement_timeout = '50ms'", "BEGIN")
     session = reader._session
     assert isinstance(session, Session)
     world.run(session.prepare("p", "SELECT v FROM t"))
-    session.bind("p", "p")  # before the savepoint, whose rollback would end it
+    session.bind("p", "p")  # Bind before the savepoint, so that ROLLBACK TO keeps the portal.
     world.execute(reader, "SAVEPOINT s")
     with pytest.raises(QueryCanceledError):
         world.run(session.run_portal("p", 1))
@@ -109,10 +111,8 @@ def test_a_portal_that_was_interrupted_is_not_at_its_end(world: LeaseWorld) -> N
 
 
 @pytest.mark.parametrize("savepoint", [False, True])
-def test_a_timeout_is_answered_in_time_by_a_node_cut_off_from_its_locks(
-    world: LeaseWorld, savepoint: bool
-) -> None:
-    """Whether they are still held nobody can tell it, and the error says nothing of what was read (K4)."""
+def test_isolated_gateway_reports_a_statement_timeout_promptly(world: LeaseWorld, savepoint: bool) -> None:
+    """The gateway cannot verify its locks, and need not, because a timeout reveals nothing about the data (K4)."""
     leader = next(n for n in range(1, NODES + 1) if world.node(n).store.leaders())
     gateway = leader % NODES + 1
     session = world.connect(gateway)

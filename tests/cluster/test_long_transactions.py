@@ -1,4 +1,4 @@
-"""A transaction that lasts longer than outcomes are kept (rule M6)."""
+"""Transactions that outlast a catalog lease or the retention period (TTL) of commit outcomes (rule M6)."""
 
 from __future__ import annotations
 
@@ -22,34 +22,34 @@ def world() -> LeaseWorld:
     return world
 
 
-def test_M6_a_transaction_commits_long_after_outcomes_of_its_age_are_collected(world: LeaseWorld) -> None:
-    """It holds locks where it commits, which keeps them there."""
+def test_M6_transaction_older_than_the_outcome_ttl_can_commit(world: LeaseWorld) -> None:
+    """The transaction's locks keep its range from garbage-collecting outcomes of the same age."""
     connection = world.connect(2)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 7 WHERE k = 1")
-    pass_outcomes(world, 2)
+    wait_outcome_ttls(world, 2)
     world.execute(connection, "COMMIT")
     assert world.at(1, "SELECT v FROM t WHERE k = 1") == [(7,)]
 
 
-def test_M6_a_transaction_too_old_to_commit_hears_that_for_certain(world: LeaseWorld) -> None:
+def test_M6_transaction_too_old_to_commit_gets_a_retry_error(world: LeaseWorld) -> None:
     connection = world.connect(2)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 7 WHERE k = 1")
-    pass_outcomes(world, OUTCOME_TTLS_MAX + 1)
+    wait_outcome_ttls(world, OUTCOME_TTLS_MAX + 1)
     with pytest.raises(RetryError) as caught:
         world.execute(connection, "COMMIT")
     assert caught.value.detail == "Reason: it lasted longer than outcomes are kept."
     assert world.at(1, "SELECT v FROM t WHERE k = 1") == [(0,)]
 
 
-def pass_outcomes(world: LeaseWorld, times: int) -> None:
-    """Let so many times pass as outcomes are kept."""
+def wait_outcome_ttls(world: LeaseWorld, times: int) -> None:
+    """Advance virtual time by `times` retention periods of commit outcomes."""
     ttl_us = world.node(1).options.outcome_ttl_us
     for _ in range(times):
         world.run(asyncio.sleep(ttl_us / 1e6), bound_s=ttl_us / 1e6 + 1)
 
 
-def test_K5_a_node_that_did_not_run_for_a_while_drops_nothing_of_its_own() -> None:
-    """A suspended machine has heard no gateway, and asked none: here it is one."""
+def test_K5_resumed_node_does_not_abort_its_own_transactions() -> None:
+    """After a pause, every gateway seems to have been silent. The node must not conclude that it is dead itself."""
     world = LeaseWorld(started=1)
     session = world.connect(1)
     world.execute(session, "CREATE TABLE t (k int PRIMARY KEY)", "BEGIN", "INSERT INTO t VALUES (1)")
@@ -62,10 +62,10 @@ def test_K5_a_node_that_did_not_run_for_a_while_drops_nothing_of_its_own() -> No
     assert world.at(1, "SELECT k FROM t") == [(1,)]
 
 
-def test_D3_a_commit_outlasts_catalog_leases_and_its_rows_are_read_meanwhile(
+def test_D3_slow_commit_outlasts_a_catalog_lease_without_blocking_readers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """M3: a reader waits for a moment, not for the whole commit."""
+    """A reader waits only briefly, not for the whole commit (rule M3)."""
     monkeypatch.setattr(commit, "ENTRY_WRITES_MAX", 1)
     world = LeaseWorld()
     world.at(

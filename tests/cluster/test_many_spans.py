@@ -1,4 +1,4 @@
-"""A scan of many spans returns and locks what a scan of each would, with fewer requests."""
+"""A multi-span scan returns and locks the same keys as separate scans, with fewer requests."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def _flat(batches):
 
 
 @pytest.mark.parametrize("version", [5, BINARY_VERSION])
-def test_the_pairs_and_locks_are_those_of_single_scans(version, monkeypatch):
+def test_multi_span_scan_returns_and_locks_the_same_keys_as_separate_scans(version, monkeypatch):
     world, rng = _world(version), random.Random(1)
     monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", 7)
 
@@ -73,21 +73,23 @@ def test_the_pairs_and_locks_are_those_of_single_scans(version, monkeypatch):
 
 
 @pytest.mark.parametrize(("version", "requests"), [(5, 30), (BINARY_VERSION, 3)])
-def test_each_range_gets_one_request_once_all_members_know_it(version, requests, monkeypatch):
+def test_multi_span_scan_sends_one_request_per_range_if_the_cluster_version_allows(
+    version, requests, monkeypatch
+):
     world, seen = _world(version), []
     spans = [(key(start), key(start + 2)) for start in range(0, 300, 10)]
     view = SnapshotReads(world.node(2), None)
-    world.run(_flat(view.scan_spans(spans, ScanOptions())))  # this finds the ranges
+    world.run(_flat(view.scan_spans(spans, ScanOptions())))  # Fill the range cache.
     handle = Leaseholder.handle
     monkeypatch.setattr(Leaseholder, "handle", lambda *args: seen.append(args[1]) or handle(*args))
     assert len(world.run(_flat(view.scan_spans(spans, ScanOptions())))) == 30
     assert sum(isinstance(one, api.SnapshotScan) and one.start >= key(0) for one in seen) == requests
 
 
-def test_an_empty_later_span_blocks_a_writer():
+def test_multi_span_scan_locks_empty_spans_but_not_the_gaps_between_them():
     world = _world()
 
-    async def story():
+    async def scenario():
         reader = Transaction(world.node(2), None)
         assert not await _flat(reader.scan_spans([(key(1), key(2)), (key(11), key(12))], ScanOptions()))
         writer = Transaction(world.node(2), None)
@@ -96,14 +98,14 @@ def test_an_empty_later_span_blocks_a_writer():
         with pytest.raises(LockTimeoutError):
             await writer.lock([key(11)])
 
-    world.run(story())
+    world.run(scenario())
 
 
 def test_a_long_scan_that_reads_ahead_survives_a_split(monkeypatch):
     world = _world()
     monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", 7)
 
-    async def story():
+    async def scenario():
         keys = []
         async for page in SnapshotReads(world.node(3), None).scan(key(0), key(300)):
             if not keys:
@@ -111,7 +113,7 @@ def test_a_long_scan_that_reads_ahead_survives_a_split(monkeypatch):
             keys += [one for one, _ in page]
         return keys
 
-    assert world.run(story()) == [key(number) for number in range(0, 300, 2)]
+    assert world.run(scenario()) == [key(number) for number in range(0, 300, 2)]
 
 
 def test_the_default_of_an_added_column_is_not_sent_once_for_each_row(monkeypatch):
@@ -131,7 +133,7 @@ def test_the_default_of_an_added_column_is_not_sent_once_for_each_row(monkeypatc
     assert max(sizes) < SCAN_PAGE_BYTES_MAX
 
 
-def test_long_keys_count_towards_what_is_read_ahead():
+def test_key_bytes_count_towards_the_read_ahead_limit():
     async def read(start, end):
         return api.Rows(b"", [(bytes(SCAN_PAGE_BYTES_MAX // 2), b"")], 0, start + b"\0")
 

@@ -1,4 +1,4 @@
-"""A node's tasks: errors that end one, which of them end the node (rule P1), and the node's end."""
+"""A node's background tasks: which errors are fatal to the node (rule P1), and shutdown."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from txndb.ranges.api import TxnMeta
 from txndb.ranges.state import ListingPrepareRecord, PreparedAttempt
 
 
-def end_a_task(error: Exception) -> StoreWorld:
+def run_failing_task(error: Exception) -> StoreWorld:
     world = StoreWorld(descriptor(1, b"a", b"z"))
     world.transport = cast(Any, None)
     node = node_over(world)
@@ -39,27 +39,27 @@ def end_a_task(error: Exception) -> StoreWorld:
 
 
 @pytest.mark.parametrize("kind", [StoreError, CorruptionError, InternalError])
-def test_P1_a_task_that_meets_a_failed_store_ends_the_node(kind: type[TxndbError]) -> None:
-    """Its step ended half-way: going on, the node would serve what is neither the one state nor the other."""
+def test_P1_storage_or_internal_error_in_a_task_stops_the_node(kind: type[TxndbError]) -> None:
+    """The task stopped halfway through a change, so the node could otherwise serve inconsistent state."""
     error = kind("it does not read what it wrote")
-    assert end_a_task(error).failures == [error]
+    assert run_failing_task(error).failures == [error]
 
 
 @pytest.mark.parametrize("kind", [StoreError, CorruptionError, InternalError])
-def test_what_a_peer_answers_ends_no_node_but_its_own(kind: type[TxndbError]) -> None:
-    """A peer whose disk fails, or that is of another cluster, says so in the same words."""
-    world = end_a_task(from_wire(to_wire(kind("mine is broken"))))
+def test_error_received_from_a_peer_does_not_stop_the_node(kind: type[TxndbError]) -> None:
+    """A peer with a failed disk, or from another cluster, replies with error types that are fatal if raised locally."""
+    world = run_failing_task(from_wire(to_wire(kind("mine is broken"))))
     assert not world.failures and "some work: mine is broken" in world.story
 
 
 @pytest.mark.parametrize("kind", [UnavailableError, DiskFullError])
-def test_a_refusal_ends_the_task_only(kind: type[TxndbError]) -> None:
-    world = end_a_task(kind("not now"))
+def test_transient_error_ends_the_task_but_not_the_node(kind: type[TxndbError]) -> None:
+    world = run_failing_task(kind("not now"))
     assert not world.failures and "some work: not now" in world.story
 
 
-def test_M7_a_split_between_a_recovery_and_its_first_step_ends_no_node() -> None:
-    """It takes the keys of its right half from the very record."""
+def test_M7_split_just_before_transaction_recovery_runs_does_not_stop_the_node() -> None:
+    """A split removes the keys of its right half from the same prepare record that the recovery refers to."""
     txn = TxnMeta(AttemptId(bytes(16)), Timestamp(1), bytes(16), NodeId(9), 1)
     record = PreparedAttempt(ListingPrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
     record.add(0, [(b"b", b"1")])
@@ -82,9 +82,12 @@ def test_M7_a_split_between_a_recovery_and_its_first_step_ends_no_node() -> None
     assert not world.failures and node.background_tasks._recovering
 
 
-def test_a_node_closes_while_the_last_of_its_tasks_ends() -> None:
-    """From Python 3.12 on, waiting for tasks that have ended lets nothing else run: what counts them must not rely on
-    that. One graceful stop in twenty went on for ever."""
+def test_close_does_not_hang_on_a_task_that_just_finished() -> None:
+    """Regression test: one graceful stop in twenty hung.
+
+    Since Python 3.12, awaiting finished tasks does not yield to the event loop, so `close()` cannot rely on their
+    callbacks to remove them from its set of tasks.
+    """
     world = StoreWorld(descriptor(1, b"a", b"z"))
     world.transport = cast(Any, None)
     node = node_over(world)
@@ -94,7 +97,7 @@ def test_a_node_closes_while_the_last_of_its_tasks_ends() -> None:
 
     async def close() -> None:
         node.spawn(work(), "some work")
-        await asyncio.sleep(0)  # it has ended, and nobody was told
+        await asyncio.sleep(0)  # The task has finished, but its callback has not run.
         assert node._tasks
         await node.close()
 

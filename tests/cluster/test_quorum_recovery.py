@@ -1,4 +1,4 @@
-"""What a recovery tells, and what it must not lead to (G13)."""
+"""Loss-of-quorum recovery (rule G13): it reports the affected ranges, and ids are never reused afterwards."""
 
 import pytest
 
@@ -9,7 +9,7 @@ from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter
 from txndb.storage import mvcc
 
 
-def lose_the_count(world, key):
+def delete_id_counter(world, key):
     async def lose():
         txn = world.node(1).begin()
         txn.delete(key)
@@ -19,24 +19,24 @@ def lose_the_count(world, key):
 
 
 @pytest.mark.parametrize("merged", [False, True], ids=["living", "merged"])
-def test_no_range_id_is_used_again(merged):
+def test_range_ids_are_not_reused_after_their_counter_is_lost(merged):
     world = PlaceWorld(3, 2, range_merge_after=1)
     world.sql(*["ALTER TABLE t UNSPLIT ALL"] * merged)
     world.until(lambda: len(world.ranges()) == 2 - merged)
-    lose_the_count(world, NEXT_RANGE_KEY)
+    delete_id_counter(world, NEXT_RANGE_KEY)
     world.sql("ALTER TABLE t SPLIT AT VALUES (25)")
     assert world.ranges()[1].range_id == 3
     world.must_be_sound()
 
 
-def test_no_node_id_is_used_again():
+def test_node_ids_are_not_reused_after_their_counter_is_lost():
     world = PlaceWorld(spare=1)
-    lose_the_count(world, NEXT_NODE_KEY)
+    delete_id_counter(world, NEXT_NODE_KEY)
     world.join(4)
     assert world.node(4).node == 4
 
 
-def test_a_range_whose_replica_here_is_uninitialized_is_named():
+def test_recovery_reports_ranges_whose_local_replica_is_uninitialized():
     world = PlaceWorld(3, 2)
     node = world.node(3)
     world.until(lambda: not world.node(1).background_tasks.index.due, 3)
@@ -49,7 +49,7 @@ def test_a_range_whose_replica_here_is_uninitialized_is_named():
     assert [one.range_id for one in recovery.ranges_without_state()] == [2]
 
 
-def test_no_object_id_or_hidden_key_is_used_again():
+def test_recovery_advances_the_object_id_and_row_id_counters():
     world = PlaceWorld(3, 2)
     world.isolate(3)
     world.sql("CREATE TABLE unheard_of (a INT)", "INSERT INTO unheard_of VALUES (1)")

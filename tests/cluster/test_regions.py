@@ -7,7 +7,7 @@ from txndb.limits import CATALOG_LEASE_US
 from txndb.sim.machine.network import NetworkOptions
 
 ONE_WAY_US = ((0, 30_000, 40_000), (30_000, 0, 65_000), (40_000, 65_000, 0))
-"""Node 1 leads the catalog, and node 3 the table. Their round trip is 80 ms."""
+"""Latencies between regions. The round trip from node 1 (leads the catalog) to 3 (leads the table) is 80 ms."""
 LOCAL_MS = 9
 """Disks and links within a region take less than this for any statement."""
 UPDATE = "UPDATE t SET v = v + 1 WHERE k = 1"
@@ -20,7 +20,7 @@ def as_in_production(monkeypatch):
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
 
 
-def regional(nodes=3):
+def multi_region_cluster(nodes=3):
     world = LeaseWorld(started=nodes, machines=nodes, network=NetworkOptions(regions_us=ONE_WAY_US))
     world.at(
         1,
@@ -33,7 +33,7 @@ def regional(nodes=3):
     return world
 
 
-def wide_ms(world, session, *statements):
+def cross_region_ms(world, session, *statements):
     """Return how long statements take, rounded down to the tens of milliseconds in which round trips are given."""
 
     async def timed():
@@ -62,28 +62,28 @@ def wide_ms(world, session, *statements):
         (2, ["SELECT v FROM t AS OF SYSTEM TIME with_max_staleness('10s')"], 0),
     ],
 )
-def test_round_trips(node, statements, expected_ms):
-    """The statements come at intervals that outlast a catalog lease in all, and the quiescence of a near quorum."""
-    world = regional()
+def test_statements_take_the_expected_cross_region_round_trips(node, statements, expected_ms):
+    """The pauses are long enough for ranges to quiesce, and add up to more than a catalog lease."""
+    world = multi_region_cluster()
     session = world.connect(node)
     world.execute(session, UPDATE, *statements)
     for pause_s in (1.5, 0, 0.3, 5, 5, 5):
         world.wait(pause_s)
-        assert wide_ms(world, session, *statements) == expected_ms
+        assert cross_region_ms(world, session, *statements) == expected_ms
 
 
-def test_a_serial_key_costs_no_further_round_trip_within_a_block():
-    world = regional()
+def test_nextval_from_a_cached_block_adds_no_round_trip():
+    world = multi_region_cluster()
     world.at(1, "CREATE SEQUENCE s START 2")
     session, insert = world.connect(3), "INSERT INTO t (k) VALUES (nextval('s'))"
     world.execute(session, insert, insert)
     for _ in range(12):
         world.wait(0.4)
-        assert wide_ms(world, session, insert) == 80
+        assert cross_region_ms(world, session, insert) == 80
 
 
-def test_a_region_is_lost_with_both_its_nodes():
-    world = regional(nodes=6)
+def test_cluster_survives_losing_both_nodes_of_a_region():
+    world = multi_region_cluster(nodes=6)
     for one in world.node(1).descriptors():
         assert sorted((node - 1) % 3 for node in one.sure_nodes()) == [0, 1, 2]
     session = world.connect(2)

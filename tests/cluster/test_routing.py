@@ -1,4 +1,4 @@
-"""Finding ranges when what a node remembers of them is out of date."""
+"""Routing requests when a node's range cache is stale."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.txn.routing import RangeCache
 
 
-def test_a_node_that_knows_only_a_lost_replica_of_range_1_asks_the_others() -> None:
-    """It joined when node 1 held range 1 alone, heard of no change since, and node 1 is gone for good."""
+def test_node_finds_range_1_through_peers_when_its_only_cached_replica_is_dead() -> None:
+    """The node's cache dates from when node 1 had the only replica of range 1, and node 1 is permanently down."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     world.hosts[0].kill()

@@ -1,4 +1,4 @@
-"""The background renewal of a sequence's lease never keeps a block alive beyond a setval()."""
+"""Background renewal of a sequence lease never keeps a cached block of values in use after setval()."""
 
 import pytest
 
@@ -6,7 +6,7 @@ from tests.support.cluster.lease_world import LeaseWorld
 
 
 @pytest.mark.parametrize("pause_s", [0.0, 0.4, 0.8])
-def test_a_node_that_misses_the_recall_stops_using_its_block(pause_s, monkeypatch):
+def test_node_that_misses_the_setval_notice_stops_using_its_cached_values(pause_s, monkeypatch):
     async def unanswered(node, question):
         return None
 

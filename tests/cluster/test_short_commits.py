@@ -45,7 +45,7 @@ class Cluster(LeaseWorld):
 
         sender.send = watched
 
-    def writing(self, *keys: bytes, read: tuple[bytes, ...] = ()) -> Txn:
+    def begin_with_writes(self, *keys: bytes, read: tuple[bytes, ...] = ()) -> Txn:
         txn = self.node(2).begin()
         self.run(txn.get(read, Lock.EXCLUSIVE))
         for key in keys:
@@ -55,21 +55,21 @@ class Cluster(LeaseWorld):
     def read(self, number: int = 3) -> list[bytes | None]:
         return self.run(self.node(number).snapshot().get([A, B, Y, Z]))
 
-    def assert_at_rest(self) -> None:
+    def assert_nothing_pending(self) -> None:
         self.wait(0.5)
         assert [self.node(number).pending() for number in (1, 2, 3)] == [[], [], []]
 
 
 @pytest.fixture
 def world() -> Iterator[Cluster]:
-    made = Cluster()
-    yield made
-    made.loop.dispose()
-    made.loop.close()
+    cluster = Cluster()
+    yield cluster
+    cluster.loop.dispose()
+    cluster.loop.close()
 
 
 def test_an_insert_into_one_range_is_one_request(world: Cluster) -> None:
-    txn = world.writing(A, B)
+    txn = world.begin_with_writes(A, B)
     txn.expect_absent([A])
     world.run(txn.commit())
     assert world.sent == ["OnePhase"]
@@ -77,14 +77,14 @@ def test_an_insert_into_one_range_is_one_request(world: Cluster) -> None:
 
 
 @pytest.mark.parametrize("written", [(A, B), (A, Y), (B,), ()], ids=["1PC", "2PC", "unwritten", "no write"])
-def test_a_key_that_exists_fails_the_whole_commit(world: Cluster, written: tuple[bytes, ...]) -> None:
-    world.run(world.writing(A).commit())
-    txn = world.writing(*written)
+def test_duplicate_key_fails_the_whole_commit(world: Cluster, written: tuple[bytes, ...]) -> None:
+    world.run(world.begin_with_writes(A).commit())
+    txn = world.begin_with_writes(*written)
     txn.expect_absent([A])
     with pytest.raises(KeyExistsError):
         world.run(txn.commit())
     assert world.read() == [b"1", None, None, None]
-    world.assert_at_rest()
+    world.assert_nothing_pending()
 
 
 @pytest.mark.parametrize(
@@ -92,12 +92,12 @@ def test_a_key_that_exists_fails_the_whole_commit(world: Cluster, written: tuple
     [((), (Z,)), ((Y,), (Y, Z)), ((A,), (A, Z)), ((A, B), (A, Z))],
     ids=["no locks", "1PC", "parallel", "validated"],
 )
-def test_a_busy_key_is_waited_for_with_all_locks_held_and_nothing_prepared(
+def test_commit_waiting_for_a_locked_key_keeps_its_locks_and_prepares_nothing(
     world: Cluster, read: tuple[bytes, ...], written: tuple[bytes, ...]
 ) -> None:
     holder = world.node(3).begin()
     world.run(holder.get([Z]))
-    committing = world.start(world.writing(*written, read=read).commit())
+    committing = world.start(world.begin_with_writes(*written, read=read).commit())
     world.wait(4)
     assert not committing.done()
     assert world.read() == [None] * 4
@@ -107,21 +107,23 @@ def test_a_busy_key_is_waited_for_with_all_locks_held_and_nothing_prepared(
     world.run(holder.rollback())
     world.finish(committing)
     assert world.read() == [b"1" if key in written else None for key in (A, B, Y, Z)]
-    world.assert_at_rest()
+    world.assert_nothing_pending()
 
 
-def test_M8_the_client_waits_for_the_prepares_only_and_commits_share_the_rest(world: Cluster) -> None:
-    transfers = [world.writing(A, Y), world.writing(B, Z)]
+def test_M8_parallel_commits_prepare_separately_and_batch_their_cleanup(world: Cluster) -> None:
+    transfers = [world.begin_with_writes(A, Y), world.begin_with_writes(B, Z)]
     for committing in [world.start(txn.commit()) for txn in transfers]:
         world.finish(committing)
-    world.assert_at_rest()
+    world.assert_nothing_pending()
     assert world.sent == ["Prepare"] * 4 + ["Settle"] * 2 + ["ForgetMany"]
     assert world.read() == [b"1"] * 4
 
 
-def test_M8_an_acknowledged_commit_survives_its_gateway_without_a_decision(world: Cluster) -> None:
+def test_M8_acknowledged_commit_survives_a_gateway_crash_before_the_decision_is_recorded(
+    world: Cluster,
+) -> None:
     world.held_back = (api.Settle, A)
-    at = world.run(world.writing(A, Y).commit())
+    at = world.run(world.begin_with_writes(A, Y).commit())
     assert world.sent == ["Prepare", "Prepare", "Settle"]
     world.restart(2)
     assert world.read() == [b"1", None, b"1", None]
@@ -132,7 +134,7 @@ def test_M8_an_acknowledged_commit_survives_its_gateway_without_a_decision(world
 @pytest.mark.parametrize("missing", [A, Y], ids=["the anchor", "another"])
 def test_M8_a_gateway_that_dies_between_its_prepares_commits_nothing(world: Cluster, missing: bytes) -> None:
     world.held_back = (api.Prepare, missing)
-    committing = world.start(world.writing(A, Y).commit())
+    committing = world.start(world.begin_with_writes(A, Y).commit())
     world.wait(0.5)
     assert not committing.done()
     world.restart(2)
@@ -141,13 +143,13 @@ def test_M8_a_gateway_that_dies_between_its_prepares_commits_nothing(world: Clus
 
 def test_M8_a_cancel_between_the_prepares_is_reported_only_when_the_abort_is_recorded(world: Cluster) -> None:
     world.held_back = (api.Prepare, Y)
-    txn = world.writing(A, Y)
+    txn = world.begin_with_writes(A, Y)
     committing = world.start(txn.commit())
     world.wait(0.5)
     assert txn.sealed
     committing.add_done_callback(lambda _: world.sent.append("answer"))
     committing.cancel()
-    world.assert_at_rest()
+    world.assert_nothing_pending()
     assert committing.cancelled()
     assert world.sent[:3] == ["Prepare", "Prepare", "Recover"] and "answer" in world.sent[3:]
     assert world.read() == [None] * 4
@@ -155,7 +157,7 @@ def test_M8_a_cancel_between_the_prepares_is_reported_only_when_the_abort_is_rec
 
 @pytest.mark.parametrize("written", [(A,), (A, Y)], ids=["1PC", "parallel"])
 @pytest.mark.parametrize("leads", [False, True], ids=["follower", "quiesced leader"])
-def test_M7_a_commit_that_no_leader_has_taken_fails_definitely(
+def test_M7_commit_that_no_leader_accepted_fails_unambiguously(
     world: Cluster, written: tuple[bytes, ...], leads: bool
 ) -> None:
     survivor = world.node(1 if leads else 2)
@@ -176,8 +178,10 @@ def test_M7_a_commit_that_no_leader_has_taken_fails_definitely(
         world.run(txn.commit())
 
 
-def test_M7_a_commit_that_a_leader_takes_after_its_quorum_is_lost_may_still_happen(world: Cluster) -> None:
-    """The leader's lease outlasts its followers, so it proposes the write. To report a failure would be wrong."""
+def test_M7_commit_proposed_after_quorum_loss_has_an_unknown_outcome(world: Cluster) -> None:
+    """The leader still has its lease, so it proposes the write, which may commit later. Reporting a failure would be
+    wrong.
+    """
     leader = world.node(1)
     for number in (2, 3):
         world.hosts[number - 1].kill()
@@ -194,10 +198,10 @@ def test_M7_a_commit_that_a_leader_takes_after_its_quorum_is_lost_may_still_happ
 @pytest.mark.parametrize(
     "step", [api.TransferLocks, api.Recover, api.Release], ids=lambda step: step.__name__
 )
-def test_K2_a_successor_gets_the_locks_that_a_split_has_taken_away(world: Cluster, step: type) -> None:
+def test_K2_lock_transfer_to_a_successor_survives_a_split(world: Cluster, step: type) -> None:
     holder = world.node(3).begin()
     world.run(holder.get([Z]))
-    txn = world.writing(Z, read=(A, B))
+    txn = world.begin_with_writes(Z, read=(A, B))
     sender: Any = world.node(2).sender
     send, steps = sender.send, [step]
 
@@ -213,11 +217,11 @@ def test_K2_a_successor_gets_the_locks_that_a_split_has_taken_away(world: Cluste
     assert not steps and not committing.done()
     world.run(holder.rollback())
     world.finish(committing)
-    world.assert_at_rest()
+    world.assert_nothing_pending()
 
 
 @pytest.mark.parametrize("exists", [False, True], ids=["busy", "exists"])
-def test_K2_a_refusal_is_not_final_if_another_copy_has_committed(world: Cluster, exists: bool) -> None:
+def test_K2_declined_commit_succeeds_if_a_duplicate_request_committed(world: Cluster, exists: bool) -> None:
     sender: Any = world.node(2).sender
     send = sender.send
 
@@ -226,7 +230,7 @@ def test_K2_a_refusal_is_not_final_if_another_copy_has_committed(world: Cluster,
         return api.Declined(exists) if isinstance(request, api.OnePhase) else answer
 
     sender.send = declining
-    txn = world.writing(A)
+    txn = world.begin_with_writes(A)
     txn.expect_absent([A])
     world.run(txn.commit())
     assert world.sent == ["OnePhase", "Recover"]
@@ -234,7 +238,7 @@ def test_K2_a_refusal_is_not_final_if_another_copy_has_committed(world: Cluster,
 
 def test_M8_a_historical_read_waits_for_a_commit_that_is_only_prepared(world: Cluster) -> None:
     world.held_back = (api.Settle, A)
-    txn, follower = world.writing(A, Y), world.node(3)
+    txn, follower = world.begin_with_writes(A, Y), world.node(3)
     at = world.run(txn.commit())
     world.start(follower.snapshot(at).get([Z]))
     (state,) = [
@@ -263,9 +267,9 @@ def merge(world: Cluster) -> None:
         cache.insert(descriptor)
 
 
-def test_M8_a_fence_outlives_a_merge() -> None:
+def test_M8_recovery_fence_still_rejects_a_late_prepare_after_a_merge() -> None:
     world = Cluster(Policy(settings=ClusterSettings(range_merge_after=1)))
-    txn, sender = world.writing(A, Y), world.node(3).sender
+    txn, sender = world.begin_with_writes(A, Y), world.node(3).sender
     assert world.run(recovery.fence(sender, txn.attempt, [Y], sender.deadline_us())) is None
     merge(world)
     meta = txn.meta  # type: ignore[attr-defined]
@@ -276,8 +280,8 @@ def test_M8_a_fence_outlives_a_merge() -> None:
 def test_M8_a_gateway_that_has_missed_a_merge_commits_at_one_timestamp() -> None:
     world = Cluster(Policy(settings=ClusterSettings(range_merge_after=1)))
     merge(world)
-    at = world.run(world.writing(A, Y).commit())
+    at = world.run(world.begin_with_writes(A, Y).commit())
     assert world.sent.count("Prepare") > 1
     for moment, value in ((at, b"1"), (at - 1, None)):
         assert world.run(world.node(3).snapshot(moment).get([A, Y])) == [value] * 2  # type: ignore[arg-type]
-    world.assert_at_rest()
+    world.assert_nothing_pending()

@@ -1,4 +1,4 @@
-"""Autocommit statements that arrive at one gateway together (rules B1 to B4), in a simulated cluster of three."""
+"""Batching of autocommit statements that reach a gateway together (rules B1 to B4), on three simulated nodes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ INSERT = "INSERT INTO t (k, name, v, parent) VALUES ({}, '{}', {}, {}) RETURNING
 READ = "SELECT v FROM t WHERE k = {}"
 
 
-class Crowd:
+class Clients:
     """Sessions at one gateway that send their statements at the same moment."""
 
     def __init__(self):
@@ -68,31 +68,31 @@ class Crowd:
 
 
 @pytest.fixture
-def crowd():
-    return Crowd()
+def clients():
+    return Clients()
 
 
-def test_statements_share_one_log_entry_and_see_each_other(crowd):
-    store = crowd.world.node(1).store
+def test_batched_statements_share_one_log_entry_and_see_earlier_writes(clients):
+    store = clients.world.node(1).store
     before = store.applied_count
-    assert crowd.together(*[ADD.format(1)] * 5, INSERT.format(3, "c", 7, 2), ADD.format(9)) == [
+    assert clients.together(*[ADD.format(1)] * 5, INSERT.format(3, "c", 7, 2), ADD.format(9)) == [
         *(1, 2, 3, 4, 5),
         3,
         "UPDATE 0",
     ]
-    crowd.world.wait(0.01)
+    clients.world.wait(0.01)
     assert store.applied_count - before == 1
-    crowd.warm("SELECT v FROM t WHERE name = ''")
-    assert crowd.together(READ.format(1), "SELECT v FROM t WHERE name = 'c'", READ.format(4)) == [
+    clients.warm("SELECT v FROM t WHERE name = ''")
+    assert clients.together(READ.format(1), "SELECT v FROM t WHERE name = 'c'", READ.format(4)) == [
         5,
         7,
         "SELECT 0",
     ]
 
 
-def test_b3_a_member_that_fails_writes_nothing_and_fails_no_other(crowd):
-    crowd.warm("UPDATE t SET v = v - 1 WHERE k = 0")
-    outcomes = crowd.together(
+def test_b3_failed_statement_writes_nothing_and_does_not_fail_its_batch(clients):
+    clients.warm("UPDATE t SET v = v - 1 WHERE k = 0")
+    outcomes = clients.together(
         INSERT.format(3, "c", 0, 1),
         INSERT.format(4, "c", 0, 1),
         INSERT.format(5, "e", 0, 9),
@@ -100,9 +100,9 @@ def test_b3_a_member_that_fails_writes_nothing_and_fails_no_other(crowd):
         "UPDATE t SET v = v - 1 WHERE k = 2",
         INSERT.format(6, "g", 0, 2),
     )
-    # The duplicate of a stored key aborted the first try. The second drew the same serial values.
+    # The duplicate of an existing key aborted the first attempt. The retry reused the same serial values.
     assert outcomes == [3, "23505", "23503", "23505", "23514", 7]
-    assert crowd.world.at(1, "SELECT k, name FROM t ORDER BY name") == [
+    assert clients.world.at(1, "SELECT k, name FROM t ORDER BY name") == [
         (1, "a"),
         (2, "b"),
         (3, "c"),
@@ -110,55 +110,55 @@ def test_b3_a_member_that_fails_writes_nothing_and_fails_no_other(crowd):
     ]
 
 
-def test_b2_a_member_starts_again_when_another_changes_what_it_has_read(crowd):
+def test_b2_statement_is_rerun_when_another_in_its_batch_changes_a_row_it_read(clients):
     move = "UPDATE t SET v = v + 1, parent = 3 - parent WHERE k = {} RETURNING v"
-    crowd.warm(move.format(0))
-    assert sorted(crowd.together(move.format(1), move.format(1), ADD.format(1))) == [1, 2, 3]
-    assert crowd.world.at(1, "SELECT k, parent FROM t WHERE v = 3") == [(1, 1)]
+    clients.warm(move.format(0))
+    assert sorted(clients.together(move.format(1), move.format(1), ADD.format(1))) == [1, 2, 3]
+    assert clients.world.at(1, "SELECT k, parent FROM t WHERE v = 3") == [(1, 1)]
 
 
-def test_b3_members_that_want_a_busy_lock_queue_as_a_batch_of_their_own(crowd):
-    holder, before = crowd.hold(ADD.format(1)), crowd.counts()
-    *waiting, free = crowd.start(ADD.format(1), ADD.format(1), ADD.format(1), ADD.format(2))
-    assert crowd.outcome(free) == 1
+def test_b3_statements_blocked_on_a_lock_move_to_a_separate_batch(clients):
+    holder, before = clients.hold(ADD.format(1)), clients.counts()
+    *waiting, free = clients.start(ADD.format(1), ADD.format(1), ADD.format(1), ADD.format(2))
+    assert clients.outcome(free) == 1
     assert not any(task.done() for task in waiting)
-    crowd.world.execute(holder, "COMMIT")
-    assert [crowd.outcome(task) for task in waiting] == [2, 3, 4]
-    assert crowd.counts() == (before[0] + 2, before[1] + 4)
+    clients.world.execute(holder, "COMMIT")
+    assert [clients.outcome(task) for task in waiting] == [2, 3, 4]
+    assert clients.counts() == (before[0] + 2, before[1] + 4)
 
 
-def test_members_that_wait_for_long_go_on_alone_and_keep_their_timeouts(crowd):
-    crowd.warm("SET statement_timeout = '2s'")
-    holder, began_us = crowd.hold(ADD.format(1)), crowd.world.loop.now_us
-    impatient, patient = crowd.start(ADD.format(1), ADD.format(1))
-    assert crowd.outcome(impatient) == "57014"
-    assert 2_000_000 <= crowd.world.loop.now_us - began_us < 2_100_000
-    crowd.world.execute(holder, "COMMIT")
-    assert crowd.outcome(patient) == 2
+def test_blocked_statements_keep_their_individual_timeouts(clients):
+    clients.warm("SET statement_timeout = '2s'")
+    holder, began_us = clients.hold(ADD.format(1)), clients.world.loop.now_us
+    impatient, patient = clients.start(ADD.format(1), ADD.format(1))
+    assert clients.outcome(impatient) == "57014"
+    assert 2_000_000 <= clients.world.loop.now_us - began_us < 2_100_000
+    clients.world.execute(holder, "COMMIT")
+    assert clients.outcome(patient) == 2
 
 
-def test_b4_a_cancel_removes_only_its_member(crowd):
-    holder = crowd.hold(ADD.format(1))
-    tasks = crowd.start(*[ADD.format(1)] * 3)
-    crowd.world.wait(0.05)
-    crowd.world.hosts[GATEWAY - 1].incarnation.call_soon(crowd.sessions[1]._session.cancel)
-    assert crowd.outcome(tasks[1]) == "57014"
-    crowd.world.execute(holder, "COMMIT")
-    assert [crowd.outcome(tasks[0]), crowd.outcome(tasks[2])] == [2, 3]
+def test_b4_cancel_removes_only_one_statement_from_the_batch(clients):
+    holder = clients.hold(ADD.format(1))
+    tasks = clients.start(*[ADD.format(1)] * 3)
+    clients.world.wait(0.05)
+    clients.world.hosts[GATEWAY - 1].incarnation.call_soon(clients.sessions[1]._session.cancel)
+    assert clients.outcome(tasks[1]) == "57014"
+    clients.world.execute(holder, "COMMIT")
+    assert [clients.outcome(tasks[0]), clients.outcome(tasks[2])] == [2, 3]
 
 
-def test_b4_each_member_keeps_its_role_and_its_policies(crowd):
-    crowd.warm(
+def test_b4_batched_statements_keep_their_own_roles_and_row_security_policies(clients):
+    clients.warm(
         "CREATE ROLE a",
         "CREATE ROLE b",
         "GRANT SELECT, UPDATE ON t TO a, b",
         "ALTER TABLE t ENABLE ROW LEVEL SECURITY",
         "CREATE POLICY own ON t USING (name = current_user)",
     )
-    for session, role in zip(crowd.sessions, "aab", strict=False):
-        crowd.world.execute(session, f"SET ROLE {role}", ADD.format(0))
-    crowd.world.wait(0.01)
-    assert crowd.together(ADD.format(1), ADD.format(2), ADD.format(2)) == [1, "UPDATE 0", 1]
+    for session, role in zip(clients.sessions, "aab", strict=False):
+        clients.world.execute(session, f"SET ROLE {role}", ADD.format(0))
+    clients.world.wait(0.01)
+    assert clients.together(ADD.format(1), ADD.format(2), ADD.format(2)) == [1, "UPDATE 0", 1]
 
 
 @pytest.mark.parametrize(
@@ -177,27 +177,29 @@ def test_b4_each_member_keeps_its_role_and_its_policies(crowd):
         ),
     ],
 )
-def test_b4_statements_that_could_tell_their_transaction_stay_out(crowd, definition, statement):
-    crowd.warm(*definition.split(";\n"), statement)
-    crowd.together(statement, batches=0, batched=0)
+def test_b4_statements_that_could_observe_a_shared_transaction_are_not_batched(
+    clients, definition, statement
+):
+    clients.warm(*definition.split(";\n"), statement)
+    clients.together(statement, batches=0, batched=0)
 
 
-def test_k3_members_that_leave_batches_of_the_same_age_get_different_ages(crowd):
-    crowd.hold(ADD.format(1))
+def test_k3_statements_leaving_batches_of_equal_age_get_distinct_transaction_ages(clients):
+    clients.hold(ADD.format(1))
     tasks = []
 
     def arrive():
-        session = crowd.sessions[len(tasks)]
-        tasks.append(crowd.world.start(session.execute(ADD.format(1))))
-        crowd.world.wait(0.02)
+        session = clients.sessions[len(tasks)]
+        tasks.append(clients.world.start(session.execute(ADD.format(1))))
+        clients.world.wait(0.02)
         return session._session._submitter._member
 
     def cancel(number):
-        crowd.world.hosts[GATEWAY - 1].incarnation.call_soon(crowd.sessions[number]._session.cancel)
-        assert crowd.outcome(tasks[number]) == "57014"
-        crowd.world.wait(0.02)
+        clients.world.hosts[GATEWAY - 1].incarnation.call_soon(clients.sessions[number]._session.cancel)
+        assert clients.outcome(tasks[number]) == "57014"
+        clients.world.wait(0.02)
 
-    # A cancel aborts the batch that waits for the row. The second statement lends its age to the last two batches.
+    # Each cancel aborts the waiting batch. The last two batches both inherit the age of the second statement.
     members = [arrive(), arrive(), arrive()]
     cancel(0)
     members.append(arrive())
@@ -208,7 +210,7 @@ def test_k3_members_that_leave_batches_of_the_same_age_get_different_ages(crowd)
     assert len({member.age for member in members} - {None}) == 5
 
 
-def test_batches_leave_nothing_for_the_cycle_collector(crowd):
+def test_batches_create_no_reference_cycles(clients):
     def count_members():
         return sum(type(one) is Member for one in gc.get_objects())
 
@@ -216,8 +218,8 @@ def test_batches_leave_nothing_for_the_cycle_collector(crowd):
     gc.disable()
     try:
         before = count_members()
-        crowd.together(*[ADD.format(1)] * 4, *[READ.format(1)] * 4, batches=2)
-        crowd.world.wait(0.1)
+        clients.together(*[ADD.format(1)] * 4, *[READ.format(1)] * 4, batches=2)
+        clients.world.wait(0.1)
         assert count_members() <= before
     finally:
         gc.enable()

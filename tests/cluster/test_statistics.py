@@ -1,4 +1,4 @@
-"""Statistics in a simulated cluster: their refresh, their way to other nodes, and pg_stat_statements."""
+"""Table statistics in a simulated cluster: automatic refresh, propagation to other nodes, and pg_stat_statements."""
 
 import asyncio
 
@@ -15,14 +15,14 @@ FILL = "INSERT INTO t SELECT g, g % 5 FROM generate_series({}, {}) g"
 
 @pytest.fixture
 def world(request):
-    made = LeaseWorld(binary_version=getattr(request, "param", BINARY_VERSION))
-    made.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)")
-    yield made
+    cluster = LeaseWorld(binary_version=getattr(request, "param", BINARY_VERSION))
+    cluster.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)")
+    yield cluster
     dispose_worlds()
 
 
-def planned(world, number, name="t"):
-    """Return what the planner of a node knows of a table."""
+def planner_stats(world, number, name="t"):
+    """Return the statistics that a node's planner has for a table."""
     statistics = world.node(number).sql.services.statistics
     return statistics.cache.of(world.run(statistics.reading()).catalog.table(100, name))
 
@@ -42,18 +42,18 @@ def stored_keys(world):
     return world.run(scan())
 
 
-def test_an_analysis_reaches_every_node_and_goes_with_its_table(world):
+def test_statistics_reach_every_node_and_are_dropped_with_their_table(world):
     world.hosts[2].kill()
     world.at(1, "ALTER TABLE t SET (autovacuum_enabled = off)", FILL.format(1, 200), "ANALYZE t")
-    assert planned(world, 1).columns[1].distinct == 5
+    assert planner_stats(world, 1).columns[1].distinct == 5
     world.wait(1)
-    assert planned(world, 2).columns[1].distinct == 5
+    assert planner_stats(world, 2).columns[1].distinct == 5
     world.join(3)
     world.wait(3)
-    assert planned(world, 3).rows == 200 and planned(world, 3).columns[1].distinct == 5
+    assert planner_stats(world, 3).rows == 200 and planner_stats(world, 3).columns[1].distinct == 5
     world.at(2, "DROP TABLE t")
     world.wait(3)
-    assert len(stored_keys(world)) == 1  # the sequence number
+    assert len(stored_keys(world)) == 1  # Only the sequence number remains.
     assert [world.node(number).sql.services.statistics.cache.summaries for number in (1, 2, 3)] == [{}] * 3
 
 
@@ -66,7 +66,7 @@ def test_a_table_is_analyzed_once_after_enough_changes_on_all_nodes(world):
         0,
         1,
     )
-    first = planned(world, 3)
+    first = planner_stats(world, 3)
     world.at(2, "UPDATE t SET v = 9 WHERE k <= 100")
     world.at(2, "BEGIN", "DELETE FROM t", "ROLLBACK")
     world.wait(8)
@@ -76,11 +76,11 @@ def test_a_table_is_analyzed_once_after_enough_changes_on_all_nodes(world):
         100,
         1,
     )
-    assert planned(world, 3) is first
+    assert planner_stats(world, 3) is first
     world.at(3, "DELETE FROM t WHERE k > 1100")
     world.wait(8)
     assert counters(world, 1, "n_live_tup, n_mod_since_analyze, autoanalyze_count") == (1100, 0, 2)
-    assert 9 in planned(world, 1).columns[1].common_values
+    assert 9 in planner_stats(world, 1).columns[1].common_values
 
 
 def test_new_data_and_new_expressions_are_analyzed_at_once(world):
@@ -88,13 +88,13 @@ def test_new_data_and_new_expressions_are_analyzed_at_once(world):
     world.at(1, "CREATE TABLE p (n int) PARTITION BY LIST (n)", "CREATE TABLE p1 PARTITION OF p DEFAULT")
     world.at(1, "INSERT INTO p TABLE c")
     world.wait(4)
-    assert [planned(world, 2, name).columns[0].distinct for name in ("c", "p", "p1")] == [-1] * 3
+    assert [planner_stats(world, 2, name).columns[0].distinct for name in ("c", "p", "p1")] == [-1] * 3
     world.at(2, "CREATE INDEX ON c ((n % 3))", "ALTER TABLE c ADD later int")
     world.wait(3)
-    assert planned(world, 3, "c").columns[3].distinct == 3
+    assert planner_stats(world, 3, "c").columns[3].distinct == 3
     world.at(3, "TRUNCATE c")
     world.wait(3)
-    assert planned(world, 1, "c").rows == 1
+    assert planner_stats(world, 1, "c").rows == 1
     before = world.node(1).sql.services.statistics.cache.summaries.copy()
     world.wait(40)
     assert world.node(1).sql.services.statistics.cache.summaries == before
@@ -108,12 +108,12 @@ def test_a_restored_table_is_analyzed(world):
 
 
 @pytest.mark.parametrize("world", [Since.STATISTICS - 1], indirect=True)
-def test_before_the_gate_each_node_has_its_own_statistics(world):
+def test_statistics_are_local_to_each_node_at_an_old_cluster_version(world):
     world.at(1, "ALTER TABLE t SET (autovacuum_enabled = off)", FILL.format(1, 300), "ANALYZE t")
-    planned(world, 2)
+    planner_stats(world, 2)
     world.wait(3)
-    assert planned(world, 1).columns and not planned(world, 2).columns
-    assert planned(world, 2).rows == 300 and not stored_keys(world)
+    assert planner_stats(world, 1).columns and not planner_stats(world, 2).columns
+    assert planner_stats(world, 2).rows == 300 and not stored_keys(world)
     with pytest.raises(TxndbError, match="before all members"):
         world.at(1, "CREATE EXTENSION pg_stat_statements")
 
@@ -139,7 +139,7 @@ def test_pg_stat_statements_adds_up_all_nodes(world):
     assert world.at(1, "SELECT rows FROM pg_stat_statements WHERE query LIKE 'INSERT%'") == [(9,)]
 
 
-def test_many_small_tables_are_analyzed_with_one_transaction_and_no_measuring(world, monkeypatch):
+def test_small_tables_are_analyzed_in_one_transaction_without_fetching_range_sizes(world, monkeypatch):
     world.at(1, *(f"CREATE TABLE small{n} AS SELECT 1 AS v" for n in range(10)))
     world.wait(3)
     statistics, batches, store_events = world.node(2).sql.services.statistics, [], service.store_events
@@ -151,7 +151,7 @@ def test_many_small_tables_are_analyzed_with_one_transaction_and_no_measuring(wo
     assert batches == [11]
 
 
-def test_an_analysis_that_fails_late_is_not_repeated_beyond_the_share_of_time(world, monkeypatch):
+def test_failed_auto_analyze_backs_off_to_stay_within_its_time_budget(world, monkeypatch):
     attempts = []
 
     async def fail_late(*args):

@@ -1,24 +1,24 @@
-"""Golden scripts over a cluster of three nodes: above all what seeds of the simulator found, cut down to what matters.
+"""Golden scripts for a cluster of three nodes. Most are minimal reproductions of bugs that the simulator found.
 
-Virtual time, no chance: what is done to the nodes and what clients say is in the script, one command a line.
+Scripts run deterministically in virtual time. Each line is a fault or a client action:
 
-    connect a n2                a session called a, at node 2
-    sql a SELECT …              a statement in it: its rows, or the command's tag
-    look a 1 SELECT …           the same through a portal that is asked for one row
-    begin a SELECT …            a statement that is waited for later, with: end a
+    connect a n2                open a session named a on node 2
+    sql a SELECT …              run a statement in session a, and print its rows or command tag
+    look a 1 SELECT …           run a statement through a portal, and fetch one row
+    begin a SELECT …            start a statement; `end a` waits for its result
     restart n2                  kill -9, and start again
-    heard a                     what NOTIFY has sent to it since it was asked last
-    at n1 SELECT …              a statement in a session of its own
-    isolate n2, rejoin n2       nobody reaches the node; everybody does again
+    heard a                     print the session's new notifications
+    at n1 SELECT …              run a statement in a new session on node 1
+    isolate n2, rejoin n2       cut or restore all of the node's network links
     datagrams                   from now on, frames are lost without breaking their connection
-    clock n2 -10                its clock is set ten seconds back, and it does not know
-    raise 1.5                   E is raised to so many seconds everywhere
-    fill n2, clear n2           its disk has no room left; it has room again
-    lead n2                     it is handed all leases
-    unsynced n2                 the next sync of its engine fails
+    clock n2 -10                set the node's clock back ten seconds without telling it
+    raise 1.5                   raise the clock error bound to 1.5 seconds on all nodes
+    fill n2, clear n2           fill the node's disk, or free it again
+    lead n2                     transfer all leases to the node
+    unsynced n2                 make the next sync of the node's storage engine fail
     join n4 n1 n2               n4, an empty machine, asks these nodes in turn to let it join
-    wait 8                      so many seconds pass; catalog leases last four
-    nodes                       who serves, and who ended itself
+    wait 8                      advance time by 8 seconds (a catalog lease lasts 4)
+    nodes                       print whether each node is serving, starting or stopped
 """
 
 from __future__ import annotations
@@ -48,18 +48,18 @@ class Story:
         self._begun: dict[str, asyncio.Task[QueryResult]] = {}
 
     def handle(self, command: Command) -> str:
-        """Do what a line says."""
+        """Run one command of the script, and return its output."""
         act = getattr(self, f"_do_{command.name}", None)
         if act is None:
             raise ValueError(f"line {command.line_no}: no command is called {command.name}")
-        told = act(*command.rest.split(" ", 1))
-        return told if isinstance(told, str) else ""
+        output = act(*command.rest.split(" ", 1))
+        return output if isinstance(output, str) else ""
 
     def _do_connect(self, name: str, at: str) -> None:
         self._sessions[name] = self._world.connect(self._machines[at].machine)
 
     def _do_sql(self, name: str, statement: str) -> str:
-        return _told(self._world.run(self._sessions[name].execute(statement)))
+        return _format_result(self._world.run(self._sessions[name].execute(statement)))
 
     def _do_begin(self, name: str, statement: str) -> str:
         self._begun[name] = self._world.start(self._sessions[name].execute(statement))
@@ -67,14 +67,14 @@ class Story:
         return "done" if self._begun[name].done() else "waits"
 
     def _do_end(self, name: str) -> str:
-        return _told(self._world.finish(self._begun.pop(name)))
+        return _format_result(self._world.finish(self._begun.pop(name)))
 
     def _do_restart(self, node: str) -> None:
         self._world.restart(self._machines[node].machine)
 
     def _do_at(self, node: str, statement: str) -> str:
         connection = self._world.connect(self._machines[node].machine)
-        return _told(self._world.run(connection.execute(statement)))
+        return _format_result(self._world.run(connection.execute(statement)))
 
     def _do_look(self, name: str, asked: str) -> str:
         rows, _, statement = asked.partition(" ")
@@ -86,7 +86,7 @@ class Story:
             session.bind("", "")
             return await session.run_portal("", max_rows=int(rows))
 
-        return _told(self._world.run(look()))
+        return _format_result(self._world.run(look()))
 
     def _do_heard(self, name: str) -> str:
         session = self._sessions[name]._session
@@ -149,7 +149,7 @@ class Story:
         return "\n".join(f"{name} {_state(host)}" for name, host in self._machines.items())
 
 
-def _told(result: QueryResult) -> str:
+def _format_result(result: QueryResult) -> str:
     return "\n".join(repr(row) for row in result.rows) or result.tag
 
 
@@ -158,5 +158,5 @@ def _state(host: SimHost) -> str:
 
 
 @pytest.mark.parametrize("path", golden_paths("stories"), ids=lambda path: path.stem)
-def test_story(path: Path) -> None:
+def test_story_matches_its_golden_output(path: Path) -> None:
     run_golden(path, Story().handle)

@@ -1,4 +1,4 @@
-"""The cluster's version: nodes of two releases serve together, and what is new waits for the last of them."""
+"""The cluster version: nodes of two releases work together, and the version rises once all are upgraded."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from txndb.versions import BINARY_VERSION
 
 
 def releases(*versions: int, joined: int = 3) -> LeaseWorld:
-    """A cluster whose machines run programs that speak these versions."""
+    """Return a cluster whose nodes have the given binary versions."""
     world = LeaseWorld(started=0)
     for host, version in zip(world.hosts, versions, strict=True):
         host.binary_version = version
@@ -29,8 +29,8 @@ def in_use(world: LeaseWorld) -> list[int]:
     return [world.node(number).version.in_use for number in (1, 2, 3)]
 
 
-def refusal(world: LeaseWorld, host: SimHost) -> str:
-    """What a machine stops with instead of serving."""
+def startup_error(world: LeaseWorld, host: SimHost) -> str:
+    """Start a node that is expected to fail, and return its error message."""
     errors: list[BaseException] = []
     host.on_fatal = lambda host, error: errors.append(error)
     host.start()
@@ -42,11 +42,11 @@ def refusal(world: LeaseWorld, host: SimHost) -> str:
     return errors[0].message
 
 
-def test_a_new_cluster_is_at_the_version_of_its_first_program() -> None:
+def test_new_cluster_starts_at_the_binary_version_of_its_first_node() -> None:
     assert in_use(releases(2, 2, 2)) == [2, 2, 2]
 
 
-def test_the_version_rises_when_the_last_member_runs_the_new_program() -> None:
+def test_cluster_version_rises_when_the_last_node_is_upgraded() -> None:
     world = releases(1, 1, 1)
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     for number in (1, 2, 3):
@@ -61,7 +61,7 @@ def test_the_version_rises_when_the_last_member_runs_the_new_program() -> None:
     assert in_use(world) == [2, 2, 2]
 
 
-def test_until_then_the_way_back_is_open() -> None:
+def test_nodes_can_be_downgraded_until_the_cluster_version_rises() -> None:
     world = releases(1, 1, 1)
     for number, binary_version in ((1, 2), (2, 2), (1, 1), (2, 1)):
         world.hosts[number - 1].binary_version = binary_version
@@ -70,7 +70,7 @@ def test_until_then_the_way_back_is_open() -> None:
     assert in_use(world) == [1, 1, 1]
 
 
-def test_a_member_that_is_down_keeps_the_version_where_it_is() -> None:
+def test_down_node_keeps_the_cluster_version_from_rising() -> None:
     world = releases(1, 1, 1)
     world.hosts[2].kill()
     for number in (1, 2):
@@ -80,16 +80,16 @@ def test_a_member_that_is_down_keeps_the_version_where_it_is() -> None:
     assert [world.node(number).version.in_use for number in (1, 2)] == [1, 1]
 
 
-def test_afterwards_an_older_program_does_not_start_on_the_store() -> None:
+def test_old_binary_refuses_a_store_with_a_newer_cluster_version() -> None:
     world = releases(2, 2, 2)
     host = world.hosts[2]
     host.kill()
     host.binary_version = 1
-    assert refusal(world, host) == "the data directory needs cluster version 2; this program speaks 1"
+    assert startup_error(world, host) == "the data directory needs cluster version 2; this program speaks 1"
 
 
-def test_the_first_release_cannot_read_a_store_beyond_its_version() -> None:
-    """It knows nothing of versions: an identity begins with the store's id there, in bytes."""
+def test_identity_of_a_newer_store_is_unreadable_by_the_first_release() -> None:
+    """The first release has no version check. It expects the identity record to begin with bytes, not a string."""
     world = releases(2, 2, 2)
     value = world.node(1).engine.get(IDENTITY_KEY)
     assert value is not None
@@ -100,13 +100,15 @@ def test_the_first_release_cannot_read_a_store_beyond_its_version() -> None:
     assert isinstance(msgspec.msgpack.decode(value)[0], bytes)
 
 
-def test_an_older_program_is_not_admitted() -> None:
+def test_old_binary_cannot_join_a_newer_cluster() -> None:
     world = releases(2, 2, 1, joined=2)
-    assert "this cluster is at version 2; the joining node speaks version 1" in refusal(world, world.hosts[2])
+    assert "this cluster is at version 2; the joining node speaks version 1" in startup_error(
+        world, world.hosts[2]
+    )
 
 
-def test_a_raise_that_passed_by_a_new_member_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever is admitted between the two steps would else be sent what it does not understand."""
+def test_version_raise_fails_if_a_node_joined_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node that joins between the version check and the raise could otherwise get messages that it cannot decode."""
     world = releases(1, 1, 1)
     first = world.node(1)
     members = first.all_members()

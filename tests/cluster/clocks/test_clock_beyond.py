@@ -1,4 +1,4 @@
-"""A node whose clock cannot be bounded any more stops serving: as leaseholder, gateway and collector (rule T1)."""
+"""A node whose clock may be outside the error bound stops serving and collecting garbage (rule T1)."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from txndb.sql.catalog.store import bootstrap_rows
 @pytest.mark.parametrize(
     "read", ["SELECT v FROM t ORDER BY k", "SELECT v FROM t WHERE k = 1", "BEGIN READ ONLY"]
 )
-def test_t1_a_gateway_with_an_unbounded_clock_makes_no_snapshots(read: str) -> None:
-    """Its clock is three seconds slow and it knows: a snapshot at its time would miss what was committed since."""
+def test_t1_gateway_with_an_untrusted_clock_never_returns_stale_rows(read: str) -> None:
+    """The clock is three seconds slow and reports a large error. A snapshot at its time would miss recent commits."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1), (2, 1)")
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (2)")
@@ -36,13 +36,13 @@ def test_t1_a_gateway_with_an_unbounded_clock_makes_no_snapshots(read: str) -> N
         assert set(seen) == {(2,)}
 
 
-def _thresholds(world: LeaseWorld) -> list[int]:
+def _gc_thresholds(world: LeaseWorld) -> list[int]:
     slots = [slot for n in (1, 2, 3) for slot in world.node(n).store.slots.values()]
     return [physical_us(s.replica.state.gc_threshold) for s in slots if s.replica.state is not None]
 
 
-def test_t1_a_leader_with_an_unbounded_clock_collects_nothing() -> None:
-    """Its clock is far ahead and it knows: what it took for garbage would be the present."""
+def test_t1_leader_with_an_untrusted_clock_collects_no_garbage() -> None:
+    """The clock is far ahead and reports a large error. A GC threshold based on it would be in the future."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     for host in world.hosts:
@@ -50,18 +50,19 @@ def test_t1_a_leader_with_an_unbounded_clock_collects_nothing() -> None:
         host.clock.jump(10_000_000)
     world.wait(3.0)
     now_us = EPOCH_US + world.loop.now_us
-    assert max(_thresholds(world)) < now_us
+    assert max(_gc_thresholds(world)) < now_us
 
 
-def test_a_node_whose_clock_is_behind_the_collected_past_starts_when_it_can() -> None:
-    """Clocks were ahead, nobody knew, and versions were collected; now they are right. Reading again at once, for ever,
-    would keep the process from everything else."""
+def test_startup_waits_until_the_clock_passes_the_gc_threshold() -> None:
+    """Garbage collection ran while all clocks were ahead, and the clocks were then corrected. The starting node must
+    pause between attempts to read, because a busy loop would starve its other tasks.
+    """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     for host in world.hosts:
         host.clock.jump(10_000_000)
     world.wait(3.0)
-    assert max(_thresholds(world)) > EPOCH_US + world.loop.now_us + 2_000_000
+    assert max(_gc_thresholds(world)) > EPOCH_US + world.loop.now_us + 2_000_000
     for host in world.hosts:
         host.clock.jump(0)
     before_us = world.loop.now_us
@@ -69,26 +70,26 @@ def test_a_node_whose_clock_is_behind_the_collected_past_starts_when_it_can() ->
     assert world.loop.now_us - before_us > 2_000_000
 
 
-def _apart(world: LeaseWorld) -> None:
-    """The leader's clock is behind, node 2's ahead: neither knows yet."""
+def _skew_clocks(world: LeaseWorld) -> None:
+    """Set the leader's clock back and node 2's clock forward, without either node noticing."""
     world.hosts[0].clock.jump(-8_000_000)
     world.hosts[1].clock.jump(2_500_000)
 
 
-def test_t2_a_read_that_a_wrong_clock_puts_into_the_future_is_no_error_of_the_client() -> None:
+def test_t2_future_read_caused_by_clock_skew_is_reported_as_unavailable() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     connection = world.connect(2)
     world.execute(connection, "SELECT k FROM t")
-    _apart(world)
+    _skew_clocks(world)
     with pytest.raises(TxndbError) as caught:
         world.execute(connection, "SELECT k FROM t")
     assert caught.value.code == "57P03"
 
 
-def test_t2_a_node_whose_clock_goes_wrong_while_it_starts_waits_for_the_clocks() -> None:
+def test_t2_startup_waits_until_clock_skew_is_corrected() -> None:
     world = LeaseWorld()
-    _apart(world)
+    _skew_clocks(world)
     reading = world.start(world.node(2).sql.start())
     world.wait(1.0)
     assert not reading.done()
@@ -97,10 +98,10 @@ def test_t2_a_node_whose_clock_goes_wrong_while_it_starts_waits_for_the_clocks()
     world.finish(reading)
 
 
-def test_t2_the_first_rows_are_written_when_the_clock_can_be_bounded_again(
+def test_t2_bootstrap_is_retried_when_the_clock_is_trusted_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It was in doubt for a second, between the first read of a new cluster and its first commit."""
+    """The clock is untrusted for one second, between a new cluster's first read and its first commit."""
     world = LeaseWorld(started=0)
     host = world.hosts[0]
     attempts = []
@@ -125,7 +126,7 @@ def _seconds(world: LeaseWorld, work: Callable[[], object]) -> float:
 
 
 def test_d4_ddl_does_not_wait_for_the_clock_of_a_node_that_is_ahead() -> None:
-    """That one gives its lease back, and says that it used it until its own time. But the lease had ended by then."""
+    """The node releases its catalog lease with a far-future timestamp, but the DDL need only wait for the expiry."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     world.at(3, "SELECT k FROM t")
@@ -137,8 +138,8 @@ def test_d4_ddl_does_not_wait_for_the_clock_of_a_node_that_is_ahead() -> None:
     assert _seconds(world, lambda: world.finish(ddl)) < 6
 
 
-def test_d1_a_commit_that_its_lease_refuses_is_not_waited_for() -> None:
-    """Its locks would be held until the time has come that a wrong clock told."""
+def test_d1_commit_beyond_its_catalog_lease_aborts_without_commit_wait() -> None:
+    """Otherwise it would hold its locks until the far-future timestamp that the wrong clock chose."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
     connection = world.connect(3)
@@ -153,8 +154,8 @@ def test_d1_a_commit_that_its_lease_refuses_is_not_waited_for() -> None:
     assert caught.value.code == "40001"
 
 
-def test_a_joiner_whose_clock_finds_its_servers_meanwhile_is_admitted() -> None:
-    """Its predecessor there is gone, so E cannot be raised for it; once its error is small, it need not be."""
+def test_joining_node_is_admitted_once_its_clock_synchronizes() -> None:
+    """The error bound cannot be raised, because the replaced member is gone. A synchronized clock needs no raise."""
     world = LeaseWorld()
     host = world.hosts[2]
     host.power_off()
@@ -169,7 +170,7 @@ def test_a_joiner_whose_clock_finds_its_servers_meanwhile_is_admitted() -> None:
     assert world.node(3).node == 4
 
 
-def test_t1_a_leader_whose_clock_cannot_be_bounded_lets_others_lead() -> None:
+def test_t1_leader_with_an_untrusted_clock_gives_up_its_leases() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     first = next(n for n in (1, 2, 3) if any(r.range_id == 1 for r in world.node(n).store.leaders()))
@@ -185,8 +186,8 @@ def test_t1_a_leader_whose_clock_cannot_be_bounded_lets_others_lead() -> None:
 
 
 @pytest.mark.parametrize("jump_us", [-300_000, 300_000])
-def test_t1_a_clock_that_is_wrong_and_does_not_know_is_found_by_the_others(jump_us: int) -> None:
-    """Each node has a host of its own, so E is ten milliseconds."""
+def test_t1_silent_clock_jump_is_detected_by_comparison_with_peers(jump_us: int) -> None:
+    """Each node is on its own host, so the clock error bound is ten milliseconds."""
     world = LeaseWorld(seed=3)
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     assert world.node(2).clock.error_bound_us == 10_000
@@ -201,8 +202,8 @@ def test_t1_a_clock_that_is_wrong_and_does_not_know_is_found_by_the_others(jump_
     assert world.at(2, "SELECT k FROM t") == [(1,)]
 
 
-def test_t1_a_node_that_reaches_too_few_to_tell_goes_on() -> None:
-    """Of two that disagree either may be wrong."""
+def test_t1_clock_stays_trusted_without_a_majority_against_it() -> None:
+    """If only two nodes are up and their clocks disagree, either clock may be the wrong one."""
     world = LeaseWorld(seed=3)
     world.hosts[2].kill()
     world.hosts[1].clock.jump(300_000)
@@ -211,8 +212,8 @@ def test_t1_a_node_that_reaches_too_few_to_tell_goes_on() -> None:
     assert world.node(2).clock.within_bound()
 
 
-def test_t1_members_that_only_seem_to_share_a_clock_are_found() -> None:
-    """As clones of a running machine do, whose boot id is the same: E is zero between two clocks."""
+def test_t1_skew_between_nodes_that_claim_a_shared_clock_is_detected() -> None:
+    """Clones of a running machine have the same boot id, so the error bound is zero although their clocks differ."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     world.hosts[1].clock.jump(2_000)
@@ -220,18 +221,18 @@ def test_t1_members_that_only_seem_to_share_a_clock_are_found() -> None:
     assert [world.node(n).clock.within_bound() for n in (1, 2, 3)] == [True, False, True]
     world.hosts[2].kill()
     world.wait(2.0)
-    assert not world.node(1).clock.within_bound()  # one against one: either may be read
+    assert not world.node(1).clock.within_bound()  # With only two nodes left, either clock may be wrong.
     world.hosts[2].start()
     world.wait(2.0)
     assert world.at(1, "SELECT k FROM t") == [(1,)]
 
 
-@pytest.mark.parametrize("vouched_us", [0, 5_000])
+@pytest.mark.parametrize("declared_error_us", [0, 5_000])
 @pytest.mark.parametrize("empty", [True, False], ids=["newcomer", "restarted"])
-def test_t1_who_joins_and_only_seems_to_share_the_clock_has_the_bound_raised(
-    empty: bool, vouched_us: int
+def test_t1_joining_with_a_falsely_shared_clock_raises_the_error_bound(
+    empty: bool, declared_error_us: int
 ) -> None:
-    """To what it vouches for, as with --clock fixed:5000, or else as for a node on another host."""
+    """The bound rises to the node's declared error (as with --clock fixed:5000), or to the default between hosts."""
     world = LeaseWorld()
     machine = world.hosts[1]
     if empty:
@@ -240,20 +241,20 @@ def test_t1_who_joins_and_only_seems_to_share_the_clock_has_the_bound_raised(
     else:
         machine.kill()
     machine.clock.jump(2_000)
-    machine.clock.lose_bound(vouched_us)
+    machine.clock.lose_bound(declared_error_us)
     machine.start()
     world.wait(3.0)
     assert machine.ready
     clocks = [world.node(n).clock for n in (1, 2, 3)]
-    assert [clock.latest_bound_us for clock in clocks] == [vouched_us or 10_000] * 3
+    assert [clock.latest_bound_us for clock in clocks] == [declared_error_us or 10_000] * 3
     assert all(clock.within_bound() for clock in clocks)
 
 
 @pytest.mark.parametrize("empty", [True, False], ids=["newcomer", "restarted"])
-def test_a_shared_clock_that_is_set_back_while_somebody_joins_raises_nothing(
+def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_error_bound(
     monkeypatch: pytest.MonkeyPatch, empty: bool
 ) -> None:
-    """As a time daemon does shortly after boot: the answer is then earlier than the question."""
+    """A time daemon may do this soon after boot. A clock probe's reply then has an earlier time than its request."""
     world = LeaseWorld()
     machine = world.hosts[2]
     machine.kill()
@@ -278,8 +279,8 @@ def test_a_shared_clock_that_is_set_back_while_somebody_joins_raises_nothing(
 
 
 @pytest.mark.parametrize(("seed", "off_us"), [(1, 2_000), (3, -300_000)], ids=["one-host", "several-hosts"])
-def test_t1_a_node_at_the_address_of_one_that_is_gone_has_one_vote(seed: int, off_us: int) -> None:
-    """The address is that of two members: it is neither asked twice nor by itself."""
+def test_t1_node_reusing_a_dead_members_address_has_one_vote_on_clocks(seed: int, off_us: int) -> None:
+    """Two members have the same address. The node must not be probed twice, and must not probe itself."""
     world = LeaseWorld(seed=seed)
     machine = world.hosts[1]
     machine.power_off()
@@ -292,8 +293,8 @@ def test_t1_a_node_at_the_address_of_one_that_is_gone_has_one_vote(seed: int, of
     assert [world.node(n).clock.within_bound() for n in (1, 2, 3)] == [True, False, True]
 
 
-def test_t1_a_range_does_not_go_to_a_node_whose_clock_is_in_doubt() -> None:
-    """Its leader stops while the other two live, one of them in doubt for long."""
+def test_t1_draining_does_not_transfer_a_lease_to_a_node_with_an_untrusted_clock() -> None:
+    """The leader stops gracefully. Both followers are up, but the clock of one has long been untrusted."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     world.hosts[1].clock.lose_bound(10_000_000)
@@ -306,7 +307,7 @@ def test_t1_a_range_does_not_go_to_a_node_whose_clock_is_in_doubt() -> None:
     assert world.loop.now_us / 1e6 - before_s < 3
 
 
-def test_where_nobody_may_serve_leaders_stay() -> None:
+def test_leadership_is_stable_while_all_clocks_are_untrusted() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     for host in world.hosts:
@@ -322,7 +323,7 @@ def test_where_nobody_may_serve_leaders_stay() -> None:
     assert world.at(2, "INSERT INTO t VALUES (1) RETURNING k") == [(1,)]
 
 
-def test_t1_clocks_that_keep_their_bound_are_never_outvoted_however_slow_the_network() -> None:
+def test_t1_slow_network_does_not_make_correct_clocks_untrusted() -> None:
     world = LeaseWorld(seed=3)
     world.hosts[0].clock.jump(10_000)
     world.hosts[1].clock.jump(-10_000)
@@ -332,8 +333,8 @@ def test_t1_clocks_that_keep_their_bound_are_never_outvoted_however_slow_the_net
         assert all(world.node(n).clock.within_bound() for n in (1, 2, 3))
 
 
-def test_a_cluster_with_a_doubted_clock_is_not_at_rest() -> None:
-    """Whoever waits for rest and then reads at every node would be refused by this one."""
+def test_untrusted_clock_is_listed_as_pending_work() -> None:
+    """Callers wait until nothing is pending and then read from every node. This node would refuse the read."""
     world = LeaseWorld()
     world.wait(3.0)
     assert world.node(3).pending() == []

@@ -1,4 +1,4 @@
-"""E as members keep it: over restarts, for newcomers, through raises that break half-way (rule T1)."""
+"""The cluster's clock error bound stays safe across restarts, joins and interrupted raises (rule T1)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from txndb.storage.memory import MemoryEngine
 
 
 def _restart(world: LeaseWorld, number: int, kernel_us: int) -> AutoClock:
-    """kill -9, and a new process whose source is `auto`."""
+    """Kill a node and restart it with `--clock auto` and the given kernel clock error."""
     host = world.hosts[number - 1]
     host.kill()
     host.clock = clock = AutoClock(host, kernel_us)
@@ -38,8 +38,8 @@ def _restart(world: LeaseWorld, number: int, kernel_us: int) -> AutoClock:
     return clock
 
 
-def test_t1_a_clock_that_left_its_host_does_not_claim_it_again_after_a_restart() -> None:
-    """Each node has a host of its own; the kernel of one vouches for nothing that E covers when its node comes back."""
+def test_t1_restarted_node_of_a_multi_host_cluster_does_not_assume_a_shared_clock() -> None:
+    """Each node is on its own host. One restarts while its kernel reports an error far above the bound."""
     world = LeaseWorld(seed=3)
     clock = _restart(world, 2, 5_000_000)
     assert not world.hosts[1].ready
@@ -49,15 +49,15 @@ def test_t1_a_clock_that_left_its_host_does_not_claim_it_again_after_a_restart()
     assert world.node(1).membership.members[NodeId(2)].incarnation == world.node(2).incarnation
 
 
-def test_nodes_of_one_host_share_its_clock_after_a_restart_too() -> None:
-    """No time daemon is needed there."""
+def test_nodes_on_one_host_still_share_its_clock_after_a_restart() -> None:
+    """A cluster on one host needs no time daemon."""
     world = LeaseWorld()
     clock = _restart(world, 2, 1 << 62)
     assert not clock.left
     assert world.hosts[1].ready
 
 
-def test_t1_a_newcomer_on_another_host_is_held_to_its_kernels_error() -> None:
+def test_t1_join_from_another_host_raises_the_bound_to_cover_its_kernel_error() -> None:
     world = LeaseWorld(seed=3)
     newcomer = world.hosts[2].duplicate()
     newcomer.wipe()
@@ -71,12 +71,12 @@ def test_t1_a_newcomer_on_another_host_is_held_to_its_kernels_error() -> None:
 
 
 def _admit(world: LeaseWorld, admitting: int, error_us: int) -> asyncio.Task[bytes]:
-    """Ask a member to admit a node of another host, which never starts."""
+    """Send a member a join request from a node on another host. That node never starts."""
     return world.start(world.node(admitting).on_call("join", join_request(world, admitting, error_us)))
 
 
 def _before_step(world: LeaseWorld, number: int, step: int, do: Callable[[], Awaitable[None]]) -> None:
-    """Do something when the first call of a step arrives at a node, before it is taken."""
+    """Run `do` once, just before the node handles the given step of raising the bound."""
     bound = world.node(number).clock_bound
     take, done = bound.on_call, False
 
@@ -90,7 +90,7 @@ def _before_step(world: LeaseWorld, number: int, step: int, do: Callable[[], Awa
     bound.on_call = on_call  # type: ignore[method-assign]
 
 
-async def _break() -> None:
+async def _fail_connection() -> None:
     raise UnavailableError("the connection broke")
 
 
@@ -105,21 +105,20 @@ def _bounds_of(world: LeaseWorld, number: int) -> tuple[int, int]:
 
 @pytest.mark.parametrize("step", [WIDEN_EARLIEST, WIDEN_LATEST])
 @pytest.mark.parametrize("again", [1, 2, 3])
-def test_t1_a_raise_that_broke_half_way_is_not_taken_for_complete(step: int, again: int) -> None:
-    """Whoever admits at the next try, a member that the first one reached or one that it did not."""
+def test_t1_interrupted_raise_of_the_bound_is_completed_by_the_next_join(step: int, again: int) -> None:
+    """The next join may go to a member that the interrupted raise reached, or to one that it missed."""
     world = LeaseWorld()
-    _before_step(world, 3, step, _break)
+    _before_step(world, 3, step, _fail_connection)
     with pytest.raises(UnavailableError):
         world.finish(_admit(world, 1, 5_000))
     world.finish(_admit(world, again, 5_000))
     assert _bounds(world) == [(10_000, 10_000)] * 3
 
 
-def test_t1_a_raise_does_not_pass_by_a_member_that_another_one_admits_meanwhile() -> None:
+def test_t1_raising_the_bound_does_not_skip_a_concurrently_admitted_node() -> None:
     world = LeaseWorld()
-    first = world.finish(
-        _admit(world, 1, 5_000)
-    )  # E is settled: who needs no more is admitted without a raise
+    # After this raise, a node with the same clock error is admitted without another one.
+    first = world.finish(_admit(world, 1, 5_000))
     assert decode_join_response(first).latest_bound_us == 10_000
     for n in (1, 2, 3):
         world.node(n).membership.remove(NodeId(4))
@@ -130,13 +129,13 @@ def test_t1_a_raise_does_not_pass_by_a_member_that_another_one_admits_meanwhile(
 
     _before_step(world, 3, WIDEN_EARLIEST, admit_another)
     raising = _admit(world, 2, 20_000)
-    with pytest.raises(UnavailableError):  # it reached everybody but the one admitted meanwhile
+    with pytest.raises(UnavailableError):  # The raise cannot reach the newly admitted node.
         world.finish(raising)
     narrowest = decode_join_response(admitted[0])
     assert all(latest <= narrowest.error_bound_us for _, latest in _bounds(world))
 
 
-def test_t1_who_is_admitted_after_a_step_is_told_of_it() -> None:
+def test_t1_node_admitted_during_a_raise_receives_the_new_bound() -> None:
     world = LeaseWorld()
     world.finish(_admit(world, 1, 5_000))
     for n in (1, 2, 3):
@@ -152,7 +151,7 @@ def test_t1_who_is_admitted_after_a_step_is_told_of_it() -> None:
     assert decode_join_response(admitted[0]).error_bound_us == 40_000
 
 
-def test_t1_raises_beside_each_other_lower_nothing() -> None:
+def test_t1_concurrent_raises_never_lower_the_bound() -> None:
     world = LeaseWorld()
     joining = [_admit(world, n, error_us) for n, error_us in ((1, 20_000), (2, 30_000), (3, 25_000))]
     seen = _bounds(world)
@@ -169,8 +168,8 @@ def test_t1_raises_beside_each_other_lower_nothing() -> None:
     assert [task.exception() for task in joining].count(None) > 0
 
 
-def test_t1_steps_of_two_raises_that_arrive_together_are_both_taken() -> None:
-    """A node reads both in one turn of its loop; the second must not undo the first."""
+def test_t1_larger_of_two_simultaneously_received_bounds_is_kept() -> None:
+    """The node handles both requests in one event loop iteration. The second must not undo the first."""
     world = LeaseWorld()
     node = world.node(3)
 
@@ -184,7 +183,7 @@ def test_t1_steps_of_two_raises_that_arrive_together_are_both_taken() -> None:
     assert (node.clock.error_bound_us, identity.error_bound_us) == (40_000, 40_000)
 
 
-def test_t1_a_restarted_member_takes_over_a_bound_that_passed_it_by() -> None:
+def test_t1_restarted_node_adopts_a_larger_bound_from_its_peers() -> None:
     world = LeaseWorld(seed=3)
     node = world.node(3)
     identity = load_identity(node.engine)
@@ -196,7 +195,7 @@ def test_t1_a_restarted_member_takes_over_a_bound_that_passed_it_by() -> None:
     assert _bounds(world) == [(10_000, 10_000)] * 3
 
 
-def test_a_clock_that_a_settled_bound_covers_is_admitted_without_all_members() -> None:
+def test_join_requires_all_members_only_if_the_bound_must_be_raised() -> None:
     world = LeaseWorld()
     world.finish(_admit(world, 1, 5_000))
     world.hosts[2].kill()
@@ -206,8 +205,8 @@ def test_a_clock_that_a_settled_bound_covers_is_admitted_without_all_members() -
         world.finish(_admit(world, 1, 10_001))
 
 
-def test_an_identity_from_before_hosts_were_kept_is_read() -> None:
-    """E was needed only where members do without a shared clock."""
+def test_old_identity_record_without_host_fields_is_readable() -> None:
+    """In the old format, a nonzero error bound implies that the members do not share a clock."""
     for bound_us in (0, 10_000):
         engine = MemoryEngine()
         save_identity(engine, Identity(b"s", b"c", NodeId(2), 7, bound_us, bound_us))
@@ -222,7 +221,7 @@ def test_an_identity_from_before_hosts_were_kept_is_read() -> None:
         assert identity.settled_bound_us == bound_us
 
 
-def test_t1_a_member_that_lost_power_raises_the_bound_past_nobody_it_admitted() -> None:
+def test_t1_raising_the_bound_after_power_loss_still_requires_all_admitted_members() -> None:
     world = LeaseWorld()
     world.hosts[0].power_off()
     world.isolate(1)
@@ -234,9 +233,9 @@ def test_t1_a_member_that_lost_power_raises_the_bound_past_nobody_it_admitted() 
     assert _bounds(world)[0][1] == 0
 
 
-def test_t1_a_member_that_lost_power_knows_whom_it_was_told_of_when_it_joined() -> None:
+def test_t1_member_list_received_on_join_survives_power_loss() -> None:
     world = LeaseWorld()
-    for _ in range(5):  # what a power loss takes is chance
+    for _ in range(5):  # A power loss discards a random part of the unsynced writes.
         newcomer = world.hosts[2].duplicate()
         newcomer.wipe()
         newcomer.start()
@@ -246,8 +245,8 @@ def test_t1_a_member_that_lost_power_knows_whom_it_was_told_of_when_it_joined() 
         assert {member.node for member in load_members(newcomer.store.open(1_000_000))} >= {1, 2, 3}
 
 
-def test_t1_the_bound_keeps_up_with_kernels_whose_error_grows() -> None:
-    """By 500 us a second, as theirs does while a time daemon waits for its next turn."""
+def test_t1_bound_rises_as_the_kernel_clock_error_grows() -> None:
+    """The error grows by 500 us per second, as it does between the updates of a time daemon."""
     world = LeaseWorld(seed=3)
     clocks = [_restart(world, number, 1_000) for number in (1, 2, 3)]
     ((_, bound_us),) = set(_bounds(world))
@@ -260,10 +259,10 @@ def test_t1_the_bound_keeps_up_with_kernels_whose_error_grows() -> None:
 
 
 @pytest.mark.parametrize("error_us", [600_000, 1 << 62])
-def test_t1_a_clock_that_nobody_corrects_is_not_in_the_way_when_others_outgrow_the_bound(
+def test_t1_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_one(
     error_us: int,
 ) -> None:
-    """They would stop serving with it, or wait for its error at every commit, for good."""
+    """Otherwise the healthy nodes would stop serving too, or would wait out the huge error at every future commit."""
     world = LeaseWorld(seed=3)
     clocks = [_restart(world, number, 1_000) for number in (1, 2, 3)]
     bound_us = _bounds_of(world, 1)[1]
@@ -278,8 +277,8 @@ def test_t1_a_clock_that_nobody_corrects_is_not_in_the_way_when_others_outgrow_t
     assert world.node(3).clock.within_bound()
 
 
-def test_a_bound_that_is_vouched_for_stays() -> None:
-    """An error may be as large as E: it does not grow."""
+def test_constant_clock_error_equal_to_the_bound_does_not_raise_it() -> None:
+    """An error that does not grow needs no headroom below the bound."""
     world = LeaseWorld(seed=3)
     before = _bounds(world)
     _restart(world, 2, before[0][1])
@@ -287,7 +286,7 @@ def test_a_bound_that_is_vouched_for_stays() -> None:
     assert _bounds(world) == before
 
 
-def test_t1_who_outgrew_the_bound_while_a_member_was_down_serves_when_it_is_back() -> None:
+def test_t1_node_whose_error_exceeds_the_bound_recovers_when_all_members_are_up() -> None:
     world = LeaseWorld(seed=3)
     clock = _restart(world, 1, 1_000)
     world.hosts[2].kill()
@@ -300,7 +299,7 @@ def test_t1_who_outgrew_the_bound_while_a_member_was_down_serves_when_it_is_back
     assert len(set(_bounds(world))) == 1
 
 
-def test_t1_a_clock_that_nobody_corrects_stops_its_own_node_and_slows_no_other() -> None:
+def test_t1_unsynchronized_clock_stops_its_node_without_raising_the_bound() -> None:
     world = LeaseWorld(seed=3)
     clock = _restart(world, 1, 1_000)
     before = _bounds(world)
@@ -311,8 +310,8 @@ def test_t1_a_clock_that_nobody_corrects_stops_its_own_node_and_slows_no_other()
     assert _bounds(world) == before
 
 
-def test_t1_who_took_a_members_address_does_not_answer_for_it() -> None:
-    """E would be raised past the member that is away, which comes back elsewhere with the old one."""
+def test_t1_node_at_another_members_address_cannot_confirm_a_raise_for_it() -> None:
+    """Otherwise the raise would skip the absent member, which could return at a new address with the old bound."""
     world = LeaseWorld(seed=3)
     world.hosts[2].kill()
     members = world.node(1).membership.members
@@ -327,14 +326,14 @@ def test_t1_who_took_a_members_address_does_not_answer_for_it() -> None:
 
 
 class _KernelClock(SimClock):
-    """`--clock kernel`: 1.5 ms after each word of the time daemon, and 500 ppm more until the next."""
+    """Simulates `--clock kernel`: the error is 1.5 ms after each time daemon update, and then grows by 500 ppm."""
 
     def error_us(self, off_host: bool = False) -> int:
         return 1_500 + (self._loop.now_us % 64_000_000) // 2_000
 
 
-def test_a_founder_whose_clock_error_grows_raises_the_bound_by_itself() -> None:
-    """E was the error at its first start, and nobody could raise it: the cluster might never have served."""
+def test_first_node_raises_the_bound_when_its_own_clock_error_grows() -> None:
+    """Regression test: the bound stayed at the error measured at the first start, so the node might never serve."""
     world = LeaseWorld(seed=3, started=0)
     host = world.hosts[0]
     host.clock = _KernelClock(host.shared.loop, derive(1, "kernel"), host.shared.clock)
@@ -346,7 +345,7 @@ def test_a_founder_whose_clock_error_grows_raises_the_bound_by_itself() -> None:
     assert world.hosts[1].ready
 
 
-def test_members_that_all_moved_find_each_other_also_where_the_bound_must_be_raised() -> None:
+def test_cluster_restarts_when_all_addresses_change_and_the_bound_must_rise() -> None:
     world = LeaseWorld(seed=3)
     world.wait(3.0)
     for host in world.hosts:

@@ -14,7 +14,7 @@ MAY_2041_US = 1 << 63 - LOGICAL_BITS
 
 
 @pytest.mark.parametrize("seed, workload, before_us", [(1, "bank", 2_500_000), (2, "ddl", -(10**15))])
-def test_a_cluster_runs_across_and_after_may_2041(monkeypatch, seed, workload, before_us):
+def test_cluster_works_when_timestamps_exceed_63_bits(monkeypatch, seed, workload, before_us):
     for module in (clocks, backups, pastreader, world):
         monkeypatch.setattr(module, "EPOCH_US", MAY_2041_US - before_us)
     report, story = run_seed(Request(faults="database", workload=workload, nodes=3, seconds=2.5), seed)

@@ -1,4 +1,4 @@
-"""Copies are built, kept current, compacted and dropped by themselves (rules V1 and V2)."""
+"""Columnar copies are built, updated, compacted and dropped automatically (rules V1 and V2)."""
 
 import asyncio
 from random import Random
@@ -18,7 +18,7 @@ TOTAL = "SELECT v % 2, sum(v) FROM t GROUP BY 1 ORDER BY 1"
 
 
 @pytest.fixture
-def small_is_large(monkeypatch):
+def low_columnar_thresholds(monkeypatch):
     monkeypatch.setattr(columnar, "TABLE_ROWS_MIN", 100)
     monkeypatch.setattr(costs, "COLUMNAR_QUERY", 200.0)
     monkeypatch.setattr(costs, "COLUMNAR_SCAN", 10.0)
@@ -30,7 +30,9 @@ def sizes(world):
     )
 
 
-def test_a_large_table_is_copied_at_its_second_scan_and_dropped_when_unused(small_is_large, monkeypatch):
+def test_a_large_table_is_copied_at_its_second_scan_and_dropped_when_unused(
+    low_columnar_thresholds, monkeypatch
+):
     world = with_table(rows=10, started=1)
     connection = world.connect(1)
     world.execute(connection, "ANALYZE t", f"PREPARE total AS {TOTAL}")
@@ -51,7 +53,7 @@ def test_a_large_table_is_copied_at_its_second_scan_and_dropped_when_unused(smal
     assert not world.node(1).sql.columnar.copies.workers.is_running
 
 
-def test_the_storage_parameter_overrides_that():
+def test_columnar_storage_parameter_forces_or_forbids_a_copy():
     world = with_table(started=1)
     world.at(1, "ALTER TABLE t SET (columnar = true)", "TABLE t")
     world.wait(2.0)
@@ -65,7 +67,7 @@ def test_the_storage_parameter_overrides_that():
         world.at(1, "ALTER TABLE t SET (columnar = sometimes)")
 
 
-def test_a_copy_follows_changes_through_its_build_compactions_and_garbage_collection(monkeypatch):
+def test_copy_stays_correct_under_writes_during_build_compaction_and_gc(monkeypatch):
     for name in ("STEP_VERSIONS", "INSERT_BYTES", "PENDING_VERSIONS_MIN", "COMPACT_VERSIONS_MIN"):
         monkeypatch.setattr(copy, name, 1)
     monkeypatch.setattr(copies, "HISTORY_US", 100_000)
@@ -92,7 +94,7 @@ def test_a_copy_follows_changes_through_its_build_compactions_and_garbage_collec
     assert sizes(world)[0][0] <= 2 * len(on_columns(world, reader))
 
 
-def test_versions_that_arrive_again_neither_count_twice_nor_revive_deleted_rows(monkeypatch):
+def test_rewritten_mvcc_versions_neither_duplicate_rows_nor_revive_deleted_ones(monkeypatch):
     monkeypatch.setattr(copies, "HISTORY_US", 0)
     world = with_table(started=1)
     engine, again = world.node(1).engine, WriteBatch()
@@ -108,7 +110,7 @@ def test_versions_that_arrive_again_neither_count_twice_nor_revive_deleted_rows(
         assert on_columns(world, reader) == before[1:]
 
 
-def test_schema_changes():
+def test_copy_stays_correct_across_schema_changes():
     world = with_table(rows=3, started=1)
     reader = forced(world)
     for change in (
@@ -125,7 +127,7 @@ def test_schema_changes():
     assert world.node(1).engine.on_write is None
 
 
-def test_a_value_that_does_not_fit_takes_its_column_off_the_list():
+def test_unrepresentable_value_excludes_only_its_column_from_the_copy():
     world = with_table(started=1)
     world.at(1, "ALTER TABLE t ADD n numeric, ADD f float8", "UPDATE t SET n = k, f = k")
     reader = forced(world)
@@ -137,7 +139,7 @@ def test_a_value_that_does_not_fit_takes_its_column_off_the_list():
     on_columns(world, reader)
 
 
-def test_the_copy_that_was_used_least_recently_gives_way():
+def test_least_recently_used_copy_is_evicted():
     world = with_table(rows=100, started=1)
     world.at(1, "CREATE TABLE u AS TABLE t", "CREATE TABLE huge AS SELECT generate_series(1, 500) AS k")
     node, reader = world.node(1), forced(world)
@@ -150,7 +152,7 @@ def test_the_copy_that_was_used_least_recently_gives_way():
     assert len(world.execute(reader, ROWS)) == 100
 
 
-def test_copies_leave_the_last_room_on_the_disk_to_the_log(monkeypatch):
+def test_copies_are_disabled_when_disk_space_is_low(monkeypatch):
     world = with_table(started=1)
     reader = forced(world)
     on_columns(world, reader)
@@ -160,7 +162,7 @@ def test_copies_leave_the_last_room_on_the_disk_to_the_log(monkeypatch):
     assert not world.node(1).sql.columnar.copies.workers.is_running
 
 
-def test_a_column_that_was_rolled_back_gives_its_position_to_another():
+def test_copy_is_correct_when_a_new_column_reuses_a_rolled_back_position():
     world = with_table(rows=1, started=1)
     reader = forced(world)
     world.execute(
@@ -171,7 +173,7 @@ def test_a_column_that_was_rolled_back_gives_its_position_to_another():
 
 
 @pytest.mark.parametrize("error", [MemoryError, asyncio.CancelledError])
-def test_a_copy_is_not_read_after_a_fold_that_did_not_end(error, monkeypatch):
+def test_copy_is_not_read_after_applying_changes_to_it_failed(error, monkeypatch):
     world = with_table(started=1)
     reader = forced(world)
     on_columns(world, reader)
@@ -184,7 +186,7 @@ def test_a_copy_is_not_read_after_a_fold_that_did_not_end(error, monkeypatch):
     assert world.execute(reader, ROWS) == [(1, 1)]
 
 
-def test_a_checkpoint_gives_way_to_a_running_query():
+def test_duckdb_checkpoint_does_not_disturb_an_open_reader():
     database = DuckDatabase(None, 1 << 26, 0, in_memory=True)
     database.connect().write([("CREATE TABLE copies.t AS SELECT range AS k FROM range(10)", {})], {})
     with database._connection.cursor() as reader:

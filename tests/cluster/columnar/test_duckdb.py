@@ -1,4 +1,4 @@
-"""DuckDB gets no query that its optimizer answers wrongly, or that it cannot interrupt (rule V7)."""
+"""Queries that DuckDB would answer wrongly or could not interrupt are rewritten or not sent to it (rule V7)."""
 
 import pytest
 
@@ -30,7 +30,7 @@ def connection(probe):
 
 
 def compare(connection, probe, query):
-    """Check that copies and rows agree, and return the text of what DuckDB has answered."""
+    """Assert that the columnar and row engines agree, and return the SQL that was sent to DuckDB."""
     probe.answered.clear()
     on_rows = answer(connection, "off", query)
     assert isinstance(on_rows, list)
@@ -50,7 +50,7 @@ def compare(connection, probe, query):
         "ranked WHERE place = 1",
     ],
 )
-def test_queries_that_disabled_passes_answer_wrongly(connection, probe, query):
+def test_queries_that_trigger_duckdb_optimizer_bugs_return_correct_results(connection, probe, query):
     assert "copies." in compare(connection, probe, query)
 
 
@@ -58,30 +58,30 @@ def test_queries_that_disabled_passes_answer_wrongly(connection, probe, query):
     ("pattern", "is_sent"),
     [("%t%x%1", True), ("%x_ 1%", True), ("%t%e%x_", False), ("%t%e\\%", False), ("%" + "x" * 300, False)],
 )
-def test_only_cheap_patterns_are_sent(connection, probe, pattern, is_sent):
+def test_only_cheap_like_patterns_are_sent_to_duckdb(connection, probe, pattern, is_sent):
     sent = compare(connection, probe, f"SELECT count(*) FROM t WHERE body LIKE '{pattern}'")
     assert ("LIKE" in sent) == is_sent
 
 
-def test_a_long_text_is_not_searched_for(connection, probe):
+def test_strpos_with_a_long_substring_is_not_sent_to_duckdb(connection, probe):
     assert "strpos" not in compare(connection, probe, "SELECT sum(strpos(body, repeat('x', 300))) FROM t")
 
 
-def test_a_third_inequality_is_tested_outside_of_the_join(connection, probe):
+def test_third_join_inequality_is_evaluated_in_a_separate_filter(connection, probe):
     compare(connection, probe, "SELECT count(*) FROM t JOIN t u ON t.id > u.a AND t.a < u.id AND t.b <> u.b")
     text, parameters = probe.answered[-1]
     ((_, plan),) = probe.execute((f"EXPLAIN (FORMAT json) {text}", parameters))
     assert '"FILTER"' in plan
 
 
-def test_a_condition_that_is_slow_to_plan_is_not_sent(connection, probe):
+def test_condition_that_is_slow_to_plan_is_not_sent_to_duckdb(connection, probe):
     total = "a"
     for _ in range(9):
         total = f"({total} + {total})"
     assert "+" not in compare(connection, probe, f"SELECT count(*) FROM t WHERE {total} > 0")
 
 
-def test_deeply_nested_groupings_are_not_sent_whole(connection, probe):
+def test_deeply_nested_group_by_is_not_sent_to_duckdb_in_full(connection, probe):
     source = "t"
     for _ in range(15):
         source = f"(SELECT a + 1 AS a FROM {source} GROUP BY 1) grouped"

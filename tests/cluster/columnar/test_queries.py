@@ -1,4 +1,4 @@
-"""Which statements read copies, on which nodes, and what happens when those cannot answer (rules V3 to V6)."""
+"""Routing of queries to columnar copies, and fallback when a copy cannot answer (rules V3 to V6)."""
 
 import asyncio
 import json
@@ -26,7 +26,7 @@ def test_every_replica_answers_with_the_latest_commit():
         assert outcome(world, reader, ROWS) == [node]
 
 
-def test_only_snapshots_read_copies():
+def test_copies_are_used_only_by_reads_without_locks_or_own_writes():
     world = with_table(started=1)
     world.at(1, "CREATE TABLE other (k int)")
     connection = forced(world)
@@ -63,7 +63,7 @@ QUERIES = (
 )
 
 
-def _for_queries(world):
+def _create_query_tables(world):
     world.at(
         1,
         "CREATE EXTENSION citext",
@@ -77,15 +77,15 @@ def _for_queries(world):
     )
 
 
-def test_whole_queries_and_parts_of_them():
+def test_fully_and_partly_columnar_queries_match_the_row_engine():
     world = with_table(started=1)
-    _for_queries(world)
+    _create_query_tables(world)
     connection = forced(world)
     for query in QUERIES:
         assert on_columns(world, connection, query), query
 
 
-def test_errors_are_those_of_rows():
+def test_columnar_queries_raise_the_same_errors_as_the_row_engine():
     world = with_table(started=1)
     connection = forced(world)
     for expression, state in (("v / (k - 5)", "22012"), ("v * 2147483647", "22003"), ("v + 1 / 0", "22012")):
@@ -99,7 +99,7 @@ def test_errors_are_those_of_rows():
     assert outcome(world, connection, query) == "DuckDB has stopped with OutOfRangeException"
 
 
-def test_policies_apply_and_no_text_of_a_user_enters_the_query(monkeypatch):
+def test_row_security_applies_and_user_text_never_enters_duckdb_sql(monkeypatch):
     world, texts, query = with_table(started=1), [], DuckConnection.query
     monkeypatch.setattr(DuckConnection, "query", lambda *args: texts.append(args[1][0]) or query(*args))
     world.at(
@@ -118,7 +118,7 @@ def test_policies_apply_and_no_text_of_a_user_enters_the_query(monkeypatch):
     assert [one for one in texts if "odd" in one or "ann" in one] == []
 
 
-def test_no_condition_sees_the_rows_that_a_policy_hides():
+def test_filters_are_not_evaluated_on_rows_hidden_by_row_security():
     world = with_table(started=1)
     world.at(
         1,
@@ -133,7 +133,7 @@ def test_no_condition_sees_the_rows_that_a_policy_hides():
     assert outcome(world, connection, "SELECT count(*) FROM t WHERE 1 / (v - 7) > 0") == [1]
 
 
-def test_a_query_does_not_wait_for_busy_workers_longer_than_rows_would_take(monkeypatch):
+def test_query_falls_back_to_the_row_engine_when_duckdb_is_busy(monkeypatch):
     world = with_table(rows=8000, started=1)
     world.at(1, "ALTER TABLE t SET (columnar = on)", "ANALYZE t")
     world.execute(forced(world), TOTAL)
@@ -144,7 +144,7 @@ def test_a_query_does_not_wait_for_busy_workers_longer_than_rows_would_take(monk
     assert outcome(world, connection, TOTAL) == "other queries keep DuckDB busy"
 
 
-def test_explain_names_what_is_missing(monkeypatch):
+def test_explain_reports_an_old_cluster_version_or_missing_duckdb(monkeypatch):
     world = with_table(started=1, binary_version=8)
     assert outcome(world, forced(world), TOTAL) == "it needs cluster version 9"
     monkeypatch.setattr(dispatch, "is_installed", lambda: False)
@@ -181,7 +181,7 @@ SPREAD = (1, 2, 3), (3, 4, 5), (1, 4, 5)
 GROUPS = "SELECT w % 3, sum(w), avg(w), count(*), min(v) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
 
 
-def test_a_node_with_all_ranges_runs_the_whole_query_also_after_replicas_have_moved():
+def test_query_runs_on_one_node_that_has_all_ranges_even_after_replicas_move():
     world = _five_nodes()
     _place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
     connections = {node: forced(world, node) for node in (3, 5)}
@@ -198,15 +198,15 @@ def test_a_node_with_all_ranges_runs_the_whole_query_also_after_replicas_have_mo
 @pytest.fixture
 def fragments(monkeypatch):
     """Lists the node, the spans and the number of result rows of each fragment that has run."""
-    found, run = [], LocalReads.run
+    executed, run = [], LocalReads.run
 
     async def noted(self, current, *rest):
         result = await run(self, current, *rest)
-        found.append((self._node.node, current.task.spans, result.num_rows))
+        executed.append((self._node.node, current.task.spans, result.num_rows))
         return result
 
     monkeypatch.setattr(LocalReads, "run", noted)
-    return found
+    return executed
 
 
 def test_followers_compute_partial_aggregates(fragments):
@@ -230,7 +230,7 @@ def test_followers_compute_partial_aggregates(fragments):
 
 
 @pytest.mark.parametrize("fault", ["fails", "is slow"])
-def test_only_the_part_of_a_replica_that_fails_or_is_slow_is_computed_again(fault, fragments, monkeypatch):
+def test_only_the_fragment_of_a_failed_or_slow_replica_is_recomputed(fault, fragments, monkeypatch):
     world = _five_nodes()
     _place(world, *SPREAD)
     connection = forced(world, 2)
@@ -254,7 +254,7 @@ def test_only_the_part_of_a_replica_that_fails_or_is_slow_is_computed_again(faul
 
 
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/Sao_Paulo", "Australia/Lord_Howe"])
-def test_local_times_around_the_transitions_of_a_zone(zone):
+def test_time_zone_conversions_around_dst_transitions_match_the_row_engine(zone):
     world = with_table(started=1)
     world.at(
         1,
@@ -269,7 +269,7 @@ def test_local_times_around_the_transitions_of_a_zone(zone):
     assert world.execute(connection, "SET txndb.columnar = off", query) == rows
 
 
-def test_a_query_that_runs_out_of_memory_runs_again_alone(monkeypatch):
+def test_query_that_runs_out_of_memory_is_retried_with_exclusive_use_of_duckdb(monkeypatch):
     world, query, idle = with_table(started=1), DuckConnection.query, []
     connection, workers = forced(world), world.node(1).sql.columnar.copies.workers
     on_columns(world, connection)
@@ -285,7 +285,7 @@ def test_a_query_that_runs_out_of_memory_runs_again_alone(monkeypatch):
     assert (idle, workers._idle.qsize()) == ([1, 0], 2)
 
 
-def test_explain_counts_the_time_of_a_part():
+def test_explain_analyze_includes_the_time_of_a_columnar_subplan():
     world = with_table(started=1)
     ((text,),) = world.execute(forced(world), "EXPLAIN (ANALYZE, FORMAT JSON) SELECT stddev(v) FROM t")
     plan = json.loads(text)[0]["Plan"]

@@ -1,4 +1,4 @@
-"""Garbage collection in proportion: range deletions for dropped tables, and few walks over outcomes."""
+"""Garbage collection is cheap: dropped tables use range deletions, and data is not rescanned needlessly."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ def with_table(world: LeaseWorld) -> LeaseWorld:
 
 
 def versions(world: LeaseWorld) -> set[int]:
-    """How many versions of rows each node stores, without the one of the table that is kept."""
+    """Return the distinct per-node counts of stored row versions, excluding the one row of the table `kept`."""
     span = data_span(TABLES, prefix_end(TABLES))
     return {len(list(world.node(number).engine.iterate(*span))) - 1 for number in (1, 2, 3)}
 
 
-def pairs(world: LeaseWorld, start: bytes, end: bytes, at=None) -> int:
+def count_keys(world: LeaseWorld, start: bytes, end: bytes, at=None) -> int:
     async def count() -> int:
         return sum([len(page) async for page in world.node(1).snapshot(at).scan(start, end)])
 
@@ -47,23 +47,25 @@ def pairs(world: LeaseWorld, start: bytes, end: bytes, at=None) -> int:
 
 
 @pytest.mark.parametrize("statement", ["DROP TABLE t", "TRUNCATE t"])
-def test_a_large_table_stays_readable_and_then_goes_without_a_tombstone(statement: str) -> None:
+def test_dropped_large_table_is_readable_until_gc_removes_it_without_tombstones(statement: str) -> None:
     world = with_table(LeaseWorld())
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (20)")
     before = world.node(1).snapshot().fix()
     world.at(1, statement, "VACUUM")
     world.wait(2)
     assert versions(world) == {ROWS}
-    assert pairs(world, TABLES, prefix_end(TABLES), before) == ROWS + 1
+    assert count_keys(world, TABLES, prefix_end(TABLES), before) == ROWS + 1
 
     world.wait(5)
-    assert versions(world) == {0} and pairs(world, *garbage_span()) == 0
+    assert versions(world) == {0} and count_keys(world, *garbage_span()) == 0
     assert world.at(1, "SELECT * FROM kept") == [(7,)]
     with pytest.raises(SnapshotTooOldError):
-        pairs(world, TABLES, prefix_end(TABLES), before)
+        count_keys(world, TABLES, prefix_end(TABLES), before)
 
 
-def test_a_range_deletion_alone_refuses_earlier_reads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_range_deletion_makes_earlier_snapshots_too_old_even_without_mvcc_gc(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(GarbageCollector, "_versions", lambda *_: None)
     world = with_table(LeaseWorld())
     before = world.node(1).snapshot().fix()
@@ -71,21 +73,21 @@ def test_a_range_deletion_alone_refuses_earlier_reads(monkeypatch: pytest.Monkey
     world.wait(5)
     assert versions(world) == {0}
     with pytest.raises(SnapshotTooOldError):
-        pairs(world, TABLES, prefix_end(TABLES), before)
+        count_keys(world, TABLES, prefix_end(TABLES), before)
 
 
-def test_a_dropped_table_stays_while_a_backup_protects_it() -> None:
+def test_protected_timestamp_delays_removal_of_a_dropped_table() -> None:
     world = with_table(LeaseWorld())
     before = world.node(1).snapshot().fix()
     world.run(ProtectedTimestamps(world.node(1), "backups").add(ProtectedTimestamp(before, ())))
     world.at(1, "DROP TABLE t", "VACUUM")
     world.wait(5.5)
-    assert pairs(world, TABLES, prefix_end(TABLES), before) == ROWS + 1
+    assert count_keys(world, TABLES, prefix_end(TABLES), before) == ROWS + 1
     world.wait(3)
     assert versions(world) == {0}
 
 
-def test_neither_a_new_cluster_nor_a_split_starts_a_walk_over_versions(
+def test_cluster_startup_and_splits_do_not_trigger_an_extra_gc_scan(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.ROUNDS_PER_TTL", 1)
@@ -113,14 +115,14 @@ def test_neither_a_new_cluster_nor_a_split_starts_a_walk_over_versions(
     assert len(set(walks)) == 2 and versions(world) == {ROWS}
 
 
-def test_older_members_delete_a_large_table_key_by_key() -> None:
+def test_old_cluster_version_deletes_a_large_table_key_by_key() -> None:
     world = with_table(LeaseWorld(binary_version=Since.RANGE_DELETIONS - 1))
     world.at(1, "DROP TABLE t", "VACUUM")
     world.wait(0.5)
     assert versions(world) == {2 * ROWS}
 
 
-def test_outcomes_are_walked_once_in_each_period_of_their_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_outcomes_are_scanned_for_gc_once_per_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     walks, walk = [], RangeState._on_outcome_gc
     monkeypatch.setattr(RangeState, "_on_outcome_gc", lambda *args: walks.append(1) or walk(*args))
     world = with_table(LeaseWorld(started=1))

@@ -1,4 +1,4 @@
-"""A range that has outgrown its size is split where about half of its bytes are; nothing is lost by it."""
+"""A range that exceeds its maximum size is split near its middle without losing data."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from txndb.sim.machine.process import NodeCore
 from txndb.txn.routing import encode_descriptor, meta_key
 
 
-def _split_at(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
+def _set_max_range_bytes(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
     monkeypatch.setattr(
         "txndb.cluster.housekeeping.split_queue.SplitQueue._bytes_max", lambda self, state: size
     )
 
 
 def test_a_range_that_grows_is_split_by_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    _split_at(monkeypatch, 40_000)
+    _set_max_range_bytes(monkeypatch, 40_000)
     world = LeaseWorld()
     connection = world.connect(1)
     world.execute(connection, "CREATE TABLE t (k int PRIMARY KEY, v text)")
@@ -42,7 +42,7 @@ def test_a_range_that_grows_is_split_by_size(monkeypatch: pytest.MonkeyPatch) ->
 def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    _split_at(monkeypatch, 400_000)
+    _set_max_range_bytes(monkeypatch, 400_000)
     world = LeaseWorld(started=1)
     world.wait(1)
     node, scans, measure = world.node(1), [], SplitQueue._measure
@@ -62,9 +62,9 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
     assert not scans
 
 
-def test_a_split_waits_for_who_has_worked_there_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The right half's first leader may be another node, and then its locks are lost."""
-    _split_at(monkeypatch, 40_000)
+def test_split_waits_for_a_long_running_transaction_in_the_range(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another node may become the first leader of the right half, which would lose the transaction's locks."""
+    _set_max_range_bytes(monkeypatch, 40_000)
     world = LeaseWorld()
     worker, writer = world.connect(1), world.connect(2)
     world.execute(writer, "CREATE TABLE t (k int PRIMARY KEY, v text)", "CREATE TABLE u (k int)")
@@ -82,15 +82,15 @@ def test_a_split_waits_for_who_has_worked_there_for_long(monkeypatch: pytest.Mon
     assert world.execute(writer, "SHOW RANGES FROM TABLE t150") != [range_of_t]
 
 
-def test_the_index_of_ranges_is_never_split(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Range 1 is where everybody looks for it: a node that knows no other range could not find the second half."""
+def test_meta_index_is_never_split(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nodes look up all ranges in range 1, so they could not find a part of the index that was split off."""
     world = LeaseWorld()
     node, process = world.node(1), world.hosts[0].incarnation
     assert process is not None
     for cut in (META, meta_key(KEY_MAX)):
         with pytest.raises(SqlError, match="the index of ranges must stay in one range"):
             world.finish(process.spawn(node.split_queue.split(cut)))
-    _split_at(monkeypatch, 1)
+    _set_max_range_bytes(monkeypatch, 1)
     (first,) = [slot.replica for slot in node.store.slots.values() if slot.replica.range_id == 1]
     assert first.state is not None
     world.finish(process.spawn(node.split_queue.check_size(first.state)))
@@ -106,22 +106,24 @@ def _fill(world: LeaseWorld, rows: int) -> None:
         world.execute(connection, f"INSERT INTO t VALUES {values}")
 
 
-def _largest(world: LeaseWorld) -> int:
+def _largest_range_bytes(world: LeaseWorld) -> int:
     node = world.node(1)
     states = [slot.replica.state for slot in node.store.slots.values()]
     return max(node.engine.approximate_bytes(*state.spans()[-1]) for state in states if state is not None)
 
 
-def test_the_ranges_of_a_single_node_are_split_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    _split_at(monkeypatch, 40_000)
+def test_ranges_are_split_in_a_single_node_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+    _set_max_range_bytes(monkeypatch, 40_000)
     world = LeaseWorld(started=1)
     _fill(world, 400)
     world.wait(10.0)
-    assert _largest(world) <= 40_000
+    assert _largest_range_bytes(world) <= 40_000
 
 
-def test_old_versions_split_a_range_only_at_eight_times_its_size(monkeypatch: pytest.MonkeyPatch) -> None:
-    _split_at(monkeypatch, 80_000)
+def test_old_mvcc_versions_cause_a_split_only_at_eight_times_the_size_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    _set_max_range_bytes(monkeypatch, 80_000)
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._versions", lambda *_: None)
     world = LeaseWorld(started=1)
     _fill(world, 100)
@@ -132,14 +134,14 @@ def test_old_versions_split_a_range_only_at_eight_times_its_size(monkeypatch: py
         assert len(world.execute(connection, "SHOW RANGES FROM TABLE t")) == ranges
 
 
-def test_a_full_node_gets_company_in_pieces_that_a_snapshot_can_carry(
+def test_range_too_large_for_a_snapshot_is_split_before_it_is_replicated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A voter that cannot get its snapshot stops its range for ever: a group of two commits nothing without it."""
+    """A second voter that cannot get its snapshot would block the range forever, because a group of two needs both."""
     world = LeaseWorld(started=1, binary_version=2)
-    _fill(world, 400)  # in one range
-    world.restart(1)  # which forgets how much was written
-    _split_at(monkeypatch, 40_000)
+    _fill(world, 400)  # All rows are in one range.
+    world.restart(1)  # A restart resets the count of bytes written.
+    _set_max_range_bytes(monkeypatch, 40_000)
     monkeypatch.setattr("txndb.cluster.housekeeping.split_queue.SNAPSHOT_BYTES_MAX", 100_000)
     world.join(2)
     world.wait(10.0)
@@ -152,25 +154,27 @@ def test_a_full_node_gets_company_in_pieces_that_a_snapshot_can_carry(
     assert world.at(3, "SELECT count(*), sum(k) FROM t") == [(400, sum(range(400)))]
 
 
-def test_a_range_that_no_snapshot_can_carry_goes_on_alone_until_it_is_lighter(
+def test_unsplittable_range_too_large_for_a_snapshot_is_replicated_after_gc(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    _split_at(monkeypatch, 40_000)
+    _set_max_range_bytes(monkeypatch, 40_000)
     monkeypatch.setattr("txndb.cluster.housekeeping.split_queue.SNAPSHOT_BYTES_MAX", 100_000)
     world = LeaseWorld(started=1, binary_version=2)
     connection = world.connect(1)
     world.execute(connection, "CREATE TABLE t (k int PRIMARY KEY, v text)", "INSERT INTO t VALUES (1, '')")
-    for number in range(12):  # the versions of one row stay together
+    for number in range(12):  # The versions of one row cannot be split apart.
         world.execute(connection, f"UPDATE t SET v = repeat('{number % 10}', 10000)")
     world.join(2)
     assert world.at(2, "UPDATE t SET v = 'new' RETURNING k") == [(1,)]
     world.wait(10.0)  # its old versions are collected
-    assert _replicas(world) == {2}
+    assert _replica_counts(world) == {2}
 
 
-def test_pairs_get_their_third_replica_before_others_get_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A group of two stands still when it loses either."""
-    _split_at(monkeypatch, 10_000)
+def test_ranges_with_two_replicas_get_a_third_before_others_get_a_second(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A range with two replicas is unavailable if either one fails."""
+    _set_max_range_bytes(monkeypatch, 10_000)
     world = LeaseWorld(started=1)
     _fill(world, 400)
     world.wait(5.0)
@@ -180,18 +184,18 @@ def test_pairs_get_their_third_replica_before_others_get_a_second(monkeypatch: p
     for _ in range(200):
         world.loop.run_until_us(world.loop.now_us + 200_000)
         pairs.append([len(each.replicas) for each in world.node(1).descriptors()].count(2))
-    assert len(world.node(1).descriptors()) > 10 and _replicas(world) == {3}
+    assert len(world.node(1).descriptors()) > 10 and _replica_counts(world) == {3}
     assert max(pairs) <= 2
 
 
-def _replicas(world: LeaseWorld) -> set[int]:
+def _replica_counts(world: LeaseWorld) -> set[int]:
     return {len(descriptor.replicas) for descriptor in world.node(1).descriptors()}
 
 
-def test_a_row_of_the_index_whose_outcome_nobody_told_is_written_again(
+def test_meta_index_write_with_an_unknown_outcome_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Else nodes without a replica of the range could not find it before its leader changes."""
+    """Otherwise nodes without a replica of the range could not find it until its leader changed."""
     world = LeaseWorld(started=1)
     node, process = world.node(1), world.hosts[0].incarnation
     assert process is not None
@@ -213,26 +217,27 @@ def test_a_row_of_the_index_whose_outcome_nobody_told_is_written_again(
 
 
 @pytest.mark.parametrize("binary_version", [2, 3])
-def test_nobody_gets_a_replica_who_is_still_joining(binary_version: int) -> None:
-    """It has no address to answer to before it is admitted, and its admission is a row of the very range that waited
-    for its answer: a young cluster stopped for good."""
+def test_node_gets_no_replica_until_it_has_joined(binary_version: int) -> None:
+    """Regression test for a deadlock in new clusters: the range waited for its new voter, which cannot reply until it
+    is admitted, and the admission needed a write to that same range.
+    """
     world = LeaseWorld(started=1, binary_version=binary_version)
     world.wait(1.0)
     host, process = world.hosts[1], world.hosts[0].incarnation
     assert process is not None
     host.start()
     for _ in range(100_000):
-        process.call_soon(world.node(1).split_queue.turn)  # at every moment of the admission
+        process.call_soon(world.node(1).split_queue.turn)  # Try to add a replica at every point of the join.
         world.loop.run_until_us(world.loop.now_us + 50)
         if host.ready:
             break
     assert host.ready
     world.wait(1.0)
-    assert _replicas(world) == {2}
+    assert _replica_counts(world) == {2}
 
 
-def test_who_joins_while_its_member_restarts_is_counted_on_only_when_it_has_joined() -> None:
-    """It hears of that one's new incarnation before it is admitted, and would speak to it."""
+def test_joining_node_does_not_become_a_voter_early_when_its_seed_restarts() -> None:
+    """The joining node learns of the restart before it is admitted, and could then look like a live member."""
     world = LeaseWorld(started=1, binary_version=2)
     world.wait(1.0)
     host = world.hosts[1]
@@ -250,4 +255,4 @@ def test_who_joins_while_its_member_restarts_is_counted_on_only_when_it_has_join
         world.loop.run_until_us(world.loop.now_us + 50)
     world.restart(2)
     world.wait(2.0)
-    assert world.at(2, "SELECT 1") == [(1,)] and _replicas(world) == {2}
+    assert world.at(2, "SELECT 1") == [(1,)] and _replica_counts(world) == {2}

@@ -1,4 +1,4 @@
-"""A node id belongs to one process: copies of a data directory do not start (rule P7)."""
+"""Only one process may use a node id: a node refuses to start on a copy of a data directory (rule P7)."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from txndb.sim.machine.host import SimHost
 from txndb.sim.machine.network import NetworkOptions
 
 
-def _refusal(world: LeaseWorld, copy: SimHost) -> str:
-    """What a machine stops with instead of serving."""
+def _startup_error(world: LeaseWorld, copy: SimHost) -> str:
+    """Start a node that is expected to fail, and return its error message."""
     errors: list[BaseException] = []
     copy.on_fatal = lambda host, error: errors.append(error)
     copy.start()
@@ -19,23 +19,23 @@ def _refusal(world: LeaseWorld, copy: SimHost) -> str:
         if errors or copy.ready:
             break
         world.wait(0.01)
-    assert errors, "the copy serves"
+    assert errors, "the node started on a copied data directory"
     assert isinstance(errors[0], StoreError)
     return errors[0].message
 
 
-def test_p7_a_copy_beside_the_running_original_is_refused_every_time() -> None:
+def test_p7_copied_data_directory_is_refused_while_the_original_runs() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     copy = world.hosts[1].duplicate()
     for _ in range(3):
-        assert "another process runs as node 2" in _refusal(world, copy)
+        assert "another process runs as node 2" in _startup_error(world, copy)
     assert world.at(2, "INSERT INTO t VALUES (1) RETURNING k") == [(1,)]
 
 
 @pytest.mark.parametrize("original_runs", [True, False])
-def test_p7_an_old_copy_is_refused_every_time(original_runs: bool) -> None:
-    """The original was started again since, so the others know better, whether it runs now or not."""
+def test_p7_outdated_copy_of_a_data_directory_is_refused(original_runs: bool) -> None:
+    """The original restarted after it was copied, so its peers recognize the copy even if the original is down."""
     world = LeaseWorld()
     copy = world.hosts[1].duplicate()
     world.restart(2)
@@ -43,20 +43,22 @@ def test_p7_an_old_copy_is_refused_every_time(original_runs: bool) -> None:
     if not original_runs:
         world.hosts[1].kill()
     for _ in range(3):
-        assert "another process" in (text := _refusal(world, copy)) or "after this data directory" in text
+        assert (
+            "another process" in (text := _startup_error(world, copy)) or "after this data directory" in text
+        )
 
 
-def test_p7_a_copy_is_refused_although_the_original_is_hard_to_understand() -> None:
-    """An answer that arrives damaged came from somebody, who is asked again."""
+def test_p7_copied_data_directory_is_refused_despite_corrupted_messages() -> None:
+    """A corrupted reply shows that some process answered, so the check must be repeated."""
     world = LeaseWorld()
     copy = world.hosts[1].duplicate()
     world.network.options = NetworkOptions(corrupt=0.02)
     for _ in range(20):
-        assert "another process runs as node 2" in _refusal(world, copy)
+        assert "another process runs as node 2" in _startup_error(world, copy)
     assert world.network.trace.counts["call_corrupt"] > 10 < world.network.trace.counts["answer_corrupt"]
 
 
-def test_a_node_that_comes_back_alone_is_not_refused() -> None:
+def test_node_may_restart_while_all_its_peers_are_down() -> None:
     world = LeaseWorld()
     for host in world.hosts:
         host.power_off()

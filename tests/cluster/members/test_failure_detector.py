@@ -1,4 +1,4 @@
-"""Probes, suspicion and the comparison of clocks in a cluster too large to ask everybody (rules F1 to F3)."""
+"""Failure detection and clock comparison in clusters too large for every node to probe all others (F1 to F3)."""
 
 from collections import Counter
 from random import Random
@@ -17,7 +17,7 @@ SECOND = 1_000_000
 
 
 def run_rounds(detectors, rounds, reaches):
-    """Run rounds among detectors whose probes and answers arrive if `reaches` says so."""
+    """Run probe rounds. A probe and its reply are delivered only if `reaches(sender, receiver)` is true."""
     for _ in range(rounds):
         for me, detector in detectors.items():
             detector.next_round(detectors.keys() - {me}, (), SECOND)
@@ -27,7 +27,7 @@ def run_rounds(detectors, rounds, reaches):
                     detector.on_heard(other, detectors[other].suspects)
 
 
-def hundred(seed):
+def hundred_detectors(seed):
     detectors = {node: FailureDetector(Random(seed * 1000 + node)) for node in range(100)}
     run_rounds(detectors, 30, lambda *_: True)
     return detectors
@@ -35,7 +35,7 @@ def hundred(seed):
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_hundred_nodes_notice_a_silent_one_in_a_few_rounds_and_its_return_in_one(seed):
-    detectors = hundred(seed)
+    detectors = hundred_detectors(seed)
     assert all(len(one.probed) == PROBES and not one.suspects for one in detectors.values())
     run_rounds(detectors, 9, lambda *pair: 7 not in pair)
     others = [one for node, one in detectors.items() if node != 7]
@@ -44,13 +44,13 @@ def test_a_hundred_nodes_notice_a_silent_one_in_a_few_rounds_and_its_return_in_o
     assert not any(one.suspects for one in others)
 
 
-def test_one_broken_link_convicts_nobody_else():
-    detectors = hundred(1)
+def test_broken_link_makes_only_its_two_ends_suspect_each_other():
+    detectors = hundred_detectors(1)
     run_rounds(detectors, 60, lambda *pair: set(pair) != {1, 2})
     assert {node: list(one.suspects) for node, one in detectors.items() if one.suspects} == {1: [2], 2: [1]}
 
 
-def test_a_rumour_cannot_make_a_silence_longer_than_it_is():
+def test_gossip_cannot_overstate_how_long_a_node_has_been_silent():
     detector = FailureDetector(Random(1))
     detector.on_heard(2, {})
     detector.on_heard(3, {2: 500 * SECOND})
@@ -73,7 +73,9 @@ def reports_sent(world, monkeypatch, seconds):
 
 
 @pytest.mark.parametrize(("version", "least", "most"), [(Since.GOSSIP, 10, 25), (Since.GOSSIP - 1, 50, 50)])
-def test_an_idle_node_reports_to_all_only_beside_older_programs(one_probe, monkeypatch, version, least, most):
+def test_idle_node_reports_to_every_peer_only_at_old_cluster_versions(
+    one_probe, monkeypatch, version, least, most
+):
     world = LeaseWorld(started=6, machines=6, binary_version=version)
     world.wait(3)
     assert least <= reports_sent(world, monkeypatch, 10) <= most
@@ -98,7 +100,7 @@ def test_only_the_node_with_the_wrong_clock_stops_serving(one_probe):
         assert [number for number in range(1, 7) if world.node(number).clock.contradicted] == [5]
 
 
-def test_a_full_disk_is_known_to_all_at_once(monkeypatch):
+def test_full_disk_is_broadcast_without_waiting_for_probes(monkeypatch):
     monkeypatch.setattr(failure_detector, "PROBES", 0)
     world = LeaseWorld()
     world.wait(2)

@@ -1,4 +1,4 @@
-"""Data directories that come back on another host, and hosts that come back with another id (rule T1)."""
+"""Clock safety when a data directory moves to another host, or a reboot changes a host's id (rule T1)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ UNSYNCHRONISED_US = 1 << 62
 
 
 def _parts_on(host_id: str) -> Parts:
-    """A node that finds itself on this host."""
+    """Return simulator parts whose nodes have the given host id."""
 
     async def open_core(env: SimEnvironment) -> NodeCore:
         node = await open_node(env)
@@ -32,7 +32,7 @@ def _parts_on(host_id: str) -> Parts:
 
 
 def _start(world: LeaseWorld, number: int, host_id: str, kernel_us: int = UNSYNCHRONISED_US) -> AutoClock:
-    """A new process on a host, whose source is `auto`; how far it has come after some seconds is to be looked at."""
+    """Restart a node on the given host with `--clock auto`, and wait three seconds. It may not be ready by then."""
     machine = world.hosts[number - 1]
     machine.kill()
     machine.shared = msgspec.structs.replace(machine.shared, parts=_parts_on(host_id))
@@ -59,8 +59,8 @@ def _identity(world: LeaseWorld, number: int) -> Identity:
 
 
 @pytest.mark.parametrize("number", [1, 3])
-def test_t1_a_directory_that_comes_back_on_another_host_has_the_bound_raised(number: int) -> None:
-    """With somebody to join through or, as the first node, without."""
+def test_t1_moving_a_node_to_another_host_raises_the_error_bound(number: int) -> None:
+    """Node 3 has a seed address to join through, and node 1 has none."""
     world = LeaseWorld()
     clock = _start(world, number, "elsewhere", 8_000)
     assert world.hosts[number - 1].ready
@@ -70,7 +70,7 @@ def test_t1_a_directory_that_comes_back_on_another_host_has_the_bound_raised(num
     assert world.at(number, "SELECT 1") == [(1,)]
 
 
-def test_t1_a_moved_node_serves_nobody_while_the_bound_cannot_be_raised() -> None:
+def test_t1_moved_node_does_not_serve_until_the_bound_is_raised() -> None:
     world = LeaseWorld()
     world.hosts[0].kill()
     _start(world, 3, "elsewhere", 8_000).jump(2_000)
@@ -86,8 +86,8 @@ def test_t1_a_moved_node_serves_nobody_while_the_bound_cannot_be_raised() -> Non
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-def test_t1_a_moved_node_whose_clock_cannot_be_bounded_does_not_start() -> None:
-    """Nor at the next try; nobody else is troubled."""
+def test_t1_moved_node_with_an_unsynchronized_clock_does_not_start() -> None:
+    """A second attempt fails too, and the other nodes keep serving."""
     world = LeaseWorld()
     for _ in range(2):
         _start(world, 3, "elsewhere")
@@ -99,8 +99,8 @@ def test_t1_a_moved_node_whose_clock_cannot_be_bounded_does_not_start() -> None:
     assert world.hosts[2].ready
 
 
-def test_a_moved_node_that_may_not_serve_keeps_no_other_from_starting_again() -> None:
-    """It goes on trying: whoever is restarted meanwhile finds it on another host."""
+def test_blocked_moved_node_does_not_prevent_other_nodes_from_restarting() -> None:
+    """The moved node keeps retrying, so a node that restarts meanwhile sees a member on another host."""
     world = LeaseWorld()
     _start(world, 3, "elsewhere")
     assert not world.hosts[2].ready
@@ -110,7 +110,7 @@ def test_a_moved_node_that_may_not_serve_keeps_no_other_from_starting_again() ->
     assert world.at(1, "SELECT 1") == [(1,)]
 
 
-def test_t1_a_moved_node_that_reaches_nobody_does_not_start() -> None:
+def test_t1_moved_node_waits_at_startup_until_it_reaches_its_peers() -> None:
     world = LeaseWorld()
     _stop_all(world)
     errors: list[BaseException] = []
@@ -122,8 +122,8 @@ def test_t1_a_moved_node_that_reaches_nobody_does_not_start() -> None:
     assert "starting: waiting for node 1" in str(world.network.trace.story)
 
 
-def test_all_nodes_of_a_rebooted_host_come_back_as_they_were() -> None:
-    """One after the other, and without a time daemon: they share a clock as before."""
+def test_nodes_of_a_rebooted_host_still_share_its_clock() -> None:
+    """The nodes restart one by one without a time daemon, and the error bound stays zero."""
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2, 3):
@@ -135,8 +135,8 @@ def test_all_nodes_of_a_rebooted_host_come_back_as_they_were() -> None:
     assert [_identity(world, n).host_id for n in (1, 2, 3)] == ["rebooted"] * 3
 
 
-def test_a_rebooted_host_does_not_wait_for_a_member_that_is_gone() -> None:
-    """Another one joins in its place, on the same host."""
+def test_nodes_of_a_rebooted_host_start_without_a_lost_member() -> None:
+    """A new node then replaces the lost member on the same host."""
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2):
@@ -150,8 +150,8 @@ def test_a_rebooted_host_does_not_wait_for_a_member_that_is_gone() -> None:
     assert world.node(3).node == 4
 
 
-def test_a_rebooted_node_that_holds_all_does_not_wait_for_one_that_never_came() -> None:
-    """It was admitted, and did not start."""
+def test_sole_replica_holder_restarts_after_reboot_without_an_absent_member() -> None:
+    """The absent member was admitted to the cluster but never started."""
     world = LeaseWorld(started=1)
     world.finish(world.start(world.node(1).on_call("join", join_request(world, 1, 0, "host"))))
     _start(world, 1, "rebooted")
@@ -159,7 +159,7 @@ def test_a_rebooted_node_that_holds_all_does_not_wait_for_one_that_never_came() 
     assert world.hosts[0].ready
 
 
-def test_t1_who_was_down_while_the_others_moved_has_the_bound_raised() -> None:
+def test_t1_restarting_a_node_left_on_the_old_host_raises_the_bound() -> None:
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2):
@@ -172,7 +172,7 @@ def test_t1_who_was_down_while_the_others_moved_has_the_bound_raised() -> None:
 
 
 def _move_two(world: LeaseWorld) -> None:
-    """The first two nodes start on another host, under other addresses; nobody else answers."""
+    """Restart nodes 1 and 2 on another host with new addresses, while node 3 is unreachable."""
     for number in (1, 2):
         machine = world.hosts[number - 1]
         machine.kill()
@@ -184,7 +184,7 @@ def _move_two(world: LeaseWorld) -> None:
     assert world.node(1).clock.latest_bound_us == 0
 
 
-def test_t1_who_asks_at_the_old_addresses_of_those_that_moved_is_found() -> None:
+def test_t1_node_that_knows_only_the_old_addresses_of_moved_peers_rejoins() -> None:
     world = LeaseWorld()
     world.hosts[2].kill()
     _move_two(world)
@@ -193,7 +193,7 @@ def test_t1_who_asks_at_the_old_addresses_of_those_that_moved_is_found() -> None
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-def test_t1_who_ran_out_of_reach_of_those_that_moved_is_found() -> None:
+def test_t1_node_isolated_while_its_peers_moved_rejoins_with_a_raised_bound() -> None:
     world = LeaseWorld()
     _start(world, 3, "host", 8_000)
     world.isolate(3)
@@ -205,7 +205,7 @@ def test_t1_who_ran_out_of_reach_of_those_that_moved_is_found() -> None:
 
 
 def _silence(world: LeaseWorld, number: int, seconds: float) -> None:
-    """For so long a node does not say where it is. Its connections stay."""
+    """Make a node fail requests for its host id for the given time, while its connections stay open."""
     answers_us = world.loop.now_us + int(seconds * 1e6)
     node = world.node(number)
     on_call: Callable[..., Awaitable[bytes]] = node.on_call
@@ -218,8 +218,8 @@ def _silence(world: LeaseWorld, number: int, seconds: float) -> None:
     node.on_call = answer  # type: ignore[method-assign]
 
 
-def test_t1_who_does_not_answer_is_not_taken_for_one_that_is_here() -> None:
-    """Over a connection of before the partition, the first calls after it get no answer."""
+def test_t1_unresponsive_peer_is_not_assumed_to_be_on_the_same_host() -> None:
+    """After a partition heals, the first calls over an old connection get no reply."""
     world = LeaseWorld()
     _start(world, 3, "host", 8_000)
     world.isolate(3)
@@ -235,8 +235,8 @@ def test_t1_who_does_not_answer_is_not_taken_for_one_that_is_here() -> None:
     assert world.at(3, "SELECT 1") == [(1,)]
 
 
-def test_t1_who_begins_to_serve_is_seen_by_those_on_another_host() -> None:
-    """They met while it was still to find out where it is, and E could not be raised."""
+def test_t1_node_distrusts_its_clock_once_peers_on_another_host_start_serving() -> None:
+    """The nodes first made contact while the moved ones were still starting and the bound could not be raised."""
     world = LeaseWorld()
     for number in (1, 2):
         world.hosts[number - 1].kill()
@@ -250,7 +250,7 @@ def test_t1_who_begins_to_serve_is_seen_by_those_on_another_host() -> None:
     assert not world.node(3).clock.within_bound()
 
 
-def test_t1_those_that_moved_and_may_not_serve_do_not_outvote_the_last_that_may() -> None:
+def test_t1_blocked_moved_nodes_do_not_outvote_the_clock_of_the_remaining_node() -> None:
     world = LeaseWorld()
     for number in (1, 2):
         world.hosts[number - 1].kill()
@@ -263,8 +263,8 @@ def test_t1_those_that_moved_and_may_not_serve_do_not_outvote_the_last_that_may(
     assert world.at(3, "SELECT 1") == [(1,)]
 
 
-def test_t1_the_fewer_do_not_serve_while_the_bound_cannot_be_raised() -> None:
-    """And trouble nobody else."""
+def test_t1_minority_on_the_old_host_does_not_serve_until_the_bound_is_raised() -> None:
+    """The majority on the new host keeps serving meanwhile."""
     world = LeaseWorld()
     world.hosts[2].kill()
     _move_two(world)
@@ -280,7 +280,7 @@ def test_t1_the_fewer_do_not_serve_while_the_bound_cannot_be_raised() -> None:
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-def test_t1_all_nodes_move_to_hosts_of_their_own() -> None:
+def test_t1_moving_all_nodes_to_separate_hosts_raises_the_bound() -> None:
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2, 3):
@@ -290,8 +290,8 @@ def test_t1_all_nodes_move_to_hosts_of_their_own() -> None:
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-def test_between_hosts_a_node_moves_as_it_likes() -> None:
-    """Its clock was not shared with anybody."""
+def test_node_of_a_multi_host_cluster_can_move_while_a_member_is_down() -> None:
+    """The node never shared a clock, so the error bound need not be raised."""
     world = LeaseWorld(seed=3)
     world.hosts[0].kill()
     _start(world, 3, "elsewhere", 8_000)
@@ -299,7 +299,7 @@ def test_between_hosts_a_node_moves_as_it_likes() -> None:
     assert _identity(world, 3).host_id == "elsewhere"
 
 
-def test_the_host_of_an_identity_from_before_is_the_one_announced_last() -> None:
+def test_old_identity_without_a_host_id_uses_the_last_announced_host() -> None:
     world = LeaseWorld()
     node: Node = world.node(3)
     save_identity(node.engine, msgspec.structs.replace(_identity(world, 3), host_id=None))

@@ -1,9 +1,9 @@
-"""The node that `--join` names may be gone: who knows other members asks those."""
+"""If the seed node given by `--join` is down, a node contacts the other members that it knows."""
 
 from tests.support.cluster.lease_world import LeaseWorld
 
 
-def test_a_newcomer_that_has_its_id_is_admitted_by_another_member():
+def test_join_is_completed_by_another_member_if_the_seed_dies():
     world = LeaseWorld(machines=4)
     newcomer = world.hosts[3]
     newcomer.start()
@@ -15,7 +15,7 @@ def test_a_newcomer_that_has_its_id_is_admitted_by_another_member():
     assert newcomer.ready
 
 
-def test_a_member_that_starts_again_does_not_call_it_for_ever():
+def test_restarted_member_stops_announcing_itself_to_a_dead_seed():
     world = LeaseWorld()
     world.hosts[0].kill()
     world.restart(3)

@@ -1,4 +1,4 @@
-"""Who is a member, told by nodes that come back while there is no quorum."""
+"""Cluster membership under address changes, invalid addresses and interrupted joins."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from txndb.sim.machine.process import NodeCore
 from txndb.versions import BINARY_VERSION
 
 
-def test_a_node_that_comes_back_elsewhere_is_known_before_its_row_is_written() -> None:
-    """Writing the row needs a quorum, and the quorum may need the node at its new address."""
+def test_new_address_of_a_member_is_used_before_it_is_committed() -> None:
+    """Committing the address needs a quorum, and the quorum may need the node at its new address."""
     world = LeaseWorld()
     first = world.node(1)
     world.hosts[1].kill()
@@ -45,8 +45,8 @@ def test_a_node_that_comes_back_elsewhere_is_known_before_its_row_is_written() -
 
 
 @pytest.mark.parametrize("address", ["[::1]", "db..example:7433", "x" * 70 + ":7433", ""])
-def test_an_address_that_is_none_is_refused_before_anything_is_taken(address: str) -> None:
-    """Everybody would keep it: the newcomer's row is written, and sent on, before anybody dials."""
+def test_join_with_an_invalid_address_is_refused_without_using_a_node_id(address: str) -> None:
+    """Otherwise every member would store the address, because it is distributed before any node connects to it."""
     world = LeaseWorld()
     first = world.node(1)
 
@@ -70,11 +70,11 @@ def test_an_address_that_is_none_is_refused_before_anything_is_taken(address: st
         world.run(first.on_call("join", request(address)))
     assert sorted(first.membership.members) == [1, 2, 3]
     admitted = decode_join_response(world.run(first.on_call("join", request("10.0.0.9:7000"))))
-    assert admitted.node == 4, "the refused one took a number"
+    assert admitted.node == 4, "the refused join used up a node id"
 
 
 def _newcomer(world: LeaseWorld) -> SimHost:
-    """An empty machine beside the three."""
+    """Return a fourth machine with an empty disk."""
     newcomer = world.hosts[2].duplicate()
     newcomer.wipe()
     return newcomer
@@ -89,9 +89,11 @@ def _all_members_run(world: LeaseWorld, newcomer: SimHost) -> bool:
 
 @pytest.mark.parametrize("lost", [1, 2])
 @pytest.mark.parametrize("how", ["answer", "outcome", "newcomer"])
-def test_a_join_that_is_repeated_leaves_no_member_that_never_comes(lost: int, how: str) -> None:
-    """A raise of E would wait for it for ever. Lost is the answer to one of the newcomer's calls, or with it the
-    newcomer itself, before it could store anything."""
+def test_retried_join_leaves_no_phantom_member(lost: int, how: str) -> None:
+    """A phantom member would block every raise of the clock error bound.
+
+    Either the reply to a join request is lost, or the new node loses power before it can store the reply.
+    """
     world = LeaseWorld()
     newcomer = _newcomer(world)
     answered = 0
@@ -123,7 +125,7 @@ def test_a_join_that_is_repeated_leaves_no_member_that_never_comes(lost: int, ho
 
 
 @pytest.mark.parametrize("seed", [1, 3], ids=["one-host", "several-hosts"])
-def test_a_newcomer_that_loses_power_at_any_moment_becomes_one_member(seed: int) -> None:
+def test_node_that_repeatedly_loses_power_while_joining_is_added_exactly_once(seed: int) -> None:
     world = LeaseWorld(seed=seed)
     newcomer = _newcomer(world)
     life_us = 0

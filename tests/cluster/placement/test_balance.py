@@ -1,4 +1,4 @@
-"""Replicas, leases and load spread, and then stay (G11)."""
+"""Rebalancing spreads replicas, leases and load evenly, and then stops moving them (rule G11)."""
 
 from functools import partial
 from random import Random
@@ -12,7 +12,7 @@ from txndb.ranges import api
 from txndb.ranges.meter import Meter
 
 
-def test_new_nodes_get_their_share_and_then_nothing_moves():
+def test_rebalancing_evens_out_replicas_and_then_stops():
     world = PlaceWorld(5, 10)
     world.until(lambda: [len(node.store.slots) for node in world.running()] == [6] * 5)
     world.wait(20)
@@ -23,7 +23,7 @@ def test_new_nodes_get_their_share_and_then_nothing_moves():
     world.must_be_sound()
 
 
-def test_a_range_outlives_a_site():
+def test_ranges_survive_the_loss_of_a_site():
     world = PlaceWorld(5, 2, localities=("site=a", "site=a", "site=a", "site=b", "site=c"))
     world.until(lambda: all(nodes[1:] == [4, 5] for nodes in world.holders()))
     world.must_be_sound()
@@ -32,7 +32,7 @@ def test_a_range_outlives_a_site():
     assert world.at(4, "UPDATE t SET v = '' WHERE k IN (1, 99) RETURNING k") == [(1,), (99,)]
 
 
-def test_a_busy_range_splits_where_its_load_halves_and_merges_when_it_is_over(monkeypatch):
+def test_busy_range_splits_at_its_load_median_and_merges_when_idle(monkeypatch):
     monkeypatch.setattr("txndb.cluster.placement.load_splits.SAMPLING_S", 2.0)
     world, rng = PlaceWorld(range_split_load=50, range_merge_after=2_000_000), Random(1)
     world.until(
@@ -50,11 +50,11 @@ def test_a_busy_range_splits_where_its_load_halves_and_merges_when_it_is_over(mo
     [lambda i: [7], lambda i: [i], lambda i: [i * 37 % 100, i * 91 % 100]],
     ids=["one", "ascending", "pairs"],
 )
-def test_load_that_no_cut_halves(keys):
-    assert cut_of(api.SnapshotGet(1, [b"%05d" % key for key in keys(i)]) for i in range(5000)) is None
+def test_no_split_key_is_chosen_if_none_would_divide_the_load(keys):
+    assert split_key_for(api.SnapshotGet(1, [b"%05d" % key for key in keys(i)]) for i in range(5000)) is None
 
 
-def cut_of(requests, **options):
+def split_key_for(requests, **options):
     meter = Meter(0)
     meter.begin_sampling(**options)
     for request in requests:
@@ -64,14 +64,14 @@ def cut_of(requests, **options):
 
 
 @pytest.mark.parametrize("crossing", [False, True])
-def test_a_split_does_not_make_commits_take_two_phases(crossing):
-    """The commits are few among the requests, but each transaction has one."""
+def test_load_split_is_skipped_if_it_would_force_two_phase_commits(crossing):
+    """Commits are a small share of the requests, but every transaction would pay for the second phase."""
     rng, requests = Random(1), []
     for _ in range(300):
         keys = [b"%05d" % rng.randrange(1000) for _ in range(12)]
         requests += [api.SnapshotGet(1, [key]) for key in keys]
         requests.append(commit_of(keys[: 1 + crossing]))
-    assert (cut_of(requests) is None) == crossing
+    assert (split_key_for(requests) is None) == crossing
 
 
 def commit_of(keys, is_batch=False):
@@ -83,16 +83,16 @@ def commit_of(keys, is_batch=False):
     [(partial(api.SnapshotGet, 1), True), (partial(commit_of, is_batch=True), True), (commit_of, False)],
     ids=["reads", "batches", "transactions"],
 )
-def test_batches_are_divided_only_where_other_nodes_can_take_them(request_of, is_divided):
+def test_load_split_may_divide_batches_if_enabled_but_never_transactions(request_of, is_divided):
     rng = Random(1)
     requests = [request_of([b"%05d" % rng.randrange(1000) for _ in range(6)]) for _ in range(900)]
-    assert cut_of(requests) is None
-    cut = cut_of(requests, divides_batches=True)
+    assert split_key_for(requests) is None
+    cut = split_key_for(requests, divides_batches=True)
     assert b"00400" < cut < b"00600" if is_divided else cut is None
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_choices_come_to_an_end(seed):
+def test_allocator_converges_to_one_replica_per_site(seed):
     rng = Random(seed)
     nodes = [
         NodeView(n, (f"site={n % 3}",), live=True, is_eligible=True) for n in range(1, rng.randint(4, 9))
@@ -102,9 +102,9 @@ def test_choices_come_to_an_end(seed):
     ]
 
     def step(voters, load):
-        """The first voter leads."""
+        """Apply one allocator decision to a range led by its first voter. Return whether anything changed."""
         for node in nodes:
-            led = [its for holders, its in ranges if holders[0] is node]
+            led = [range_load for holders, range_load in ranges if holders[0] is node]
             node.replicas, node.leases, node.load = (
                 sum(node in holders for holders, _ in ranges),
                 len(led),

@@ -1,4 +1,4 @@
-"""Draining and decommissioning (G12)."""
+"""Draining and decommissioning nodes (rule G12)."""
 
 import pytest
 
@@ -9,7 +9,7 @@ def members(world):
     return [sorted(node.membership.members) for node in world.running()]
 
 
-def test_a_drained_node_leads_nothing_until_it_is_restarted():
+def test_drained_node_holds_no_leases_until_it_restarts():
     world = PlaceWorld(3, 6)
     world.sql("ALTER NODE 1 DRAIN")
     world.until(lambda: world.leases() == [0, 3, 3], 3)
@@ -19,7 +19,7 @@ def test_a_drained_node_leads_nothing_until_it_is_restarted():
     world.until(lambda: world.leases() == [2, 2, 2])
 
 
-def test_a_transaction_keeps_its_locks_while_their_node_leaves():
+def test_transaction_keeps_its_locks_when_the_leaseholder_is_decommissioned():
     world = PlaceWorld(4, 2)
     world.session = world.connect(2)
     world.sql("BEGIN", "UPDATE t SET v = 'kept' WHERE k IN (1, 99)")
@@ -30,7 +30,7 @@ def test_a_transaction_keeps_its_locks_while_their_node_leaves():
     world.must_be_sound()
 
 
-def test_too_few_are_never_left_and_a_node_can_be_called_back():
+def test_decommission_respects_num_replicas_and_can_be_undone():
     world = PlaceWorld(4, 2)
     world.sql("ALTER NODE 3 DECOMMISSION", "ALTER NODE 3 DECOMMISSION")
     code, message = world.refusal("ALTER NODE 2 DECOMMISSION")
@@ -41,7 +41,7 @@ def test_too_few_are_never_left_and_a_node_can_be_called_back():
 
 
 @pytest.mark.parametrize("absence", ["down", "cut off"])
-def test_who_was_decommissioned_in_its_absence_is_refused(absence):
+def test_node_decommissioned_while_unreachable_stops_when_it_returns(absence):
     world = PlaceWorld(4)
     world.hosts[2].kill() if absence == "down" else world.isolate(3)
     world.sql("ALTER NODE 3 DECOMMISSION")
@@ -64,7 +64,7 @@ def test_T1_the_clock_bound_is_raised_without_a_decommissioned_node():
     assert world.node(1).clock.error_bound_us > 0
 
 
-def test_the_zone_of_a_dropped_table_keeps_no_node():
+def test_zone_of_a_dropped_table_does_not_block_decommissioning():
     world = PlaceWorld(4)
     world.sql("CREATE TABLE u (k int)", "ALTER TABLE u CONFIGURE ZONE USING num_replicas = 4")
     world.until(lambda: world.sql("SHOW RANGES FROM TABLE u")[0][1] == "/u")
@@ -72,7 +72,7 @@ def test_the_zone_of_a_dropped_table_keeps_no_node():
     world.sql("DROP TABLE u", "ALTER NODE 4 DECOMMISSION")
 
 
-def test_nodes_that_stop_together_do_not_pass_their_leases_to_and_fro():
+def test_nodes_draining_together_do_not_bounce_leases_between_them():
     world = PlaceWorld(3)
     nodes = world.running()
     for host in world.hosts:
@@ -81,7 +81,7 @@ def test_nodes_that_stop_together_do_not_pass_their_leases_to_and_fro():
     assert sum(node.store.elections_won for node in nodes) <= 3
 
 
-def test_a_node_that_has_just_joined_counts_before_its_first_report(monkeypatch):
+def test_new_node_counts_as_a_replacement_before_its_first_status_report(monkeypatch):
     world = PlaceWorld(3, spare=1)
     with monkeypatch.context() as patch:
         patch.setattr("txndb.cluster.placement.store_pool.StorePool.greet", lambda *_, **__: None)

@@ -1,4 +1,4 @@
-"""The processes of one machine count as one place for a replica (rule G16)."""
+"""Nodes on one machine form one failure domain, which holds at most one replica of each range (rule G16)."""
 
 from tests.support.cluster.lease_world import LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
@@ -10,8 +10,8 @@ def on_machines(*names):
     return [f"txndb.machine={name}" for name in names]
 
 
-def test_one_machine_spreads_single_replicas_and_further_machines_add_copies(monkeypatch):
-    def join(world, number):  # a process does not get a replica of range 1
+def test_ranges_have_one_replica_per_machine_as_machines_are_added(monkeypatch):
+    def join(world, number):  # Do not wait for a replica of range 1: the node may get none.
         world.hosts[number - 1].start()
         world._until_ready(world.hosts[number - 1])
 
@@ -30,7 +30,7 @@ def test_one_machine_spreads_single_replicas_and_further_machines_add_copies(mon
     world.must_be_sound()
 
 
-def test_a_further_machine_counts_for_more_than_an_even_share_of_regions():
+def test_allocator_prefers_a_new_machine_over_balance_between_regions():
     def view(node, region, machine):
         return NodeView(node, (f"region={region}", *on_machines(machine)), live=True, is_eligible=True)
 
@@ -40,7 +40,7 @@ def test_a_further_machine_counts_for_more_than_an_even_share_of_regions():
     assert choose_change(voters, others[:1], Zone(num_replicas=4), balance=True) is None
 
 
-def test_a_large_machine_has_one_vote_on_clocks():
+def test_nodes_of_one_machine_share_one_vote_on_clocks():
     world = LeaseWorld(started=6, machines=6, localities=on_machines(*"abcaaa"))
     for number in (1, 4, 5, 6):
         world.hosts[number - 1].clock.jump(5_000_000)
@@ -48,7 +48,7 @@ def test_a_large_machine_has_one_vote_on_clocks():
     assert [number for number in range(1, 7) if not world.node(number).clock.contradicted] == [2, 3]
 
 
-def test_a_large_machine_that_is_lost_is_replaced():
+def test_replicas_are_replaced_when_a_machine_with_most_nodes_dies():
     world = PlaceWorld(7, localities=on_machines(*"abcdccc"), rebalance=False)
     for number in (3, 5, 6, 7):
         world.hosts[number - 1].kill()

@@ -1,4 +1,4 @@
-"""Merges, and deaths in the middle of them (R2, G14)."""
+"""Range merges, including node failures during a merge (rules R2 and G14)."""
 
 import pytest
 
@@ -13,19 +13,19 @@ from txndb.storage import mvcc
 
 
 def before_the_merge(monkeypatch, do):
-    """Once, when the right is frozen everywhere."""
+    """Run `do` once, when all replicas of the right range are frozen. Return a predicate for whether it has run."""
     repeat_until_idle, due = MergeQueue._repeat_until_idle, [do]
 
-    async def insisting(self, key, request):
+    async def intercepted(self, key, request):
         if isinstance(request, api.Merge) and due:
             due.pop()()
         return await repeat_until_idle(self, key, request)
 
-    monkeypatch.setattr(MergeQueue, "_repeat_until_idle", insisting)
+    monkeypatch.setattr(MergeQueue, "_repeat_until_idle", intercepted)
     return lambda: not due
 
 
-def test_only_boundaries_that_nobody_wants_go_wherever_the_replicas_are():
+def test_ranges_on_different_nodes_merge_except_at_manual_split_points():
     world = PlaceWorld(5, 4, range_merge_after=1_000_000)
     world.wait(6)
     assert len(world.ranges()) == 4 and world.holders()[1:] != world.holders()[:-1]
@@ -38,7 +38,7 @@ def test_only_boundaries_that_nobody_wants_go_wherever_the_replicas_are():
     assert len(mvcc.scan(engine, META, META_END, TIMESTAMP_MAX, limit=9, bytes_max=9999).rows) == 2
 
 
-def test_G14_a_frozen_range_thaws_when_its_leader_dies(monkeypatch):
+def test_G14_range_frozen_for_a_merge_serves_again_after_its_leader_dies(monkeypatch):
     world = PlaceWorld(3, 2, range_merge_after=1_000_000)
     frozen = before_the_merge(monkeypatch, lambda: world.isolate(1))
     world.sql("ALTER TABLE t UNSPLIT AT VALUES (50)")
@@ -53,14 +53,14 @@ def test_G14_a_frozen_range_thaws_when_its_leader_dies(monkeypatch):
 
 @pytest.mark.parametrize("again", [False, True], ids=["merged", "split again"])
 @pytest.mark.parametrize("raft", [RaftOptions(), RaftOptions(**SHORT_LOGS)], ids=["log", "snapshot"])
-def test_G14_a_node_misses_the_merge(monkeypatch, raft, again):
+def test_G14_node_that_missed_a_merge_catches_up(monkeypatch, raft, again):
     world = PlaceWorld(3, 2, raft=raft, range_merge_after=1_000_000)
     before_the_merge(monkeypatch, lambda: world.isolate(3))
     world.sql("ALTER TABLE t UNSPLIT ALL")
     world.until(lambda: len(world.ranges()) == 1)
     frozen = world.node(3).store.descriptor_of(2)
     world.sql(*["ALTER TABLE t SPLIT AT VALUES (50)"] * again, "UPDATE t SET v = 'new'")
-    assert not world.ranges()[0].precedes(frozen)  # which would thaw it
+    assert not world.ranges()[0].precedes(frozen)  # Otherwise the stale replica would be unfrozen.
     world.wait(4)
     world.rejoin(3)
     world.must_be_sound()
@@ -68,7 +68,7 @@ def test_G14_a_node_misses_the_merge(monkeypatch, raft, again):
 
 
 @pytest.mark.parametrize("after_us", [0, 500, 1_000, 2_000, 4_000, 12_000])
-def test_P3_all_lose_power_around_a_merge(monkeypatch, after_us):
+def test_P3_merge_completes_after_all_nodes_lose_power(monkeypatch, after_us):
     world = PlaceWorld(3, 2, range_merge_after=1)
     frozen = before_the_merge(monkeypatch, lambda: None)
     world.sql("ALTER TABLE t UNSPLIT ALL")
@@ -81,7 +81,7 @@ def test_P3_all_lose_power_around_a_merge(monkeypatch, after_us):
     world.must_be_sound()
 
 
-def test_K1_nothing_is_merged_under_a_lock():
+def test_K1_merge_waits_until_locks_are_released():
     world = PlaceWorld(3, 2, range_merge_after=1_000_000)
     world.sql("BEGIN", "UPDATE t SET v = '' WHERE k = 1")
     world.at(2, "ALTER TABLE t UNSPLIT ALL")
@@ -91,7 +91,7 @@ def test_K1_nothing_is_merged_under_a_lock():
     world.until(lambda: len(world.ranges()) == 1)
 
 
-def test_R1_a_late_copy_of_a_split_does_not_bring_back_a_merged_range():
+def test_R1_delayed_duplicate_split_request_does_not_revive_a_merged_range():
     world = PlaceWorld(3, 2, range_merge_after=1)
     right, sender = world.ranges()[1], world.node(1).sender
     world.sql("ALTER TABLE t UNSPLIT ALL")
@@ -106,7 +106,7 @@ def test_R1_a_late_copy_of_a_split_does_not_bring_back_a_merged_range():
 
 @pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
 @pytest.mark.parametrize("range_id", [1, 2], ids=["left", "right"])
-def test_G5_nothing_is_left_of_a_half_that_was_uninitialized_at_the_merge(monkeypatch, range_id, restart):
+def test_G5_replica_that_was_uninitialized_during_a_merge_is_cleaned_up(monkeypatch, range_id, restart):
     world = PlaceWorld(3, 2, range_merge_after=1)
     before_the_merge(monkeypatch, lambda: world.isolate(3))
     world.sql("ALTER TABLE t UNSPLIT ALL")
@@ -121,8 +121,9 @@ def test_G5_nothing_is_left_of_a_half_that_was_uninitialized_at_the_merge(monkey
     world.until(lambda: list(world.node(3).store.slots) == [1], 6)
 
 
-def test_G14_a_merge_that_is_refused_is_tried_ever_more_rarely():
-    world = PlaceWorld(3, 2, range_merge_after=1, rebalance=False)  # each leader counts its own tries
+def test_G14_refused_merge_is_retried_with_backoff():
+    # Rebalancing is off because a new leader would reset the backoff.
+    world = PlaceWorld(3, 2, range_merge_after=1, rebalance=False)
     world.sql("BEGIN", "UPDATE t SET v = 'y' WHERE k = 1")
     world.at(2, "ALTER TABLE t UNSPLIT ALL")
     before = world.ranges()[0].generation
@@ -130,8 +131,10 @@ def test_G14_a_merge_that_is_refused_is_tried_ever_more_rarely():
     assert 2 <= world.ranges()[0].generation - before <= 8
 
 
-def test_G14_a_merge_into_range_1_does_not_stand_in_its_own_way():
-    """Seed 6410: the freeze was written to the meta index, and a long commit wait kept that locked."""
+def test_G14_merge_into_range_1_is_not_blocked_by_its_own_meta_index_write():
+    """Regression test (seed 6410): the freeze was written to the meta index in range 1, and a long commit wait kept
+    that row locked.
+    """
     world = PlaceWorld(3, 2, range_merge_after=1)
     for node in world.running():
         node.clock.error_bound_us = node.clock.latest_bound_us = 1_000_000

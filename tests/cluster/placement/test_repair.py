@@ -1,4 +1,4 @@
-"""Nodes that fall silent, die, and come back (G5, G10, G11)."""
+"""Replica repair when nodes become unresponsive, die or return (rules G5, G10 and G11)."""
 
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.encoding.keys import KEY_MAX, KEY_MIN, data_span
@@ -8,7 +8,7 @@ from txndb.sim.nemesis import both
 
 def test_G10_a_dead_node_is_replaced_and_cleans_up_when_it_comes_back():
     world = PlaceWorld(4, 3, rebalance=False)
-    world.wait(4)  # asleep
+    world.wait(4)  # Let the ranges quiesce.
     world.hosts[2].kill()
     world.wait(2.5)
     assert world.holders() == [[1, 2, 3]] * 3
@@ -20,7 +20,7 @@ def test_G10_a_dead_node_is_replaced_and_cleans_up_when_it_comes_back():
     assert not list(world.node(3).engine.iterate(*data_span(KEY_MIN, KEY_MAX)))
 
 
-def test_G10_a_sleeping_leader_that_only_falls_silent_is_replaced():
+def test_G10_unresponsive_leader_of_a_quiesced_range_is_replaced():
     world = PlaceWorld(4, 2, rebalance=False)
     world.wait(4)
     world.pause(1)
@@ -31,14 +31,14 @@ def test_G10_a_sleeping_leader_that_only_falls_silent_is_replaced():
     world.must_be_sound()
 
 
-def test_G10_G5_one_broken_link_costs_no_replica():
+def test_G10_G5_one_broken_link_does_not_cause_replica_removal():
     world = PlaceWorld(5, rebalance=False)
     world.network.block(both(1, 3))
     world.wait(10)
     assert world.holders() == [[1, 2, 3]] and world.node(3).store.descriptors()
 
 
-def test_what_cannot_be_repaired_is_shown_until_a_node_joins():
+def test_under_replicated_range_is_reported_and_repaired_when_a_node_joins():
     world = PlaceWorld(3, spare=1)
     world.hosts[2].kill()
     world.wait(6)
@@ -55,7 +55,7 @@ def test_what_cannot_be_repaired_is_shown_until_a_node_joins():
     world.until(lambda: world.holders() == [[1, 2, 4]], 3)
 
 
-def test_G11_the_range_with_the_fewest_live_voters_is_first():
+def test_G11_range_with_the_fewest_live_voters_is_repaired_first():
     world = PlaceWorld(5, spare=1, rebalance=False)
     world.sql("CREATE TABLE u (k int)", "ALTER TABLE u CONFIGURE ZONE USING num_replicas = 5")
     world.until(lambda: [len(nodes) for nodes in world.holders()] == [5, 5, 3])
@@ -67,7 +67,7 @@ def test_G11_the_range_with_the_fewest_live_voters_is_first():
     assert next(iter(replicate_queue.changing)) == last.range_id
 
 
-def test_ranges_sleep_while_a_node_is_away_and_catch_it_up_afterwards():
+def test_ranges_quiesce_while_a_node_is_down_and_it_catches_up_on_restart():
     world = PlaceWorld(3, 4)
     world.hosts[2].kill()
     world.sql("UPDATE t SET v = 'new'")
@@ -76,7 +76,7 @@ def test_ranges_sleep_while_a_node_is_away_and_catch_it_up_afterwards():
     world.must_be_sound()
 
 
-def test_ranges_that_are_rarely_looked_at_are_repaired_too(monkeypatch):
+def test_quiesced_ranges_are_repaired_despite_infrequent_scans(monkeypatch):
     monkeypatch.setattr("txndb.cluster.replicas.quiescence.RANGES_A_TURN", 1)
     monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
     world = PlaceWorld(4, 6, rebalance=False)
@@ -87,7 +87,7 @@ def test_ranges_that_are_rarely_looked_at_are_repaired_too(monkeypatch):
     world.must_be_sound()
 
 
-def test_a_node_that_each_copy_fills_up_is_tried_ever_more_rarely(monkeypatch):
+def test_adding_a_replica_that_fills_the_targets_disk_is_retried_with_backoff(monkeypatch):
     world = PlaceWorld(4, rebalance=False)
     small = world.node(4).store
     monkeypatch.setattr(

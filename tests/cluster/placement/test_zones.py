@@ -15,7 +15,7 @@ def placed(world):
     ]
 
 
-def test_a_table_follows_its_zone():
+def test_replicas_and_leases_follow_the_tables_zone_configuration():
     world = PlaceWorld(5, 2, localities=SITES, range_merge_after=1_000_000)
     world.sql(
         "ALTER TABLE t CONFIGURE ZONE USING num_replicas = 5, lease_preferences = '[[+zone=c], [+region=us]]'"
@@ -44,7 +44,7 @@ def test_a_table_follows_its_zone():
     world.until(lambda: len(world.ranges()) == 1 and not world.node(1).policy.tables)
 
 
-def test_a_single_replica_moves_too():
+def test_range_with_one_replica_moves_to_satisfy_constraints():
     world = PlaceWorld(3, localities=SITES)
     for zone, node in (("+region=us", 3), ("+zone=b", 2)):
         world.sql(f"ALTER RANGE default CONFIGURE ZONE USING num_replicas = 1, constraints = '{zone}'")
@@ -54,7 +54,7 @@ def test_a_single_replica_moves_too():
     world.must_be_sound()
 
 
-def test_settings_reach_who_was_away_and_outlive_restarts():
+def test_cluster_settings_reach_a_node_that_was_down_and_survive_restarts():
     world = PlaceWorld(4)
     world.hosts[3].kill()
     world.sql("SET CLUSTER SETTING node_dead_after = '1m30s'", "SET CLUSTER SETTING snapshot_rate TO '8 MiB'")
@@ -70,7 +70,7 @@ def test_settings_reach_who_was_away_and_outlive_restarts():
     assert world.at(1, "SHOW CLUSTER SETTINGS")[1:3] == [("snapshot_rate", "32MB"), ("rebalance", "off")]
 
 
-def test_refusals_change_nothing():
+def test_invalid_or_unauthorized_admin_statements_fail_without_effect():
     world, zone = PlaceWorld(1, localities=SITES), "ALTER TABLE t CONFIGURE ZONE USING"
     refused = {
         f"{zone} num_replicas = 0": "22023",
@@ -107,7 +107,7 @@ def test_refusals_change_nothing():
     assert world.node(1).policy.version == 0
 
 
-def test_before_the_upgrade_is_over_nodes_are_only_listed():
+def test_nodes_can_be_listed_but_not_drained_before_cluster_version_3():
     world = LeaseWorld(binary_version=2)
     assert world.at(1, "SELECT count(*) FROM txndb_internal.nodes WHERE liveness = 'live'") == [(3,)]
     with pytest.raises(TxndbError, match="needs cluster version 3"):

@@ -1,4 +1,4 @@
-"""Replicas that differ are found, and rebuilt where a quorum knows better."""
+"""The consistency checker detects a diverged replica, and rebuilds it if a quorum of replicas agree."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def lose_a_row(world, number):
 
 
 @pytest.mark.parametrize("number", [1, 3], ids=["leader", "follower"])
-def test_one_that_differs_is_rebuilt(number):
+def test_diverged_replica_is_quarantined_and_rebuilt(number):
     world = PlaceWorld(consistency_check_interval=1_000_000)
     world.until(lambda: world.node(1).metrics()["txndb_consistency_checks_total"])
     assert not world.told("differ")
@@ -24,7 +24,7 @@ def test_one_that_differs_is_rebuilt(number):
     assert quarantined == {1: 0, 2: 0, 3: 0, number: 1}
 
 
-def test_where_all_differ_none_is_touched():
+def test_no_replica_is_quarantined_if_no_quorum_agrees():
     world = PlaceWorld(consistency_check_interval=1_000_000)
     for number in (1, 2):
         lose_a_row(world, number)

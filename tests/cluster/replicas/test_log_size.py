@@ -1,4 +1,4 @@
-"""The Raft log stays within its size limit, whatever keeps the entries of a range beside a busy one (rule P8)."""
+"""The shared Raft log stays within its size limit, even if an idle range still needs old entries (rule P8)."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_entries_are_kept_for_a_follower_only_within_the_limit(silence_us: int) 
 
 
 @pytest.mark.parametrize("sends_snapshot", [False, True], ids=["uncommitted", "behind a snapshot"])
-def test_entries_that_must_stay_are_moved(sends_snapshot: bool) -> None:
+def test_compaction_moves_entries_that_are_still_needed_out_of_old_segments(sends_snapshot: bool) -> None:
     world = with_proposals(3, are_committed=sends_snapshot)
     world.store.slots[IDLE].replica.is_sending_snapshot = sends_snapshot
     entries = idle_entries(world)

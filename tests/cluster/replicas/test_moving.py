@@ -1,4 +1,4 @@
-"""Snapshots of many pieces: written in place, at a rate, going on where they broke (G8, G9)."""
+"""Multi-chunk Raft snapshots are written directly to the store, rate-limited and resumable (rules G8 and G9)."""
 
 from itertools import pairwise
 
@@ -16,32 +16,32 @@ RATE = 5_000
 
 
 @pytest.fixture(autouse=True)
-def small_pieces(monkeypatch):
+def small_chunks(monkeypatch):
     monkeypatch.setattr("txndb.cluster.replicas.snapshots.CHUNK_BYTES", 300)
     monkeypatch.setattr("txndb.cluster.replicas.receiving.GATHERED_BYTES_MAX", 0)
 
 
-def half_way(world, number):
+def wait_for_partial_snapshot(world, number):
     receiver = world.node(number).placement.receiver
     world.until(lambda: receiver.transfer and receiver.transfer.incoming.chunk_count > 18, step_s=0.001)
-    assert not receiver.transfer.incoming.pairs and stored(world, number)
+    assert not receiver.transfer.incoming.pairs and stored_key_count(world, number)
     return receiver.transfer.incoming
 
 
-def stored(world, number):
+def stored_key_count(world, number):
     return len(list(world.node(number).engine.iterate(*data_span(KEY_MIN, KEY_MAX))))
 
 
-def moving(**options):
+def start_adding_replica(**options):
     world = PlaceWorld(4, snapshot_rate=RATE, node_dead_after=60_000_000, **options)
     world.node(1).placement.sender.sent_bytes = 0
     world.sql("ALTER RANGE default CONFIGURE ZONE USING num_replicas = 4")
     return world
 
 
-def test_a_broken_stream_goes_on_and_commits_do_meanwhile():
-    world = moving()
-    began_us, incoming = world.loop.now_us, half_way(world, 4)
+def test_interrupted_snapshot_resumes_and_does_not_block_commits():
+    world = start_adding_replica()
+    began_us, incoming = world.loop.now_us, wait_for_partial_snapshot(world, 4)
     assert incoming.size_bytes < 1.2 * RATE * (world.loop.now_us - began_us) / 1e6
     assert world.sql("UPDATE t SET v = 'new'", "SHOW RANGES FROM TABLE t WITH DETAILS")[0][-3:] == (
         "{}",
@@ -63,37 +63,39 @@ def test_a_broken_stream_goes_on_and_commits_do_meanwhile():
 
 
 @pytest.mark.parametrize("number", [1, 4], ids=["sender", "receiver"])
-def test_after_a_crash_it_begins_anew(number):
-    world = moving()
-    half_way(world, 4)
+def test_snapshot_restarts_after_the_sender_or_receiver_crashes(number):
+    world = start_adding_replica()
+    wait_for_partial_snapshot(world, 4)
     world.hosts[number - 1].power_off()
     world.restart(number)
     world.until(lambda: world.holders() == [[1, 2, 3, 4]])
     world.must_be_sound()
 
 
-def test_pieces_of_a_move_that_is_called_off_are_deleted():
-    world = moving()
-    half_way(world, 4)
+def test_partial_snapshot_is_deleted_when_the_replica_change_is_cancelled():
+    world = start_adding_replica()
+    wait_for_partial_snapshot(world, 4)
     world.sql("ALTER RANGE default CONFIGURE ZONE DISCARD")
-    world.until(lambda: not stored(world, 4) and not world.node(4).store.slots, 3)
+    world.until(lambda: not stored_key_count(world, 4) and not world.node(4).store.slots, 3)
 
 
-def test_an_uninitialized_voter_restarts_and_helps_to_elect():
+def test_voter_restarted_during_a_snapshot_can_still_vote():
     world = PlaceWorld(raft=RaftOptions(**SHORT_LOGS), snapshot_rate=RATE)
     world.isolate(3)
     world.sql(*["UPDATE t SET v = v"] * 2)
     world.wait(4)
     world.rejoin(3)
-    half_way(world, 3)
+    wait_for_partial_snapshot(world, 3)
     world.hosts[0].kill()
     world.restart(3)
     world.must_be_sound()
 
 
-def test_writes_are_slowed_down_before_they_outrun_it(monkeypatch):
-    world = moving(raft=RaftOptions(keep_bytes=20_000, compact_every_us=100_000, truncate_entries_min=1))
-    incoming = half_way(world, 4)
+def test_writes_are_throttled_so_that_a_snapshot_need_not_be_resent(monkeypatch):
+    world = start_adding_replica(
+        raft=RaftOptions(keep_bytes=20_000, compact_every_us=100_000, truncate_entries_min=1)
+    )
+    incoming = wait_for_partial_snapshot(world, 4)
     monkeypatch.setattr(world.network, "delay_us", lambda *link: 100_000 if 4 in link else 100)
     world.until(
         lambda: world.sql("UPDATE t SET v = v WHERE k = 1") or len(world.holders()[0]) == 4, 0.3, 0.001
@@ -101,7 +103,7 @@ def test_writes_are_slowed_down_before_they_outrun_it(monkeypatch):
     assert world.node(1).placement.sender.sent_bytes < 1.2 * incoming.size_bytes
 
 
-def test_below_version_3_nobody_is_asked_how_far_a_stream_got(monkeypatch):
+def test_snapshots_are_not_resumed_before_cluster_version_3(monkeypatch):
     asked = []
 
     async def ask(self, to, subject, *_, **__):
@@ -123,7 +125,7 @@ def test_below_version_3_nobody_is_asked_how_far_a_stream_got(monkeypatch):
     assert not asked
 
 
-def test_a_replica_that_catches_up_lets_others_run_in_between():
+def test_replica_that_is_catching_up_applies_entries_in_bounded_batches():
     world = PlaceWorld(node_dead_after=60_000_000)
     world.isolate(3)
     world.sql(*["UPDATE t SET v = v WHERE k = 1"] * 400)

@@ -1,4 +1,4 @@
-"""Idle ranges sleep: no heartbeats, no lease; who needs one wakes it, and a leader that is gone is found out (L3)."""
+"""Idle ranges quiesce and give up their lease. A request or the loss of the leader wakes them (rule L3)."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from txndb.sim.run import Request, run_seed
 
 
 @pytest.fixture(autouse=True)
-def sleep_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Sooner than the simulated nodes' garbage collection comes round."""
+def quiesce_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make ranges quiesce in less time than the interval between garbage collections."""
     monkeypatch.setattr("txndb.ranges.replica.QUIESCE_TICKS", 6)
 
 
-def asleep(world: LeaseWorld, number: int) -> list[bool]:
+def quiesced_flags(world: LeaseWorld, number: int) -> list[bool]:
     return [slot.replica.raft.quiesced for slot in world.node(number).store.slots.values()]
 
 
@@ -26,19 +26,19 @@ def leader_of_range_1(world: LeaseWorld) -> int:
 def idle_world() -> LeaseWorld:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
-    for _ in range(600):  # the catalog lease is let go of first
-        if all(all(asleep(world, n)) for n in (1, 2, 3)):
+    for _ in range(600):  # Ranges quiesce only after catalog lease renewals stop.
+        if all(all(quiesced_flags(world, n)) for n in (1, 2, 3)):
             return world
         world.wait(0.1)
-    raise AssertionError("the cluster does not come to rest")
+    raise AssertionError("the ranges did not quiesce")
 
 
-def test_l3_a_sleeping_range_has_no_lease_before_a_new_quorum_round() -> None:
+def test_l3_quiesced_range_has_no_lease_until_it_contacts_a_quorum() -> None:
     world = idle_world()
     leader = leader_of_range_1(world)
     raft = world.node(leader).store.slots[RangeId(1)].replica.raft
     assert raft.lease_until_us == 0
-    world.isolate(leader)  # without a round it must not answer, however it is asked
+    world.isolate(leader)  # The leader must not serve until it hears from a quorum.
     replica = world.node(leader).store.slots[RangeId(1)].replica
     assert not replica.lease_valid()
     assert raft.lease_until_us == 0
@@ -46,13 +46,13 @@ def test_l3_a_sleeping_range_has_no_lease_before_a_new_quorum_round() -> None:
     assert world.at(leader, "SELECT v FROM t") == [(1,)]
 
 
-def test_an_idle_cluster_sleeps_and_a_statement_wakes_it() -> None:
+def test_idle_cluster_quiesces_and_a_statement_wakes_it() -> None:
     world = idle_world()
     assert world.at(2, "SELECT v FROM t") == [(1,)]
-    assert not all(asleep(world, leader_of_range_1(world)))
+    assert not all(quiesced_flags(world, leader_of_range_1(world)))
 
 
-def test_a_leader_killed_in_its_sleep_is_replaced() -> None:
+def test_write_succeeds_after_a_quiesced_leader_is_killed() -> None:
     world = idle_world()
     leader = leader_of_range_1(world)
     other = 1 + leader % 3
@@ -60,8 +60,8 @@ def test_a_leader_killed_in_its_sleep_is_replaced() -> None:
     assert world.at(other, "INSERT INTO t VALUES (2, 2) RETURNING v") == [(2,)]
 
 
-def test_a_leader_killed_in_its_sleep_is_replaced_although_nobody_asks() -> None:
-    """Its peers sleep as well: who loses the connection to it wakes them."""
+def test_killed_quiesced_leader_is_replaced_without_any_request() -> None:
+    """The followers are quiesced too. Their nodes wake them when the connection to the leader closes."""
     world = idle_world()
     leader = leader_of_range_1(world)
     world.hosts[leader - 1].kill()
@@ -70,7 +70,7 @@ def test_a_leader_killed_in_its_sleep_is_replaced_although_nobody_asks() -> None
     assert any(r.range_id == 1 for n in others for r in world.node(n).store.leaders())
 
 
-def test_a_leader_cut_off_in_its_sleep_is_replaced() -> None:
+def test_write_succeeds_after_a_quiesced_leader_is_isolated() -> None:
     world = idle_world()
     leader = leader_of_range_1(world)
     other = 1 + leader % 3
@@ -78,7 +78,7 @@ def test_a_leader_cut_off_in_its_sleep_is_replaced() -> None:
     assert world.at(other, "INSERT INTO t VALUES (2, 2) RETURNING v") == [(2,)]
 
 
-def test_sleep_at_every_chance(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_passes_when_ranges_quiesce_after_one_tick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.ranges.replica.QUIESCE_TICKS", 1)
     report, _ = run_seed(Request(seconds=4), 3)
     assert report.ok, report.violation

@@ -1,4 +1,4 @@
-"""An old entry that cannot be read ends the node at once: it is needed in the middle of a step (rules P1, P6)."""
+"""An unreadable Raft log entry stops the node, because the step that needs it cannot finish (rules P1 and P6)."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from txndb.sim.machine.loop import ProcessEnded
 
 
 @pytest.mark.parametrize("fault", ["rot", "read"])
-def test_p6_a_leader_that_cannot_read_an_old_entry_stops(fault: str) -> None:
-    """As when a follower that was away asks for what the leader has on disk only."""
+def test_p6_node_stops_if_it_cannot_read_an_old_log_entry(fault: str) -> None:
+    """Such a read happens when a lagging follower needs entries that the leader has only on disk."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), (3)")
-    world.restart(2)  # what it holds from before is on its disk only
+    world.restart(2)  # After a restart, the entries are only on disk.
     world.wait(1.0)
     host = world.hosts[1]
     errors: list[BaseException] = []

@@ -1,4 +1,4 @@
-"""A node that was away for longer than the others keep log entries or versions, and comes back."""
+"""A node rejoins after its peers have truncated their Raft logs or garbage-collected old MVCC versions."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import pytest
 from tests.support.cluster.lagging import applied, fall_behind, follower
 from tests.support.cluster.lease_world import LeaseWorld
 
-KEPT_S = 10
-"""Longer than the simulated nodes keep versions."""
+BEYOND_GC_TTL_S = 10
+"""A duration longer than the GC TTL of the simulated nodes."""
 
 
 @pytest.fixture
@@ -18,14 +18,14 @@ def world() -> LeaseWorld:
     return world
 
 
-def test_a_start_that_waits_longer_than_versions_are_kept_serves_in_the_end(world: LeaseWorld) -> None:
-    """It asks for a lease, not for the rows of when it began to wait."""
+def test_node_starts_after_being_isolated_for_longer_than_the_gc_ttl(world: LeaseWorld) -> None:
+    """Startup must not depend on a snapshot from the time when the node began to wait."""
     away = follower(world)
     host = world.hosts[away - 1]
     host.kill()
     world.isolate(away)
     host.start()
-    world.wait(KEPT_S)
+    world.wait(BEYOND_GC_TTL_S)
     assert not host.ready
     world.rejoin(away)
     for _ in range(100):
@@ -34,22 +34,22 @@ def test_a_start_that_waits_longer_than_versions_are_kept_serves_in_the_end(worl
     assert world.at(away, "SELECT v FROM t") == [(1,)]
 
 
-def test_a_look_at_the_catalog_that_waits_so_long_is_made_anew(world: LeaseWorld) -> None:
-    """The last step of a start: does the cluster have its first rows?"""
+def test_startup_catalog_read_is_retried_after_waiting_longer_than_the_gc_ttl(world: LeaseWorld) -> None:
+    """This read is the last step of startup, and checks whether the cluster has been bootstrapped."""
     away = follower(world)
     world.isolate(away)
     look = world.start(world.node(away).sql.start())
-    world.wait(KEPT_S)
+    world.wait(BEYOND_GC_TTL_S)
     assert not look.done()
     world.rejoin(away)
     world.finish(look)
 
 
 @pytest.mark.parametrize("answer_only", [False, True], ids=["stream", "answer"])
-def test_a_peer_whose_snapshot_or_its_answer_is_lost_is_served_again_at_once(
+def test_follower_catches_up_promptly_after_a_snapshot_or_its_reply_is_lost(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, answer_only: bool
 ) -> None:
-    """Raft sends a peer nothing else while a snapshot is under way: that it is lost must be said."""
+    """Raft sends the follower no entries while a snapshot is in flight, so the loss must be reported to Raft."""
     leader, away = fall_behind(world, monkeypatch)
     writer = world.connect(leader)
     world.rejoin(away)

@@ -1,4 +1,4 @@
-"""A replica and what its node does for it: refusals, a full disk, changes of replicas, garbage collection."""
+"""A replica in its store: redirects, a full disk, membership changes and garbage collection."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ NOW = Timestamp(0)
 
 
 def leader(world: StoreWorld, range_id: int = 1) -> Replica:
-    """The replica of a range, serving."""
+    """Return the range's replica once it serves as leaseholder."""
     world.settle()
     world.wait_us(1_000)
     replica = world.store.slots[RangeId(range_id)].replica
@@ -52,8 +52,8 @@ def prepare(world: StoreWorld, name: str, key: bytes) -> api.Response:
     return world.ask(api.Prepare(txn, Token(token), [(key, None)], [(key, b"1")], key, NOW))
 
 
-def held_by(replica: Replica) -> list[ReplicaId]:
-    """Who holds its range, as far as it is applied."""
+def applied_replicas(replica: Replica) -> list[ReplicaId]:
+    """Return the range's replicas according to the applied descriptor."""
     assert replica.state is not None
     return list(replica.state.descriptor.replicas)
 
@@ -64,8 +64,8 @@ def fill_disk(world: StoreWorld) -> None:
     world.settle()
 
 
-def test_R3_who_does_not_lead_names_the_descriptor_it_has() -> None:
-    """Whoever asks may know a replica that is no member any more, and nobody else."""
+def test_R3_not_leaseholder_response_includes_the_range_descriptor() -> None:
+    """The caller's cached descriptor may be so stale that it lists no current replica."""
     world = StoreWorld(descriptor(1, b"a", b"z"))
     answer = world.ask(api.Describe(b"b"))
     assert answer == api.NotLeaseholder(
@@ -76,8 +76,8 @@ def test_R3_who_does_not_lead_names_the_descriptor_it_has() -> None:
 # -- a full disk (P1) ------------------------------------------------------------------------------------------
 
 
-def test_P1_a_full_disk_refuses_new_writes_and_nothing_else() -> None:
-    """What ends a transaction must get through, or its locks stay for as long as the disk is full."""
+def test_P1_full_disk_refuses_new_writes_but_lets_prepared_transactions_finish() -> None:
+    """Otherwise prepared transactions would keep their locks for as long as the disk is full."""
     world = StoreWorld(alone())
     leader(world)
     assert isinstance(prepare(world, "A", b"b"), api.Prepared)
@@ -95,8 +95,8 @@ def test_P1_a_full_disk_refuses_new_writes_and_nothing_else() -> None:
 
 
 @pytest.mark.parametrize("prefix", [META, CLUSTER])
-def test_P1_a_full_disk_takes_the_clusters_own_rows(prefix: bytes) -> None:
-    """Without catalog leases nobody could even read."""
+def test_P1_full_disk_still_accepts_writes_to_system_keys(prefix: bytes) -> None:
+    """Even reads need catalog leases, which are stored under these keys."""
     world = StoreWorld(alone())
     leader(world)
     fill_disk(world)
@@ -104,7 +104,7 @@ def test_P1_a_full_disk_takes_the_clusters_own_rows(prefix: bytes) -> None:
     assert isinstance(answer, api.Outcome) and answer.status == api.OutcomeStatus.COMMITTED
 
 
-def test_P1_writes_are_taken_again_when_there_is_room() -> None:
+def test_P1_writes_are_accepted_again_when_disk_space_is_freed() -> None:
     world = StoreWorld(alone())
     leader(world)
     free = world.room.free
@@ -119,8 +119,8 @@ def test_P1_writes_are_taken_again_when_there_is_room() -> None:
 # -- changes of replicas ---------------------------------------------------------------------------------------
 
 
-def test_a_replica_that_is_added_but_not_applied_is_not_added_again() -> None:
-    """The second time its configuration is committed, and is no change any more."""
+def test_repeated_add_replica_request_does_not_add_the_replica_twice() -> None:
+    """The second request arrives when the configuration change is committed but not yet applied."""
     world = StoreWorld(alone())
     replica = leader(world)
     ask = api.AddReplica(b"b", NodeId(1))
@@ -130,19 +130,20 @@ def test_a_replica_that_is_added_but_not_applied_is_not_added_again() -> None:
     assert replica.raft.config.voters == (ME, added)
     last = replica.raft.status().last_index
     world.step(1, AppendResponse(ME, added, replica.raft.term, last, 0))
-    assert replica.raft.commit == last and held_by(replica) == [ME]
+    assert replica.raft.commit == last and applied_replicas(replica) == [ME]
     assert isinstance(world.store.handle(replica.range_id, ask, None), api.Ok)
     world.settle()
-    assert held_by(replica) == [ME, added]
+    assert applied_replicas(replica) == [ME, added]
 
 
-def test_nobody_is_added_to_a_configuration_that_is_not_applied() -> None:
-    """A node that comes up in that window was proposed as the one change to what is in force no more, which Raft
-    refuses: the leader's process ended."""
+def test_no_replica_is_added_while_a_configuration_change_is_unapplied() -> None:
+    """Regression test: a second change was based on the outdated configuration. Raft rejected it, which crashed the
+    leader.
+    """
     world = StoreWorld(alone())
     replica = leader(world)
-    split_queue = SplitQueue(cast(Any, Member(world)))
-    split_queue.turn()  # weighs it
+    split_queue = SplitQueue(cast(Any, StubNode(world)))
+    split_queue.turn()  # The first pass measures the range.
     world.turn()
     assert isinstance(world.store.handle(replica.range_id, api.AddReplica(b"b", NodeId(3)), None), api.Ok)
     world.settle()
@@ -150,24 +151,24 @@ def test_nobody_is_added_to_a_configuration_that_is_not_applied() -> None:
     last = replica.raft.last_index
     replica.raft.propose(b"", world.loop.now_us)
     world.store.mark(replica)
-    world.turn()  # its flush is under way, so that what is committed waits
+    world.turn()  # A flush is now in progress, which delays applying committed entries.
     world.step(1, AppendResponse(ME, first, replica.raft.term, last, world.loop.now_us))
-    assert replica.raft.commit == last and held_by(replica) == [ME]
+    assert replica.raft.commit == last and applied_replicas(replica) == [ME]
 
     split_queue.turn()
     assert replica.raft.config.voters == (ME, first)
     world.settle()
-    assert held_by(replica) == [ME, first]
+    assert applied_replicas(replica) == [ME, first]
     assert isinstance(world.store.handle(replica.range_id, api.AddReplica(b"b", NodeId(1)), None), api.Ok)
     assert len(replica.raft.config.voters) == 3
 
 
-def test_a_leader_of_the_past_adds_no_replica_and_fails_at_nothing() -> None:
-    """It has heard of a higher term, and the flush that makes it a follower is under way."""
+def test_deposed_leader_neither_adds_a_replica_nor_crashes() -> None:
+    """The leader has seen a higher term, but the flush that makes it a follower has not finished."""
     world = StoreWorld(alone())
     replica = leader(world)
-    split_queue = SplitQueue(cast(Any, Member(world)))
-    split_queue.turn()  # weighs it
+    split_queue = SplitQueue(cast(Any, StubNode(world)))
+    split_queue.turn()  # The first pass measures the range.
     world.turn()
     world.step(1, Heartbeat(ME, FIRST, replica.raft.term + 1, 0, 0, 0))
     world.turn()
@@ -180,7 +181,7 @@ def test_a_leader_of_the_past_adds_no_replica_and_fails_at_nothing() -> None:
 # -- garbage ---------------------------------------------------------------------------------------------------
 
 
-def test_garbage_is_collected_piece_by_piece_until_there_is_none(
+def test_mvcc_gc_continues_in_chunks_until_all_old_versions_are_removed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = StoreWorld(alone())
@@ -194,10 +195,10 @@ def test_garbage_is_collected_piece_by_piece_until_there_is_none(
     assert len(list(world.engine.iterate(*versions))) == 2
 
 
-def test_outcomes_of_one_row_are_collected_piece_by_piece_until_there_is_none(
+def test_outcome_gc_continues_in_chunks_within_one_anchor_key(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """All of them have one anchor: a piece goes on behind the attempt that the last one ended with."""
+    """All outcomes share one anchor key, so each chunk must resume after the previous chunk's last attempt id."""
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.make_timestamp", lambda us: ALWAYS)
     world = StoreWorld(alone())
     replica = leader(world)
@@ -210,13 +211,12 @@ def test_outcomes_of_one_row_are_collected_piece_by_piece_until_there_is_none(
     assert list(world.engine.iterate(*span)) == []
 
 
-def test_a_range_that_was_collected_and_not_written_since_is_left_alone(
+def test_gc_skips_a_range_without_writes_since_its_last_gc(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """So it can sleep, and a node with much data is not busy with looking through it."""
-    monkeypatch.setattr(
-        GarbageCollector, "_outcomes", lambda *_: None
-    )  # the names of these attempts are no times
+    """This lets the range quiesce, and saves a node with much data from rescanning it."""
+    # Disable outcome GC, because this test's attempt ids contain no timestamps.
+    monkeypatch.setattr(GarbageCollector, "_outcomes", lambda *_: None)
     world = StoreWorld(alone())
     replica = leader(world)
     one_phase(world, "T", b"k", b"1")
@@ -230,27 +230,27 @@ def test_a_range_that_was_collected_and_not_written_since_is_left_alone(
     assert len(list(world.engine.iterate(*replica.state.spans()[-1]))) == 1
 
 
-def test_ranges_are_collected_one_after_the_other(monkeypatch: pytest.MonkeyPatch) -> None:
-    """All pieces that are proposed together apply in one step, however many there are."""
+def test_gc_processes_one_range_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """GC commands that are proposed together would all apply in one long step."""
     world = StoreWorld(alone(1, b"a", b"h"), alone(2, b"h", b"p"), alone(3, b"p", b"z"))
     for range_id in (1, 2, 3):
         leader(world, range_id)
     proposed: list[int] = []
     monkeypatch.setattr(Replica, "propose", lambda self, command: proposed.append(self.range_id))
-    collector = GarbageCollector(cast(Any, Member(world)))
+    collector = GarbageCollector(cast(Any, StubNode(world)))
     world.spawn(collector.collect(), "round")
     world.turn()
     assert proposed == [1]
-    world.wait_us(10_000_001)  # it is not applied: the next range's turn comes all the same
+    world.wait_us(10_000_001)  # The command never applies, so GC times out and moves on.
     assert proposed == [1, 2]
 
 
 def collect(
     world: StoreWorld, monkeypatch: pytest.MonkeyPatch, collector: GarbageCollector | None = None
 ) -> GarbageCollector:
-    """A round of small pieces, of all that is there."""
+    """Run one complete round of garbage collection in small chunks."""
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.ROWS_MAX", 3)
-    collector = collector or GarbageCollector(cast(Any, Member(world)))
+    collector = collector or GarbageCollector(cast(Any, StubNode(world)))
     world.collected = collector.on_collected
     world.wait_us(1_000_000)
     work = world.spawn(collector.collect(), "round")
@@ -261,8 +261,8 @@ def collect(
     return collector
 
 
-class Member:
-    """What background work needs of its node."""
+class StubNode:
+    """A stub with the parts of a node that background tasks use."""
 
     def __init__(self, world: StoreWorld) -> None:
         self.scheduler = Scheduler(lambda: world.loop.now_us)

@@ -1,4 +1,4 @@
-"""Snapshots that a leader sends, between the turn in which Raft wants one and the end of the stream."""
+"""Sending Raft snapshots: queueing, lost peers, and changes of term before the stream ends."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ WHOLE = descriptor(1, b"a", b"z")
 
 
 def show_an_empty_log(world: StoreWorld, range_id: int = 1) -> None:
-    """Node 3 has nothing: it needs a snapshot."""
+    """Make node 3 report an empty log, so that it needs a snapshot."""
     world.step(range_id, AppendResponse(ME, THIRD, TERM, 10, 0, True, 0, 0))
 
 
-class Wire:
-    """A transport that takes every snapshot, and nothing else."""
+class FakeTransport:
+    """A fake transport that accepts snapshots and drops all other messages."""
 
     def __init__(self) -> None:
         self.taken: list[NodeId] = []
         self.in_progress = 0
         self.clear = asyncio.Event()
-        """Until it is set, nothing arrives."""
+        """Snapshots are blocked until this event is set."""
         self.clear.set()
 
     async def send_snapshot(self, to: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
@@ -42,19 +42,20 @@ class Wire:
         return b"ok"
 
     def send(self, to: NodeId, frame: bytes) -> None:
-        """Lost."""
+        """Drop the frame."""
 
 
-def sender(world: StoreWorld) -> tuple[Node, Wire]:
-    """A node that sends the snapshots its store asks for, and what it sends them with."""
-    wire = Wire()
+def sender(world: StoreWorld) -> tuple[Node, FakeTransport]:
+    """Return a node on top of the world's store, and its fake transport."""
+    wire = FakeTransport()
     world.transport = cast(Any, wire)
     return node_over(world), wire
 
 
-def test_a_snapshot_whose_peer_goes_before_its_first_step_is_sent_again() -> None:
-    """A task that is cancelled before it began never enters its coroutine: what must follow its end cannot stand there.
-    The follower would have waited for ever, for Raft sends it nothing else meanwhile."""
+def test_snapshot_cancelled_before_its_task_starts_is_sent_again() -> None:
+    """A task that is cancelled before it starts never runs its coroutine, so the cleanup must happen outside it.
+    Otherwise Raft would wait for the snapshot forever and send the follower no entries.
+    """
     world = StoreWorld(WHOLE)
     node, wire = sender(world)
     replica = lead(world)
@@ -75,8 +76,8 @@ def test_a_snapshot_whose_peer_goes_before_its_first_step_is_sent_again() -> Non
     assert [peer.state for peer in replica.raft.status().peers if peer.replica == THIRD] == ["probe"]
 
 
-def lead_four_to_an_empty_node() -> tuple[StoreWorld, Node, Wire]:
-    """Node 3 comes back and lacks everything of four ranges; nothing that it is sent arrives yet."""
+def queue_four_snapshots() -> tuple[StoreWorld, Node, FakeTransport]:
+    """Lead four ranges for which node 3 needs snapshots, with the delivery of snapshots blocked."""
     boundaries = b"abcde"
     world = StoreWorld(
         *[descriptor(i + 1, boundaries[i : i + 1], boundaries[i + 1 : i + 2]) for i in range(4)]
@@ -91,17 +92,17 @@ def lead_four_to_an_empty_node() -> tuple[StoreWorld, Node, Wire]:
     return world, node, wire
 
 
-def test_a_node_that_lacks_all_is_not_sent_all_at_once() -> None:
-    """One at a time, so that commits go on (G8)."""
-    world, node, wire = lead_four_to_an_empty_node()
+def test_snapshots_are_sent_one_at_a_time() -> None:
+    """Concurrent snapshots would delay commits (rule G8)."""
+    world, node, wire = queue_four_snapshots()
     assert wire.in_progress == 1
     wire.clear.set()
     world.settle()
     assert wire.taken == [3] * 4 and not node.placement.sender.in_progress
 
 
-def test_snapshots_that_wait_for_their_turn_are_asked_for_again_when_their_peer_was_gone() -> None:
-    world, node, wire = lead_four_to_an_empty_node()
+def test_queued_snapshots_are_requested_again_after_the_peer_reconnects() -> None:
+    world, node, wire = queue_four_snapshots()
     world.loop.call_soon(node.on_peer_down, NodeId(3))
     world.settle()
     assert not wire.in_progress and not node.placement.sender.in_progress
@@ -113,9 +114,10 @@ def test_snapshots_that_wait_for_their_turn_are_asked_for_again_when_their_peer_
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["follows", "leads again"])
-def test_a_snapshot_is_sent_only_in_the_term_that_wanted_it(again: bool) -> None:
-    """It names its sender as the leader of its term. One that was wanted before a flush and sent behind it named a
-    term that another leads: its receiver then took that one's appends for those of an impostor."""
+def test_snapshot_is_sent_only_in_the_term_in_which_it_was_requested(again: bool) -> None:
+    """Regression test: a snapshot requested before a flush was sent after it, with a newer term that another node
+    led. The receiver took the sender for that term's leader, and rejected the real leader's appends.
+    """
     world = StoreWorld(WHOLE)
     replica = lead(world)
     world.snapshot_wanted = lambda of, to: terms.append((of.raft.role, of.raft.term))
@@ -134,7 +136,7 @@ def test_a_snapshot_is_sent_only_in_the_term_that_wanted_it(again: bool) -> None
     assert not terms
 
 
-def test_a_snapshot_that_waits_for_a_flush_is_sent_behind_it() -> None:
+def test_snapshot_requested_during_a_flush_is_sent_after_it() -> None:
     world = StoreWorld(WHOLE)
     replica = lead(world)
     replica.raft.propose(b"", world.loop.now_us)

@@ -1,4 +1,4 @@
-"""The store between two steps of its flush loop: births, snapshots, truncation, timers, failures (rules P1, P3–P5)."""
+"""Races in the store's flush loop: splits, snapshots, log truncation, timers and failures (rules P1, P3–P5)."""
 
 from __future__ import annotations
 
@@ -35,17 +35,18 @@ WHOLE = descriptor(1, b"a", b"z")
 LEFT, RIGHT = descriptor(1, b"a", b"m", 2), descriptor(2, b"m", b"z", 2)
 
 
-def plain(generation: int = 1) -> OutcomeGcCommand:
-    """A command that changes next to nothing."""
+def filler(generation: int = 1) -> OutcomeGcCommand:
+    """Return a command with almost no effect, to fill the log."""
     return OutcomeGcCommand(TERM, generation, Timestamp(1), b"a", b"b", 1)
 
 
-# -- births ----------------------------------------------------------------------------------------------------
+# -- splits ----------------------------------------------------------------------------------------------------
 
 
-def test_P5_a_vote_given_before_the_split_applied_stays_given() -> None:
-    """A message creates the right half's replica, which votes; then its split applies. A second vote in that term
-    would make two leaders of it."""
+def test_P5_vote_cast_before_a_split_applies_is_remembered() -> None:
+    """A message creates the right half's replica, which votes before the split applies. A second vote in that term
+    could elect two leaders.
+    """
     world = StoreWorld(WHOLE)
     world.ask_vote(2, FIRST, TERM + 1)
     world.settle()
@@ -62,8 +63,8 @@ def test_P5_a_vote_given_before_the_split_applied_stays_given() -> None:
     world.store.validate()
 
 
-def test_P5_a_right_half_that_a_message_created_begins_where_its_split_says() -> None:
-    """Its log begins behind what the split brought, though a replica of it was there already."""
+def test_P5_split_initializes_the_log_of_an_existing_uninitialized_replica() -> None:
+    """The right half's log starts after the initial index, even though a message had already created its replica."""
     world = StoreWorld(WHOLE)
     world.ask_vote(2, FIRST, TERM + 1)
     world.settle()
@@ -76,7 +77,7 @@ def test_P5_a_right_half_that_a_message_created_begins_where_its_split_says() ->
 
 
 def first_append_of_right_half(world: StoreWorld) -> list[bool]:
-    """Send it, and return for each answer whether it is a rejection."""
+    """Deliver the right half's first Append, and return for each response whether it is a rejection."""
     world.sent.clear()
     entry = Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_NORMAL, b"")
     world.step(2, Append(ME, FIRST, TERM, RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, [entry], 0, 0))
@@ -84,7 +85,7 @@ def first_append_of_right_half(world: StoreWorld) -> list[bool]:
     return [message.rejected for message in world.sent if isinstance(message, AppendResponse)]
 
 
-def test_a_follower_that_is_late_with_a_split_asks_for_no_snapshot_of_the_right_half() -> None:
+def test_follower_that_applies_a_split_late_needs_no_snapshot() -> None:
     world = StoreWorld(WHOLE)
     assert first_append_of_right_half(world) == []
     world.append(1)
@@ -93,15 +94,16 @@ def test_a_follower_that_is_late_with_a_split_asks_for_no_snapshot_of_the_right_
     assert first_append_of_right_half(world) == [False]
 
 
-def test_a_follower_that_never_gets_a_split_asks_for_a_snapshot_in_the_end() -> None:
+def test_follower_that_never_applies_a_split_eventually_requests_a_snapshot() -> None:
     world = StoreWorld(WHOLE)
     answers = [first_append_of_right_half(world) for _ in range(EARLY_APPENDS_MAX + 1)]
     assert answers == [[]] * EARLY_APPENDS_MAX + [[True]]
 
 
-def test_P5_what_replaced_a_replica_at_its_birth_votes_alone() -> None:
-    """A vote asked of the replica that is replaced in the same turn must not be given by it: its successor does not
-    know of it and would give another."""
+def test_P5_replica_replaced_by_a_split_does_not_cause_a_double_vote() -> None:
+    """An uninitialized replica must not vote while a split replaces it. The new replica would not know of that vote,
+    and could vote again.
+    """
     world = StoreWorld(WHOLE)
     world.ask_vote(2, FIRST, TERM)
     world.settle()
@@ -109,7 +111,7 @@ def test_P5_what_replaced_a_replica_at_its_birth_votes_alone() -> None:
     world.append(1, split(b"m", 2))
     world.until_waiting(world.engine_calls)
 
-    world.engine_calls.finish()  # the birth goes on in the next turn
+    world.engine_calls.finish()  # The split continues in the next loop iteration.
     world.ask_vote(2, FIRST, TERM + 1)
     world.settle()
     world.wait_us(ELECTION_MAX_US)
@@ -118,8 +120,8 @@ def test_P5_what_replaced_a_replica_at_its_birth_votes_alone() -> None:
     assert len(world.votes(TERM + 1)) == 1
 
 
-def test_L3_a_newborn_right_half_votes_at_once() -> None:
-    """It never acknowledged a leader, so no lease rests on its silence."""
+def test_L3_new_right_half_of_a_split_may_vote_immediately() -> None:
+    """The replica has never acknowledged a leader, so no lease depends on it withholding its vote."""
     world = StoreWorld(WHOLE)
     world.append(1)
     world.append(1, split(b"m", 2))
@@ -132,22 +134,22 @@ def test_L3_a_newborn_right_half_votes_at_once() -> None:
 # -- snapshots -------------------------------------------------------------------------------------------------
 
 
-def test_P5_a_snapshot_over_a_right_half_that_is_being_born_is_refused() -> None:
-    """The half's keys are in the engine and belong to nobody's state yet."""
+def test_P5_snapshot_overlapping_a_split_in_progress_is_refused() -> None:
+    """The right half's keys are in the engine, but no initialized replica owns them yet."""
     world = StoreWorld(WHOLE)
-    world.ask_vote(2, FIRST, TERM)  # so that a replica is there to take one
+    world.ask_vote(2, FIRST, TERM)  # Create a replica that could accept a snapshot.
     world.settle()
     world.append(1)
     world.append(1, split(b"m", 2))
     world.until_waiting(world.engine_calls)
     assert not world.offer(descriptor(3, b"p", b"q", 3), 20)
-    assert not world.offer(RIGHT, 20), "and so is one of the half itself"
+    assert not world.offer(RIGHT, 20), "a snapshot of the right half itself must be refused too"
     world.settle()
     assert world.descriptors[2] == RIGHT
 
 
-def test_P5_a_snapshot_over_one_that_is_being_installed_is_refused() -> None:
-    """Its keys are claimed from the moment Raft accepted it."""
+def test_P5_snapshot_overlapping_one_being_installed_is_refused() -> None:
+    """A snapshot's key span is reserved from the moment Raft accepts it."""
     world = StoreWorld()
     assert world.offer(RIGHT, 20)
     world.until_waiting(world.engine_calls)
@@ -160,11 +162,10 @@ def test_P5_a_snapshot_over_one_that_is_being_installed_is_refused() -> None:
 
 
 @pytest.mark.parametrize("voting", [False, True], ids=["new", "voting"])
-def test_P5_a_snapshot_over_one_that_raft_has_not_judged_yet_is_refused(voting: bool) -> None:
-    """A left half's from before its split, and its right half's: both were legal to send, and whichever came second is
-    sent again."""
+def test_P5_snapshot_overlapping_one_that_raft_has_not_processed_is_refused(voting: bool) -> None:
+    """Snapshots of a range before its split and of its right half are both valid. The later one must be resent."""
     world = StoreWorld()
-    if voting:  # its term is being flushed, so that Raft judges the snapshot only after that
+    if voting:  # Raft processes the snapshot only after the new term is flushed.
         world.ask_vote(2, FIRST, TERM)
         world.turn()
     assert world.offer(RIGHT, 20)
@@ -174,10 +175,10 @@ def test_P5_a_snapshot_over_one_that_raft_has_not_judged_yet_is_refused(voting: 
     assert not world.failures and (world.applied(1), world.applied(2)) == (15, 20)
 
 
-def test_a_range_is_not_truncated_nor_validated_while_a_snapshot_replaces_it() -> None:
-    """Log, engine and state tell three stories then."""
+def test_truncation_and_validation_skip_a_range_that_is_installing_a_snapshot() -> None:
+    """During the installation, the log, the engine and the in-memory state disagree."""
     world = StoreWorld(WHOLE)
-    world.append(1, *[plain()] * 300)
+    world.append(1, *[filler()] * 300)
     world.settle()
     assert world.offer(descriptor(1, b"a", b"z", 2), 900)
     world.until_waiting(world.engine_calls)
@@ -189,13 +190,13 @@ def test_a_range_is_not_truncated_nor_validated_while_a_snapshot_replaces_it() -
     world.store.validate()
 
 
-def test_a_snapshot_that_raft_refuses_does_not_stand_in_the_way_of_the_next() -> None:
-    """A follower was sent one of what it has by now; the one it needs comes later."""
+def test_stale_snapshot_rejected_by_raft_does_not_block_the_next_one() -> None:
+    """The follower has already applied all of the first snapshot, but needs the second."""
     world = StoreWorld(WHOLE)
-    world.append(1, *[plain()] * 30)
+    world.append(1, *[filler()] * 30)
     world.settle()
     assert world.applied(1) == 40
-    world.append(1, plain())  # whose acknowledgement is under way when the old snapshot arrives
+    world.append(1, filler())  # This entry is being flushed when the stale snapshot arrives.
     world.turn()
     assert world.offer(WHOLE, 25)
     world.settle()
@@ -204,10 +205,10 @@ def test_a_snapshot_that_raft_refuses_does_not_stand_in_the_way_of_the_next() ->
     assert world.applied(1) == 900
 
 
-def test_P4_the_intent_is_durable_before_a_snapshot_replaces_anything() -> None:
-    """A crash between the data and the log is then finished by the next start."""
+def test_P4_snapshot_intent_is_durable_before_any_data_is_replaced() -> None:
+    """If the node crashes between writing the data and resetting the log, the intent lets startup finish the job."""
     world = StoreWorld(WHOLE)
-    world.append(1, *[plain()] * 3)
+    world.append(1, *[filler()] * 3)
     world.settle()
     world.story.clear()
     assert world.offer(descriptor(1, b"a", b"z", 2), 900, (data_span(b"a", b"z")[0], b"x"))
@@ -221,7 +222,7 @@ def test_P4_the_intent_is_durable_before_a_snapshot_replaces_anything() -> None:
     assert log.intent is None and log.first_index() == 901
 
 
-# -- P1 --------------------------------------------------------------------------------------------------------
+# -- durability (P1) -------------------------------------------------------------------------------------------
 
 
 def test_P1_nothing_is_acknowledged_before_it_is_durable() -> None:
@@ -234,7 +235,7 @@ def test_P1_nothing_is_acknowledged_before_it_is_durable() -> None:
     assert [m.index for m in world.sent if isinstance(m, AppendResponse)] == [RAFT_INITIAL_INDEX + 1]
 
 
-def test_P1_a_flush_that_fails_ends_the_node_and_sends_nothing() -> None:
+def test_P1_failed_log_flush_stops_the_node_and_sends_nothing() -> None:
     world = StoreWorld(WHOLE)
     world.append(1)
     world.turn()
@@ -244,8 +245,8 @@ def test_P1_a_flush_that_fails_ends_the_node_and_sends_nothing() -> None:
     assert not world.sent
 
 
-def test_a_flush_that_fails_while_the_store_closes_is_heard_by_who_closes_it() -> None:
-    """Who closes flushes once more and meets the error; a future that nobody asked would report it again."""
+def test_flush_failure_during_close_is_not_reported_by_the_flush_loop() -> None:
+    """The closing node sees the error in its final flush. An unawaited future would report it a second time."""
     world = StoreWorld(WHOLE)
     world.append(1)
     world.turn()
@@ -259,12 +260,12 @@ def test_a_flush_that_fails_while_the_store_closes_is_heard_by_who_closes_it() -
 @pytest.mark.parametrize(
     "error", [StoreError("a write failed: EIO"), OSError("no more")], ids=["store", "system"]
 )
-def test_P1_an_engine_that_fails_under_an_apply_ends_the_node(
+def test_P1_engine_failure_while_applying_entries_stops_the_node(
     error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever turn of the loop the apply falls in: where a task waits for its flush, it is not the task's failure."""
+    """The error must stop the node, and not merely fail a compaction task that is waiting for the same flush."""
     world = StoreWorld(WHOLE)
-    world.append(1, plain(), plain())
+    world.append(1, filler(), filler())
     world.settle()
     last = world.last[RangeId(1)]
     world.step(1, Append(ME, FIRST, TERM, last, TERM, [Entry(last + 1, TERM, KIND_NORMAL, b"")], last, 0))
@@ -273,9 +274,8 @@ def test_P1_an_engine_that_fails_under_an_apply_ends_the_node(
     compaction = world.loop.create_task(world.store.compact())
     world.turn()
     world.engine_calls.finish()
-    world.step(
-        1, Heartbeat(ME, FIRST, TERM, last + 1, 0, 0)
-    )  # the entry is committed: it is applied with no flush
+    # The heartbeat commits the entry, which is then applied without a flush.
+    world.step(1, Heartbeat(ME, FIRST, TERM, last + 1, 0, 0))
 
     def fail(batch: WriteBatch) -> None:
         raise error
@@ -289,10 +289,10 @@ def test_P1_an_engine_that_fails_under_an_apply_ends_the_node(
 # -- catching up -----------------------------------------------------------------------------------------------
 
 
-def test_a_follower_that_comes_back_is_not_sent_all_that_it_lacks_at_once(
+def test_appends_to_a_lagging_follower_respect_the_inflight_byte_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """All that is sent in one turn is one frame, and one that is too large is dropped whole."""
+    """The messages of one loop iteration share a frame, and an oversized frame would be dropped entirely."""
     world = StoreWorld(WHOLE)
     replica = lead(world)
     monkeypatch.setattr(replica, "apply", lambda entries: None)
@@ -312,12 +312,12 @@ def test_a_follower_that_comes_back_is_not_sent_all_that_it_lacks_at_once(
         world.sent.clear()
 
 
-# -- B5 --------------------------------------------------------------------------------------------------------
+# -- sending and applying (B5) ---------------------------------------------------------------------------------
 
 
 def propose_and_turn(world: StoreWorld) -> int:
     replica = world.store.slots[RangeId(1)].replica
-    world.store.propose(replica, plain())
+    world.store.propose(replica, filler())
     world.turn()
     return replica.raft.last_index
 
@@ -356,7 +356,7 @@ def test_a_committed_entry_does_not_wait_for_the_sync_of_a_later_one() -> None:
     assert world.applied(1) == index
 
 
-def test_a_spare_follower_gets_its_entries_without_a_tick() -> None:
+def test_follower_not_needed_for_quorum_gets_entries_after_a_short_delay() -> None:
     world = StoreWorld(WHOLE)
     replica = lead(world)
     world.step(1, AppendResponse(ME, THIRD, TERM, replica.raft.last_index, 0))
@@ -368,20 +368,20 @@ def test_a_spare_follower_gets_its_entries_without_a_tick() -> None:
     assert [message.to for message in world.sent] == [FIRST, THIRD]
 
 
-# -- P3 --------------------------------------------------------------------------------------------------------
+# -- log truncation (P3) ---------------------------------------------------------------------------------------
 
 
-def test_P3_a_log_is_cut_below_what_was_applied_before_the_sync() -> None:
-    """What is applied while the engine syncs may not be in the sync."""
+def test_P3_log_is_truncated_only_up_to_the_index_applied_before_the_engine_sync() -> None:
+    """Entries that are applied during the sync may not be durable in the engine."""
     world = StoreWorld(WHOLE)
-    world.append(1, *[plain()] * 300)
+    world.append(1, *[filler()] * 300)
     world.settle()
     world.story.clear()
     world.loop.create_task(world.store.compact())
     world.until_waiting(world.engine_calls)
     log = world.store.slots[RangeId(1)].log
     assert log.first_index() == 11 and "sync" not in world.story
-    world.append(1, *[plain()] * 300)
+    world.append(1, *[filler()] * 300)
     world.until_waiting(world.log_calls)
     world.log_calls.finish()
     world.turn()
@@ -390,19 +390,19 @@ def test_P3_a_log_is_cut_below_what_was_applied_before_the_sync() -> None:
     assert "sync" in world.story and log.first_index() == 311
 
 
-def test_P3_a_memtable_is_switched_with_no_write_between_it_and_the_sync() -> None:
-    """RocksDB's log is what a crash leaves: a memtable may be written out only when all before it is durable."""
+def test_P3_memtable_flush_directly_follows_a_sync() -> None:
+    """RocksDB recovers from its write-ahead log, so a memtable may be flushed only when all its writes are durable."""
     world = StoreWorld(WHOLE)
-    world.append(1, *[plain()] * 3)
+    world.append(1, *[filler()] * 3)
     world.settle()
     world.engine.grown = True
     world.loop.create_task(world.store.compact())
     world.until_waiting(world.engine_calls)
-    world.append(1, *[plain()] * 3)
+    world.append(1, *[filler()] * 3)
     world.until_waiting(world.log_calls)
     world.story.clear()
     world.log_calls.finish()
-    world.engine_calls.finish()  # the entries are applied behind this sync, and before the switch
+    world.engine_calls.finish()  # The entries apply between this sync and the memtable flush.
     world.settle()
     story = [step for step in world.story if not step.startswith("send")]
     flushed = story.index("flush memtables")
@@ -410,12 +410,12 @@ def test_P3_a_memtable_is_switched_with_no_write_between_it_and_the_sync() -> No
     assert not world.engine.grown
 
 
-def test_a_range_that_is_never_idle_is_truncated() -> None:
-    """Under load a Ready is always outstanding."""
+def test_log_of_a_constantly_busy_range_is_truncated() -> None:
+    """Under load, a range always has a Raft `Ready` in progress, so truncation cannot wait for it to be idle."""
     world = StoreWorld(WHOLE)
-    world.append(1, *[plain()] * 300)
+    world.append(1, *[filler()] * 300)
     world.settle()
-    world.append(1, plain())
+    world.append(1, filler())
     world.turn()
     slot = world.store.slots[RangeId(1)]
     assert slot.outstanding is not None
@@ -427,8 +427,8 @@ def test_a_range_that_is_never_idle_is_truncated() -> None:
 # -- timers ----------------------------------------------------------------------------------------------------
 
 
-def test_a_replica_has_one_timer_the_earliest_that_was_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each wake-up asks anew for what is left: with a timer for every asking they would multiply."""
+def test_replica_keeps_only_its_earliest_timer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each wake-up requests all remaining deadlines again, so one timer per request would multiply the timers."""
     world = StoreWorld(WHOLE)
     replica = world.store.slots[RangeId(1)].replica
     woken: list[int] = []
@@ -446,8 +446,10 @@ def test_a_replica_has_one_timer_the_earliest_that_was_asked_for(monkeypatch: py
     assert woken == [1_000 * i for i in range(1, 11)]
 
 
-def test_a_timer_that_is_due_at_once_need_not_be_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    """uvloop gives a plain handle, without `when`, for less than half a millisecond: the node stopped itself."""
+def test_store_accepts_the_plain_handle_that_uvloop_returns_for_short_timers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Regression test: for delays under 0.5 ms, uvloop returns a handle without `when`, which crashed the node."""
     world = StoreWorld(WHOLE)
     replica = world.store.slots[RangeId(1)].replica
     call_at = world.loop.call_at
@@ -469,14 +471,14 @@ def test_a_timer_that_is_due_at_once_need_not_be_one(monkeypatch: pytest.MonkeyP
     assert len(woken) == 1
 
 
-# -- what a leader keeps for those that lack it ----------------------------------------------------------------
+# -- log retention for lagging followers ------ ----------------------------------------------------------------
 
 
-def _committed(world: StoreWorld, third: int) -> int:
-    """Three hundred entries more that all but the third replica hold, which holds `third` and answers; the last."""
+def _commit_entries(world: StoreWorld, third: int) -> int:
+    """Commit 300 entries while the third replica acknowledges only index `third`. Return the last index."""
     replica = world.store.slots[RangeId(1)].replica
     for _ in range(300):
-        replica.propose(plain())
+        replica.propose(filler())
     world.settle()
     last = replica.raft.last_index
     for held, peer in ((last, FIRST), (third, THIRD)):
@@ -487,14 +489,14 @@ def _committed(world: StoreWorld, third: int) -> int:
 
 
 def _compact(world: StoreWorld) -> int:
-    """The first index left."""
+    """Compact the log, and return its first remaining index."""
     world.loop.create_task(world.store.compact())
     world.settle()
     first: int = world.store.slots[RangeId(1)].log.first_index()
     return first
 
 
-def _led(monkeypatch: pytest.MonkeyPatch, keep_bytes: int = 1_000_000) -> StoreWorld:
+def _leader_world(monkeypatch: pytest.MonkeyPatch, keep_bytes: int = 1_000_000) -> StoreWorld:
     world = StoreWorld(WHOLE)
     lead(world)
     options = RaftOptions(keep_entries=10, keep_bytes=keep_bytes, truncate_entries_min=1)
@@ -502,29 +504,31 @@ def _led(monkeypatch: pytest.MonkeyPatch, keep_bytes: int = 1_000_000) -> StoreW
     return world
 
 
-def test_what_a_follower_that_answers_lacks_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a snapshot is out of date when it has arrived, and under load another one begins, and so on for ever."""
-    world = _led(monkeypatch)
-    _committed(world, third=20)
+def test_truncation_keeps_entries_that_a_responsive_follower_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise, under load, each snapshot would be outdated on arrival and the follower would never catch up."""
+    world = _leader_world(monkeypatch)
+    _commit_entries(world, third=20)
     assert _compact(world) == 21
 
 
-def test_what_a_silent_follower_lacks_is_kept_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = _led(monkeypatch)
-    last = _committed(world, third=20)
+def test_truncation_keeps_only_recent_entries_for_an_unresponsive_follower(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world = _leader_world(monkeypatch)
+    last = _commit_entries(world, third=20)
     world.wait_us(HEARTBEAT_MISSED_US + 1)
     assert _compact(world) == last - 10 + 1
 
 
-def test_what_a_follower_lacks_is_kept_up_to_a_length(monkeypatch: pytest.MonkeyPatch) -> None:
-    world = _led(monkeypatch, keep_bytes=5_000)
-    last = _committed(world, third=20)
+def test_entries_kept_for_a_lagging_follower_are_limited_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = _leader_world(monkeypatch, keep_bytes=5_000)
+    last = _commit_entries(world, third=20)
     log = world.store.slots[RangeId(1)].log
     assert 20 < _compact(world) < last - 10
     assert 4_900 < log.log_bytes() <= 5_000
 
 
-def test_few_entries_are_truncated_when_they_are_long() -> None:
+def test_a_few_large_entries_trigger_log_truncation() -> None:
     world = StoreWorld(WHOLE)
     long = OnePhaseCommand(
         TERM, 1, AttemptId(bytes(16)), Timestamp(9), b"b", [(b"b", bytes(LOG_TRUNCATE_BYTES_MIN // 4))]

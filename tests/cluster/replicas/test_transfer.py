@@ -1,4 +1,4 @@
-"""Lease transfers (L4): locks go along under their tokens, and only by a transfer, only for one term."""
+"""A lease transfer passes locks and their tokens to the next term's leader. Other elections lose them (rule L4)."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from txndb.ranges.replica import Replica
 
 @pytest.fixture
 def world() -> Iterator[LeaseWorld]:
-    made = LeaseWorld()
-    made.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 10), (2, 20)")
-    made.wait(1.0)
-    yield made
-    made.loop.dispose()
-    made.loop.close()
+    cluster = LeaseWorld()
+    cluster.at(1, "CREATE TABLE t (k INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 10), (2, 20)")
+    cluster.wait(1.0)
+    yield cluster
+    cluster.loop.dispose()
+    cluster.loop.close()
 
 
 def _leader(world: LeaseWorld) -> tuple[int, Replica]:
@@ -29,7 +29,7 @@ def _leader(world: LeaseWorld) -> tuple[int, Replica]:
             for replica in world.node(number).store.leaders():
                 if replica.leaseholder is not None and replica.leaseholder.serving:
                     return number, replica
-    raise AssertionError("nobody leads")
+    raise AssertionError("the range has no leaseholder")
 
 
 def _in_process(world: LeaseWorld, number: int, work: Callable[[], object]) -> None:
@@ -39,7 +39,7 @@ def _in_process(world: LeaseWorld, number: int, work: Callable[[], object]) -> N
 
 
 def _transfer(world: LeaseWorld) -> tuple[int, int]:
-    """Move the lease of the only range to the next node; both nodes' numbers."""
+    """Transfer the only range's lease to the next node, and return the old and new node numbers."""
     number, replica = _leader(world)
     assert replica.state is not None
     target = number % NODES + 1
@@ -50,7 +50,7 @@ def _transfer(world: LeaseWorld) -> tuple[int, int]:
     return number, target
 
 
-def test_a_transaction_goes_on_over_a_transfer(world: LeaseWorld) -> None:
+def test_transaction_keeps_its_locks_across_lease_transfers(world: LeaseWorld) -> None:
     user, other = world.connect(1), world.connect(2)
     world.execute(user, "BEGIN", "UPDATE t SET v = v + 1 WHERE k = 1", "SELECT v FROM t WHERE k = 2")
     _transfer(world)
@@ -63,7 +63,7 @@ def test_a_transaction_goes_on_over_a_transfer(world: LeaseWorld) -> None:
     assert world.at(3, "SELECT v FROM t ORDER BY k") == [(111,), (21,)]
 
 
-def test_locks_die_with_a_leader_that_did_not_hand_over(world: LeaseWorld) -> None:
+def test_locks_are_lost_when_the_leaseholder_crashes(world: LeaseWorld) -> None:
     number, _ = _leader(world)
     user = world.connect(number % NODES + 1)
     world.execute(user, "BEGIN", "UPDATE t SET v = v + 1 WHERE k = 1")
@@ -72,7 +72,7 @@ def test_locks_die_with_a_leader_that_did_not_hand_over(world: LeaseWorld) -> No
         world.execute(user, "COMMIT")
 
 
-def test_a_handover_is_of_no_use_in_a_later_term(world: LeaseWorld) -> None:
+def test_transferred_locks_from_an_earlier_term_are_discarded(world: LeaseWorld) -> None:
     number, replica = _leader(world)
     assert replica.leaseholder is not None
     user = world.connect(number % NODES + 1)
@@ -83,11 +83,11 @@ def test_a_handover_is_of_no_use_in_a_later_term(world: LeaseWorld) -> None:
     step = successor.step
 
     def late(message: object) -> None:
-        """TimeoutNow is heard, but the hand-over is one for the term before."""
+        """Deliver the message, but make the transferred locks belong to the previous term."""
         step(message)  # type: ignore[arg-type]
         if successor.handover is not None:
             seen.append(successor.handover.term)
-            successor.handover.term -= 1  # of a term that is over
+            successor.handover.term -= 1
 
     successor.step = late  # type: ignore[method-assign]
     _transfer(world)

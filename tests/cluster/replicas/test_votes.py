@@ -1,4 +1,4 @@
-"""The store under candidates, a split, snapshots, restarts and disks in any order: one vote a term, whatever comes."""
+"""Fuzz test: a replica votes once per term under any order of elections, splits, snapshots, restarts and I/O."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LOG = [
 
 
 class Storm:
-    """One world and its chance."""
+    """Applies random events to one store, and checks its invariants after each."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
@@ -35,17 +35,17 @@ class Storm:
         self.applied: dict[int, int] = {}
 
     def vote(self) -> None:
-        """Of the right half: it may be before its split, at its birth or after."""
+        """Request the right half's vote. This may happen before, during or after the split."""
         self.world.ask_vote(2, self.rng.choice([FIRST, THIRD]), TERM + self.rng.randrange(TERMS))
 
     def append(self) -> None:
-        """The leader of range 1 sends its log again, or a part of it."""
+        """Deliver a random prefix of the log of range 1."""
         entries = LOG[: self.rng.randrange(3)]
         commit = RAFT_INITIAL_INDEX + self.rng.randrange(len(entries) + 1)
         self.world.step(1, Append(ME, FIRST, TERM, RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, entries, commit, 0))
 
     def snapshot(self) -> None:
-        """Of a half, from a peer that has applied the split."""
+        """Offer a snapshot of either half, from a peer that has applied the split."""
         self.world.offer(self.rng.choice([LEFT, RIGHT]), RAFT_INITIAL_INDEX + 2 + self.rng.randrange(9))
 
     def log(self) -> None:
@@ -96,11 +96,11 @@ class Storm:
         spans = sorted((d.start, d.end) for d in world.store.descriptors())
         assert all(left[1] <= right[0] for left, right in pairwise(spans))
         for number in [number for number, slot in world.store.slots.items() if slot.installing is None]:
-            assert world.applied(number) >= self.applied.get(number, 0), "what was applied is gone"
+            assert world.applied(number) >= self.applied.get(number, 0), "the applied index went backwards"
             self.applied[number] = world.applied(number)
 
 
 @pytest.mark.fuzz
-def test_one_vote_a_term_whatever_happens() -> None:
+def test_replica_never_votes_for_two_candidates_in_one_term() -> None:
     for seed in seeds(20):
         Storm(seed).run()

@@ -1,4 +1,4 @@
-"""The outbox: what is queued in a turn goes in one frame, as long as a frame takes it."""
+"""Messages queued for a peer in one event loop iteration share a frame, up to the frame size limit."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from txndb.raft.types import KIND_NORMAL, Append, Entry
 from txndb.ranges import api
 
 
-class Wire:
-    """A transport that keeps what it is given."""
+class FakeTransport:
+    """A fake transport that records the frames sent."""
 
     def __init__(self) -> None:
         self.frames: list[bytes] = []
@@ -29,8 +29,8 @@ def append(index: int, size: int) -> RaftEnvelope:
 
 
 def frames_of(*items: Item) -> list[bytes]:
-    """The frames in which the items leave."""
-    world, wire = StoreWorld(), Wire()
+    """Queue the items together, and return the frames that are sent."""
+    world, wire = StoreWorld(), FakeTransport()
 
     async def queue() -> None:
         calls = Calls(cast(Any, wire), world.time)
@@ -41,14 +41,14 @@ def frames_of(*items: Item) -> list[bytes]:
     return wire.frames
 
 
-def test_what_is_queued_in_a_turn_goes_in_one_frame() -> None:
+def test_messages_queued_together_share_one_frame() -> None:
     items = [append(index, 100) for index in range(1, 9)]
     frames = frames_of(*items)
     assert [decode_frame(frame) for frame in frames] == [items]
 
 
-def test_what_is_too_much_for_one_frame_goes_in_several_in_order() -> None:
-    """A frame beyond the bound is dropped whole, heartbeats and answers included."""
+def test_messages_exceeding_the_frame_size_are_split_into_frames_in_order() -> None:
+    """An oversized frame would be dropped entirely, including its heartbeats and responses."""
     size = FRAME_BYTES_GOAL // 5
     items = [append(1, 10), *[append(index, size) for index in range(2, 9)], append(9, 2 * FRAME_BYTES_GOAL)]
     frames = frames_of(*items)
@@ -61,8 +61,8 @@ def values(number: int, count: int, size: int) -> KvResponse:
     return KvResponse(number, api.Values(b"", [bytes(size)] * count, Timestamp(0)))
 
 
-def test_an_answer_that_no_frame_holds_is_refused_with_a_word() -> None:
-    """Else it is dropped, and whoever asked asks again until its time is over."""
+def test_oversized_response_is_replaced_by_an_error() -> None:
+    """Otherwise the response would be dropped, and the caller would retry until it timed out."""
     small, row = values(1, 3, 10), values(3, 1, ROW_BYTES_MAX)
     frames = frames_of(small, values(2, 11, FRAME_BYTES_MAX // 10), row)
     first, refused, last = (item for frame in frames for item in decode_frame(frame))

@@ -1,4 +1,4 @@
-"""Envelopes and snapshot streams: what is damaged, missing or out of place is refused, and nothing else is raised."""
+"""Checksums on calls and snapshot streams detect corrupted, missing and reordered messages."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def flips(data: bytes) -> Iterator[bytes]:
         yield bytes(changed)
 
 
-def test_calls_and_answers_arrive_as_they_were_sent() -> None:
+def test_calls_replies_and_errors_round_trip() -> None:
     call = decode_call(CALL)
     assert (call.method, call.payload) == ("join", b"\x00payload")
     assert decode_answer(ANSWER) == b"payload"
@@ -60,9 +60,7 @@ def test_calls_and_answers_arrive_as_they_were_sent() -> None:
 
 
 @each_message
-def test_every_flipped_bit_and_every_missing_tail_is_refused(
-    decode: Callable[[bytes], object], sealed: bytes
-) -> None:
+def test_every_bit_flip_and_truncation_is_detected(decode: Callable[[bytes], object], sealed: bytes) -> None:
     for changed in [*flips(sealed), *(sealed[:size] for size in range(len(sealed)))]:
         with pytest.raises(DamagedError):
             decode(changed)
@@ -70,7 +68,7 @@ def test_every_flipped_bit_and_every_missing_tail_is_refused(
 
 @each_message
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_bad_wires_do_is_refused(
+def test_random_network_corruption_is_detected(
     decode: Callable[[bytes], object], sealed: bytes, seed: int
 ) -> None:
     rng = Random(seed)
@@ -80,9 +78,9 @@ def test_whatever_bad_wires_do_is_refused(
 
 
 @given(st.binary(max_size=60), st.booleans())
-def test_a_peers_bytes_raise_nothing_but_an_error_of_ours(data: bytes, sound: bool) -> None:
-    """Also those whose checksum is right."""
-    envelope = Chain().seal(data) if sound else data
+def test_decoding_arbitrary_bytes_raises_only_txndb_errors(data: bytes, has_checksum: bool) -> None:
+    """This includes garbage with a valid checksum."""
+    envelope = Chain().seal(data) if has_checksum else data
     for decode in (decode_call, decode_answer):
         try:
             decode(envelope)
@@ -90,16 +88,16 @@ def test_a_peers_bytes_raise_nothing_but_an_error_of_ours(data: bytes, sound: bo
             continue
 
 
-def test_damage_keeps_its_class_on_the_way_back() -> None:
-    """Who is told that its request was damaged can tell so from a node that is not there."""
+def test_damaged_error_keeps_its_type_over_the_wire() -> None:
+    """The caller must be able to tell a corrupted request from an unreachable node."""
     assert type(from_wire(to_wire(DamagedError("x")))) is DamagedError
 
 
 # -- snapshots -------------------------------------------------------------------------------------------------
 
 
-class Sent:
-    """A snapshot of a range with some pairs, in several chunks."""
+class SentSnapshot:
+    """The encoded messages of a small range's snapshot, in several chunks."""
 
     def __init__(self, marker: bytes) -> None:
         world = StoreWorld(alone())
@@ -120,13 +118,13 @@ class Sent:
 
 
 @pytest.fixture
-def sent(monkeypatch: pytest.MonkeyPatch) -> Sent:
+def sent(monkeypatch: pytest.MonkeyPatch) -> SentSnapshot:
     monkeypatch.setattr(snapshots, "CHUNK_BYTES", 1)  # each pair is a chunk
-    return Sent(b"a")
+    return SentSnapshot(b"a")
 
 
 def received(messages: list[bytes]) -> IncomingSnapshot:
-    """What a receiver makes of these messages."""
+    """Decode and verify the messages as the receiver of a snapshot does."""
     chain = Chain()
     _, incoming = snapshots.read_header(chain.open(messages[0]))
     for chunk in messages[1:]:
@@ -135,19 +133,19 @@ def received(messages: list[bytes]) -> IncomingSnapshot:
     return incoming
 
 
-def test_a_whole_snapshot_is_taken(sent: Sent) -> None:
+def test_intact_snapshot_is_accepted(sent: SentSnapshot) -> None:
     assert len(sent.messages) >= 2 + len(sent.pairs)
     assert set(sent.pairs) <= set(received(sent.messages).pairs)
 
 
-def test_a_flipped_bit_in_any_message_is_refused(sent: Sent) -> None:
+def test_bit_flip_in_any_snapshot_message_is_detected(sent: SentSnapshot) -> None:
     for place, message in enumerate(sent.messages):
         for changed in flips(message):
             with pytest.raises(DamagedError):
                 received([*sent.messages[:place], changed, *sent.messages[place + 1 :]])
 
 
-def test_a_message_that_is_missing_repeated_or_out_of_place_is_refused(sent: Sent) -> None:
+def test_missing_repeated_or_reordered_snapshot_message_is_detected(sent: SentSnapshot) -> None:
     messages = sent.messages
     for place in range(1, len(messages)):
         before, message, after = messages[:place], messages[place], messages[place + 1 :]
@@ -162,15 +160,15 @@ def test_a_message_that_is_missing_repeated_or_out_of_place_is_refused(sent: Sen
             received(before)
 
 
-def test_a_message_of_another_snapshot_is_refused(sent: Sent) -> None:
-    other = Sent(b"b")
-    assert other.messages[0] == sent.messages[0], "the header tells the range and its index"
+def test_a_message_of_another_snapshot_is_refused(sent: SentSnapshot) -> None:
+    other = SentSnapshot(b"b")
+    assert other.messages[0] == sent.messages[0], "both snapshots must have the same header"
     for place in range(1, len(sent.messages)):
         with pytest.raises(DamagedError):
             received([*sent.messages[:place], other.messages[place], *sent.messages[place + 1 :]])
 
 
-def test_without_the_check_a_flipped_bit_would_be_installed(sent: Sent) -> None:
+def test_without_checksums_a_bit_flip_corrupts_the_snapshot(sent: SentSnapshot) -> None:
     chunk = bytearray(sent.messages[-2])
     chunk[-1] ^= 1
     messages = [*sent.messages[:-2], bytes(chunk), sent.messages[-1]]

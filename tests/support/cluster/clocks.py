@@ -14,7 +14,7 @@ from txndb.versions import BINARY_VERSION
 
 
 class AutoClock(SimClock):
-    """What `--clock auto` is in one process: it claims a shared clock until it leaves its host."""
+    """Simulates `--clock auto`: it reports no error while the clock is shared, and the kernel's error otherwise."""
 
     def __init__(self, host: SimHost, kernel_us: int) -> None:
         super().__init__(host.shared.loop, derive(1, "auto", host.machine), host.shared.clock)

@@ -1,4 +1,4 @@
-"""Queries that show whether they ran on columnar copies."""
+"""Helpers that run a query and report whether it used columnar copies."""
 
 from tests.support.cluster.lease_world import LeaseWorld
 
@@ -16,7 +16,7 @@ def with_table(rows=20, **options):
 
 
 def outcome(world, connection, query):
-    """Run a query, and return the nodes whose copies answered, or else the reason for rows."""
+    """Run a query, and return the nodes whose columnar copies answered it, or the reason why none was used."""
     lines = world.execute(connection, f"EXPLAIN ANALYZE {query}")
     details = dict(line.strip().partition(": ")[::2] for (line,) in lines)
     if "Columnar Nodes" in details:
@@ -25,15 +25,16 @@ def outcome(world, connection, query):
 
 
 def forced(world, node=1):
+    """Open a session that uses columnar copies regardless of their cost."""
     connection = world.connect(node)
     world.execute(connection, "SET txndb.columnar = on")
     return connection
 
 
 def on_columns(world, connection, query=ROWS):
-    """Return the rows of a query that must be answered from copies, as it is on rows."""
+    """Return a query's rows, asserting that it uses columnar copies and that the row engine gives the same result."""
     rows = world.execute(connection, query)
-    assert isinstance(found := outcome(world, connection, query), list), found
+    assert isinstance(nodes_or_reason := outcome(world, connection, query), list), nodes_or_reason
     assert rows == world.at(1, "SET txndb.columnar = off", query)
     return rows
 

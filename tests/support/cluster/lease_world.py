@@ -1,4 +1,4 @@
-"""Three real nodes in the simulator, without chance: sessions on each, links cut and nodes paused by hand."""
+"""A simulated cluster of real nodes without random faults. Tests open sessions and inject faults explicitly."""
 
 from __future__ import annotations
 
@@ -30,20 +30,20 @@ OUTCOME_TTL_US = 10_000_000
 NODES = 3
 
 
-_unburied: list[tuple[VirtualLoop, ExitStack]] = []
-"""Loops, and what puts back the rules that their worlds are without."""
+_live_worlds: list[tuple[VirtualLoop, ExitStack]] = []
+"""Each live world's event loop, and the exit stack that re-enables the rules that the world disabled."""
 
 
 def dispose_worlds() -> None:
-    """End every world there was: what it left unfinished would else be collected, and clean up, inside another one."""
-    while _unburied:
-        loop, rules = _unburied.pop()
+    """Dispose of all worlds, so that the garbage collector does not finalize their tasks during a later test."""
+    while _live_worlds:
+        loop, rules = _live_worlds.pop()
         loop.dispose()
         rules.close()
 
 
 class LeaseWorld:
-    """The cluster; `run` lets virtual time pass until something is done."""
+    """A simulated cluster. Virtual time advances only in calls such as `run` and `wait`."""
 
     def __init__(
         self,
@@ -57,12 +57,14 @@ class LeaseWorld:
         raft: RaftOptions = RaftOptions(),
         network: NetworkOptions = NetworkOptions(),
     ) -> None:
-        """A `seed` divisible by three puts each node on a host of its own. The last nodes may begin later: `join`. All
-        run a program that speaks this version."""
+        """Start the first `started` nodes at `binary_version`. Use `join` to start the others.
+
+        `canaries` names the rules to disable. A `seed` divisible by three puts each node on its own host.
+        """
         dispose_worlds()
         self.loop = VirtualLoop()
         rules = ExitStack()
-        _unburied.append((self.loop, rules))
+        _live_worlds.append((self.loop, rules))
         rules.enter_context(without(canaries))
         self.network = Network(self.loop, derive(1, "net"), network, Trace(), canaries)
         self.hosts = Machinery(
@@ -71,7 +73,7 @@ class LeaseWorld:
             seed=seed,
             machines=machines,
             policy=policy,
-            raft=msgspec.structs.replace(raft, reserve_bytes=1 << 20),  # As in the simulator; more is slow.
+            raft=msgspec.structs.replace(raft, reserve_bytes=1 << 20),  # A larger reserve is slow.
             engine_flush_bytes=1_000_000,
             catalog_lease_us=LEASE_US,
             outcome_ttl_us=OUTCOME_TTL_US,
@@ -84,31 +86,31 @@ class LeaseWorld:
             self.join(number)
 
     def join(self, number: int) -> None:
-        """Start a node, and wait until it votes if it is one of the first three."""
+        """Start a node and wait until it is ready. For the first three nodes, also wait until it is a voter."""
         self.hosts[number - 1].start()
         self._until_ready(self.hosts[number - 1])
         held = self.node(number).store.descriptors
         self._until(lambda: number > NODES or any(not one.is_changing for one in held()))
 
     def run(self, work: Coroutine[Any, Any, T], bound_s: float = 60.0) -> T:
-        """Virtual time passes until `work` is done."""
+        """Advance virtual time until `work` is done, and return its result."""
         task = self.loop.create_task(work)
         limit_us = self.loop.now_us + int(bound_s * 1e6)
         while not task.done():
-            assert self.loop.now_us < limit_us, "not done in time"
+            assert self.loop.now_us < limit_us, f"the task did not finish within {bound_s} s"
             self.loop.run_until_us(self.loop.now_us + 10_000)
             assert not self.loop.problems, self.loop.problems
         return task.result()
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Begin something that is waited for later."""
+        """Start a task without advancing time. Use `finish` to wait for it."""
         return self.loop.create_task(work)
 
     def wait(self, seconds: float) -> None:
         self.run(asyncio.sleep(seconds))
 
     def finish(self, task: asyncio.Task[T], bound_s: float = 60.0) -> T:
-        """Wait for something begun with `start`; its error is raised here."""
+        """Wait for a task, and return its result or raise its error."""
 
         async def joined() -> T:
             return await task
@@ -123,7 +125,7 @@ class LeaseWorld:
             if done():
                 return
             self.loop.run_until_us(self.loop.now_us + 10_000)
-        raise AssertionError("not within 30 s")
+        raise AssertionError("the condition did not become true within 30 s")
 
     def node(self, number: int) -> Node:
         core = self.hosts[number - 1].core
@@ -131,24 +133,24 @@ class LeaseWorld:
         return core.node
 
     def connect(self, number: int, database: str = "defaultdb") -> SimConnection:
-        """A session at a node."""
+        """Open a session on a node."""
         connection = SimConnection(self.hosts[number - 1], 60_000_000)
         self.run(connection.open(database))
         return connection
 
     def execute(self, connection: SimConnection, *statements: str) -> list[tuple[Any, ...]]:
-        """Statements one after the other; the rows of the last."""
+        """Run statements in order, and return the rows of the last one."""
         rows: list[tuple[Any, ...]] = []
         for sql in statements:
             rows = self.run(connection.execute(sql)).rows
         return rows
 
     def at(self, number: int, *statements: str) -> list[tuple[Any, ...]]:
-        """The same in a session of its own."""
+        """Run statements in a new session on a node, and return the rows of the last one."""
         return self.execute(self.connect(number), *statements)
 
     def restart(self, number: int) -> None:
-        """kill -9 and start again."""
+        """Kill a node as with SIGKILL, restart it, and wait until it is ready."""
         host = self.hosts[number - 1]
         host.kill()
         host.start()
@@ -175,7 +177,7 @@ class LeaseWorld:
         )
 
     async def connect_later(self, number: int, sql: str) -> list[tuple[Any, ...]]:
-        """Connect and run one statement, for `start`: connecting may have to wait as well."""
+        """Connect and run one statement. Use this with `start` when connecting may block too."""
         connection = SimConnection(self.hosts[number - 1], 60_000_000)
         await connection.open()
         return (await connection.execute(sql)).rows
@@ -184,7 +186,7 @@ class LeaseWorld:
 def leased(
     *canaries: str, tables: Sequence[str] = ("t",), binary_version: int = BINARY_VERSION
 ) -> LeaseWorld:
-    """A world with tables of one row that every node holds a lease for; rules named are switched off."""
+    """Return a cluster with one-row tables, whose nodes all hold a catalog lease. `canaries` disables rules."""
     world = LeaseWorld(*canaries, binary_version=binary_version)
     for table in tables:
         world.at(1, f"CREATE TABLE {table} (k INT PRIMARY KEY, v INT)", f"INSERT INTO {table} VALUES (1, 10)")

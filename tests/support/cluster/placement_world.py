@@ -1,4 +1,4 @@
-"""A simulated cluster with a table in some ranges, as an operator sees it."""
+"""A simulated cluster with one table, and helpers for checking where its replicas and leases are."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ROWS = 100
 
 
 class PlaceWorld(LeaseWorld):
-    """Table t has `ROWS` rows in so many ranges. Nodes are dead after three seconds."""
+    """A cluster whose table t has `ROWS` rows in `ranges` ranges. A node counts as dead after 3 s of silence."""
 
     def __init__(self, nodes=3, ranges=1, *, spare=0, localities=(), raft=RaftOptions(), seed=1, **settings):
         policy = Policy(settings=ClusterSettings(**{"node_dead_after": 3_000_000, **settings}))
@@ -26,43 +26,48 @@ class PlaceWorld(LeaseWorld):
         self.sql(f"INSERT INTO t SELECT i, repeat('x', 100) FROM generate_series(0, {ROWS - 1}) i")
         for number in range(1, ranges):
             self.sql(f"ALTER TABLE t SPLIT AT VALUES ({number * ROWS // ranges})")
-        self.wait(0.2)  # all have reported, and applied this
+        self.wait(0.2)  # Let all nodes report their status and apply the setup.
 
     def sql(self, *statements):
         return self.execute(self.session, *statements)
 
     def refusal(self, statement):
+        """Run a statement that is expected to fail, and return its SQLSTATE and message."""
         with pytest.raises(TxndbError) as caught:
             self.sql(statement)
         return caught.value.code, caught.value.message
 
     def until(self, done, seconds=40.0, step_s=0.25):
-        """Time passes until something is so."""
+        """Advance virtual time until `done()` is true."""
         for _ in range(int(seconds / step_s)):
             if done():
                 return
             self.loop.run_until_us(self.loop.now_us + int(step_s * 1e6))
             assert not self.loop.problems, self.loop.problems
-        raise AssertionError("\n".join([f"not within {seconds} s", *list(self.network.trace.story)[-20:]]))
+        raise AssertionError(
+            "\n".join([f"timed out after {seconds} s", *list(self.network.trace.story)[-20:]])
+        )
 
     def running(self):
         return [self.node(host.machine) for host in self.hosts if host.ready]
 
     def ranges(self):
-        """As node 1 knows them."""
+        """Return the range descriptors known to node 1."""
         return self.node(1).descriptors()
 
     def holders(self):
+        """Return the sorted ids of the nodes that hold each range."""
         return [sorted(one.sure_nodes()) for one in self.ranges()]
 
     def leases(self):
         return [len(list(node.store.leaders())) for node in self.running()]
 
     def told(self, text):
+        """Return the trace lines that contain the text."""
         return [line for line in self.network.trace.story if text in line]
 
     def must_be_sound(self):
-        """Nothing is under way, no replica is left over, all agree, and no row is lost."""
+        """Wait until no work is pending and all replicas are in place and equal. Then assert that no row is lost."""
 
         def is_calm():
             nodes = self.running()

@@ -1,8 +1,8 @@
-"""One store whose disk, peers and time are moved by hand, for what happens between two steps of the flush loop.
+"""A single store whose I/O, peers and time are controlled by the test, for testing races in its flush loop.
 
-The store is node 2's. Its engine and its Raft log are real; their calls wait in `engine_calls` and `log_calls` until a
-test finishes them, in order. Peers are messages the test writes and messages found in `sent`. A range's leader, as far
-as the store is told, is node 1's replica in term 6.
+The store belongs to node 2. Its engine and Raft log are real, but their I/O calls wait in `engine_calls` and
+`log_calls` until the test finishes them, in order. The test plays the peers: it delivers their messages, and finds
+the store's messages in `sent`. By default, node 1 leads each range in term 6.
 """
 
 from __future__ import annotations
@@ -64,17 +64,17 @@ def descriptor(range_id: int, start: bytes, end: bytes, generation: int = 1) -> 
 
 
 def alone(range_id: int = 1, start: bytes = KEY_MIN, end: bytes = KEY_MAX) -> RangeDescriptor:
-    """A range that this store alone holds, and so leads."""
+    """Return the descriptor of a range whose only replica is on this store."""
     return RangeDescriptor(RangeId(range_id), start, end, (ME,), 1, 2)
 
 
 def split(cut: bytes, right_id: int, generation: int = 1) -> SplitCommand:
-    """A command that cuts a range there."""
+    """Return a command that splits a range at the key `cut`."""
     return SplitCommand(TERM, generation, cut, RangeId(right_id), (FIRST, ME, THIRD))
 
 
 class HandIo:
-    """An `IoExecutor` that does nothing before `finish`."""
+    """An `IoExecutor` that queues its calls until the test runs them with `finish`."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self._loop = loop
@@ -86,7 +86,7 @@ class HandIo:
         return future
 
     def finish(self, error: OSError | None = None) -> None:
-        """Do what was asked for first, or let it fail; who waits hears of it in the next turn."""
+        """Run the oldest queued call, or fail it with `error`. Its caller resumes in the next loop iteration."""
         call, future = self.waiting.popleft()
         if error is not None:
             future.set_exception(error)
@@ -107,21 +107,21 @@ class HandTime:
         return self._loop.now_us
 
     def leave_host(self) -> None:
-        """This clock is its own in any case."""
+        """Do nothing, because this clock is never shared with other nodes."""
 
     def error_us(self, off_host: bool = False) -> int:
         return 0
 
 
-class Middle:
-    """Chance that is none: always the middle."""
+class MidpointRandom:
+    """A deterministic source of random numbers that always returns the middle of the range."""
 
     def randrange(self, stop: int) -> int:
         return stop // 2
 
 
 class RoomDisk(MemoryDisk):
-    """A disk that is as full as it is told to be."""
+    """An in-memory disk whose free space is set by the test."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -132,7 +132,7 @@ class RoomDisk(MemoryDisk):
 
 
 class RecordingEngine(MemoryEngine):
-    """An engine that says in which order it was written, synced and flushed."""
+    """An engine that records the order of its writes, syncs and flushes."""
 
     def __init__(self, story: list[str]) -> None:
         super().__init__()
@@ -155,42 +155,42 @@ class RecordingEngine(MemoryEngine):
 
 
 class StoreWorld:
-    """The store with everything around it (its `Environment` and its `StoreNode`)."""
+    """A store under test. This class also acts as the store's `Environment` and `StoreNode`."""
 
     def __init__(self, *ranges: RangeDescriptor, options: RaftOptions = RaftOptions()) -> None:
         self.options = options
         self.loop = VirtualLoop()
         self.time: TimeSource = HandTime(self.loop)
-        self.rand: Rand = Middle()
+        self.rand: Rand = MidpointRandom()
         self.log_calls, self.engine_calls = HandIo(self.loop), HandIo(self.loop)
         self.log_io: IoExecutor = self.log_calls
         self.engine_io: IoExecutor = self.engine_calls
         self.story: list[str] = []
-        """What the engine did, and what was sent."""
+        """The engine operations, sent messages and logged events, in order."""
         self.engine = RecordingEngine(self.story)
         self.sent: list[Message] = []
         self.granted: list[tuple[RangeId, int, ReplicaId]] = []
-        """Votes that left: range, term, candidate."""
+        """The votes that the store granted, as (range, term, candidate)."""
         self.failures: list[BaseException] = []
         self.descriptors: dict[int, RangeDescriptor] = {}
         self.last = {each.range_id: RAFT_INITIAL_INDEX for each in ranges}
-        """By range: the index of the last entry its leader has sent."""
-        birth = WriteBatch()
+        """The index of the last entry that each range's leader has sent."""
+        bootstrap = WriteBatch()
         for each in ranges:
-            bootstrap_batch(birth, each, ME, Timestamp(0))
-        self.engine.write(birth)
+            bootstrap_batch(bootstrap, each, ME, Timestamp(0))
+        self.engine.write(bootstrap)
         self.page_cache_bytes = PAGE_CACHE_BYTES_MIN
         self.is_volatile = False
         self.room = RoomDisk()
         self.log_disk: Disk = self.room
         self.collected: Callable[[Replica, Effect], None] = lambda replica, effect: None
-        """Told when a piece of garbage collection applied."""
+        """Called when a garbage collection command has been applied."""
         self.snapshot_wanted: Callable[[Replica, ReplicaId], None] = lambda replica, to: None
-        """Told when a follower needs a snapshot."""
+        """Called when a follower needs a snapshot."""
         self.transport: Transport
         self.starts = 0
         self.tasks: list[asyncio.Task[Any]] = []
-        """All there were: those of before a restart wait for ever, and nobody is to notice."""
+        """All spawned tasks. The references keep tasks that a restart abandoned from being finalized."""
         self.store = self.run(self._open())
 
     async def _open(self) -> Store:
@@ -219,7 +219,7 @@ class StoreWorld:
         return store
 
     def restart(self) -> None:
-        """kill -9 and a new start: what waits for a disk never happens, what was done is there."""
+        """Simulate a kill and a restart: queued I/O calls are lost, and finished ones persist."""
         self.store.close()
         self.turn()
         self.log_calls.waiting.clear()
@@ -229,29 +229,29 @@ class StoreWorld:
     # -- driving -------------------------------------------------------------------------------------------
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run what needs nobody's disk."""
+        """Run a coroutine that needs no I/O, and return its result."""
         task = self.loop.create_task(work)
         self.turn()
-        assert task.done(), "it waits for a disk"
+        assert task.done(), "the coroutine is blocked on I/O"
         return task.result()
 
     def turn(self) -> None:
-        """Everything that can happen without the disk and without time."""
+        """Run all ready callbacks, without finishing I/O or advancing time."""
         self.loop.run_until_us(self.loop.now_us)
 
     def wait_us(self, delay_us: int) -> None:
-        """Time passes."""
+        """Advance virtual time."""
         self.loop.run_until_us(self.loop.now_us + delay_us)
 
     def settle(self) -> None:
-        """All disk calls, one after the other, until there are none."""
+        """Finish I/O calls until none is queued."""
         self.turn()
         while self.log_calls.waiting or self.engine_calls.waiting:
             (self.log_calls if self.log_calls.waiting else self.engine_calls).finish()
             self.turn()
 
     def until_waiting(self, io: HandIo) -> None:
-        """All other disk calls, until `io` is asked for one."""
+        """Finish the other executor's calls until `io` has a queued call."""
         other = self.log_calls if io is self.engine_calls else self.engine_calls
         self.turn()
         while not io.waiting:
@@ -259,7 +259,7 @@ class StoreWorld:
             self.turn()
 
     def ask(self, request: api.Request, range_id: int = 1) -> api.Response:
-        """A request of this node's own gateway; the answer, as soon as disk and time have brought it."""
+        """Send a request from the local gateway, and advance I/O and time until its response is ready."""
         waiter: asyncio.Future[api.Response] = self.loop.create_future()
         response = self.store.handle(RangeId(range_id), request, waiter)
         while response is None:
@@ -268,10 +268,10 @@ class StoreWorld:
             response = waiter.result() if waiter.done() else None
         return response
 
-    # -- what peers send -----------------------------------------------------------------------------------
+    # -- messages from peers -------------------------------------------------------------------------------
 
     def append(self, range_id: int, *commands: Command) -> None:
-        """The leader sends these commands (none: its no-op), committed."""
+        """Deliver the commands from the leader as committed entries. Without commands, deliver a no-op entry."""
         datas = [encode_command(command) for command in commands] or [b""]
         last = self.last[RangeId(range_id)]
         entries = [Entry(last + 1 + i, TERM, KIND_NORMAL, data) for i, data in enumerate(datas)]
@@ -280,22 +280,22 @@ class StoreWorld:
         self.step(range_id, Append(ME, FIRST, TERM, last, term, entries, end, 0))
 
     def ask_vote(self, range_id: int, candidate: ReplicaId, term: int) -> None:
-        """A candidate whose log is as long as a newborn range's."""
+        """Deliver a vote request from a candidate whose log is in its initial state."""
         self.step(range_id, Vote(ME, candidate, term, RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM))
 
     def step(self, range_id: int, message: Any) -> None:
         self.store.on_raft(RaftEnvelope(RangeId(range_id), message))
 
     def votes(self, term: int) -> list[ReplicaId]:
-        """Who got this store's vote of a term."""
+        """Return the candidates that this store voted for in a term."""
         return [candidate for _, of, candidate in self.granted if of == term]
 
     def offer(self, here: RangeDescriptor, index: int, *pairs: tuple[bytes, bytes]) -> bool:
-        """A whole snapshot of a range arrived; whether the store takes it to Raft."""
+        """Deliver a complete snapshot of a range, and return whether the store passes it on to Raft."""
         image = MemoryEngine()
-        birth = WriteBatch()
-        bootstrap_batch(birth, here, FIRST, Timestamp(0))
-        image.write(birth)
+        bootstrap = WriteBatch()
+        bootstrap_batch(bootstrap, here, FIRST, Timestamp(0))
+        image.write(bootstrap)
         settings = image.get(keys.settings_key(here.range_id))
         assert settings is not None
         config = Config(here.replicas)
@@ -306,7 +306,7 @@ class StoreWorld:
         return self.store.on_snapshot(here.range_id, incoming, message)
 
     def applied(self, range_id: int) -> int:
-        """How far a range is applied; 0 where it has no state."""
+        """Return a range's applied index, or 0 if the store has no initialized replica of it."""
         slot = self.store.slots.get(RangeId(range_id))
         state = slot.replica.state if slot is not None else None
         return state.applied_index if state is not None else 0
@@ -338,10 +338,10 @@ class StoreWorld:
         """Nothing is queued: `send` records at once."""
 
     def answer_remote(self, handle: Any, response: api.Response) -> None:
-        raise AssertionError("no peer asks")
+        raise AssertionError("unexpected response to a remote request")
 
     def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:
-        raise AssertionError("nobody is wounded")
+        raise AssertionError("unexpected wound notice")
 
     def on_serving(self, replica: Replica) -> None:
         self.story.append(f"r{replica.range_id} serves")
@@ -372,7 +372,7 @@ class StoreWorld:
 
 
 def lead(world: StoreWorld, range_id: int = 1) -> Replica:
-    """A range's replica here leads in `TERM`, with the vote of node 1, which holds its no-op."""
+    """Make the local replica the leader in `TERM`. Node 1 votes for it and acknowledges its no-op entry."""
     replica = world.store.slots[RangeId(range_id)].replica
     replica.raft.campaign(world.loop.now_us)
     world.store.mark(replica)
@@ -388,7 +388,7 @@ def lead(world: StoreWorld, range_id: int = 1) -> Replica:
 
 
 def node_over(world: StoreWorld) -> Node:
-    """A node that was not started, over the world's store; it sends with the world's transport."""
+    """Return an unstarted node that uses the world's store and transport."""
 
     async def make() -> Node:
         return Node(cast(Any, world), NodeOptions())
