@@ -10,7 +10,7 @@ from tests.support.backup.databases import other as other
 from txndb.shell.cli import main
 
 
-def test_every_moment_that_is_covered(one, other, tmp_path):
+def test_table_can_be_restored_as_of_any_time_that_the_backups_cover(one, other, tmp_path):
     one.execute(
         "CREATE TABLE t (k int PRIMARY KEY, v int); INSERT INTO t SELECT i, i FROM generate_series(1, 9) i"
     )
@@ -42,7 +42,7 @@ def test_every_moment_that_is_covered(one, other, tmp_path):
 
 
 @pytest.mark.parametrize("target", ["", "DATABASE defaultdb", "TABLE t"])
-def test_privileges_come_back_for_roles_of_the_same_names(one, other, tmp_path, target):
+def test_privileges_are_restored_by_role_name(one, other, tmp_path, target):
     one.execute(
         "CREATE USER ann PASSWORD 'a'; CREATE ROLE bob; CREATE TABLE t AS SELECT generate_series(1, 2) AS k;"
         "ALTER TABLE t OWNER TO ann; ALTER TABLE t ENABLE ROW LEVEL SECURITY; GRANT SELECT (k) ON t TO bob;"
@@ -59,7 +59,7 @@ def test_privileges_come_back_for_roles_of_the_same_names(one, other, tmp_path, 
     assert code(other, "SET ROLE eve; TABLE t") == code(other, "SET ROLE fay; TABLE t") == "42501"
 
 
-def test_a_table_takes_its_partitions_along_and_a_partition_comes_back_alone(other, tmp_path):
+def test_table_backup_includes_partitions_and_one_partition_can_be_restored_alone(other, tmp_path):
     other.execute(
         "CREATE TABLE p (k int PRIMARY KEY) PARTITION BY LIST (k);"
         "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1); INSERT INTO p VALUES (1)"
@@ -76,7 +76,7 @@ def test_a_table_takes_its_partitions_along_and_a_partition_comes_back_alone(oth
     assert rows(other, "TABLE p") == [(1,), (2,), (3,)]
 
 
-def test_an_index_that_was_filled_before_a_backup_and_committed_after_it(other, tmp_path):
+def test_index_backfilled_before_a_backup_and_committed_after_it_is_restored_completely(other, tmp_path):
     with txndb.connect(tmp_path / "db", autocommit=True) as one, txndb.connect(tmp_path / "db") as ddl:
         one.execute("CREATE TABLE t AS SELECT generate_series(1, 2500) AS v")
         ddl.execute("CREATE INDEX ON t (v)")
@@ -87,7 +87,7 @@ def test_an_index_that_was_filled_before_a_backup_and_committed_after_it(other, 
     assert rows(other, "SELECT count(*) FROM t WHERE v > 0 AND v < 9999") == [(2500,)]
 
 
-def test_hidden_keys_that_the_new_cluster_holds_overwrite_no_restored_row(one, other, tmp_path):
+def test_row_ids_cached_before_a_restore_do_not_overwrite_restored_rows(one, other, tmp_path):
     one.execute("CREATE TABLE t AS SELECT generate_series(1, 10) AS v; CREATE TEMP TABLE mine (a int)")
     one.execute(f"BACKUP INTO '{tmp_path}'")
     other.execute("CREATE TABLE u AS SELECT 1; DROP TABLE u")
@@ -98,7 +98,7 @@ def test_hidden_keys_that_the_new_cluster_holds_overwrite_no_restored_row(one, o
     ]
 
 
-def test_a_table_brings_what_it_needs_and_overwrites_nothing(one, other, tmp_path):
+def test_table_restore_includes_dependencies_and_refuses_conflicts(one, other, tmp_path):
     one.execute("""
         CREATE SCHEMA s; CREATE TYPE s.mood AS ENUM ('low', 'high'); CREATE SEQUENCE tickets;
         CREATE FUNCTION up() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.m := 'high'; RETURN NEW; END $$;
@@ -122,7 +122,7 @@ def test_a_table_brings_what_it_needs_and_overwrites_nothing(one, other, tmp_pat
         assert rows(conn, "SELECT m FROM s.t WHERE m <= 'high'::s.mood ORDER BY k") == [("low",), ("high",)]
 
 
-def test_any_damaged_or_missing_file_is_found_and_nothing_restored(one, other, tmp_path):
+def test_damaged_or_missing_file_fails_verification_and_restore(one, other, tmp_path):
     one.execute("CREATE TABLE t AS SELECT 1 AS v")
     one.execute(f"BACKUP INTO '{tmp_path}'")
     one.execute("INSERT INTO t VALUES (2)")
@@ -139,7 +139,7 @@ def test_any_damaged_or_missing_file_is_found_and_nothing_restored(one, other, t
     assert [row[1] for row in rows(other, verify)] == ["full", "incremental"]
 
 
-def test_what_is_refused(one, tmp_path):
+def test_invalid_backup_and_restore_statements_fail_with_the_right_sqlstate(one, tmp_path):
     (tmp_path / "file").touch()
     one.execute(f"BACKUP INTO '{tmp_path}/b'")
     for sql, expected in {
@@ -157,26 +157,26 @@ def test_what_is_refused(one, tmp_path):
     one.execute("ROLLBACK")
 
 
-def test_the_command_line(tmp_path):
+def test_cli_creates_verifies_and_restores_a_backup(tmp_path):
     def run(*args):
         done = CliRunner().invoke(main, args)
         assert done.exit_code == 0, done.output
         return done.output
 
-    old, new, place = str(tmp_path / "old"), str(tmp_path / "new"), str(tmp_path / "it's 100%")
+    old, new, location = str(tmp_path / "old"), str(tmp_path / "new"), str(tmp_path / "it's 100%")
     run("sql", old, "-e", 'CREATE TABLE "A b" AS SELECT 42')
-    run("backup", "create", place, "--url", old, "--table", "A b")
-    run("backup", "create", place, "--url", old, "--table", "A b", "--incremental", "--no-hold")
-    assert [line.split()[0] for line in run("backup", "verify", place).splitlines()] == [
+    run("backup", "create", location, "--url", old, "--table", "A b")
+    run("backup", "create", location, "--url", old, "--table", "A b", "--incremental", "--no-hold")
+    assert [line.split()[0] for line in run("backup", "verify", location).splitlines()] == [
         "full",
         "incremental",
         "all",
     ]
-    run("backup", "restore", place, "--url", new)
+    run("backup", "restore", location, "--url", new)
     assert "42" in run("sql", new, "-e", 'TABLE "A b"')
 
 
-def test_another_cluster_does_not_hide_a_backup_unless_it_says_so(one, other, tmp_path):
+def test_backup_into_another_clusters_location_requires_allow_other_cluster(one, other, tmp_path):
     one.execute("CREATE TABLE t AS SELECT 1 AS v")
     one.execute(f"BACKUP INTO '{tmp_path}'")
     assert code(other, f"BACKUP INTO '{tmp_path}'") == "55000"
@@ -189,7 +189,7 @@ def test_another_cluster_does_not_hide_a_backup_unless_it_says_so(one, other, tm
 
 
 @pytest.mark.parametrize("fault", ["58030", "58P01"], ids=["damaged", "missing"])
-def test_a_bad_manifest_hides_no_other_backup_and_blocks_no_new_one(one, other, tmp_path, fault):
+def test_bad_manifest_does_not_affect_earlier_or_later_backups(one, other, tmp_path, fault):
     one.execute("CREATE TABLE t AS SELECT 1 AS v")
     (first,) = rows(one, f"BACKUP INTO '{tmp_path}'")
     one.execute(f"BACKUP INTO '{tmp_path}' WITH no_hold")
@@ -198,7 +198,8 @@ def test_a_bad_manifest_hides_no_other_backup_and_blocks_no_new_one(one, other, 
     assert rows(other, f"SHOW BACKUPS IN '{tmp_path}'") == [first]
     assert any("cannot be used" in str(notice) for notice in other.notices)
     assert code(other, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files") == fault
-    assert code(other, f"RESTORE FROM '{tmp_path}'") == fault  # not the earlier one in silence
+    # RESTORE must not silently fall back to the earlier backup.
+    assert code(other, f"RESTORE FROM '{tmp_path}'") == fault
     other.execute(f"RESTORE FROM '{tmp_path}' AS OF SYSTEM TIME '{first[4]}'")
     assert rows(other, "TABLE t") == [(1,)]
     one.execute("INSERT INTO t VALUES (2)")
@@ -209,7 +210,7 @@ def test_a_bad_manifest_hides_no_other_backup_and_blocks_no_new_one(one, other, 
         assert rows(other, "TABLE t") == [(1,), (2,)]
 
 
-def test_a_broken_chain_is_listed_with_a_warning_and_its_errors_name_the_next_step(one, other, tmp_path):
+def test_broken_backup_chain_gives_warnings_and_errors_with_hints(one, other, tmp_path):
     one.execute("CREATE TABLE t AS SELECT 1 AS v")
     names = [rows(one, f"BACKUP INTO {into}'{tmp_path}'")[0][0] for into in ("", "LATEST IN ", "LATEST IN ")]
     (tmp_path / f"{names[0]}.manifest").unlink()
@@ -226,14 +227,14 @@ def test_a_broken_chain_is_listed_with_a_warning_and_its_errors_name_the_next_st
         assert hint in caught.value.hint
 
 
-def test_the_files_of_a_backup_that_failed_are_no_fault(one, tmp_path):
+def test_leftover_directory_of_a_failed_backup_causes_only_a_notice(one, tmp_path):
     one.execute(f"BACKUP INTO '{tmp_path}'")
     (tmp_path / "20990101T000000.000000Z-00000000").mkdir()
     assert len(rows(one, f"SHOW BACKUPS IN '{tmp_path}' WITH check_files")) == 1
     assert any("has no manifest" in str(notice) for notice in one.notices)
 
 
-def test_a_database_comes_back_with_its_extensions(one, other, tmp_path):
+def test_database_restore_includes_its_extensions(one, other, tmp_path):
     one.execute(
         "CREATE SCHEMA s; CREATE EXTENSION citext SCHEMA s; CREATE EXTENSION pg_trgm SCHEMA s VERSION '1.5';"
         "CREATE VIEW v AS SELECT 'a'::s.citext = 'A', s.similarity('a', 'a')"
@@ -247,7 +248,7 @@ def test_a_database_comes_back_with_its_extensions(one, other, tmp_path):
     assert code(other, "DROP EXTENSION citext") == code(other, "DROP EXTENSION pg_trgm") == "2BP01"
 
 
-def test_a_table_comes_back_with_the_extensions_that_it_uses(one, other, tmp_path):
+def test_table_restore_includes_only_the_extensions_that_it_uses(one, other, tmp_path):
     one.execute(
         "CREATE SCHEMA s; CREATE EXTENSION citext SCHEMA s; CREATE EXTENSION pgcrypto; CREATE TABLE t (a s.citext)"
     )
@@ -259,7 +260,7 @@ def test_a_table_comes_back_with_the_extensions_that_it_uses(one, other, tmp_pat
         other.execute("DROP TABLE t")
 
 
-def test_collations_come_back_and_are_not_mixed(one, other, tmp_path):
+def test_collations_are_restored_and_a_mismatched_database_locale_is_refused(one, other, tmp_path):
     one.execute(
         "CREATE SCHEMA s; CREATE COLLATION s.de (provider = icu, locale = 'de');"
         "CREATE TABLE t (k text COLLATE s.de PRIMARY KEY); INSERT INTO t VALUES ('a'), ('B')"
@@ -277,7 +278,7 @@ def test_collations_come_back_and_are_not_mixed(one, other, tmp_path):
 
 
 @pytest.mark.parametrize("target", ["DATABASE defaultdb", "TABLE p, c"])
-def test_disabled_foreign_keys_stay_disabled(one, other, tmp_path, target):
+def test_disabled_foreign_keys_stay_disabled_after_restore(one, other, tmp_path, target):
     one.execute(
         "CREATE TABLE p (k int PRIMARY KEY); CREATE TABLE c (off int REFERENCES p, gone int REFERENCES p);"
         "ALTER TABLE c DISABLE TRIGGER ALL; ALTER TABLE p DISABLE TRIGGER ALL; ALTER TABLE c DROP gone;"
@@ -331,7 +332,9 @@ def test_hash_sharded_keys_are_restored_with_their_ranges(one, other, tmp_path):
     ],
     ids=["subpartition", "attached", "grandchild", "created again", "renamed"],
 )
-def test_an_increment_has_tables_that_came_and_went(one, other, tmp_path, partitioning, change, mistake):
+def test_incremental_backup_covers_tables_added_and_removed_since_the_last_backup(
+    one, other, tmp_path, partitioning, change, mistake
+):
     one.execute(f"CREATE TABLE older AS SELECT 1 AS k; CREATE TABLE p (k int) {partitioning}")
     one.execute(f"BACKUP TABLE p INTO '{tmp_path}'")
     one.execute(change)
@@ -342,7 +345,7 @@ def test_an_increment_has_tables_that_came_and_went(one, other, tmp_path, partit
     assert rows(other, "TABLE p") == [(1,)]
 
 
-def test_an_increment_has_a_database_that_came_and_went(other, tmp_path):
+def test_incremental_backup_covers_a_database_created_and_dropped_since_the_last_backup(other, tmp_path):
     for sql in (
         "CREATE DATABASE d",
         f"BACKUP DATABASE d INTO '{tmp_path}'",

@@ -14,7 +14,7 @@ from txndb.sql.session.redaction import fingerprint, for_log
 KEY, WRONG_KEY = (f"encryption_key = '{digits * 32}'" for digits in ("0f", "1f"))
 
 
-def test_a_chain_needs_its_key_for_every_statement(one, other, tmp_path):  # noqa: F811
+def test_encrypted_backups_require_their_key_for_every_statement(one, other, tmp_path):  # noqa: F811
     one.execute("CREATE TABLE accounts AS SELECT 'needle' AS v")
     one.execute(f"BACKUP TABLE accounts INTO '{tmp_path}' WITH {KEY}")
     one.execute("INSERT INTO accounts VALUES ('thread')")
@@ -54,7 +54,7 @@ def test_a_manifest_that_was_altered_or_replaced_is_refused(one, tmp_path):  # n
     assert code(one, f"BACKUP INTO '{tmp_path}/clear' WITH {KEY}") == "55000"
 
 
-def test_bad_keys_are_refused_without_being_shown(one, tmp_path):  # noqa: F811
+def test_invalid_keys_are_refused_without_appearing_in_the_error(one, tmp_path):  # noqa: F811
     for options, expected in {
         "encryption_key = 'sesame'": "22023",
         "encryption_passphrase = ''": "42601",

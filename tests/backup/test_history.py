@@ -1,4 +1,4 @@
-"""Pages of versions against a list of all writes; descriptors under other ids."""
+"""Paging through MVCC history for backups, and recognizing the descriptor fields that RESTORE must renumber."""
 
 from random import Random
 
@@ -11,7 +11,7 @@ from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 
 
-def test_pages_of_any_size_give_each_version_once():
+def test_history_pages_of_any_size_return_each_version_exactly_once():
     rng = Random(1)
     for _ in range(200):
         keys = [b"a", b"a\0", b"a\0\1", b"ab", b"b"]
@@ -33,8 +33,8 @@ def test_pages_of_any_size_give_each_version_once():
         assert found == sorted(expected, key=lambda v: (v[0], -v[1]))
 
 
-def test_every_number_in_a_descriptor_is_known_to_be_an_id_or_not():
-    """A new field that holds ids must be named so: RESTORE gives all objects new ones."""
+def test_every_integer_descriptor_field_is_classified_as_an_id_or_not():
+    """RESTORE assigns new object ids, so `holds_ids` must recognize the name of every field that stores one."""
     others = """buckets cache columns delete_columns include increment max_value min_value next_position reversed_nulls
         modulus number owner_position position referenced remainder start target typmod where writable
         connection_limit valid_until referenced_by min_rowid"""

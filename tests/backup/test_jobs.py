@@ -1,4 +1,4 @@
-"""Jobs on three simulated nodes, whose claims last 2 s and whose backups have a file for every page."""
+"""Backup, restore and index jobs on three simulated nodes. Job claims last 2 s, and backup files are tiny."""
 
 import asyncio
 
@@ -30,7 +30,7 @@ def small_steps(monkeypatch):
     dispose_worlds()
 
 
-def filled(*canaries, **options):
+def cluster_with_rows(*canaries, **options):
     world = LeaseWorld(*canaries, **options)
     world.at(
         1,
@@ -47,7 +47,7 @@ def with_chain(world):
     return world
 
 
-def halfway(world, sql, fraction=0.3):
+def run_partway(world, sql, fraction=0.3):
     """Start a statement at node 2, and return its connection, its task and its job's id once part of it is done."""
     connection, services = world.connect(2), world.node(2).sql.services
 
@@ -90,9 +90,9 @@ def stored_rows(world):
 
 
 @pytest.mark.parametrize("canaries", [(), ("J6",)], ids=["sound", "J6"])
-def test_a_backup_resumes_on_another_node_after_its_versions_would_have_been_collected(canaries):
-    world = filled(*canaries)
-    _, task, job_id = halfway(world, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
+def test_backup_paused_beyond_the_gc_ttl_resumes_on_another_node(canaries):
+    world = cluster_with_rows(*canaries)
+    _, task, job_id = run_partway(world, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
     task.cancel()
     world.hosts[1].kill()
     written = [name for name in files(world) if name.endswith(".data")]
@@ -108,19 +108,19 @@ def test_a_backup_resumes_on_another_node_after_its_versions_would_have_been_col
         assert values(world) == [(0, ROWS)]
 
 
-def test_a_stalled_collector_spares_the_versions_of_a_backup_that_began_meanwhile(monkeypatch):
-    """Seed 94038: the round combined protected timestamps from before its stall with the time after it."""
+def test_stalled_gc_keeps_the_versions_of_a_backup_that_started_meanwhile(monkeypatch):
+    """Regression test (seed 94038): GC read the protected timestamps before a stall, but the clock after it."""
 
     async def stall(collector):
         stalled.add(collector)
         await resumed.wait()
         return []
 
-    world, stalled, resumed = filled(), set(), asyncio.Event()
+    world, stalled, resumed = cluster_with_rows(), set(), asyncio.Event()
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.GarbageCollector._read_retired", stall)
     world.wait(3)
     assert stalled
-    _, task, job_id = halfway(world, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
+    _, task, job_id = run_partway(world, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
     task.cancel()
     world.hosts[1].kill()
     world.at(1, f"PAUSE JOB {job_id}", "UPDATE t SET v = 1")
@@ -131,14 +131,14 @@ def test_a_stalled_collector_spares_the_versions_of_a_backup_that_began_meanwhil
     assert outcome(world, job_id) == ("succeeded", 2)
 
 
-def test_a_backup_and_a_restore_resume_between_the_versions_of_a_row(monkeypatch):
+def test_backup_and_restore_resume_from_a_checkpoint_within_one_rows_history(monkeypatch):
     async def save_and_stop(self, *arguments):
         await save(self, *arguments)
         if self.run < 7:
             await self.release()
             raise claims.ClaimLostError
 
-    world, save = filled(), claims.Claim.save_checkpoint
+    world, save = cluster_with_rows(), claims.Claim.save_checkpoint
     world.at(1, "DELETE FROM t WHERE k > 12", "BACKUP TABLE t INTO 'b'", "UPDATE t SET v = 1")
     ((then,),) = world.at(1, "SELECT now()::text")
     world.at(1, "UPDATE t SET v = 2", "UPDATE t SET v = 3")
@@ -152,8 +152,8 @@ def test_a_backup_and_a_restore_resume_between_the_versions_of_a_row(monkeypatch
 
 
 def test_a_restore_resumes_from_its_checkpoint(monkeypatch):
-    world, reads = with_chain(filled()), recorded_reads(monkeypatch)
-    _, task, job_id = halfway(world, "RESTORE FROM 'b'")
+    world, reads = with_chain(cluster_with_rows()), recorded_reads(monkeypatch)
+    _, task, job_id = run_partway(world, "RESTORE FROM 'b'")
     task.cancel()
     world.hosts[1].kill()
     assert code(world, "TABLE t") == "42P01"
@@ -165,8 +165,8 @@ def test_a_restore_resumes_from_its_checkpoint(monkeypatch):
 
 
 def test_an_index_build_is_adopted_when_its_node_dies():
-    world = filled()
-    _, task, job_id = halfway(world, "CREATE INDEX CONCURRENTLY i ON t (v, k)")
+    world = cluster_with_rows()
+    _, task, job_id = run_partway(world, "CREATE INDEX CONCURRENTLY i ON t (v, k)")
     task.cancel()
     world.hosts[1].kill()
     assert world.at(1, "UPDATE t SET v = 7 WHERE k % 2 = 0", VALID) == [(False,)]
@@ -177,13 +177,12 @@ def test_an_index_build_is_adopted_when_its_node_dies():
 
 
 @pytest.mark.parametrize("canaries", [(), ("J4",)], ids=["sound", "J4"])
-def test_a_slow_restore_overwrites_nothing_when_it_wakes(canaries, monkeypatch):
-    world, reads = with_chain(filled(*canaries)), recorded_reads(monkeypatch)
-    _, task, job_id = halfway(world, "RESTORE FROM 'b'", 0.05)
+def test_restore_that_lost_its_job_claim_does_not_overwrite_rows(canaries, monkeypatch):
+    world, reads = with_chain(cluster_with_rows(*canaries)), recorded_reads(monkeypatch)
+    _, task, job_id = run_partway(world, "RESTORE FROM 'b'", 0.05)
     until(world, lambda: reads[-1].endswith("000005.data"))
-    world.loop.run_until_us(
-        world.loop.now_us + 15_000
-    )  # it has read the file, and is about to write its rows
+    # Advance until the restore has read the file and is about to write its rows.
+    world.loop.run_until_us(world.loop.now_us + 15_000)
     world.pause(2)
     assert outcome(world, job_id) == ("succeeded", 2)
     world.resume(2)
@@ -192,12 +191,12 @@ def test_a_slow_restore_overwrites_nothing_when_it_wakes(canaries, monkeypatch):
 
 
 @pytest.mark.parametrize("canaries", [(), ("J3",)], ids=["sound", "J3"])
-def test_a_slow_backup_overwrites_no_file_when_it_wakes(canaries, monkeypatch):
-    world, writes, write = filled(*canaries), [], Bucket.write
+def test_backup_that_lost_its_job_claim_does_not_overwrite_files(canaries, monkeypatch):
+    world, writes, write = cluster_with_rows(*canaries), [], Bucket.write
     monkeypatch.setattr(
         Bucket, "write", lambda self, name, data: writes.append(name) or write(self, name, data)
     )
-    _, task, job_id = halfway(world, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
+    _, task, job_id = run_partway(world, f"BACKUP TABLE t INTO 'b' WITH {KEY}")
     until(world, lambda: writes[-1] not in files(world))
     world.pause(2)
     assert outcome(world, job_id) == ("succeeded", 2)
@@ -207,9 +206,9 @@ def test_a_slow_backup_overwrites_no_file_when_it_wakes(canaries, monkeypatch):
 
 
 @pytest.mark.parametrize("canaries", [(), ("J1",)], ids=["sound", "J1"])
-def test_a_slow_restore_does_not_finish_a_canceled_job(canaries):
-    world = with_chain(filled(*canaries))
-    _, task, job_id = halfway(world, "RESTORE FROM 'b'")
+def test_restore_canceled_while_its_node_is_paused_stays_canceled(canaries):
+    world = with_chain(cluster_with_rows(*canaries))
+    _, task, job_id = run_partway(world, "RESTORE FROM 'b'")
     world.pause(2)
     world.at(1, f"CANCEL JOB {job_id}")
     world.wait(3)
@@ -227,7 +226,7 @@ def test_a_slow_restore_does_not_finish_a_canceled_job(canaries):
 
 @pytest.mark.parametrize("sql", ["BACKUP INTO 'c'", "RESTORE FROM 'b'"])
 def test_a_statement_timeout_cancels_the_job(sql):
-    world = with_chain(filled()) if sql.startswith("RESTORE") else filled()
+    world = with_chain(cluster_with_rows()) if sql.startswith("RESTORE") else cluster_with_rows()
     assert code(world, "SET statement_timeout = 200", sql) == "57014"
     world.wait(4)
     job = world.at(3, "SHOW JOBS")[0]
@@ -236,8 +235,8 @@ def test_a_statement_timeout_cancels_the_job(sql):
 
 
 def test_a_statement_waits_for_its_paused_job_until_it_is_canceled():
-    world = filled()
-    connection, task, job_id = halfway(world, "CREATE INDEX CONCURRENTLY i ON t (v)")
+    world = cluster_with_rows()
+    connection, task, job_id = run_partway(world, "CREATE INDEX CONCURRENTLY i ON t (v)")
     world.at(1, f"PAUSE JOB {job_id}")
     world.wait(5)
     assert not task.done() and world.at(1, f"SHOW JOB {job_id}")[0][4] == "paused"
@@ -247,10 +246,10 @@ def test_a_statement_waits_for_its_paused_job_until_it_is_canceled():
     assert (outcome(world, job_id), world.execute(connection, VALID)) == (("canceled", 1), [(False,)])
 
 
-def test_a_terminated_session_leaves_its_job_and_a_cancel_request_ends_it():
-    world = filled()
+def test_job_survives_pg_terminate_backend_but_not_pg_cancel_backend():
+    world = cluster_with_rows()
     for signal, expected in (("terminate", ("succeeded", 2)), ("cancel", ("canceled", 1))):
-        _, task, job_id = halfway(world, f"BACKUP TABLE t INTO '{signal}'")
+        _, task, job_id = run_partway(world, f"BACKUP TABLE t INTO '{signal}'")
         world.at(1, f"SELECT pg_{signal}_backend(pid) FROM pg_stat_progress_basebackup")
         with pytest.raises(TxndbError):
             world.finish(task)
@@ -259,8 +258,8 @@ def test_a_terminated_session_leaves_its_job_and_a_cancel_request_ends_it():
 
 
 def test_cancel_job_does_not_wait_for_the_last_step_of_an_index_build():
-    world = filled()
-    _, task, job_id = halfway(world, "CREATE INDEX CONCURRENTLY i ON t (v)", 0.1)
+    world = cluster_with_rows()
+    _, task, job_id = run_partway(world, "CREATE INDEX CONCURRENTLY i ON t (v)", 0.1)
     old = world.connect(3)
     world.execute(old, "BEGIN", "SELECT v FROM t WHERE k = 1")
     world.wait(6)
@@ -272,8 +271,8 @@ def test_cancel_job_does_not_wait_for_the_last_step_of_an_index_build():
 
 
 def test_only_a_node_that_sees_the_directory_adopts_the_job():
-    world = filled()
-    _, task, job_id = halfway(world, "BACKUP TABLE t INTO '/local/b'")
+    world = cluster_with_rows()
+    _, task, job_id = run_partway(world, "BACKUP TABLE t INTO '/local/b'")
     task.cancel()
     world.hosts[1].kill()
     world.wait(8)
@@ -285,8 +284,8 @@ def test_only_a_node_that_sees_the_directory_adopts_the_job():
 
 
 def test_a_backup_whose_files_were_deleted_meanwhile_fails():
-    world = filled()
-    _, task, job_id = halfway(world, "BACKUP TABLE t INTO 'b'")
+    world = cluster_with_rows()
+    _, task, job_id = run_partway(world, "BACKUP TABLE t INTO 'b'")
     world.at(1, f"PAUSE JOB {job_id}")
     del files(world)[min(files(world))]
     world.at(1, f"RESUME JOB {job_id}")
@@ -294,8 +293,8 @@ def test_a_backup_whose_files_were_deleted_meanwhile_fails():
         world.finish(task)
 
 
-def test_an_increment_whose_base_was_deleted_meanwhile_fails():
-    world = filled()
+def test_incremental_backup_fails_if_its_base_is_deleted_while_it_runs():
+    world = cluster_with_rows()
     ((base, *_),) = world.at(1, "BACKUP TABLE t INTO 'b'")
     ((job_id,),) = world.at(1, "BACKUP TABLE t INTO LATEST IN 'b' WITH detached")
     world.at(1, f"PAUSE JOB {job_id}")
@@ -305,8 +304,8 @@ def test_an_increment_whose_base_was_deleted_meanwhile_fails():
     assert not any(name.endswith(".manifest") for name in files(world))
 
 
-def test_a_name_that_is_taken_during_a_detached_restore_fails_it():
-    world = with_chain(filled())
+def test_detached_restore_fails_if_its_table_name_is_taken_meanwhile():
+    world = with_chain(cluster_with_rows())
     ((job_id,),) = world.at(2, "RESTORE FROM 'b' WITH detached")
     world.at(1, "CREATE TABLE t (mine int)")
     assert outcome(world, job_id) == ("failed", 1)
@@ -318,8 +317,8 @@ def test_a_name_that_is_taken_during_a_detached_restore_fails_it():
 
 def test_a_job_that_is_interrupted_too_often_fails(monkeypatch):
     monkeypatch.setattr(claims, "RUNS_MAX", 1)
-    world = filled()
-    connection, task, job_id = halfway(world, "BACKUP INTO 'b'")
+    world = cluster_with_rows()
+    connection, task, job_id = run_partway(world, "BACKUP INTO 'b'")
     task.cancel()
     connection.close()
     assert outcome(world, job_id) == ("failed", 1)
@@ -327,9 +326,9 @@ def test_a_job_that_is_interrupted_too_often_fails(monkeypatch):
 
 @pytest.mark.parametrize("is_full_at_start", [True, False])
 def test_a_full_disk_does_not_prevent_a_backup(is_full_at_start):
-    world, sql = filled(), "BACKUP TABLE t INTO 'b'"
+    world, sql = cluster_with_rows(), "BACKUP TABLE t INTO 'b'"
     if not is_full_at_start:
-        _, task, _ = halfway(world, sql, 0.1)
+        _, task, _ = run_partway(world, sql, 0.1)
         world.pause(2)
     for number in (1, 2, 3):
         leave(world, number, LOG_ROOM_BYTES_MIN - 1)
@@ -349,7 +348,7 @@ def test_a_full_disk_does_not_prevent_a_backup(is_full_at_start):
 
 
 def test_roles_see_and_control_only_their_own_jobs():
-    world = filled()
+    world = cluster_with_rows()
     world.at(
         1, "CREATE ROLE ann", "CREATE ROLE bob", "ALTER TABLE t OWNER TO ann", f"BACKUP INTO 'b' WITH {KEY}"
     )
@@ -365,9 +364,9 @@ def test_roles_see_and_control_only_their_own_jobs():
     assert code(world, "CANCEL JOB 99") == code(world, "SHOW JOB -1") == "42704"
 
 
-def test_finished_jobs_are_deleted_after_their_time(monkeypatch):
+def test_finished_jobs_are_deleted_after_the_retention_period(monkeypatch):
     monkeypatch.setattr(records, "FINISHED_KEPT_US", 2_000_000)
-    world = filled()
+    world = cluster_with_rows()
     world.at(1, "BACKUP TABLE t INTO 'b'")
     world.wait(2)
     assert world.at(1, "SHOW JOBS") == []
@@ -381,15 +380,15 @@ def test_finished_jobs_are_deleted_after_their_time(monkeypatch):
 
 
 def test_a_job_stores_only_the_beginning_of_a_long_error():
-    world = filled()
+    world = cluster_with_rows()
     world.at(1, "UPDATE t SET filler = repeat('x', 100000) WHERE k = 1")
     assert code(world, "CREATE INDEX CONCURRENTLY ON t ((filler::int))") == "22P02"
     (job,) = world.at(1, "SHOW JOBS")
     assert job[4] == "failed" and job[10].startswith("invalid input syntax") and len(job[10]) <= 2000
 
 
-def test_before_the_cluster_version_of_jobs_statements_run_without_them():
-    world = with_chain(filled(binary_version=Since.JOBS - 1))
+def test_statements_run_without_jobs_at_an_old_cluster_version():
+    world = with_chain(cluster_with_rows(binary_version=Since.JOBS - 1))
     world.at(2, "RESTORE FROM 'b'", "CREATE INDEX CONCURRENTLY i ON t (v)")
     assert (values(world), world.at(1, VALID), world.at(1, "SHOW JOBS")) == ([(2, ROWS)], [(True,)], [])
     assert all(b'"format":1' in data for name, data in files(world).items() if name.endswith(".manifest"))

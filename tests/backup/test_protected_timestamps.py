@@ -1,4 +1,7 @@
-"""Old versions are kept for the next increment. Simulated nodes keep versions for 3 s, and holds for 6 s."""
+"""A protected timestamp keeps the MVCC versions that the next incremental backup needs.
+
+On simulated nodes, the GC TTL is 3 s and a protected timestamp lasts 6 s.
+"""
 
 import pytest
 
@@ -12,21 +15,21 @@ def world():
     dispose_worlds()
 
 
-def delete_and_wait(world, seconds):
+def delete_wait_and_back_up(world, seconds):
     world.at(2, "DELETE FROM t")
     world.wait(seconds)
     world.at(3, "BACKUP INTO LATEST IN 'b'")
 
 
-def test_a_deletion_is_kept_for_the_increment(world):
+def test_protected_timestamp_keeps_deletions_for_the_next_incremental_backup(world):
     world.at(1, "BACKUP INTO 'b'")
-    delete_and_wait(world, 5)
+    delete_wait_and_back_up(world, 5)
     assert world.at(1, "DROP TABLE t", "RESTORE FROM 'b'", "TABLE t") == []
 
 
 @pytest.mark.parametrize(("option", "seconds"), [("", 8), ("WITH no_hold", 5)])
-def test_without_a_hold_the_increment_is_refused(world, option, seconds):
+def test_incremental_backup_fails_if_the_protected_timestamp_is_missing_or_expired(world, option, seconds):
     world.at(1, f"BACKUP INTO 'b' {option}")
     with pytest.raises(SqlError, match="would miss deletions"):
-        delete_and_wait(world, seconds)
+        delete_wait_and_back_up(world, seconds)
     assert len(world.at(1, "SHOW BACKUPS IN 'b'")) == 1

@@ -1,4 +1,4 @@
-"""Backups to an S3 server: every kind of object, judged by pg_dump, and the faults of a proxy before the server."""
+"""Backups to a mock S3 server. Restores are verified with pg_dump, and a proxy injects HTTP faults."""
 
 import asyncio
 import os
@@ -70,7 +70,7 @@ def test_a_cluster_is_restored_into_a_new_one(bucket, tmp_path):
 
 
 class Proxy(ThreadingHTTPServer):
-    """Stands before the S3 server. Each of `faults` spoils one request: a status, "hang", "stall" or "drop"."""
+    """A proxy for the S3 server. Each item of `faults` fails one request: a status, "hang", "stall" or "drop"."""
 
     def __init__(self, upstream):
         super().__init__(("127.0.0.1", 0), ProxyHandler)
@@ -139,7 +139,7 @@ def test_transient_errors_and_requests_that_hang_are_retried(bucket, proxy):
 
 
 @pytest.mark.parametrize(("status", "is_retried"), [(503, True), (403, False), (400, False)])
-def test_a_lasting_error_is_reported_without_the_rest_of_the_answer(bucket, proxy, status, is_retried):
+def test_persistent_s3_error_reports_only_status_code_and_message(bucket, proxy, status, is_retried):
     proxy.faults = [status] * 10_000
     with pytest.raises(
         SqlError, match=f"could not write {bucket}/a: {status} [A-Za-z ]+: Code: No.$"
@@ -148,7 +148,7 @@ def test_a_lasting_error_is_reported_without_the_rest_of_the_answer(bucket, prox
     assert (caught.value.code, len(proxy.faults) < 9_999) == ("58030", is_retried)
 
 
-def test_a_store_that_has_never_answered_is_given_up_early(bucket, monkeypatch):
+def test_unreachable_s3_endpoint_fails_quickly_with_a_hint(bucket, monkeypatch):
     monkeypatch.setattr(s3, "FIRST_CONTACT_S", 0.05)
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
@@ -158,7 +158,7 @@ def test_a_store_that_has_never_answered_is_given_up_early(bucket, monkeypatch):
     assert "AWS_ENDPOINT_URL" in caught.value.hint
 
 
-def test_a_bad_setting_is_named_and_the_session_lives(bucket, monkeypatch):
+def test_invalid_s3_setting_is_reported_without_leaking_secrets_or_ending_the_session(bucket, monkeypatch):
     address = os.environ["AWS_ENDPOINT_URL"].removeprefix("http://")
     with txndb.connect(":memory:", autocommit=True) as conn:
         for name, value in (
@@ -184,7 +184,7 @@ def test_a_bad_setting_is_named_and_the_session_lives(bucket, monkeypatch):
                 conn.execute(f"BACKUP INTO '{location}'")
             assert caught.value.sqlstate == "22023" and "sesame" not in str(caught.value)
         with monkeypatch.context() as patch, pytest.raises(txndb.Error, match="no valid request"):
-            patch.setattr(s3, "_PATTERNS", {})  # stands for a setting that has no check
+            patch.setattr(s3, "_PATTERNS", {})  # Simulate a setting that is not validated.
             patch.setenv("AWS_ACCESS_KEY_ID", "a\nb")
             conn.execute(f"BACKUP INTO '{bucket}'")
         conn.execute(f"BACKUP INTO '{bucket}/fine é%#'")

@@ -55,7 +55,7 @@ def test_a_schedule_runs_once_a_period_and_deletes_only_its_own_expired_chains(w
     assert world.at(1, "DROP TABLE t", f"RESTORE FROM 'b' WITH {KEY}", "TABLE t") == [(1, 10)]
 
 
-def test_nothing_is_deleted_while_the_newest_chain_is_damaged(world):
+def test_retention_deletes_nothing_while_the_newest_chain_is_damaged(world):
     world.at(
         1,
         "CREATE SCHEDULE s FOR BACKUP TABLE t INTO 'b' RECURRING '2' FULL BACKUP '4' "
@@ -80,7 +80,7 @@ def test_nothing_is_deleted_while_the_newest_chain_is_damaged(world):
     assert after_jobs(world, count + 1)[-1] == ("succeeded", False)
 
 
-def test_the_files_of_a_canceled_run_are_deleted_with_their_time(world):
+def test_retention_deletes_the_files_of_a_canceled_backup(world):
     world.at(
         1,
         "CREATE SCHEDULE s FOR BACKUP INTO 'b' RECURRING '2' FULL BACKUP ALWAYS "
@@ -107,8 +107,10 @@ def test_the_files_of_a_canceled_run_are_deleted_with_their_time(world):
         ("F F ? F", 99, "0"),
     ],
 )
-def test_what_retention_deletes(layout, cutoff, expired):
-    """F is a full backup and I an increment. One in lower case is not the schedule's, and ? is unreadable."""
+def test_retention_selects_only_expired_backups_that_no_kept_backup_needs(layout, cutoff, expired):
+    """In `layout`, F is a full backup, I an incremental one, and ? an unreadable one. Lower case marks a backup that
+    the schedule did not create.
+    """
     kinds = layout.split()
     backups = [
         Manifest(
@@ -128,7 +130,7 @@ def test_what_retention_deletes(layout, cutoff, expired):
     assert "".join(gone.name for gone in expired_backups(backups, unreadable, backups[-1], cutoff)) == expired
 
 
-def test_the_statements(one, tmp_path):  # noqa: F811
+def test_schedules_can_be_created_paused_resumed_and_dropped_and_bad_options_fail(one, tmp_path):  # noqa: F811
     create = f"CREATE SCHEDULE 'every night' FOR BACKUP INTO '{tmp_path}/a' WITH {KEY} RECURRING '30 2 * * *'"
     (row,) = rows(one, f"{create} WITH SCHEDULE OPTIONS retention = '1 month 2 days'")
     assert row[1:3] + row[4:7] == ("every night", "ACTIVE", "30 2 * * *", "@weekly", timedelta(days=33))
@@ -162,7 +164,7 @@ def test_the_statements(one, tmp_path):  # noqa: F811
     assert rows(one, "SHOW SCHEDULES") == []
 
 
-def test_retention_keeps_what_a_paused_restore_or_increment_needs(world):
+def test_retention_keeps_backups_that_a_paused_job_needs(world):
     world.at(
         1,
         "CREATE SCHEDULE s FOR BACKUP TABLE t INTO 'b' RECURRING '2' FULL BACKUP ALWAYS "
@@ -184,7 +186,7 @@ def test_retention_keeps_what_a_paused_restore_or_increment_needs(world):
     assert "incremental" in {row[1] for row in world.at(1, "SHOW BACKUPS IN 'b' WITH check_files")}
 
 
-def test_retention_works_behind_the_encrypted_backups_of_a_lost_cluster(one, other, tmp_path):  # noqa: F811
+def test_retention_keeps_another_clusters_encrypted_backup_in_the_same_location(one, other, tmp_path):  # noqa: F811
     ((lost, *_),) = rows(other, f"BACKUP INTO '{tmp_path}' WITH {KEY}")
     one.execute(f"BACKUP INTO '{tmp_path}' WITH allow_other_cluster, {KEY}")
     one.execute(

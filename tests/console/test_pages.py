@@ -17,7 +17,7 @@ from txndb.versions import Since
 
 
 class ConsoleWorld(PlaceWorld):
-    """Every node has a console, unless it is among the `older` ones."""
+    """A cluster with a web console on each node, except the `older` nodes, which run a release without one."""
 
     def __init__(self, *arguments, older=(), **settings):
         self._older, self.consoles = older, {}
@@ -41,12 +41,12 @@ class ConsoleWorld(PlaceWorld):
         return self.inside(first, self.consoles[first].page(name, options), bound_s)
 
     def text(self, name, bound_s=0.6, **options):
-        """Returns what the first console's page says, with a bar after each cell."""
+        """Return a page of the first console as plain text, with a bar after each table cell."""
         page = self.html(name, bound_s, **options).replace("</td>", " | ").replace("</thead>", " / ")
         return html.unescape(" ".join(re.sub("<[^>]*>", "", page.partition("<main>")[2]).split()))
 
     def lines(self, title, **options):
-        """Returns the points of each line of a chart, as they are shown under the pointer."""
+        """Return the values of each series of a chart, as its tooltip shows them."""
         chart = (
             self.html("overview", **options).partition(f"<h2>{title} <small")[2].partition("</section>")[0]
         )
@@ -63,12 +63,12 @@ class ConsoleWorld(PlaceWorld):
 
 
 @pytest.fixture(autouse=True)
-def _worlds_end():
+def _dispose_worlds():
     yield
     dispose_worlds()
 
 
-def test_charts_add_histograms_and_keep_the_history_of_a_dead_node():
+def test_charts_merge_the_histograms_of_all_nodes_and_keep_a_dead_nodes_history():
     world = ConsoleWorld()
     world.next_sample()
     world.record(2, 995, 1000)
@@ -87,7 +87,7 @@ def test_charts_add_histograms_and_keep_the_history_of_a_dead_node():
     assert len(world.lines("Statements", window="1h")["all nodes"]) == 120
 
 
-def test_the_kept_samples_fill_an_hour():
+def test_retained_samples_cover_a_one_hour_chart():
     now_us = 10**15 + 29_000_000
     ends_us = range(now_us // SAMPLE_US * SAMPLE_US, 0, -SAMPLE_US)[:SAMPLES_MAX][::-1]
     samples = [Sample(end_us, 5, [1, 2], 1, 0, 0, 0, end_us, 0, 0) for end_us in ends_us]
@@ -97,35 +97,35 @@ def test_the_kept_samples_fill_an_hour():
     ]
 
 
-def test_percentiles_at_the_ends_of_the_histogram():
+def test_percentile_handles_empty_histograms_and_the_first_and_last_bucket():
     assert percentile_us([], 0.5) is percentile_us([0, 0], 0.5) is None
     assert percentile_us([4], 0.5) == BOUNDS_US[0] / 2
     assert percentile_us([0] * len(BOUNDS_US) + [1], 0.99) == BOUNDS_US[-1]
 
 
-def test_nodes_are_called_by_their_state():
+def test_overview_shows_each_nodes_state():
     world = ConsoleWorld(5)
 
-    def says(pattern):
+    def wait_for_overview(pattern):
         world.until(lambda: re.search(pattern, world.text("overview", 3)), step_s=1)
 
     world.sql("ALTER NODE 2 DRAIN")
-    says(r"2 \| drained \|")
+    wait_for_overview(r"2 \| drained \|")
     world.node(3).placement.store_pool.stopping = True  # As after SIGTERM.
-    says(r"3 \| draining \|")
+    wait_for_overview(r"3 \| draining \|")
     world.node(3).placement.store_pool.stopping = False
     world.sql("SET CLUSTER SETTING node_dead_after = '8s'")
     world.hosts[3].kill()
-    says(r"4 \| silent for \d s")
-    says(r"4 of 5.*1 dead.*4 \| dead silent for")
+    wait_for_overview(r"4 \| silent for \d s")
+    wait_for_overview(r"4 of 5.*1 dead.*4 \| dead silent for")
     world.sql("ALTER NODE 5 DECOMMISSION")
     assert "5 | decommissioning |" in world.text("overview")
-    says(r"3 of 4.*5 \| decommissioned \|")
+    wait_for_overview(r"3 of 4.*5 \| decommissioned \|")
 
 
-def test_tables_ranges_and_statements_of_other_nodes():
+def test_pages_show_data_from_all_nodes_with_constants_redacted_and_html_escaped():
     world = ConsoleWorld(ranges=3, rebalance=False)
-    world.wait(5)  # The load of the set-up fades.
+    world.wait(5)  # Let the load measured during setup decay.
     for number, calls in ((2, 40), (3, 20)):
         world.execute(world.connect(number), *["SELECT v FROM t WHERE k = 99 AND v <> 'secret'"] * calls)
     world.wait(1)

@@ -1,7 +1,7 @@
 import java.sql.DriverManager;
 import java.sql.SQLException;
 
-/** Prints for each URL who is logged in, or the SQLSTATE of the refusal. */
+/** Connects to each URL, and prints the current user or the SQLSTATE of the login error. */
 class Who {
     public static void main(String[] urls) {
         for (String url : urls) {

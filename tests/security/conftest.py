@@ -1,4 +1,4 @@
-"""One secured node, which trusts nobody."""
+"""A shared node with TLS, authentication rules, and roles and certificates for each way to log in."""
 
 from pathlib import Path
 from urllib.parse import quote, urlencode
@@ -50,8 +50,8 @@ def secured(tmp_path_factory):
     other = Keyring(home / "other").authority
     save(ring.directory, files_of(new_client(other, "carol", 1), "foreign") | files_of(other, "other-ca"))
     with LocalCluster(home, 1, keyring=ring) as cluster:
-        made = Secured(cluster.nodes[0])
-        made.run(ROLES)
-        yield made
-    assert "Traceback" not in made.log()
-    assert "sesame" not in made.log()
+        server = Secured(cluster.nodes[0])
+        server.run(ROLES)
+        yield server
+    assert "Traceback" not in server.log()
+    assert "sesame" not in server.log()

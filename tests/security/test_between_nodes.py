@@ -1,4 +1,4 @@
-"""Frames and calls are taken from nodes of the cluster's authority, and from nobody else."""
+"""Mutual TLS between nodes: only node certificates signed by the cluster's CA are accepted."""
 
 import asyncio
 import sys
@@ -18,26 +18,26 @@ from txndb.tools.keyring import Keyring
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 
-class Heard(Recorder):
+class EchoHandler(Recorder):
     async def on_call(self, method, payload):
         return payload
 
 
 @asynccontextmanager
 async def member(number, certificates):
-    said, heard = asyncio.Queue(), Heard()
-    transport = ServerTransport(said.put_nowait, certificates and (lambda: certificates))
+    log_lines, handler = asyncio.Queue(), EchoHandler()
+    transport = ServerTransport(log_lines.put_nowait, certificates and (lambda: certificates))
     port = await transport.listen("127.0.0.1", 0)
-    transport.start(number, 1, b"c" * 16, heard)
+    transport.start(number, 1, b"c" * 16, handler)
     try:
         async with asyncio.timeout(30):
-            yield transport, f"127.0.0.1:{port}", said
+            yield transport, f"127.0.0.1:{port}", log_lines
     finally:
         await transport.close()
 
 
 @pytest.mark.parametrize(
-    ("shown", "reason"),
+    ("make_certificate", "reason"),
     [
         (None, "speaks no TLS"),
         (lambda authority: new_client(authority, "root", 1), "not a node's"),
@@ -45,13 +45,15 @@ async def member(number, certificates):
         (lambda _: new_node(new_authority(1), (), 1), "unable to get local issuer"),
     ],
 )
-def test_others_are_neither_heard_nor_spoken_to(tmp_path, shown, reason):
+def test_peer_without_a_valid_node_certificate_is_rejected_in_both_directions(
+    tmp_path, make_certificate, reason
+):
     ring, other = Keyring(tmp_path), None
-    if shown:
+    if make_certificate:
         other = ring.certificates()
-        other.peers = MutualTls(shown(ring.authority), other.peers.roots)
+        other.peers = MutualTls(make_certificate(ring.authority), other.peers.roots)
 
-    async def story():
+    async def scenario():
         async with (
             member(1, ring.certificates()) as (one, at_one, log),
             member(2, other) as (two, at_two, other_log),
@@ -65,12 +67,12 @@ def test_others_are_neither_heard_nor_spoken_to(tmp_path, shown, reason):
                 with pytest.raises(UnavailableError, match=r"no node answers|certificate"):
                     await caller.call(address, "echo", b"", 10_000_000)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the address is an abstract socket")
-def test_calls_pass_through_the_port_and_not_round_it(tmp_path):
-    async def story():
+def test_rpc_works_through_the_tls_port_but_not_through_the_internal_socket(tmp_path):
+    async def scenario():
         async with member(1, Keyring(tmp_path).certificates()) as (node, address, _):
             large = bytes(3_000_000)
             assert await node.call(address, "echo", large, 20_000_000) == large
@@ -79,11 +81,11 @@ def test_calls_pass_through_the_port_and_not_round_it(tmp_path):
                 await local.call(f"unix-abstract:{node._rpc_address[1:]}", "echo", b"", 10_000_000)
             await local.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.process
-def test_a_secured_cluster_survives_its_leader(tmp_path):
+def test_tls_cluster_survives_the_crash_of_its_leader(tmp_path):
     with LocalCluster(tmp_path, 3, keyring=Keyring(tmp_path)) as cluster:
         first, second, _ = cluster.nodes
         wait_replicated(cluster.nodes)
@@ -106,15 +108,15 @@ def test_a_secured_cluster_survives_its_leader(tmp_path):
         ("ours", "client", "does not accept this node's certificate", "Its log says why"),
     ],
 )
-def test_a_node_that_cannot_join_is_told_why(tmp_path, cluster, joiner, message, hint):
+def test_join_with_mismatched_tls_settings_fails_with_a_hint(tmp_path, cluster, joiner, message, hint):
     ring = Keyring(tmp_path)
     kinds = {None: None, "ours": ring.certificates(), "client": ring.certificates()}
     kinds["client"].peers = MutualTls(new_client(ring.authority, "root", 1), kinds["ours"].peers.roots)
 
-    async def story():
+    async def scenario():
         async with member(1, kinds[cluster]) as (_, address, _), member(2, kinds[joiner]) as (two, _, _):
             with pytest.raises(UnavailableError, match=message) as raised:
                 await two.call(address, "join", b"", 10_000_000)
             assert hint in raised.value.hint
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -1,4 +1,4 @@
-"""`txndb cert`, and certificates and rules as people save them."""
+"""The `txndb cert` command, and the loading of certificate files and host-based authentication (HBA) rules."""
 
 import shutil
 import subprocess
@@ -28,7 +28,7 @@ def certs(tmp_path, monkeypatch):
     return Path("certs")
 
 
-def test_the_command_overwrites_nothing_unasked(certs):
+def test_cert_command_rejects_bad_arguments_and_overwrites_only_with_renew(certs):
     before = (certs / "node.key").read_bytes()
     cert("ca", "--ca", "second")
     for line, words in {
@@ -49,7 +49,7 @@ def test_the_command_overwrites_nothing_unasked(certs):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_files_saved_on_windows(certs, encoding):
+def test_certificates_and_rules_with_bom_and_crlf_are_accepted(certs, encoding):
     clean, line = Certificates(certs), "host all zoë \\\n all trust\n"
     (certs / "hba").write_text(line, encoding, newline="\r\n")
     for name in ("ca.crt", "node.crt", "node.key"):
@@ -73,14 +73,14 @@ def test_files_saved_on_windows(certs, encoding):
         ),
     ],
 )
-def test_what_is_wrong_is_named(certs, spoil, words):
+def test_invalid_certificate_directory_gives_a_specific_error(certs, spoil, words):
     spoil(certs)
     with pytest.raises(FileError, match=words):
         Certificates(certs)
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl")
-def test_an_operators_own_chain_and_other_authorities_for_clients(certs):
+def test_custom_certificate_chain_and_separate_client_ca_are_supported(certs):
     def make(name, more=""):
         line = f"openssl req -x509 -newkey rsa:2048 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt {more}"
         subprocess.run(line.split(), cwd=certs, check=True, timeout=30)
@@ -106,7 +106,7 @@ def test_an_operators_own_chain_and_other_authorities_for_clients(certs):
 
 
 @pytest.mark.parametrize(
-    ("line", "fits"),
+    ("line", "should_match"),
     [
         ("host all all 10.0.0.9/8", True),
         ("host all all 10.1.0.0 255.255.0.0", True),
@@ -122,10 +122,10 @@ def test_an_operators_own_chain_and_other_authorities_for_clients(certs):
         ("host replication all all", False),
     ],
 )
-def test_whom_a_line_fits(line, fits):
+def test_hba_rule_matches_by_database_user_address_and_encryption(line, should_match):
     (rule,) = parse_rules(f'local all all peer\n{line} trust # "why', "")
     for host in ("10.1.2.3", "::ffff:10.1.2.3"):
-        assert rule.matches(Client("ann", "shop", host), frozenset({"ann", "shop"})) == fits
+        assert rule.matches(Client("ann", "shop", host), frozenset({"ann", "shop"})) == should_match
 
 
 @pytest.mark.parametrize(
@@ -143,7 +143,7 @@ def test_whom_a_line_fits(line, fits):
         "host all all samenet trust",
     ],
 )
-def test_a_line_that_is_not_understood_is_an_error(line):
+def test_invalid_hba_line_is_reported_with_its_line_number(line):
     with pytest.raises(FileError, match="hba, line 2: "):
         parse_rules(f"host all all all reject\n{line}", "hba")
 
@@ -160,7 +160,7 @@ def test_only_loopback_is_trusted_by_default():
     assert methods("10.0.0.1", True, True) == ["cert-or-scram"]
 
 
-def test_the_shell_keeps_no_password(tmp_path, monkeypatch):
+def test_shell_history_omits_lines_with_passwords(tmp_path, monkeypatch):
     monkeypatch.setenv("TXNDB_HISTORY", str(tmp_path / "history"))
     for line in ("ALTER USER a Password\n'x'", "\\c txndb://a:x@h/d", "SELECT password FROM t"):
         _history().append_string(line)

@@ -1,4 +1,4 @@
-"""Real clients at the SQL port of a secured node, with right and wrong secrets."""
+"""Real clients log in to a node with TLS, using valid and invalid credentials."""
 
 import asyncio
 import os
@@ -31,7 +31,7 @@ drivers = pytest.mark.parametrize("driver", [client, psycopg], ids=["own", "psyc
 JDBC = Path("/usr/share/java/postgresql.jar")
 
 
-def who(url, driver=client):
+def logged_in_user(url, driver=client):
     with driver.connect(url) as conn:
         return conn.execute("SELECT current_user").fetchone()[0]
 
@@ -52,9 +52,9 @@ def who(url, driver=client):
         ({"user": "trusted", "sslmode": "disable"}, "off method=trust"),
     ],
 )
-def test_ways_in(secured, driver, given, logged):
+def test_valid_login_succeeds_and_its_method_is_logged(secured, driver, given, logged):
     user, before = given.get("user", "ann"), len(secured.log())
-    assert who(secured.url(**given), driver) == user
+    assert logged_in_user(secured.url(**given), driver) == user
     assert secured.log()[before:].count(
         f'login port=sql user="{user}" database="defaultdb" host=127.0.0.1 tls={logged}\n'
     )
@@ -80,22 +80,22 @@ def test_ways_in(secured, driver, given, logged):
         ({"host": "other.invalid", "hostaddr": "127.0.0.1"}, "08001", "match"),
     ],
 )
-def test_refusals(secured, driver, given, sqlstate, words):
+def test_invalid_login_fails_with_the_right_error(secured, driver, given, sqlstate, words):
     with pytest.raises(driver.Error, match=words) as refusal:
-        who(secured.url(**given), driver)
+        logged_in_user(secured.url(**given), driver)
     assert driver is psycopg or refusal.value.sqlstate == sqlstate
 
 
 def test_the_driver_refuses_servers_it_cannot_trust(secured, postgres_url):
     with pytest.raises(client.OperationalError, match="certificate verify failed"):
-        who(secured.url(sslrootcert=secured.certs / "other-ca.crt"))
+        logged_in_user(secured.url(sslrootcert=secured.certs / "other-ca.crt"))
     with pytest.raises(client.InterfaceError, match="cannot read"):
-        who(secured.url(sslrootcert=secured.certs / "missing"))
+        logged_in_user(secured.url(sslrootcert=secured.certs / "missing"))
     with pytest.raises(client.OperationalError, match="has no TLS"):
-        who(f"{postgres_url}?sslmode=require")
+        logged_in_user(f"{postgres_url}?sslmode=require")
 
 
-def test_the_driver_follows_its_files(secured, tmp_path):
+def test_driver_rereads_changed_certificate_key_and_crl_files(secured, tmp_path):
     authority = secured.node.keyring.authority
     url = secured.url("carol", "", tmp_path / "own", sslpassword="lock", sslcrl=tmp_path / "crl")
     now, day = datetime.now(UTC), timedelta(1)
@@ -103,35 +103,39 @@ def test_the_driver_follows_its_files(secured, tmp_path):
     save(tmp_path, {"crl": revoked.sign(authority.key, SHA256()).public_bytes(Encoding.PEM)})
     save(tmp_path, files_of(new_client(authority, "carol", -0.5), "own"))
     with pytest.raises(client.OperationalError, match="expired"):
-        who(url)
+        logged_in_user(url)
     renewed = new_client(authority, "carol", 1)
     locked = renewed.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"lock"))
     save(tmp_path, files_of(renewed, "own") | {"own.key": locked})
-    assert who(url) == "carol"
+    assert logged_in_user(url) == "carol"
     serial = read_certificates(secured.certs / "node.crt")[0].serial_number
     revoked = revoked.add_revoked_certificate(x509.RevokedCertificateBuilder(serial, now - day).build())
     save(tmp_path, {"crl": revoked.sign(authority.key, SHA256()).public_bytes(Encoding.PEM)})
     with pytest.raises(client.OperationalError, match="revoked"):
-        who(url)
+        logged_in_user(url)
 
 
 def test_passwords_are_normalised_as_by_libpq(secured):
     secured.run("CREATE USER intl")
     for password in ("ﬁ\u00ad\u1680x", "ﬁ😀"):
         secured.run(f"ALTER USER intl PASSWORD '{password}'")
-        assert who(secured.url("intl", password)) == who(secured.url("intl", password), psycopg) == "intl"
+        assert (
+            logged_in_user(secured.url("intl", password))
+            == logged_in_user(secured.url("intl", password), psycopg)
+            == "intl"
+        )
 
 
-def test_failures_are_slowed(secured):
+def test_repeated_login_failures_are_throttled(secured):
     began = time.monotonic()
     for _ in range(5):
         with pytest.raises(client.OperationalError):
-            who(secured.url("forgetful"))
+            logged_in_user(secured.url("forgetful"))
     assert time.monotonic() - began >= 0.375
 
 
-def test_large_values_cancel_and_notifications(secured):
-    async def story():
+def test_large_values_cancellation_and_notifications_work_over_tls(secured):
+    async def scenario():
         async with asyncio.timeout(60), await aio.connect(secured.url(), autocommit=True) as conn:
             large = os.urandom(1_500_000)
             assert await (await conn.execute("SELECT %s", (large,))).fetchall() == [(large,)]
@@ -142,17 +146,17 @@ def test_large_values_cancel_and_notifications(secured):
             secured.run("NOTIFY news, 'x'")
             assert [one.payload for one in await conn.notifications(20)] == ["x"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
-def test_sqlalchemy(secured):
+def test_sqlalchemy_connects_over_tls(secured):
     engine = sqlalchemy.create_engine(secured.node.url.replace("postgresql", "txndb", 1))
     with engine.connect() as conn:
         assert conn.exec_driver_sql("SELECT current_user").scalar() == "root"
     engine.dispose()
 
 
-def test_the_shell_sets_and_uses_a_password_and_backs_up(secured, tmp_path):
+def test_password_set_in_the_shell_works_for_the_backup_command(secured, tmp_path):
     assert "root has no password yet" in secured.log()
     secured.run('CREATE USER "O""Hara" SUPERUSER')
     run, url = CliRunner().invoke, secured.url('O"Hara', "")
@@ -163,7 +167,7 @@ def test_the_shell_sets_and_uses_a_password_and_backs_up(secured, tmp_path):
 
 
 @pytest.mark.skipif(not shutil.which("psql"), reason="needs psql")
-def test_psql(secured):
+def test_psql_logs_in_with_channel_binding(secured):
     for password, code in (("wrong", 2), ("sesame", 0)):
         url = secured.url(password=password, channel_binding="require")
         assert subprocess.run(["psql", "-Xw", url, "-c", "SELECT 1"], timeout=30).returncode == code
@@ -172,7 +176,7 @@ def test_psql(secured):
 @pytest.mark.skipif(
     not (JDBC.exists() and shutil.which("javac")), reason="needs a JDK and libpostgresql-jdbc-java"
 )
-def test_jdbc(secured, tmp_path):
+def test_jdbc_logs_in_with_a_password_or_a_certificate(secured, tmp_path):
     carol = CertificateChain.read(secured.certs / "carol.crt", secured.certs / "carol.key")
     save(tmp_path, {"carol.pk8": carol.key_bytes(Encoding.DER)})
     urls = (
@@ -184,7 +188,7 @@ def test_jdbc(secured, tmp_path):
     assert subprocess.check_output([*java, *urls], text=True, timeout=90).split() == ["28P01", "ann", "carol"]
 
 
-def test_nothing_in_clear_passes_for_encrypted(secured):
+def test_plaintext_after_ssl_request_and_direct_tls_without_alpn_are_rejected(secured):
     address, hello = parse_address(secured.node.info.sql), frontend.startup({"user": "trusted"})
     for early in (hello, hello[:3]):
         with socket.create_connection(address, 20) as sock:
@@ -196,21 +200,24 @@ def test_nothing_in_clear_passes_for_encrypted(secured):
     assert "needs ALPN" in secured.log()
 
 
-def test_a_name_stays_in_its_line_and_field(secured):
+def test_user_name_is_escaped_in_the_log(secured):
     with pytest.raises(client.OperationalError):
-        who(secured.url('x" a=\n\x1b\u2028', sslmode="disable"))
+        logged_in_user(secured.url('x" a=\n\x1b\u2028', sslmode="disable"))
     assert r'refused port=sql user="x\" a=\n\u001b\u2028" database' in secured.log()
 
 
-def test_certificates_and_rules_change_under_a_running_node(secured):
+def test_certificates_and_hba_rules_are_reloaded_without_a_restart(secured):
     renewed = files_of(new_node(secured.node.keyring.authority, ["new.invalid"], 1), "node")
     with client.connect(secured.url()) as before:
         save(secured.certs, {"node.crt": renewed["node.crt"], "hba.conf": b"host all"})
-        assert who(secured.url()) == who(secured.url()) == "ann"
+        assert logged_in_user(secured.url()) == logged_in_user(secured.url()) == "ann"
         assert secured.log().count("is not the key of") == secured.log().count("the rules stay") == 1
         save(secured.certs, {**renewed, "hba.conf": f"host all postgres all trust{RULES}".encode()})
-        assert who(secured.url(host="new.invalid", hostaddr="127.0.0.1", channel_binding="require")) == "ann"
-        assert who(secured.url("postgres", "")) == "postgres"
+        assert (
+            logged_in_user(secured.url(host="new.invalid", hostaddr="127.0.0.1", channel_binding="require"))
+            == "ann"
+        )
+        assert logged_in_user(secured.url("postgres", "")) == "postgres"
         assert before.execute("SELECT 1").fetchall() == [(1,)]
 
 

@@ -1,4 +1,4 @@
-"""The http port of a secured node."""
+"""Authentication and escaping on the HTTP port of a node with TLS."""
 
 import ssl
 from base64 import b64encode
@@ -31,7 +31,7 @@ def get(secured, path, authorization="", cert=None, tls=True):
 
 
 @pytest.mark.parametrize(
-    ("authorization", "cert", "figures", "console"),
+    ("authorization", "cert", "metrics_status", "console_status"),
     [
         ("", None, 401, 401),
         ("Basic é", None, 401, 401),
@@ -47,20 +47,22 @@ def get(secured, path, authorization="", cert=None, tls=True):
         (basic("ann:sesame"), None, 403, 403),
     ],
 )
-def test_who_reads_what(secured, authorization, cert, figures, console):
+def test_access_to_metrics_and_console_depends_on_credentials(
+    secured, authorization, cert, metrics_status, console_status
+):
     assert [get(secured, path, authorization, cert)[0] for path in ("/metrics", "/logs")] == [
-        figures,
-        console,
+        metrics_status,
+        console_status,
     ]
     assert "192.0.2.1" not in secured.log()
 
 
-def test_only_health_is_told_in_clear(secured):
+def test_only_the_health_check_is_served_without_tls(secured):
     assert get(secured, "/healthz", tls=False) == get(secured, "/healthz") == (200, "ok\n")
     assert get(secured, "/status", f"Bearer {TOKEN}", tls=False)[0] == 403
 
 
-def test_names_stay_text_and_passwords_unseen(secured):
+def test_console_escapes_names_and_hides_passwords(secured):
     assert get(secured, "/", basic("<blink>:sesame"))[0] == 401
     with connect(secured.node.url, autocommit=True, application_name="<blink>") as conn:
         conn.execute('SELECT 1 AS "<blink>\x1b"')

@@ -1,4 +1,4 @@
-"""Both halves of SCRAM against each other, and the brake."""
+"""SCRAM exchanges between the client and server implementations, and the throttling of failed logins."""
 
 import asyncio
 
@@ -14,23 +14,23 @@ from txndb.sql.catalog.acl.verifiers import Verifier
 VERIFIER = Verifier.of("sesame", b"salt", 1)
 
 
-def begun(seen=b"certificate", offer=None):
+def start_exchange(seen=b"certificate", offer=None):
     server, login = Exchange(VERIFIER, b"certificate"), Login("ann", "sesame", seen)
     return server, login, login.answer(11, server.challenge(login.answer(10, offer or server.offer())))
 
 
-def test_a_proof_holds_for_one_connection_to_one_certificate():
-    server, _, proof = begun(seen=b"another")
+def test_scram_proof_is_bound_to_its_connection_and_server_certificate():
+    server, _, proof = start_exchange(seen=b"another")
     with pytest.raises(SqlError, match="binding check failed"):
         server.confirm(proof)
     with pytest.raises(SqlError, match="negotiation error"):
-        begun(offer=b"SCRAM-SHA-256\0\0")
+        start_exchange(offer=b"SCRAM-SHA-256\0\0")
     with pytest.raises(ProtocolError):
-        server.confirm(begun()[2])
+        server.confirm(start_exchange()[2])
 
 
-def test_messages_cut_short_are_malformed():
-    server, login, proof = begun()
+def test_truncated_scram_messages_raise_a_protocol_error():
+    server, login, proof = start_exchange()
     assert server.confirm(proof)
     for step, message in ((server.confirm, proof), (server.challenge, login.answer(10, server.offer()))):
         for end in range(len(message)):
@@ -39,7 +39,7 @@ def test_messages_cut_short_are_malformed():
 
 
 @pytest.mark.parametrize("code", [0, 12])
-def test_a_server_cannot_skip_its_proof(code):
+def test_client_rejects_a_server_that_skips_its_scram_proof(code):
     login = Login("ann", "sesame")
     login.answer(10, b"SCRAM-SHA-256\0\0")
     with pytest.raises(OperationalError, match="does not know the password"):
@@ -47,13 +47,13 @@ def test_a_server_cannot_skip_its_proof(code):
 
 
 @pytest.mark.parametrize("code", [3, 5, 10, 11])
-def test_no_password_leaves_unbound_where_binding_is_required(code):
+def test_client_requiring_channel_binding_refuses_other_authentication_methods(code):
     with pytest.raises(OperationalError, match="channel_binding"):
         Login("ann", "sesame", b"certificate", "require").answer(code, b"SCRAM-SHA-256\0\0")
 
 
-def test_many_connections_get_no_more_verdicts_than_one():
-    async def story():
+def test_parallel_connections_do_not_bypass_the_login_throttle():
+    async def scenario():
         brake = LoginThrottle()
         tries = [("a", "ann", False)] * 5 + [("a", "ann", True), ("a", "bob", True), ("b", "ann", True)]
         tries += [("c", str(number), False) for number in range(21)]
@@ -65,4 +65,4 @@ def test_many_connections_get_no_more_verdicts_than_one():
 
     with asyncio.Runner() as runner:
         runner.get_loop().time = lambda: 1000.0
-        assert runner.run(story()) == [3, 4, 5, 28]
+        assert runner.run(scenario()) == [3, 4, 5, 28]

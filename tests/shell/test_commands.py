@@ -34,17 +34,17 @@ def database() -> Iterator[Connection]:
 
 @pytest.fixture
 def run(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Runs a file; its results as CSV, and its messages."""
+    """Return a function that runs a script file, and returns its CSV output and its messages."""
     monkeypatch.chdir(tmp_path)
 
     def run_file(script: str | bytes) -> tuple[str, str]:
         Path("a.sql").write_bytes(script.encode() if isinstance(script, str) else script)
-        shown, said = list[str](), list[str]()
-        runner = Runner(database.clone(), Display("csv", shown.append), said.append, dispatch)
+        shown, messages = list[str](), list[str]()
+        runner = Runner(database.clone(), Display("csv", shown.append), messages.append, dispatch)
         with suppress(Failed, Quit):
             runner.run_file("a.sql")
         runner.conn.close()
-        return "".join(shown), "".join(said)
+        return "".join(shown), "".join(messages)
 
     return run_file
 
@@ -68,12 +68,12 @@ def run(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         ("\\di peo*", "Schema,Name,Type,Owner,Table\npublic,people_pkey,index,root,people\n"),
     ],
 )
-def test_what_a_script_shows(run: Run, script: str, shown: str) -> None:
+def test_script_prints_the_expected_output(run: Run, script: str, shown: str) -> None:
     assert run(script)[0] == shown
 
 
 @pytest.mark.parametrize(
-    ("script", "said"),
+    ("script", "expected_error"),
     [
         ("SELECT 1;\n-- a\n\nSELECT 1,\nwrong,\n2;", 'a.sql:5: ERROR:  column "wrong"'),
         ("-- a\nCOPY people FROM stdin;\n\\.\nSELECT\n1/0", "a.sql:4: ERROR:  division"),
@@ -88,11 +88,11 @@ def test_what_a_script_shows(run: Run, script: str, shown: str) -> None:
         ("\\i a.sql", "a.sql:1: \\i: files include each other"),
     ],
 )
-def test_a_failure_says_where(run: Run, script: str | bytes, said: str) -> None:
-    assert run(script)[1].startswith(said)
+def test_script_error_reports_its_file_and_line(run: Run, script: str | bytes, expected_error: str) -> None:
+    assert run(script)[1].startswith(expected_error)
 
 
-def test_descriptions_and_help(run: Run) -> None:
+def test_describe_commands_and_help_print_their_sections(run: Run) -> None:
     shown, _ = run('\\dn\n\\du\n\\pset format aligned\n\\d+ people\n\\d "Pets"\n\\d+ names\nhelp')
     wanted = ("public,", "Superuser", "in full", "Referenced by", "Foreign-key", "View definition", "\\watch")
     assert [text for text in wanted if text not in shown] == []
@@ -108,20 +108,22 @@ def test_privileges_and_policies_are_listed(run: Run) -> None:
     assert [text for text in wanted if text not in shown] == []
 
 
-def test_files_are_written_and_read(run: Run) -> None:
-    shown, said = run(
+def test_copy_and_output_commands_use_local_files(run: Run) -> None:
+    shown, messages = run(
         "CREATE TEMP TABLE t (a TEXT);\n\\copy (SELECT 'to' FROM (VALUES (1)) v) TO 'a b.csv' csv header\n"
         "\\copy t FROM 'a b.csv' (FORMAT csv, HEADER)\n\\o out\nTABLE t;\n\\o\n\\copy no TO out"
     )
-    assert (shown, Path("out").read_text(), said[:8]) == ("", "a\nto\n", "a.sql:7:")
+    assert (shown, Path("out").read_text(), messages[:8]) == ("", "a\nto\n", "a.sql:7:")
 
 
-def test_the_last_statement_is_edited(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_edit_command_opens_the_last_statement_and_runs_the_result(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("VISUAL", "perl -pi -e s/1/2/")
     assert run("SELECT 1 n;\n\\e") == ("n\n1\nn\n2\n", "")
 
 
-def test_a_file_of_pg_dump(run: Run, postgres_url: str) -> None:
+def test_shell_restores_a_pg_dump_script(run: Run, postgres_url: str) -> None:
     with connect(postgres_url, autocommit=True) as admin:
         admin.execute('CREATE DATABASE "a zoo"')
         with admin.clone(database="a zoo") as conn:
@@ -130,8 +132,8 @@ def test_a_file_of_pg_dump(run: Run, postgres_url: str) -> None:
             [POSTGRES_BIN / "pg_dump", "--create", f"{postgres_url}?dbname=a%20zoo"]
         )
         admin.execute('DROP DATABASE "a zoo"')
-    shown, said = run(dump + b"SELECT current_database(), max(name) FROM public.names;")
-    assert shown.endswith("a zoo,a;\\q\n"), said
+    shown, messages = run(dump + b"SELECT current_database(), max(name) FROM public.names;")
+    assert shown.endswith("a zoo,a;\\q\n"), messages
 
 
 @pytest.mark.parametrize(
@@ -173,7 +175,9 @@ def test_a_file_of_pg_dump(run: Run, postgres_url: str) -> None:
         ("\\c def|", ["defaultdb"]),
     ],
 )
-def test_completion_knows_where_it_is(database: Connection, typed: str, offered: list[str]) -> None:
+def test_completions_depend_on_the_cursor_context(
+    database: Connection, typed: str, offered: list[str]
+) -> None:
     completer = SqlCompleter(Runner(database, Display("csv", print), print, dispatch))
     found = completer.get_completions(Document(typed.replace("|", ""), typed.index("|")), CompleteEvent())
     assert [one.text for one in found] == offered

@@ -1,4 +1,4 @@
-"""`txndb sql -e "COPY … FROM STDIN" < file`: files as editors, Windows and spreadsheets save them."""
+"""`txndb sql -e "COPY … FROM STDIN" < file` with various encodings, line endings and delimiters."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from click.testing import CliRunner, Result
 from txndb.shell.cli import main
 
 TEXT = 'id,name\n1,Zoë\n2,"two\nlines"\n3,€\n'
-SHOWN = TEXT + "4,\n"
+EXPECTED_OUTPUT = TEXT + "4,\n"
 
 
 def load(data: bytes, options: str = "FORMAT csv, HEADER match") -> Result:
-    """Load a file into a table of a database of its own, and show the table."""
+    """Load the data into a table of a new in-memory database, and print the table."""
     statements = (
         "CREATE TABLE t (id int PRIMARY KEY, name text)",
         f"COPY t FROM STDIN ({options})",
@@ -35,14 +35,14 @@ def load(data: bytes, options: str = "FORMAT csv, HEADER match") -> Result:
     ],
     ids=["plain", "utf-8 mark", "utf-16", "utf-16 big-endian", "utf-32", "utf-16 from Windows"],
 )
-def test_marked_files_load_like_clean_ones(data: bytes) -> None:
+def test_files_with_a_byte_order_mark_load_like_plain_utf8(data: bytes) -> None:
     result = load(data)
-    assert (result.exit_code, result.stdout) == (0, SHOWN)
+    assert (result.exit_code, result.stdout) == (0, EXPECTED_OUTPUT)
 
 
-def test_other_encodings_are_named_by_the_statement() -> None:
+def test_windows_1252_data_requires_the_encoding_option() -> None:
     data = TEXT.encode("cp1252")
-    assert load(data, "FORMAT csv, HEADER, ENCODING 'WIN1252'").stdout == SHOWN
+    assert load(data, "FORMAT csv, HEADER, ENCODING 'WIN1252'").stdout == EXPECTED_OUTPUT
     refused = load(data)
     assert refused.exit_code == 1
     assert refused.stderr.splitlines() == [
@@ -65,7 +65,9 @@ def test_other_encodings_are_named_by_the_statement() -> None:
         (b"\xff\xfea\0b", "FORMAT csv", "the data is marked as UTF-16 text, and holds something else"),
     ],
 )
-def test_one_message_names_what_is_wrong_with_a_file(data: bytes, options: str, message: str) -> None:
+def test_wrong_or_missing_byte_order_mark_gives_a_specific_error(
+    data: bytes, options: str, message: str
+) -> None:
     refused = load(data, options)
     assert refused.exit_code == 1
     assert refused.stderr.splitlines()[0] == f"ERROR:  {message}"
@@ -85,7 +87,7 @@ def test_one_message_names_what_is_wrong_with_a_file(data: bytes, options: str, 
     ],
     ids=lambda value: str(value)[:20],
 )
-def test_another_delimiter_is_hinted_at(data: str, options: str, hint: str | None) -> None:
+def test_wrong_delimiter_error_suggests_the_right_one(data: str, options: str, hint: str | None) -> None:
     refused = load(data.encode(), options)
     assert refused.exit_code == 1
     assert f"{hint}\n" in refused.stderr if hint else "HINT" not in refused.stderr

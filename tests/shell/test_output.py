@@ -1,4 +1,4 @@
-"""Cutting input into statements, and results and errors as text."""
+"""Splitting shell input into statements and commands, and formatting errors."""
 
 from __future__ import annotations
 
@@ -33,13 +33,13 @@ def test_statements_end_at_semicolons_outside_quotes(text: str, statements: list
 
 
 @given(st.text(alphabet="a;'\"$-/*\n \\E", max_size=40))
-def test_any_input_is_cut_without_losing_what_is_unfinished(text: str) -> None:
+def test_splitting_any_input_preserves_the_unfinished_remainder(text: str) -> None:
     statements, rest = cut(text)
     assert text.endswith(rest)
     assert all(statement in text for statement in statements)
 
 
-def test_blank_and_copy() -> None:
+def test_blank_input_and_copy_statements_are_recognized() -> None:
     assert is_blank(" \n-- x\n/* y */ ")
     assert not is_blank("-- x\n1")
     assert copies_in("COPY t (a)\nfrom STDIN with (format csv)")
@@ -58,14 +58,14 @@ def test_blank_and_copy() -> None:
         ("select", 99, []),
     ],
 )
-def test_the_caret_stands_under_the_position(sql: str, position: int, lines: list[str]) -> None:
+def test_caret_points_at_the_error_position(sql: str, position: int, lines: list[str]) -> None:
     error = DatabaseError("no", sqlstate="42703", detail="d", hint="h", position=position)
     want = ["ERROR:  no", *lines, "DETAIL:  d", "HINT:  h", "SQLSTATE: 42703", ""]
     assert format_error(error, sql) == "\n".join(want)
 
 
-def test_a_command_on_the_last_line_is_taken_from_an_unfinished_statement() -> None:
-    """Who forgot a semicolon must still get out with \\q."""
+def test_backslash_command_is_recognized_after_an_unfinished_statement() -> None:
+    """A user who forgot a semicolon must still be able to quit with \\q."""
     assert split_command("select 1\n  \\d t ") == ("select 1\n  \n", "\\d t")
     for text in ("select 'a\n\\q", "/* a\n\\q", "select e'\\'\\q", "select 1;"):
         assert split_command(text) == (text, "")

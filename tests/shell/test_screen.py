@@ -1,4 +1,4 @@
-"""What changes when results go to a terminal: the pager, and expanded output for wide rows."""
+"""Output to a terminal: the pager, expanded display for wide rows, and escaping of control characters."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def database() -> Iterator[Connection]:
 
 @pytest.fixture
 def show(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Show:
-    """Runs a script, and returns what was written directly and what the pager got."""
+    """Return a function that runs a script, and returns its direct output and its paged output."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PSQL_PAGER", raising=False)
     monkeypatch.setenv("PAGER", "cat >> paged")
@@ -62,7 +62,9 @@ def test_output_that_does_not_fit_is_paged(show: Show, script: str, is_paged: bo
     assert tuple(map(bool, show(script))) == (not is_paged, is_paged)
 
 
-def test_the_pager_is_chosen_as_by_psql(show: Show, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_psql_pager_overrides_pager_and_an_unusable_pager_is_skipped(
+    show: Show, monkeypatch: pytest.MonkeyPatch
+) -> None:
     table, _ = show(LONG, terminal=False)
     assert show(LONG) == ("", table)
     for pager, expected in (
@@ -84,10 +86,10 @@ def test_the_pager_on_windows_gets_the_consoles_code_page(
     monkeypatch.setenv("PAGER", "cat > bytes")
     assert show("\\pset pager always\nSELECT 'Grüße';") == ("", "")
     assert "Grüße".encode("cp437") in Path("bytes").read_bytes()
-    assert "Ж" in show("\\pset pager always\nSELECT 'Ж';")[0], "what the code page lacks is not paged"
+    assert "Ж" in show("\\pset pager always\nSELECT 'Ж';")[0], "unencodable text must skip the pager"
 
 
-def test_a_row_that_does_not_fit_is_expanded_only_on_the_screen(show: Show) -> None:
+def test_wide_row_is_expanded_only_on_a_terminal(show: Show) -> None:
     assert show(WIDE)[0].startswith("-[ RECORD 1 ]")
     assert "RECORD" not in show(WIDE.replace("18", "17", 1))[0]
     table, _ = show(WIDE, terminal=False)
@@ -96,7 +98,7 @@ def test_a_row_that_does_not_fit_is_expanded_only_on_the_screen(show: Show) -> N
     assert Path("out").read_text() == table
 
 
-def test_a_value_cannot_steer_the_terminal(show: Show) -> None:
+def test_control_characters_are_escaped_on_a_terminal(show: Show) -> None:
     sql = "SELECT E'\\x1b[2J\\r' AS v;"
     assert show(sql)[0].splitlines()[2] == " \\x1B[2J\\r"
     assert "\x1b[2J" in show(sql, terminal=False)[0]

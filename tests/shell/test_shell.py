@@ -20,15 +20,15 @@ from txndb.shell.cli import main
 
 @pytest.fixture
 def server() -> Iterator[Serving]:
-    with serving() as made:
-        yield made
+    with serving() as running:
+        yield running
 
 
 def run(server: Serving, *arguments: str, stdin: str | None = None) -> Result:
     return CliRunner().invoke(main, ["sql", server.url, *arguments], input=stdin)
 
 
-def test_table(server: Serving) -> None:
+def test_results_are_printed_as_an_aligned_table_by_default(server: Serving) -> None:
     result = run(server, "-e", "SELECT 1 AS a, 'two\nlines' AS b, NULL AS c UNION SELECT 22, '-ü', 'x'")
     assert result.stdout.splitlines() == [
         " a  |   b   |  c",
@@ -52,7 +52,7 @@ def test_table(server: Serving) -> None:
         ),
     ],
 )
-def test_other_formats(server: Serving, style: str, want: str) -> None:
+def test_format_option_selects_csv_json_or_vertical_output(server: Serving, style: str, want: str) -> None:
     result = run(server, "--format", style, "-e", "SELECT 1 AS a, 'x,\"y' AS b UNION SELECT 2, NULL")
     assert result.stdout == want
 
@@ -64,13 +64,13 @@ def test_an_error_stops_a_script_with_status_1(server: Serving) -> None:
     assert "(1 row)" not in result.stdout
 
 
-def test_no_connection_is_status_2() -> None:
+def test_connection_failure_exits_with_status_2() -> None:
     result = CliRunner().invoke(main, ["sql", "127.0.0.1:1/nowhere", "-e", "SELECT 1"])
     assert result.exit_code == 2
     assert result.stderr.startswith("txndb sql: cannot connect to 127.0.0.1:1")
 
 
-def test_files_copy_and_includes(server: Serving, tmp_path: Path) -> None:
+def test_script_can_include_a_file_with_inline_copy_data(server: Serving, tmp_path: Path) -> None:
     inner = tmp_path / "inner.sql"
     inner.write_text("COPY t FROM STDIN;\n1\n2\n\\.\nSELECT count(*) AS n\nFROM t;\nCOPY t TO STDOUT;\n")
     outer = tmp_path / "outer.sql"
@@ -90,8 +90,8 @@ def test_files_copy_and_includes(server: Serving, tmp_path: Path) -> None:
     ]
 
 
-def test_scripts_from_windows(server: Serving, tmp_path: Path) -> None:
-    """A byte-order mark is no part of the first statement."""
+def test_scripts_with_bom_and_crlf_are_accepted(server: Serving, tmp_path: Path) -> None:
+    """The byte-order mark must not become part of the first statement."""
     script = tmp_path / "windows.sql"
     script.write_bytes("SELECT 1 AS one,\r\n'ü' AS two;\r\n".encode("utf-8-sig"))
     for result in (
@@ -107,7 +107,7 @@ def test_unknown_commands_and_missing_files_fail(server: Serving) -> None:
     assert run(server, stdin="\\i /nowhere").stderr == "\\i: /nowhere: No such file or directory\n"
 
 
-def test_switches_are_set_or_turned(server: Serving) -> None:
+def test_timing_and_expanded_display_can_be_set_or_toggled(server: Serving) -> None:
     result = run(server, stdin="\\timing on\n\\timing on\n\\timing\n\\timing OFF\n\\x off\n\\x\n\\x on;\n")
     assert [line.rpartition(" ")[2] for line in result.stderr.splitlines()] == [
         *("on.", "on.", "off.", "off."),
@@ -116,7 +116,7 @@ def test_switches_are_set_or_turned(server: Serving) -> None:
 
 
 @pytest.mark.parametrize("way", ["stdin", "file"])
-def test_input_that_is_not_utf_8_is_one_line(server: Serving, tmp_path: Path, way: str) -> None:
+def test_invalid_utf8_input_gives_a_one_line_error(server: Serving, tmp_path: Path, way: str) -> None:
     script = tmp_path / "script.sql"
     script.write_bytes(b"SELECT 1;\n\xff;\n")
     command = [sys.executable, "-m", "txndb.shell.cli", "sql", server.url]
@@ -127,7 +127,7 @@ def test_input_that_is_not_utf_8_is_one_line(server: Serving, tmp_path: Path, wa
     assert b"not UTF-8 text" in done.stderr
 
 
-def test_json_keeps_every_column_and_what_it_has_no_form_for() -> None:
+def test_json_output_keeps_duplicate_columns_and_quotes_non_json_values() -> None:
     sql = "SELECT 1 AS a, 2 AS a, 'NaN'::numeric AS n, '-Infinity'::float8 AS i, '\\x00ff'::bytea AS b, 1.50 AS d"
     result = CliRunner().invoke(main, ["sql", ":memory:", "--format", "json", "-e", sql])
     row = '{"a":1,"a":2,"n":"NaN","i":"-Infinity","b":"\\\\x00ff","d":1.50}'
@@ -136,7 +136,7 @@ def test_json_keeps_every_column_and_what_it_has_no_form_for() -> None:
     assert none.stdout == "[\n]\n"
 
 
-def test_the_group_lists_its_commands_without_importing_them() -> None:
+def test_cli_help_lists_subcommands_and_heavy_modules_are_imported_lazily() -> None:
     code = "import sys, txndb.shell.cli; sys.exit('grpc' in sys.modules or 'prompt_toolkit' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], timeout=BOUND_S).returncode == 0
     listed = CliRunner().invoke(main, ["--help"]).output
@@ -144,7 +144,7 @@ def test_the_group_lists_its_commands_without_importing_them() -> None:
 
 
 class Terminal:
-    """A person at a terminal: types, and waits for what the screen shows."""
+    """Runs the shell on a pseudo-terminal, types input, and waits for output."""
 
     def __init__(self, server: Serving, home: Path) -> None:
         self._master, slave = pty.openpty()
@@ -154,7 +154,7 @@ class Terminal:
             "TXNDB_HISTORY": str(home / "history"),
             "COLUMNS": "200",
         }
-        # the child makes the terminal its own, so that Ctrl-C is a signal
+        # Make this the child's controlling terminal, so that Ctrl-C sends it a signal.
         own = "import os, sys; os.login_tty(0); os.execv(sys.executable, [sys.executable, *sys.argv[1:]])"
         command = [sys.executable, "-c", own, "-m", "txndb.shell.cli", "sql", server.url]
         self.process = subprocess.Popen(command, stdin=slave, stdout=slave, stderr=slave, env=environment)
@@ -165,13 +165,13 @@ class Terminal:
         os.write(self._master, text.encode())
 
     def expect(self, text: str) -> None:
-        """Wait for a text that was not there at the last `expect`."""
+        """Wait until the text appears in the output after the previous match."""
         deadline = time.monotonic() + BOUND_S
         while text not in self.seen:
             ready, _, _ = select.select([self._master], [], [], max(0, deadline - time.monotonic()))
             assert ready, f"{text!r} never came; the screen showed {self.seen!r}"
             self.seen += os.read(self._master, 65536).decode(errors="replace")
-            if "\x1b[6n" in self.seen:  # prompt_toolkit asks where the cursor is, as a terminal would answer
+            if "\x1b[6n" in self.seen:  # Answer prompt_toolkit's query for the cursor position.
                 self.seen = self.seen.replace("\x1b[6n", "")
                 self.type("\x1b[1;1R")
         self.seen = self.seen[self.seen.index(text) + len(text) :]
@@ -184,12 +184,14 @@ class Terminal:
 
 @pytest.fixture
 def terminal(server: Serving, tmp_path: Path) -> Iterator[Terminal]:
-    made = Terminal(server, tmp_path)
-    yield made
-    made.close()
+    shell = Terminal(server, tmp_path)
+    yield shell
+    shell.close()
 
 
-def test_a_session_at_a_terminal(server: Serving, terminal: Terminal, tmp_path: Path) -> None:
+def test_interactive_session_supports_prompts_ctrl_c_and_history(
+    server: Serving, terminal: Terminal, tmp_path: Path
+) -> None:
     prompt = f"root@127.0.0.1:{server.port}/defaultdb"
     terminal.expect("\\? for help")
     terminal.expect(f"{prompt}>")
@@ -220,29 +222,33 @@ def test_a_session_at_a_terminal(server: Serving, terminal: Terminal, tmp_path: 
     assert "SELECT 40 +" in (tmp_path / "history").read_text()
 
 
-def test_data_and_unfinished_statements_at_a_terminal(server: Serving, terminal: Terminal) -> None:
+def test_interactive_session_accepts_copy_data_and_commands_within_a_statement(
+    server: Serving, terminal: Terminal
+) -> None:
     prompt = f"root@127.0.0.1:{server.port}/defaultdb"
     terminal.expect(f"{prompt}>")
     terminal.type("CREATE TABLE t (a);\r")
     terminal.expect(f"{prompt}>")
     terminal.type("COPY t FROM STDIN;\r")
     terminal.expect(">>")
-    terminal.type("1\tselect\r")  # a tab is a tab, and nothing is completed
+    terminal.type("1\tselect\r")  # In COPY data, a tab does not trigger completion.
     terminal.expect(">>")
     terminal.type("\\.\r")
     terminal.expect("COPY 1")
     terminal.expect(f"{prompt}>")
-    terminal.type("SELECT replace(a, char(9), 0) AS both\r")  # statements still have several lines
+    terminal.type("SELECT replace(a, char(9), 0) AS both\r")  # Multi-line input works after COPY.
     terminal.expect("->")
     terminal.type("\\x\r")
     terminal.expect("Expanded display is on.")
     terminal.expect("->")
-    terminal.type("FROM t;\r")  # on a line of its own after what stood before the command
+    terminal.type("FROM t;\r")  # Continue the statement that the command interrupted.
     terminal.expect("both | 10select")
     terminal.expect(f"{prompt}>")
 
 
-def test_a_lost_transaction_can_be_left_behind(server: Serving, terminal: Terminal) -> None:
+def test_lost_connection_reports_the_lost_transaction_and_resets_the_prompt(
+    server: Serving, terminal: Terminal
+) -> None:
     prompt = f"root@127.0.0.1:{server.port}/defaultdb"
     terminal.expect(f"{prompt}>")
     terminal.type("BEGIN;\r")
