@@ -1,4 +1,4 @@
-"""Seeded storms (`tests.support.raft.chaos`), and proof that the judge would see a bug."""
+"""Raft under seeded random faults, and scenarios that show the damage when one safety rule is disabled."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from txndb.ids import ReplicaId
 from txndb.raft import Options, Role
 from txndb.sim.broken import without
 
-FEW = 50
+SEED_COUNT = 50
 
 
 @pytest.mark.fuzz
-def test_storms() -> None:
-    chosen = seeds(FEW)
+def test_raft_stays_safe_under_random_faults() -> None:
+    chosen = seeds(SEED_COUNT)
     applied = leases_checked = 0
     for seed in chosen:
         cluster = run_chaos(seed)
@@ -28,19 +28,19 @@ def test_storms() -> None:
 
 
 @pytest.mark.fuzz
-def test_turmoil() -> None:
-    chosen = seeds(FEW)
-    clusters = (run_chaos(seed, size=3, turmoil=True) for seed in chosen)
+def test_raft_stays_safe_under_frequent_elections() -> None:
+    chosen = seeds(SEED_COUNT)
+    clusters = (run_chaos(seed, size=3, stress_elections=True) for seed in chosen)
     assert sum(len(cluster.term_leaders) for cluster in clusters) > len(chosen)
 
 
-def test_the_same_seed_is_the_same_story() -> None:
+def test_same_seed_gives_the_same_run() -> None:
     one, other = run_chaos(7), run_chaos(7)
     assert one.applied == other.applied
     assert one.now_us == other.now_us and one.counter == other.counter
 
 
-def test_storms_catch_acknowledging_before_persisting() -> None:
+def test_random_faults_catch_acknowledging_before_persisting() -> None:
     with without({"ack-before-persist"}), pytest.raises(Violation):
         for seed in range(5):
             run_chaos(seed, events=400)
@@ -48,13 +48,13 @@ def test_storms_catch_acknowledging_before_persisting() -> None:
 
 @pytest.fixture
 def broken(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Runs the test without one rule, or ("") with all of them."""
+    """Disable the rule that the parameter names during the test. The empty string disables none."""
     with without({request.param}):
         yield
 
 
 def make_group(append_bytes_max: int = 1 << 20) -> Cluster:
-    """Three members."""
+    """Create a group of three members with fixed election timeouts."""
     return Cluster(
         (1, 2, 3),
         lambda replica: Options(replica, append_bytes_max=append_bytes_max),
@@ -64,17 +64,17 @@ def make_group(append_bytes_max: int = 1 << 20) -> Cluster:
 
 @pytest.mark.parametrize(("broken", "holders"), [("", [2]), ("stale-lease", [1, 2])], indirect=["broken"])
 def test_a_lease_ends_before_another_begins(broken: None, holders: list[int]) -> None:
-    """A leader cut off keeps its lease for less than an election takes. Reference: rule L3."""
+    """An isolated leader's lease expires before another leader can be elected. Reference: rule L3."""
     cluster = make_group()
     cluster.advance_to(500_000)
     cluster.isolate(1)
-    cluster.advance_to(1_150_000)  # member 2 stood at 1,100 ms
+    cluster.advance_to(1_150_000)  # Member 2 campaigned at 1,100 ms.
     assert [m.id for m in cluster.leaders()] == [1, 2]
     assert [m.id for m in cluster.leaders() if m.up.lease_until_us > m.now_us] == holders
 
 
-def take_over(cluster: Cluster, target: int, cut: tuple[int, int]) -> None:
-    """The leader calls `target`; what it appends as the new leader is lost, and `cut` hears nothing of the election."""
+def transfer_leadership(cluster: Cluster, target: int, cut: tuple[int, int]) -> None:
+    """Transfer leadership to `target` with the link `cut` blocked, and drop the new leader's first appends."""
     cluster.leaders()[0].up.transfer(ReplicaId(target), cluster.now_us)
     cluster.pump_all()
     late, cluster.network = cluster.network, []
@@ -82,8 +82,8 @@ def take_over(cluster: Cluster, target: int, cut: tuple[int, int]) -> None:
     cluster.cut.add(cut)
     cluster.network = late
     for _ in range(3):  # TimeoutNow, votes, answers
-        under_way, cluster.network = cluster.network, []
-        for message in under_way:
+        in_flight, cluster.network = cluster.network, []
+        for message in in_flight:
             cluster.deliver(message)
     assert cluster.members[target].up.role is Role.LEADER
     cluster.network.clear()
@@ -93,20 +93,20 @@ def take_over(cluster: Cluster, target: int, cut: tuple[int, int]) -> None:
     ("broken", "elected_again"), [("", False), ("vote-forgotten", True)], indirect=["broken"]
 )
 def test_a_vote_survives_a_restart(broken: None, elected_again: bool) -> None:
-    """Two leaders of one term, if the vote is forgotten.
+    """A vote that is lost in a restart allows two leaders in one term.
 
-    Member 1 calls 2, and hears no more; 2 is elected by 3, which restarts. As nobody took over in time, 1 begins the
-    same term, and asks 3.
+    Member 1 transfers leadership to 2 and receives nothing more from it. Member 3 votes for 2 and restarts. When the
+    transfer times out, member 1 campaigns for the same term and asks 3 for its vote.
     """
     cluster = make_group()
     cluster.advance_to(500_000)
-    take_over(cluster, target=2, cut=(2, 1))
+    transfer_leadership(cluster, target=2, cut=(2, 1))
     term = cluster.members[2].up.term
     cluster.isolate(2)
     cluster.members[3].crash()
     cluster.members[3].restart()
     cluster.cut -= {(1, 3), (3, 1)}
-    cluster.now_us += 900_000  # the transfer's time is over, check-quorum's not yet
+    cluster.now_us += 900_000  # The transfer has timed out, but check-quorum has not.
     cluster.members[1].up.tick(cluster.now_us)
     cluster.settle()
     both = [m.id for m in cluster.leaders() if m.up.term == term]
@@ -116,19 +116,19 @@ def test_a_vote_survives_a_restart(broken: None, elected_again: bool) -> None:
 @pytest.mark.parametrize(
     ("broken", "diverges"), [("", False), ("commit-old-term-by-counting", True)], indirect=["broken"]
 )
-def test_an_old_term_is_not_committed_by_counting(broken: None, diverges: bool) -> None:
+def test_entry_of_an_old_term_is_not_committed_by_counting_replicas(broken: None, diverges: bool) -> None:
     """Figure 8 with three servers: an entry of an old term reaches a majority, and is overwritten by a later leader.
 
     Reference: Raft paper §5.4.2.
     """
-    cluster = make_group(append_bytes_max=1)  # entries travel one by one
+    cluster = make_group(append_bytes_max=1)  # Each append carries one entry.
     members = cluster.members
     cluster.advance_to(500_000)
     cluster.isolate(1)
     members[1].up.propose(b"old", cluster.now_us)  # (a) index 2 of term 1, on member 1 only
     cluster.pump_all()
     cluster.network.clear()
-    elect(cluster, 2)  # (b) by 3; its no-op, index 2 of term 2, stays on member 2
+    elect(cluster, 2)  # (b) member 3 votes for it; its no-op, index 2 of term 2, is not replicated
     cluster.network.clear()
     cluster.heal()
     cluster.isolate(2)
@@ -149,9 +149,11 @@ def test_an_old_term_is_not_committed_by_counting(broken: None, diverges: bool) 
 @pytest.mark.parametrize(
     ("broken", "diverges"), [("", False), ("append-unchecked", True)], indirect=["broken"]
 )
-def test_entries_are_appended_only_to_those_the_leader_has_there(broken: None, diverges: bool) -> None:
-    """A former leader holds entries that nobody else got. What the next but one sends it follows others of the same
-    indexes.
+def test_follower_appends_only_after_an_entry_that_matches_the_leaders_log(
+    broken: None, diverges: bool
+) -> None:
+    """A former leader holds unreplicated entries. Two terms later it receives an append whose previous index it has,
+    but with a different term.
 
     Reference: Raft paper §5.3, figure 7 (f).
     """
@@ -178,12 +180,12 @@ def test_entries_are_appended_only_to_those_the_leader_has_there(broken: None, d
 
 
 def elect(cluster: Cluster, number: int) -> None:
-    """Make a member the leader of a new term; its appends are under way, not delivered."""
+    """Make a member the leader of a new term, and leave its first appends in flight."""
     cluster.now_us += 1_100_000
     candidate = cluster.members[number].up
-    candidate.tick(cluster.now_us)  # a leader that heard from nobody steps down
+    candidate.tick(cluster.now_us)  # A leader without contact to a quorum steps down.
     cluster.network.clear()
-    for _ in range(2):  # the first time it may only learn the term
+    for _ in range(2):  # The first campaign may only discover the current term.
         candidate.campaign(cluster.now_us)
         cluster.pump_all()
         while cluster.network and candidate.role is not Role.LEADER:
@@ -195,5 +197,5 @@ def deliver_until(cluster: Cluster, reached: object) -> None:
     """Deliver one message after the other until the condition holds."""
     assert callable(reached)
     while not reached():
-        assert cluster.network, "nothing is under way any more"
+        assert cluster.network, "all messages were delivered before the condition became true"
         cluster.deliver(cluster.network.pop(0))

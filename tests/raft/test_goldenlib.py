@@ -1,4 +1,4 @@
-"""The golden-script runner itself: what it parses, and that it fails when it should."""
+"""Tests of the golden-script runner: parsing, comparing output and rewriting scripts."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-def test_a_right_script_passes(script: Path) -> None:
+def test_script_with_matching_output_passes(script: Path) -> None:
     run_golden(script, handle)
 
 
@@ -71,13 +71,13 @@ def test_a_right_script_passes(script: Path) -> None:
         ("> b\n", ""),
     ],
 )
-def test_a_wrong_script_fails(script: Path, old: str, new: str) -> None:
+def test_script_with_different_output_fails(script: Path, old: str, new: str) -> None:
     script.write_text(GOOD.replace(old, new, 1), encoding="utf-8")
     with pytest.raises(AssertionError):
         run_golden(script, handle)
 
 
-def test_rewriting_makes_it_right(script: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rewrite_mode_corrects_the_expected_output(script: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     script.write_text(GOOD.replace("> b", "wrong").replace("ok", ""), encoding="utf-8")
     monkeypatch.setenv(REWRITE_VARIABLE, "1")
     run_golden(script, handle)
@@ -85,18 +85,18 @@ def test_rewriting_makes_it_right(script: Path, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("text", ["", "\n\n", "echo without separator\n"])
-def test_a_script_that_tests_nothing_is_refused(text: str) -> None:
+def test_script_without_a_complete_block_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="script"):
         parse_script(text, "script.txt")
 
 
-def test_text_blocks_are_given_whole(script: Path) -> None:
+def test_text_handler_receives_the_whole_block(script: Path) -> None:
     script.write_text("SELECT 1,\n\n  2 -- two\n---\n21\n", encoding="utf-8")
     run_golden_text(script, lambda text: str(len(text)))
     with pytest.raises(AssertionError):
         run_golden_text(script, lambda text: text.upper())
 
 
-def test_words_and_options() -> None:
+def test_command_is_parsed_into_arguments_and_options() -> None:
     command = parse_command("put a=b=c '=x' 1=2 plain", 7)
     assert command == Command("put", ("=x", "1=2", "plain"), {"a": "b=c"}, "a=b=c '=x' 1=2 plain", 7)

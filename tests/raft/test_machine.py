@@ -1,4 +1,4 @@
-"""The machine's edges: encodings, refused inputs, bounds, restarts, and peers that say what no peer should."""
+"""Edge cases of the Raft core: encodings, invalid requests, limits, restarts and malformed messages."""
 
 from __future__ import annotations
 
@@ -76,12 +76,12 @@ messages = st.one_of(
 
 
 @given(messages)
-def test_messages_survive_the_wire(message: Message) -> None:
+def test_message_encoding_round_trips(message: Message) -> None:
     assert decode_message(encode_message(message)) == message
 
 
 @given(st.binary(max_size=40))
-def test_bytes_are_a_message_or_an_error(data: bytes) -> None:
+def test_decoding_arbitrary_bytes_gives_a_message_or_a_protocol_error(data: bytes) -> None:
     try:
         message = decode_message(data)
     except ProtocolError:
@@ -91,15 +91,15 @@ def test_bytes_are_a_message_or_an_error(data: bytes) -> None:
 
 @settings(max_examples=150)
 @given(st.lists(messages, max_size=25), st.booleans())
-def test_no_peer_trips_an_assert(story: list[Message], leads: bool) -> None:
-    """Whatever peers say, one at a time or many a Ready, the machine stays valid."""
+def test_arbitrary_messages_do_not_break_invariants(incoming: list[Message], leads: bool) -> None:
+    """`validate()` passes after any sequence of messages, also when several arrive between two Readies."""
     rig = Rig(terms=(1, 1, 2), term=2)
     if leads:
         rig.elect()
         rig.accept(TWO)
     log = rig.log
     now_us = LATE_US
-    for number, message in enumerate(story):
+    for number, message in enumerate(incoming):
         now_us += 50_000
         rig.raft.step(message, now_us)
         rig.raft.tick(now_us)
@@ -130,7 +130,7 @@ def test_no_peer_trips_an_assert(story: list[Message], leads: bool) -> None:
         Vote(ONE, ONE, 5, 0, 0),
     ],
 )
-def test_nonsense_is_counted_and_ignored(message: Message) -> None:
+def test_malformed_message_is_counted_and_ignored(message: Message) -> None:
     rig = Rig()
     rig.step(message)
     status = rig.raft.status()
@@ -138,7 +138,7 @@ def test_nonsense_is_counted_and_ignored(message: Message) -> None:
     assert (status.last_index, status.commit, status.config) == (0, 0, Config((ONE, TWO, THREE)))
 
 
-def test_two_leaders_of_one_term_are_not_followed() -> None:
+def test_append_from_a_second_leader_of_the_same_term_is_ignored() -> None:
     rig = Rig()
     rig.step(Heartbeat(ONE, TWO, 5, 0, 0, 0))
     rig.step(Append(ONE, THREE, 5, 0, 0, [entry(1, 5)], 0, 0))
@@ -149,7 +149,7 @@ def test_two_leaders_of_one_term_are_not_followed() -> None:
     assert raft.role is Role.LEADER and raft.status().malformed_count == 1
 
 
-def test_an_echo_from_the_future_gives_no_lease() -> None:
+def test_heartbeat_response_with_a_future_send_time_does_not_extend_the_lease() -> None:
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO)
@@ -159,14 +159,14 @@ def test_an_echo_from_the_future_gives_no_lease() -> None:
     assert raft.lease_until_us == until_us
 
 
-def test_an_answer_beyond_the_log_commits_nothing() -> None:
+def test_append_response_beyond_the_last_index_commits_nothing() -> None:
     rig = Rig()
     raft = rig.elect()
     rig.step(AppendResponse(ONE, TWO, raft.term, 99, LATE_US))
     assert raft.commit == 0 and raft.status().malformed_count == 1
 
 
-def test_a_configuration_is_what_was_encoded() -> None:
+def test_config_round_trips_and_invalid_encodings_are_rejected() -> None:
     config = Config((ONE, TWO, ReplicaId(900)))
     assert Config.decode(config.encode()) == config
     for data in (
@@ -180,8 +180,8 @@ def test_a_configuration_is_what_was_encoded() -> None:
             Config.decode(data)
 
 
-def test_the_wire_is_compact() -> None:
-    """A replicated write's cost beside its data: framing of one append with one entry."""
+def test_append_with_one_entry_has_at_most_40_bytes_of_overhead() -> None:
+    """Every replicated write pays this framing in addition to its data."""
     append = Append(ONE, TWO, 3, 70_000, 3, [Entry(70_001, 3, 0, b"d" * 100)], 70_000, 1_800_000_000)
     assert len(encode_message(append)) - 100 <= 40
 
@@ -191,7 +191,7 @@ def test_uncommitted_bytes_are_bounded_and_released() -> None:
     raft = Raft(
         Options(ONE, uncommitted_bytes_max=10), log, HardState(), Config((ONE,)), 0, 0, lambda stop: 0
     )
-    raft.propose(b"x" * 50, 0)  # alone, any size may pass
+    raft.propose(b"x" * 50, 0)  # The first uncommitted proposal may exceed the limit.
     with pytest.raises(ProposalDropped):
         raft.propose(b"y", 0)
     while raft.has_ready():
@@ -201,7 +201,7 @@ def test_uncommitted_bytes_are_bounded_and_released() -> None:
     assert raft.status().uncommitted_bytes == 10
 
 
-def test_the_only_voter_leads_at_once_but_not_on_an_uncommitted_removal() -> None:
+def test_sole_voter_leads_at_once_unless_its_config_is_uncommitted() -> None:
     """The leader that removed itself may still hold a lease on this voter's acknowledgements (L3)."""
     alone = Raft(Options(ONE), MemoryLog(), HardState(3, ONE, 0), Config((ONE,)), 0, 0, lambda stop: 0)
     assert alone.role is Role.LEADER and alone.term == 4
@@ -230,7 +230,7 @@ def test_a_log_shorter_than_its_commit_index_is_corruption(commit: int, applied:
         Raft(Options(ONE), log, HardState(1, ONE, commit), Config((ONE, TWO)), applied, 0, lambda stop: 0)
 
 
-def test_one_ready_at_a_time() -> None:
+def test_only_one_ready_may_be_outstanding() -> None:
     rig = Rig()
     rig.raft.campaign(LATE_US)
     ready = rig.raft.ready()
@@ -243,7 +243,7 @@ def test_one_ready_at_a_time() -> None:
         rig.raft.advance(ready.number)
 
 
-def test_nothing_to_do_is_no_ready() -> None:
+def test_idle_leader_has_no_ready() -> None:
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO, THREE)
@@ -253,7 +253,7 @@ def test_nothing_to_do_is_no_ready() -> None:
     assert not raft.has_ready()
 
 
-def test_a_commit_alone_needs_no_fsync() -> None:
+def test_advancing_only_the_commit_index_needs_no_fsync() -> None:
     rig = Rig()
     rig.elect()
     rig.raft.step(AppendResponse(ONE, TWO, rig.raft.term, 1, LATE_US), LATE_US)
@@ -271,11 +271,11 @@ def test_every_flush_of_entries_carries_the_commit_index() -> None:
     assert ready.must_persist and ready.hard_state == HardState(rig.raft.term, ONE, 1)
 
 
-def test_a_transfer_given_up_before_timeout_now_keeps_the_lease() -> None:
+def test_transfer_that_expires_before_timeout_now_is_sent_keeps_the_lease() -> None:
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO)
-    raft.transfer(THREE, LATE_US)  # it has answered nothing yet
+    raft.transfer(THREE, LATE_US)  # Member 3 has not acknowledged any entry yet.
     with pytest.raises(ProposalDropped):
         raft.transfer(TWO, LATE_US)
     end_us = LATE_US + 1_000_000
@@ -287,7 +287,7 @@ def test_a_transfer_given_up_before_timeout_now_keeps_the_lease() -> None:
     raft.propose(b"x", end_us)
 
 
-def test_refused_memberships() -> None:
+def test_invalid_membership_changes_are_rejected() -> None:
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO)
@@ -297,7 +297,7 @@ def test_refused_memberships() -> None:
 
 
 def test_memory_is_bounded_while_the_disk_is_stuck() -> None:
-    """With a Ready outstanding, any number of messages leaves one acceptance and one heartbeat answer to send."""
+    """While a Ready is outstanding, a follower queues only one append response and one heartbeat response."""
     rig = Rig()
     raft = rig.raft
     raft.step(Append(ONE, TWO, 2, 0, 0, [entry(1, 2)], 0, 0), LATE_US)
@@ -312,8 +312,8 @@ def test_memory_is_bounded_while_the_disk_is_stuck() -> None:
     assert isinstance(answer, HeartbeatResponse) and answer.sent_us == 999
 
 
-def test_terms_are_searched_by_halving() -> None:
-    """Backing up over a long conflicting log costs a logarithm of reads."""
+def test_conflict_hint_is_found_by_binary_search() -> None:
+    """Finding the hint in a long conflicting log takes a logarithmic number of reads."""
     reads = 0
 
     class CountingLog(MemoryLog):
@@ -333,9 +333,9 @@ def test_terms_are_searched_by_halving() -> None:
     assert reads < 40
 
 
-def test_randomness_is_only_what_is_given() -> None:
-    """The same chance, the same story."""
-    stories = []
+def test_election_deadlines_depend_only_on_the_supplied_random_source() -> None:
+    """Two instances with equally seeded generators choose the same deadlines."""
+    runs = []
     for _ in range(2):
         rig_random = random.Random(5)
         raft = Raft(Options(ONE), MemoryLog(), HardState(), Config((ONE, TWO)), 0, 0, rig_random.randrange)
@@ -343,11 +343,11 @@ def test_randomness_is_only_what_is_given() -> None:
         for _ in range(5):
             deadlines.append(raft.deadline_us)
             raft.tick(raft.deadline_us)
-        stories.append(deadlines)
-    assert stories[0] == stories[1] and len(set(stories[0])) == 5
+        runs.append(deadlines)
+    assert runs[0] == runs[1] and len(set(runs[0])) == 5
 
 
-def test_a_majority_of_refusals_ends_a_candidacy() -> None:
+def test_candidate_steps_down_when_a_majority_rejects_it() -> None:
     rig = Rig(voters=FIVE, term=1)
     rig.raft.campaign(LATE_US)
     rig.run()
@@ -362,7 +362,7 @@ def test_a_majority_of_refusals_ends_a_candidacy() -> None:
     assert rig.raft.status().role is Role.FOLLOWER and rig.raft.term == 2
 
 
-def test_a_refusal_from_a_later_term_teaches_the_term() -> None:
+def test_pre_candidate_adopts_the_higher_term_of_a_rejection() -> None:
     rig = Rig()
     rig.raft.campaign(LATE_US)
     rig.run()
@@ -370,7 +370,7 @@ def test_a_refusal_from_a_later_term_teaches_the_term() -> None:
     assert (rig.raft.role, rig.raft.term) == (Role.FOLLOWER, 8)
 
 
-def test_a_group_that_slept_has_no_lease_before_a_new_round() -> None:
+def test_unquiesced_leader_has_no_lease_until_a_new_heartbeat_is_acknowledged() -> None:
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO, THREE)
@@ -380,40 +380,41 @@ def test_a_group_that_slept_has_no_lease_before_a_new_round() -> None:
     raft.unquiesce(LATE_US + 5)
     rig.run()
     assert not raft.status().quiesced
-    assert [message.sent_us for message in rig.took(Heartbeat)] == [LATE_US + 5] * 2
-    assert raft.lease_until_us == 0, "answers to what was sent before the sleep do not count"
+    assert [message.sent_us for message in rig.take_sent(Heartbeat)] == [LATE_US + 5] * 2
+    assert raft.lease_until_us == 0, "responses to messages sent before quiescing must not count"
     rig.step(HeartbeatResponse(ONE, TWO, raft.term, LATE_US, 0), LATE_US + 6)
     assert raft.lease_until_us == 0
     rig.step(HeartbeatResponse(ONE, TWO, raft.term, LATE_US + 5, 0), LATE_US + 6)
     assert raft.lease_until_us == LATE_US + 5 + 450_000
 
 
-def test_a_group_that_is_not_idle_does_not_sleep() -> None:
+def test_only_a_leader_with_a_fully_replicated_log_quiesces() -> None:
     rig = Rig()
     assert not rig.raft.quiesce()
     raft = rig.elect()
     rig.accept(TWO)
-    assert not raft.quiesce(), "member 3 does not hold everything"
+    assert not raft.quiesce(), "member 3 has not acknowledged the whole log"
     rig.accept(THREE)
     raft.propose(b"x", LATE_US)
     assert not raft.quiesce(), "an entry is not committed"
 
 
-def test_a_follower_that_got_a_snapshot_elsewhere_is_replicated_to_again() -> None:
-    """Its acceptance says so before the driver reports."""
+def test_replication_resumes_when_a_follower_catches_up_before_the_snapshot_report() -> None:
+    """The follower's append response ends the snapshot state, without waiting for `report_snapshot`."""
     rig = Rig(terms=(1, 1, 1), term=1)
     raft = rig.elect()
     rig.accept(TWO)
     rig.log.truncate(3)
     wanted = rig.step(AppendResponse(ONE, THREE, raft.term, 3, -1, True, 0, 0))
     assert [replica for ready in wanted for replica in ready.snapshots_wanted] == [THREE]
-    rig.step(AppendResponse(ONE, THREE, raft.term, 1, -1))  # older than what is held here: still not enough
+    # Index 1 is below the leader's truncation point, so the snapshot is still needed.
+    rig.step(AppendResponse(ONE, THREE, raft.term, 1, -1))
     assert [peer.state for peer in raft.status().peers] == ["replicate", "snapshot"]
     rig.sent.clear()
     rig.step(AppendResponse(ONE, THREE, raft.term, 3, -1))
     assert [peer.state for peer in raft.status().peers] == ["replicate", "replicate"]
-    assert [append.prev_index for append in rig.took(Append)] == [3]
-    raft.report_snapshot(THREE, True, 3)  # late, and of no effect
+    assert [append.prev_index for append in rig.take_sent(Append)] == [3]
+    raft.report_snapshot(THREE, True, 3)  # The late report has no effect.
     assert [peer.match for peer in raft.status().peers] == [4, 3]
 
 
@@ -423,7 +424,7 @@ def test_an_unknown_message_is_malformed() -> None:
     assert rig.raft.status().malformed_count == 1
 
 
-def test_a_silent_peer_does_not_bring_heartbeats_forward() -> None:
+def test_unresponsive_peer_does_not_cause_extra_heartbeats() -> None:
     """Under load appends carry the commit index; one peer that is down must not cost a heartbeat every 10 ms."""
     rig = Rig()
     raft = rig.elect()
@@ -438,15 +439,15 @@ def test_a_silent_peer_does_not_bring_heartbeats_forward() -> None:
         assert raft.deadline_us == now_us + 10_000
 
 
-def test_a_busy_leader_is_not_a_dead_one() -> None:
-    """Its silence is excused while its node has been reachable for longer, and for two seconds at most."""
+def test_follower_delays_its_election_while_the_silent_leaders_node_is_reachable() -> None:
+    """The delay lasts two seconds at most, and requires that the node was reachable throughout the silence."""
 
     def follower() -> Rig:
         rig = Rig(terms=(1,), term=1)
         rig.step(Heartbeat(ONE, TWO, 1, 1, 0, 0))
         return rig
 
-    def stands_after(rig: Rig, silence_us: int, reachable_us: int) -> bool:
+    def campaigns_after(rig: Rig, silence_us: int, reachable_us: int) -> bool:
         for passed_us in range(0, silence_us + 1, 50_000):
             now_us = LATE_US + passed_us
             for silent in rig.raft.silent(now_us):
@@ -455,13 +456,14 @@ def test_a_busy_leader_is_not_a_dead_one() -> None:
         return rig.raft.role is Role.PRE_CANDIDATE
 
     long_us = 60_000_000
-    assert stands_after(follower(), 1_000_000, 0)
-    assert stands_after(follower(), 1_000_000, 300_000)  # it came back after it was heard: it leads no more
-    assert not stands_after(follower(), 1_900_000, long_us)
-    assert stands_after(follower(), 3_000_000, long_us)
+    assert campaigns_after(follower(), 1_000_000, 0)
+    # The leader's node reconnected after its last message, so it is presumed to have lost leadership.
+    assert campaigns_after(follower(), 1_000_000, 300_000)
+    assert not campaigns_after(follower(), 1_900_000, long_us)
+    assert campaigns_after(follower(), 3_000_000, long_us)
 
 
-def test_a_leader_stays_while_its_peers_are_busy() -> None:
+def test_leader_delays_stepping_down_while_its_silent_peers_are_reachable() -> None:
     def leads_after(silence_us: int, reachable_us: int) -> bool:
         rig = Rig()
         rig.elect()
@@ -473,7 +475,7 @@ def test_a_leader_stays_while_its_peers_are_busy() -> None:
             rig.raft.tick(now_us)
             rig.run()
         if rig.raft.role is Role.LEADER:
-            assert rig.raft.lease_until_us < now_us  # an excuse is no acknowledgement (L3)
+            assert rig.raft.lease_until_us < now_us  # Reachability alone does not extend the lease (L3).
         return rig.raft.role is Role.LEADER
 
     assert not leads_after(1_500_000, 0)

@@ -34,9 +34,6 @@ from txndb.raft import (
     VoteResponse,
 )
 
-"""Long after every timeout."""
-
-
 # -- §5.1 ------------------------------------------------------------------------------------------------------------
 
 
@@ -55,15 +52,15 @@ def test_a_larger_term_is_adopted(role: Role) -> None:
     assert rig.hard_state.term == 7
 
 
-def test_a_stale_request_is_rejected() -> None:
+def test_request_with_a_stale_term_is_rejected() -> None:
     """If a server receives a request with a stale term number, it rejects the request. Reference: paper §5.1."""
     rig = Rig(terms=(1, 2), term=5)
     rig.step(Append(ONE, TWO, 4, 2, 2, [entry(3, 4)], 2, 0))
     assert rig.raft.last_index == 2 and rig.raft.commit == 0
-    (answer,) = rig.took(HeartbeatResponse)
+    (answer,) = rig.take_sent(HeartbeatResponse)
     assert answer.term == 5
     rig.step(Vote(ONE, TWO, 4, 9, 9))
-    assert [vote.granted for vote in rig.took(VoteResponse)] == [False]
+    assert [vote.granted for vote in rig.take_sent(VoteResponse)] == [False]
 
 
 # -- §5.2 ------------------------------------------------------------------------------------------------------------
@@ -74,7 +71,7 @@ def test_servers_start_as_followers() -> None:
     assert Rig().raft.role is Role.FOLLOWER
 
 
-def test_a_follower_stands_after_an_election_timeout() -> None:
+def test_follower_campaigns_after_an_election_timeout() -> None:
     """If a follower receives no communication over the election timeout, it begins an election. Reference: §5.2."""
     rig = Rig()
     deadline_us = rig.raft.deadline_us
@@ -83,7 +80,7 @@ def test_a_follower_stands_after_an_election_timeout() -> None:
     assert rig.raft.role is Role.FOLLOWER
     rig.raft.tick(deadline_us)
     rig.run()
-    assert {message.to for message in rig.took(PreVote)} == {TWO, THREE}
+    assert {message.to for message in rig.take_sent(PreVote)} == {TWO, THREE}
 
 
 def test_election_timeouts_are_random() -> None:
@@ -101,7 +98,7 @@ def test_election_timeouts_are_random() -> None:
     assert deadlines[0] == options.election_min_us and deadlines[-1] == options.election_max_us - 1
 
 
-def test_an_election_begins_a_term_and_votes_for_itself() -> None:
+def test_candidate_increments_its_term_and_votes_for_itself() -> None:
     """To begin an election, a follower increments its current term and transitions to candidate state. It then votes
     for itself and issues RequestVote RPCs in parallel. Reference: paper §5.2."""
     rig = Rig(terms=(1, 1), term=3)
@@ -109,7 +106,7 @@ def test_an_election_begins_a_term_and_votes_for_itself() -> None:
     rig.run()
     rig.step(PreVoteResponse(ONE, TWO, 4, True))
     assert rig.raft.role is Role.CANDIDATE and rig.hard_state == HardState(4, ONE, 0)
-    votes = rig.took(Vote)
+    votes = rig.take_sent(Vote)
     assert [(v.to, v.term, v.last_index, v.last_term) for v in votes] == [(TWO, 4, 2, 1), (THREE, 4, 2, 1)]
 
 
@@ -120,12 +117,12 @@ def test_a_majority_of_votes_wins(granted: int, wins: bool) -> None:
     rig.step(TimeoutNow(ONE, TWO, 1))
     for voter in FIVE[1 : 1 + granted]:
         rig.step(VoteResponse(ONE, voter, 2, True))
-        rig.step(VoteResponse(ONE, voter, 2, True))  # twice the same vote counts once
+        rig.step(VoteResponse(ONE, voter, 2, True))  # A duplicate vote counts once.
     assert (rig.raft.role is Role.LEADER) is wins
 
 
-def test_votes_of_strangers_do_not_count() -> None:
-    """A majority of the servers in the configuration. Reference: dissertation §4.1."""
+def test_votes_from_outside_the_configuration_do_not_count() -> None:
+    """A candidate needs a majority of the servers in its configuration. Reference: dissertation §4.1."""
     rig = Rig(voters=FIVE)
     rig.step(TimeoutNow(ONE, TWO, 1))
     for stranger in range(10, 14):
@@ -133,17 +130,17 @@ def test_votes_of_strangers_do_not_count() -> None:
     assert rig.raft.role is Role.CANDIDATE
 
 
-def test_one_vote_a_term_first_come_first_served() -> None:
+def test_server_votes_only_for_the_first_candidate_of_a_term() -> None:
     """Each server will vote for at most one candidate in a given term. Reference: paper §5.2."""
     rig = Rig()
     rig.step(Vote(ONE, TWO, 2, 0, 0))
     rig.step(Vote(ONE, THREE, 2, 0, 0))
     rig.step(Vote(ONE, TWO, 2, 0, 0))
-    answers = [(answer.to, answer.granted) for answer in rig.took(VoteResponse)]
+    answers = [(answer.to, answer.granted) for answer in rig.take_sent(VoteResponse)]
     assert answers == [(TWO, True), (THREE, False), (TWO, True)]
 
 
-def test_a_vote_is_persistent() -> None:
+def test_vote_is_persisted_before_the_response() -> None:
     """votedFor is updated on stable storage before responding to RPCs. Reference: paper figure 2."""
     rig = Rig()
     rig.raft.step(Vote(ONE, TWO, 2, 0, 0), LATE_US)
@@ -152,7 +149,7 @@ def test_a_vote_is_persistent() -> None:
     assert [type(message) for message in ready.messages] == [VoteResponse]
     again = Rig(term=2, vote=TWO)
     again.step(Vote(ONE, THREE, 2, 0, 0))
-    assert [answer.granted for answer in again.took(VoteResponse)] == [False]
+    assert [answer.granted for answer in again.take_sent(VoteResponse)] == [False]
 
 
 def test_a_candidate_follows_a_leader_of_its_term() -> None:
@@ -170,13 +167,13 @@ def test_a_leader_sends_heartbeats() -> None:
     raft = rig.elect()
     rig.accept(TWO, THREE)
     rig.sent.clear()
-    raft.tick(raft.deadline_us)  # the commit notice
+    raft.tick(raft.deadline_us)  # This tick announces the new commit index.
     rig.run()
     rig.sent.clear()
     assert raft.deadline_us == LATE_US + 100_000
     raft.tick(raft.deadline_us)
     rig.run()
-    assert {message.to for message in rig.took(Heartbeat)} == {TWO, THREE}
+    assert {message.to for message in rig.take_sent(Heartbeat)} == {TWO, THREE}
 
 
 # -- §5.3 ------------------------------------------------------------------------------------------------------------
@@ -191,7 +188,7 @@ def test_a_leader_appends_and_replicates_in_parallel() -> None:
     rig.sent.clear()
     assert raft.propose(b"command", LATE_US) == 2
     rig.run()
-    appends = rig.took(Append)
+    appends = rig.take_sent(Append)
     assert [(a.to, a.prev_index, a.prev_term, a.entries) for a in appends] == [
         (TWO, 1, 1, [Entry(2, 1, 0, b"command")]),
         (THREE, 1, 1, [Entry(2, 1, 0, b"command")]),
@@ -199,7 +196,7 @@ def test_a_leader_appends_and_replicates_in_parallel() -> None:
 
 
 def test_a_follower_refuses_proposals() -> None:
-    """Only the leader services requests; a follower names it. Reference: paper §5.1 and §8."""
+    """Only the leader accepts requests. A follower's error names the leader. Reference: paper §5.1 and §8."""
     rig = Rig()
     rig.step(Append(ONE, TWO, 2, 0, 0, [], 0, 0))
     with pytest.raises(NotLeader) as caught:
@@ -218,7 +215,7 @@ def test_an_entry_on_a_majority_is_committed(answers: int, committed: bool) -> N
 
 
 def test_commit_covers_all_preceding_entries() -> None:
-    """This also commits all preceding entries in the leader's log, including entries created by previous leaders.
+    """Committing an entry commits all preceding entries in the leader's log, including those from previous leaders.
     Reference: paper §5.3."""
     rig = Rig(terms=(1, 1, 2), term=2)
     rig.elect()
@@ -226,7 +223,7 @@ def test_commit_covers_all_preceding_entries() -> None:
     assert [e.index for e in rig.applied] == [1, 2, 3, 4]
 
 
-def test_a_follower_applies_what_it_learns_is_committed() -> None:
+def test_follower_applies_entries_once_it_learns_they_are_committed() -> None:
     """Once a follower learns that a log entry is committed, it applies the entry (in log order). Reference: §5.3."""
     rig = Rig()
     rig.step(Append(ONE, TWO, 2, 0, 0, [entry(1, 2), entry(2, 2)], 0, 0))
@@ -241,12 +238,14 @@ def test_a_follower_applies_what_it_learns_is_committed() -> None:
     ("prev_index", "prev_term", "accepted"),
     [(2, 2, True), (0, 0, True), (2, 3, False), (3, 3, False), (9, 3, False)],
 )
-def test_the_consistency_check(prev_index: int, prev_term: int, accepted: bool) -> None:
+def test_append_is_rejected_unless_the_previous_entry_matches(
+    prev_index: int, prev_term: int, accepted: bool
+) -> None:
     """If the follower does not find an entry in its log with the same index and term, it refuses the new entries.
     Reference: paper §5.3."""
     rig = Rig(terms=(1, 2), term=3)
     rig.step(Append(ONE, TWO, 3, prev_index, prev_term, [], 0, 5))
-    (answer,) = rig.took(AppendResponse)
+    (answer,) = rig.take_sent(AppendResponse)
     assert (answer.rejected, answer.index, answer.sent_us) == (not accepted, prev_index, 5)
 
 
@@ -268,14 +267,14 @@ def test_conflicting_entries_are_overwritten(
     rig = Rig(terms=(1, 2), term=4)
     rig.step(Append(ONE, TWO, 4, *prev, [entry(i, t) for i, t in sent], 0, 0))
     assert [e.term for e in rig.log.items] == expected
-    (answer,) = rig.took(AppendResponse)
+    (answer,) = rig.take_sent(AppendResponse)
     assert not answer.rejected and answer.index == sent[-1][0]
 
 
 @pytest.mark.parametrize(
     "terms", [(1, 1, 1, 4, 4, 5, 5, 6, 6), (1, 1, 1, 4), (1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3)]
 )
-def test_a_leader_brings_a_follower_in_line(terms: tuple[int, ...]) -> None:
+def test_leader_repairs_a_divergent_follower_log(terms: tuple[int, ...]) -> None:
     """The leader finds the latest log entry where the two logs agree and sends all entries after that point; after a
     rejection it steps back a whole term at a time. Reference: paper §5.3 and figure 7."""
     leader_terms = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
@@ -285,10 +284,10 @@ def test_a_leader_brings_a_follower_in_line(terms: tuple[int, ...]) -> None:
     rounds = 0
     while leader.log.items != follower.log.items:
         rounds += 1
-        assert rounds <= 4, "one rejection a term at most"
-        for append in [a for a in leader.took(Append) if a.to == TWO]:
+        assert rounds <= 4, "expected at most one rejection per term"
+        for append in [a for a in leader.take_sent(Append) if a.to == TWO]:
             follower.step(append)
-        for answer in follower.took(AppendResponse):
+        for answer in follower.take_sent(AppendResponse):
             leader.step(answer)
     assert [e.term for e in follower.log.items] == [*leader_terms, 8]
 
@@ -300,12 +299,14 @@ def test_a_leader_brings_a_follower_in_line(terms: tuple[int, ...]) -> None:
     ("last_index", "last_term", "granted"),
     [(2, 2, True), (3, 2, True), (1, 3, True), (1, 2, False), (5, 1, False)],
 )
-def test_the_voter_denies_a_less_complete_log(last_index: int, last_term: int, granted: bool) -> None:
+def test_voter_rejects_a_candidate_with_a_less_up_to_date_log(
+    last_index: int, last_term: int, granted: bool
+) -> None:
     """The voter denies its vote if its own log is more up-to-date than that of the candidate. Reference: §5.4.1."""
     for kind, answer_kind in ((Vote, VoteResponse), (PreVote, PreVoteResponse)):
         rig = Rig(terms=(1, 2), term=3)
         rig.step(kind(ONE, TWO, 4, last_index, last_term))
-        assert [answer.granted for answer in rig.took(answer_kind)] == [granted]  # type: ignore[attr-defined]
+        assert [answer.granted for answer in rig.take_sent(answer_kind)] == [granted]  # type: ignore[attr-defined]
 
 
 def test_only_own_term_entries_are_committed_by_counting() -> None:
@@ -325,7 +326,7 @@ def test_a_leader_starts_its_term_with_a_no_op() -> None:
     assert rig.log.items[-1] == Entry(2, raft.term, 0, b"")
 
 
-def test_appends_may_repeat() -> None:
+def test_repeated_appends_are_idempotent() -> None:
     """Raft RPCs are idempotent. Reference: paper §5.5."""
     rig = Rig()
     append = Append(ONE, TWO, 2, 0, 0, [entry(1, 2), entry(2, 2)], 1, 0)
@@ -339,7 +340,7 @@ def test_appends_may_repeat() -> None:
 # -- persistence: rule P1 -----------------------------------------------------------------------------------------
 
 
-def test_a_leader_counts_itself_only_when_durable() -> None:
+def test_leader_counts_toward_the_quorum_only_after_persisting_the_entry() -> None:
     """The leader may even commit an entry before it has been written to its own disk, if a majority of followers have;
     it counts itself only once it has. Reference: dissertation §10.2.1."""
     rig = Rig(voters=FIVE)
@@ -349,13 +350,13 @@ def test_a_leader_counts_itself_only_when_durable() -> None:
     ready = raft.ready()
     for voter in FIVE[1:3]:
         raft.step(AppendResponse(ONE, voter, raft.term, 2, LATE_US), LATE_US)
-    assert raft.commit == 1, "two of five, and the own disk is at work"
+    assert raft.commit == 1, "only two of five members have persisted the entry"
     raft.advance(ready.number)
     assert raft.commit == 2
 
 
-def test_what_is_replaced_while_the_disk_works_is_not_durable() -> None:
-    """A Ready's completion names what it persisted, not an index. Reference: rule P1."""
+def test_entry_overwritten_during_a_disk_write_is_not_marked_stable() -> None:
+    """Completing a Ready marks only its own entries as stable, not later ones at the same index. Reference: rule P1."""
     rig = Rig()
     rig.raft.step(Append(ONE, TWO, 2, 0, 0, [entry(1, 2), entry(2, 2)], 0, 0), LATE_US)
     ready = rig.raft.ready()
@@ -366,8 +367,8 @@ def test_what_is_replaced_while_the_disk_works_is_not_durable() -> None:
     assert rig.raft.stable == 2 and [e.term for e in rig.log.items] == [2, 3]
 
 
-def test_an_answer_waits_for_the_disk() -> None:
-    """An answer is in no Ready before the one that persists what it answers for. Reference: rule P1."""
+def test_append_response_waits_until_its_entries_are_persisted() -> None:
+    """A response is never in an earlier Ready than the entries that it acknowledges. Reference: rule P1."""
     rig = Rig()
     rig.raft.step(Append(ONE, TWO, 2, 0, 0, [entry(1, 2)], 0, 1), LATE_US)
     first = rig.raft.ready()
@@ -389,22 +390,24 @@ def test_votes_are_refused_within_the_minimum_election_timeout() -> None:
     rig = Rig()
     rig.step(Heartbeat(ONE, TWO, 2, 0, 0, 0), LATE_US)
     rig.step(Vote(ONE, THREE, 9, 9, 9), LATE_US + 499_999)
-    assert rig.raft.term == 2 and rig.took(VoteResponse) == []
+    assert rig.raft.term == 2 and rig.take_sent(VoteResponse) == []
     rig.step(Vote(ONE, THREE, 9, 9, 9), LATE_US + 500_000)
-    assert [answer.granted for answer in rig.took(VoteResponse)] == [True]
+    assert [answer.granted for answer in rig.take_sent(VoteResponse)] == [True]
 
 
-def test_a_restarted_voter_waits() -> None:
+def test_restarted_voter_waits_an_election_timeout_before_voting() -> None:
     """A restarted voter waits one election timeout before it votes. Reference: rule L3."""
     rig = Rig(term=1)
     rig.step(Vote(ONE, TWO, 2, 0, 0), 499_999)
-    assert rig.took(VoteResponse) == []
+    assert rig.take_sent(VoteResponse) == []
     rig.step(Vote(ONE, TWO, 2, 0, 0), 500_000)
-    assert [answer.granted for answer in rig.took(VoteResponse)] == [True]
+    assert [answer.granted for answer in rig.take_sent(VoteResponse)] == [True]
 
 
-def test_a_newborn_voter_does_not_wait() -> None:
-    """It has acknowledged nobody, so there is no lease to respect: the right half of a split elects at once."""
+def test_newly_created_replica_votes_immediately() -> None:
+    """A new replica has acknowledged no leader, so no lease depends on it. After a split, the right-hand range can
+    therefore elect a leader at once.
+    """
     log = MemoryLog()
     log.reset(10, 5)
     raft = Raft(
@@ -422,28 +425,28 @@ def test_a_newborn_voter_does_not_wait() -> None:
     assert isinstance(answer, VoteResponse) and answer.granted
 
 
-def test_a_transferred_election_is_not_refused() -> None:
+def test_vote_for_a_leadership_transfer_is_granted_despite_a_live_leader() -> None:
     """A special flag in RequestVote tells that the election is permitted to disrupt a leader. Reference: dissertation
     §4.2.3, §3.10."""
     rig = Rig()
     rig.step(Heartbeat(ONE, TWO, 2, 0, 0, 0))
     rig.step(Vote(ONE, THREE, 3, 0, 0, True))
-    assert [answer.granted for answer in rig.took(VoteResponse)] == [True]
+    assert [answer.granted for answer in rig.take_sent(VoteResponse)] == [True]
 
 
-def test_a_leader_in_transfer_stops_proposals() -> None:
+def test_leader_drops_proposals_during_a_transfer() -> None:
     """The prior leader stops accepting new client requests. Reference: dissertation §3.10, step 1."""
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO, THREE)
     raft.transfer(TWO, LATE_US)
     rig.run()
-    assert [message.to for message in rig.took(TimeoutNow)] == [TWO]
+    assert [message.to for message in rig.take_sent(TimeoutNow)] == [TWO]
     with pytest.raises(ProposalDropped):
         raft.propose(b"x", LATE_US)
 
 
-def test_a_configuration_is_in_force_when_it_is_in_the_log() -> None:
+def test_configuration_takes_effect_when_appended_and_reverts_when_overwritten() -> None:
     """The new configuration takes effect on each server as soon as it is added to that server's log; when it is removed
     from there, the server falls back. Reference: dissertation §4.1."""
     rig = Rig()
@@ -454,7 +457,7 @@ def test_a_configuration_is_in_force_when_it_is_in_the_log() -> None:
     assert rig.raft.config == Config((ONE, TWO, THREE))
 
 
-def test_no_configuration_before_the_terms_first_commit() -> None:
+def test_config_change_is_dropped_until_the_leader_commits_in_its_term() -> None:
     """A leader may not append a new configuration entry until it has committed an entry from its current term.
     Reference: the correction of dissertation §4.1 (Ongaro, raft-dev, 2015)."""
     rig = Rig()
@@ -465,7 +468,7 @@ def test_no_configuration_before_the_terms_first_commit() -> None:
     assert raft.propose_config(Config((ONE, TWO)), LATE_US) == 2
 
 
-def test_a_removed_voter_stands_until_its_removal_is_committed() -> None:
+def test_removed_voter_campaigns_until_its_removal_is_committed() -> None:
     """A server that is not part of its own latest configuration should still start new elections, as it might still be
     needed until the entry is committed. It does not count its own vote. Reference: dissertation §4.2.2, figure 4.6."""
     rig = Rig(voters=(ONE, TWO))
@@ -486,7 +489,7 @@ def test_a_removed_voter_stands_until_its_removal_is_committed() -> None:
 
 
 def joint_rig() -> Rig:
-    """A leader of 1, 2, 3 that has just proposed to go to 1, 4, 5."""
+    """Return a leader that has just proposed a joint change from voters 1, 2, 3 to voters 1, 4, 5."""
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO)
@@ -500,28 +503,29 @@ def joint_rig() -> Rig:
     return rig
 
 
-def test_a_learner_gets_the_log_and_does_not_count() -> None:
-    """A new server catches up first, outside of every majority. Reference: dissertation §4.2.1."""
+def test_learner_receives_entries_but_does_not_count_toward_the_quorum() -> None:
+    """A new server first catches up as a non-voting member. Reference: dissertation §4.2.1."""
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO)
     index = raft.propose_config(Config(FIVE[:3], (), FIVE[3:]), LATE_US)
     rig.run()
-    assert {append.to for append in rig.took(Append)} >= set(FIVE[3:])
+    assert {append.to for append in rig.take_sent(Append)} >= set(FIVE[3:])
     for learner in FIVE[3:]:
         rig.accept(learner)
     assert raft.commit < index
 
 
-def test_both_halves_get_the_log() -> None:
-    """While joint, entries go to the servers of either configuration. Reference: dissertation §4.3."""
-    assert {append.to for append in joint_rig().took(Append)} == set(FIVE[1:])
+def test_joint_config_replicates_to_old_and_new_voters() -> None:
+    """During joint consensus, entries go to the servers of both configurations. Reference: dissertation §4.3."""
+    assert {append.to for append in joint_rig().take_sent(Append)} == set(FIVE[1:])
 
 
 @pytest.mark.parametrize(("half", "other"), [(FIVE[1:3], FIVE[3]), (FIVE[3:], TWO)])
-def test_a_joint_commit_takes_both_majorities(half, other) -> None:
-    """Neither configuration decides alone, and the new one follows only the committed joint one.
-    Reference: dissertation §4.3."""
+def test_joint_config_needs_both_majorities_to_commit(half, other) -> None:
+    """Neither the old nor the new voters can commit alone. The final configuration is appended only after the joint
+    one commits. Reference: dissertation §4.3.
+    """
     rig = joint_rig()
     index = rig.raft.last_index
     for voter in half:
@@ -532,8 +536,8 @@ def test_a_joint_commit_takes_both_majorities(half, other) -> None:
 
 
 @pytest.mark.parametrize("half", [FIVE[1:3], FIVE[3:]])
-def test_one_half_neither_keeps_a_leader_nor_elects_one(half) -> None:
-    """Lease, check-quorum, pre-votes and votes take both majorities too. Reference: dissertation §4.3."""
+def test_joint_config_needs_both_majorities_to_keep_or_elect_a_leader(half) -> None:
+    """Leases, check-quorum, pre-votes and votes each need both majorities. Reference: dissertation §4.3."""
     rig, later = joint_rig(), LATE_US + 2_000_000
     raft = rig.raft
     for voter in half:
@@ -553,7 +557,7 @@ def test_one_half_neither_keeps_a_leader_nor_elects_one(half) -> None:
 # -- §7 --------------------------------------------------------------------------------------------------------------
 
 
-def test_a_snapshot_replaces_a_log_that_lacks_its_end() -> None:
+def test_snapshot_beyond_the_last_index_replaces_the_log() -> None:
     """The snapshot will contain information not already in the recipient's log: the follower discards its entire log.
     Reference: paper §7."""
     rig = Rig(terms=(1, 1), term=3)
@@ -568,7 +572,7 @@ def test_a_snapshot_replaces_a_log_that_lacks_its_end() -> None:
     assert [(m.index, m.rejected) for m in ready.messages if isinstance(m, AppendResponse)] == [(5, False)]
 
 
-def test_a_snapshot_of_a_prefix_keeps_what_follows() -> None:
+def test_snapshot_of_a_log_prefix_keeps_the_later_entries() -> None:
     """If the snapshot describes a prefix of the log, entries following the snapshot are still valid and must be
     retained. Reference: paper §7."""
     rig = Rig(terms=(1, 1, 2), term=2)
@@ -586,8 +590,8 @@ def test_pre_vote_changes_no_term() -> None:
     rig = Rig(term=4)
     rig.raft.campaign(LATE_US)
     rig.run()
-    assert rig.raft.term == 4 and [message.term for message in rig.took(PreVote)] == [5, 5]
+    assert rig.raft.term == 4 and [message.term for message in rig.take_sent(PreVote)] == [5, 5]
     other = Rig(term=4)
     other.step(PreVote(ONE, TWO, 9, 0, 0))
     assert other.raft.term == 4 and other.hard_state.vote == 0
-    assert [(a.term, a.granted) for a in other.took(PreVoteResponse)] == [(9, True)]
+    assert [(a.term, a.granted) for a in other.take_sent(PreVoteResponse)] == [(9, True)]

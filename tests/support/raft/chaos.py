@@ -1,15 +1,16 @@
-"""A seeded storm around one Raft group, and what must hold through it.
+"""Seeded fault injection for one Raft group, with checks of Raft's safety properties.
 
-Messages are lost, doubled, delayed out of order and cut off one way; disks take their time; members crash and lose what
-was not persisted; logs are compacted, leadership moves, voters come and go, groups fall asleep. One seed, one story.
+Messages are dropped, duplicated, reordered and blocked in one direction. Disks are slow, and members crash and lose
+their unpersisted state. Logs are compacted, leadership is transferred, voters change and the group quiesces. The seed
+determines the whole run.
 
-Checked after every event, by the figure 3 of the Raft paper:
-1. Election safety: at most one leader a term.
+These properties are checked after every event (see figure 3 of the Raft paper):
+1. Election safety: at most one leader per term.
 2. Leader completeness: a leader's log holds every entry applied anywhere in an earlier term.
-3. State machine safety: one entry per index, whoever applies it – with log matching of all logs at the end.
+3. State machine safety: all members apply the same entry at an index. Log matching is checked at the end.
 4. Linearizable reads: while its lease lasts, a leaseholder has committed every write acknowledged before.
 5. Leases: one holder at a time, though clocks run at different rates.
-After the storm everything is healed and a write must come through, and all members end alike.
+At the end all faults are healed. A write must then commit, and all voters must reach the same state.
 """
 
 from __future__ import annotations
@@ -29,34 +30,34 @@ class Violation(AssertionError):
 
 
 class ChaosCluster(Cluster):
-    """A cluster that keeps the history needed to judge it."""
+    """A cluster that injects random faults and records the history that the safety checks need."""
 
-    def __init__(self, seed: int, size: int, turmoil: bool) -> None:
-        self.turmoil = turmoil
-        self.loss = 0.2 if turmoil else 0.05
-        self.late = 0.2 if turmoil else 0.03
+    def __init__(self, seed: int, size: int, stress_elections: bool) -> None:
+        self.stress_elections = stress_elections
+        self.loss = 0.2 if stress_elections else 0.05
+        self.late = 0.2 if stress_elections else 0.03
         self.rng = random.Random(seed)
         self.size = size
         self.term_leaders: dict[int, int] = {}
         self.applied: dict[int, Entry] = {}
-        """index -> the entry that was applied there first."""
+        """The first entry that any member applied at each index."""
         self.acknowledged_index = 0
-        """The highest index whose write a client was told of."""
+        """The highest index of a write that was acknowledged to a client."""
         self.leases_checked = 0
         self.counter = 0
         self.due: list[tuple[int, int, Message]] = []
         self.clocks = {
             number: (self.rng.randint(950, 1050), self.rng.randrange(10**9)) for number in range(1, size + 1)
         }
-        """Each member's clock: its rate in per mille, its offset. Rates differ by what `lease_drift_percent` covers."""
+        """The rate (per mille) and offset of each member's clock. The rates stay within `lease_drift_percent`."""
         super().__init__(
             range(1, size + 1),
             lambda replica: Options(
                 replica,
-                append_bytes_max=1 if turmoil else 40,
-                inflight_appends_max=1 if turmoil else 4,
+                append_bytes_max=1 if stress_elections else 40,
+                inflight_appends_max=1 if stress_elections else 4,
                 inflight_bytes_max=60,
-                election_max_us=520_000 if turmoil else 1_000_000,
+                election_max_us=520_000 if stress_elections else 1_000_000,
                 gather_us=50_000 * (seed % 2),
                 bulk_us=40_000 * (seed % 3),
             ),
@@ -68,7 +69,7 @@ class ChaosCluster(Cluster):
         return self.now_us * rate // 1000 + offset_us
 
     def due_us(self, member: Member) -> int:
-        """When the member's deadline comes, by the time of the storm."""
+        """Return the member's next deadline, converted from its own clock to the cluster's time."""
         rate, offset_us = self.clocks[member.id]
         return (member.up.deadline_us - offset_us) * 1000 // rate + 1
 
@@ -91,16 +92,16 @@ class ChaosCluster(Cluster):
         else:
             self.send_snapshot(leader, replica)
 
-    # -- the judge ---------------------------------------------------------------------------------------------------
+    # -- safety checks -----------------------------------------------------------------------------------------------
 
     def on_applied(self, member: Member, entry: Entry) -> None:
         first = self.applied.setdefault(entry.index, entry)
         if first != entry:
-            raise Violation(f"member {member.id} applied {entry}, another one {first}")
+            raise Violation(f"member {member.id} applied {entry}, but another member applied {first}")
         if member.raft is not None and member.raft.role is Role.LEADER:
             self.acknowledged_index = max(self.acknowledged_index, entry.index)
 
-    def judge(self) -> None:
+    def check_leaders_and_leases(self) -> None:
         holders = 0
         for member in self.leaders():
             raft = member.up
@@ -111,13 +112,14 @@ class ChaosCluster(Cluster):
                 self.leases_checked += 1
                 holders += 1
                 if holders > 1:
-                    raise Violation(f"member {member.id} and another one hold leases")
+                    raise Violation(f"member {member.id} and another member hold the lease at the same time")
                 if raft.commit < self.acknowledged_index:
                     raise Violation(
-                        f"leaseholder {member.id} is at {raft.commit}, {self.acknowledged_index} was acknowledged"
+                        f"leaseholder {member.id} has commit index {raft.commit}, "
+                        f"but index {self.acknowledged_index} was acknowledged"
                     )
 
-    def judge_new_leader(self, member: Member) -> None:
+    def check_leader_completeness(self, member: Member) -> None:
         raft = member.up
         log = member.log
         for index, entry in self.applied.items():
@@ -126,7 +128,7 @@ class ChaosCluster(Cluster):
             if raft.last_index < index or raft._term_at(index) != entry.term:
                 raise Violation(f"leader {member.id} of term {raft.term} lacks the committed {entry}")
 
-    def judge_logs(self) -> None:
+    def check_log_matching(self) -> None:
         """Log matching: where two logs agree on a term at an index, they agree on everything before it."""
         logs = [m.log for m in self.members.values()]
         for one in logs:
@@ -140,7 +142,7 @@ class ChaosCluster(Cluster):
                         raise Violation(f"logs differ at {index} and agree after it")
                     agreed = agreed or same
 
-    # -- the storm ---------------------------------------------------------------------------------------------------
+    # -- fault injection ---------------------------------------------------------------------------------------------
 
     def next_event_us(self) -> int:
         times = [at for at, _, _ in self.due]
@@ -148,21 +150,21 @@ class ChaosCluster(Cluster):
         return min(times, default=self.now_us + 1000)
 
     def step_time(self) -> None:
-        """Go to the next instant at which something is due, and do it."""
-        stride_us = 10_000 if self.turmoil else 0
+        """Advance the time to the next message or deadline, and process everything that is due."""
+        stride_us = 10_000 if self.stress_elections else 0
         self.now_us = max(self.now_us + stride_us, min(self.next_event_us(), self.now_us + 20_000))
-        ripe = sorted(item for item in self.due if item[0] <= self.now_us)
-        if ripe:
+        arrived = sorted(item for item in self.due if item[0] <= self.now_us)
+        if arrived:
             self.due = [item for item in self.due if item[0] > self.now_us]
-            for _, _, message in ripe:
-                self.hand_over(message)
+            for _, _, message in arrived:
+                self.deliver_and_check(message)
         for member in list(self.members.values()):
             if member.raft is not None and member.raft.deadline_us <= member.now_us:
                 member.raft.tick(member.now_us)
                 member.raft.validate()
         self.work_disks()
 
-    def hand_over(self, message: Message) -> None:
+    def deliver_and_check(self, message: Message) -> None:
         member = self.members.get(message.to)
         if member is None or member.raft is None or (message.sender, message.to) in self.cut:
             return
@@ -170,20 +172,20 @@ class ChaosCluster(Cluster):
         member.raft.step(message, member.now_us)
         member.raft.validate()
         if member.raft.role is Role.LEADER and not was_leader:
-            self.judge_new_leader(member)
-        self.judge()
+            self.check_leader_completeness(member)
+        self.check_leaders_and_leases()
 
     def work_disks(self, slow: float = 0.3) -> None:
-        """Begin and finish Readies; a slow disk keeps one outstanding while other inputs come."""
+        """Process each member's Readies. With probability `slow`, a Ready stays outstanding until a later step."""
         for member in list(self.members.values()):
             if member.raft is None:
                 continue
             while member.take() is not None and self.rng.random() >= slow:
                 member.finish()
-            self.judge()
+            self.check_leaders_and_leases()
 
-    def disturb(self) -> None:
-        """One random misfortune or request."""
+    def run_random_action(self) -> None:
+        """Inject one random fault or make one random request."""
         rng = self.rng
         members = list(self.members.values())
         member = rng.choice(members)
@@ -193,11 +195,11 @@ class ChaosCluster(Cluster):
                 self.crash_or_restart,
                 self.cut_or_heal,
                 self.maintain,
-                self.change,
+                self.change_membership,
                 self.power_cycle,
-                self.depose,
+                self.transfer_leadership,
             ),
-            (8, 0, 1, 0, 0, 8, 4) if self.turmoil else (10, 2, 2, 2, 1, 0, 0),
+            (8, 0, 1, 0, 0, 8, 4) if self.stress_elections else (10, 2, 2, 2, 1, 0, 0),
         )[0]
         action(member)
 
@@ -217,7 +219,7 @@ class ChaosCluster(Cluster):
             member.crash()
         member.restart()
 
-    def depose(self, member: Member) -> None:
+    def transfer_leadership(self, member: Member) -> None:
         for leader in self.leaders():
             self.attempt(lambda to=leader: to.up.transfer(member.id, to.now_us))
 
@@ -247,7 +249,7 @@ class ChaosCluster(Cluster):
             target = ReplicaId(self.rng.randint(1, self.size))
             self.attempt(lambda: raft.transfer(target, member.now_us))
 
-    def change(self, member: Member) -> None:
+    def change_membership(self, member: Member) -> None:
         for leader in self.leaders():
             now = leader.up.config
             voters = set(now.voters) ^ {ReplicaId(self.rng.randint(1, self.size))}
@@ -260,7 +262,7 @@ class ChaosCluster(Cluster):
                 self.attempt(lambda to=leader, new=config: to.up.propose_config(new, to.now_us))
 
     def attempt(self, call: object) -> bool:
-        """Make a request that a machine may refuse."""
+        """Make a request that Raft may reject, and return whether it was accepted."""
         assert callable(call)
         try:
             call()
@@ -268,8 +270,8 @@ class ChaosCluster(Cluster):
             return False
         return True
 
-    def finish_well(self) -> None:
-        """Heal everything; a write must come through and all members of the group end alike."""
+    def heal_and_check_progress(self) -> None:
+        """Heal all faults, then check that a write commits and that all voters reach the same state."""
         self.heal()
         self.loss = self.late = 0.0
         for member in self.members.values():
@@ -282,7 +284,7 @@ class ChaosCluster(Cluster):
                 if not any(data == marker for _, data in leader.image.data):
                     self.attempt(lambda to=leader: to.up.propose(marker, to.now_us))
             self.step_time()
-            self.judge()
+            self.check_leaders_and_leases()
             for member in self.members.values():
                 if member.raft is not None:
                     member.raft.unquiesce(member.now_us)
@@ -303,23 +305,23 @@ def run_chaos(
     seed: int,
     size: int = 0,
     events: int = 250,
-    turmoil: bool = False,
+    stress_elections: bool = False,
 ) -> ChaosCluster:
-    """One story; raises `Violation` (or an assert of a machine) when something does not hold.
+    """Run one seed. Raise `Violation`, or an assertion of the Raft core, if a property is violated.
 
-    `turmoil` is for elections: candidates collide, messages are late by more than an election, crashes are frequent,
-    and entries travel one by one.
+    With `stress_elections`, candidates collide, messages are delayed by more than an election timeout, crashes are
+    frequent, and each append carries one entry.
     """
     size = size or (1, 2, 3, 3, 3, 4, 5, 5)[seed % 8]
-    cluster = ChaosCluster(seed, size, turmoil)
+    cluster = ChaosCluster(seed, size, stress_elections)
     rate = cluster.rng.choice((0.05, 0.15, 0.4))
     for _ in range(events):
         cluster.step_time()
-        cluster.judge()
+        cluster.check_leaders_and_leases()
         if cluster.rng.random() < rate:
-            cluster.disturb()
-            cluster.judge()
-    cluster.judge_logs()
-    cluster.finish_well()
-    cluster.judge_logs()
+            cluster.run_random_action()
+            cluster.check_leaders_and_leases()
+    cluster.check_log_matching()
+    cluster.heal_and_check_progress()
+    cluster.check_log_matching()
     return cluster

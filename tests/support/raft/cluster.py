@@ -1,7 +1,7 @@
-"""A Raft group in one thread, for tests: real machines, a log that loses what was not persisted, a network as a list.
+"""A single-threaded Raft group: real `Raft` instances, in-memory logs, and a list of messages as the network.
 
-`Member` drives one machine exactly as the core's docstring tells a driver to; `Cluster` holds the members, the
-messages under way and virtual time. Chance comes from what the test gives.
+`Member` drives one instance as the docstring of the Raft core prescribes, and loses its unpersisted state in a crash.
+`Cluster` holds the members, the messages in flight and the virtual time. The test supplies all randomness.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from txndb.raft import (
 
 
 class MemoryLog:
-    """A `LogView` whose durable part is what `persist` copied last."""
+    """An in-memory `LogView`. `Member` simulates persistence by keeping a copy of it."""
 
     def __init__(self) -> None:
         self.point = (0, 0)
@@ -79,7 +79,7 @@ class MemoryLog:
 
 
 class Image:
-    """The state machine: every entry applied, and the configuration in force there."""
+    """The replicated state machine: the applied entries and the latest applied configuration."""
 
     def __init__(self, config: Config) -> None:
         self.index = 0
@@ -113,7 +113,7 @@ class Member:
         self.durable_log = MemoryLog()
         self.durable_hard = HardState()
         self.base = Image(config)
-        """The state at the durable truncation point; what follows is replayed at a restart."""
+        """The state at the durable truncation point. A restart applies the later entries again."""
         self.raft: Raft | None = None
         self.outstanding: Ready | None = None
         self.held = False
@@ -134,7 +134,7 @@ class Member:
         return self.raft
 
     def restart(self) -> None:
-        """Come up with what was durable."""
+        """Start the replica from its durable state."""
         self.log = self.durable_log.copy()
         self.image = self.base.copy()
         self.outstanding = None
@@ -151,12 +151,12 @@ class Member:
         self.raft.validate()
 
     def crash(self) -> None:
-        """Lose what was not persisted."""
+        """Stop the replica and discard its unpersisted state."""
         self.raft = None
         self.outstanding = None
 
     def take(self) -> Ready | None:
-        """Begin a Ready, if there is one: from here to `finish` the disk is at work."""
+        """Take the next Ready, if there is one. Its disk write is in progress until `finish` is called."""
         raft = self.up
         if committed := raft.take_committed():
             self.cluster.on_committed(self, committed)
@@ -205,14 +205,14 @@ class Member:
             self.durable_hard = ready.hard_state
         self.durable_log = self.log.copy()
         if ready.entries:
-            # The view may hold entries of a later Ready already; durable is what this one covers, and before.
+            # The log may already hold entries of a later Ready. Those are not durable yet.
             last = ready.entries[-1]
             if self.durable_log.last_index() > last.index >= self.durable_log.first_index():
                 if self.durable_log.term(last.index) == last.term:
                     del self.durable_log.items[last.index - self.durable_log.point[0] :]
 
     def compact(self, index: int) -> None:
-        """Truncate the log below what is applied, as a driver does after its engine synced."""
+        """Truncate the log up to the applied entry `index`, as a driver does after syncing its engine."""
         assert self.log.first_index() <= index <= self.image.index
         base = self.base
         for entry in self.log.entries(base.index + 1, index + 1, 1 << 60):
@@ -225,7 +225,7 @@ class Member:
 
 
 class Cluster:
-    """Members, messages under way and time."""
+    """The members of a Raft group, the messages in flight and the virtual time."""
 
     def __init__(
         self,
@@ -255,29 +255,31 @@ class Cluster:
         return member
 
     def clock_us(self, number: int) -> int:
-        """A member's clock; all go alike unless a test says otherwise."""
+        """Return the time on a member's clock. All clocks agree unless a subclass overrides this."""
         return self.now_us
 
-    # -- what members report -----------------------------------------------------------------------------------------
+    # -- callbacks from members --------------------------------------------------------------------------------------
 
     def send(self, message: Message) -> None:
         self.network.append(decode_message(encode_message(message)))
 
     def on_ready(self, member: Member, ready: Ready) -> None:
-        """A Ready became durable."""
+        """Called when a Ready has been persisted."""
 
     def on_committed(self, member: Member, entries: Sequence[Entry]) -> None:
-        """A leader applies entries outside of a Ready."""
+        """Called when a leader applies entries outside of a Ready."""
 
     def on_applied(self, member: Member, entry: Entry) -> None:
-        """A member applied an entry."""
+        """Called when a member has applied an entry."""
 
     def on_snapshot_wanted(self, leader: Member, replica: ReplicaId) -> None:
         """By default a snapshot is sent at once and never lost."""
         self.send_snapshot(leader, replica)
 
     def send_snapshot(self, leader: Member, replica: ReplicaId) -> None:
-        """Bring the leader's applied state to `replica` out of band, then step the message, then report."""
+        """Copy the leader's applied state to `replica`, deliver the snapshot message, and report the result to the
+        leader.
+        """
         target = self.members.get(replica)
         image = leader.image.copy()
         if target is None or target.raft is None or (leader.id, replica) in self.cut:
@@ -291,10 +293,10 @@ class Cluster:
         target.up.validate()
         leader.up.report_snapshot(replica, True, image.index)
 
-    # -- moving on ---------------------------------------------------------------------------------------------------
+    # -- running the group -------------------------------------------------------------------------------------------
 
     def pump(self, member: Member) -> None:
-        """Finish every Ready of a member, or only begin one if its disk is held."""
+        """Process all Readies of a member. If its disk is stalled (`held`), take one and leave it outstanding."""
         while member.raft is not None and member.take() is not None and not member.held:
             member.finish()
 
@@ -303,7 +305,7 @@ class Cluster:
             self.pump(member)
 
     def deliver(self, message: Message) -> None:
-        """Hand one message over, unless its way is cut or its receiver down."""
+        """Deliver one message, unless its link is cut or its receiver is down."""
         member = self.members.get(message.to)
         if member is None or member.raft is None or (message.sender, message.to) in self.cut:
             return
@@ -312,7 +314,7 @@ class Cluster:
         self.pump(member)
 
     def settle(self) -> None:
-        """Deliver everything in order until nothing moves."""
+        """Deliver messages in order until none is left."""
         self.pump_all()
         while self.network:
             self.deliver(self.network.pop(0))
@@ -338,7 +340,7 @@ class Cluster:
                 return
 
     def leaders(self) -> list[Member]:
-        """Those that lead now, by id."""
+        """Return the members that currently consider themselves leader, ordered by id."""
         return [
             m for _, m in sorted(self.members.items()) if m.raft is not None and m.raft.role is Role.LEADER
         ]

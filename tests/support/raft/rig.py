@@ -24,10 +24,11 @@ M = TypeVar("M", bound=Message)
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
 FIVE = tuple(ReplicaId(i) for i in range(1, 6))
 LATE_US = 10_000_000
+"""A time by which all of the initial timeouts have expired."""
 
 
 class Rig:
-    """One machine, its log, and everything it has sent since last looked at."""
+    """One Raft instance with its log, and a record of the messages it sent and the entries it applied."""
 
     def __init__(
         self,
@@ -49,7 +50,7 @@ class Rig:
         self.run()
 
     def run(self) -> list[Ready]:
-        """Finish every Ready."""
+        """Process all pending Readies and return them."""
         done = []
         while self.raft.has_ready():
             ready = self.raft.ready()
@@ -66,8 +67,8 @@ class Rig:
         self.raft.validate()
         return self.run()
 
-    def took(self, kind: type[M]) -> list[M]:
-        """What was sent of this kind; everything sent is forgotten."""
+    def take_sent(self, kind: type[M]) -> list[M]:
+        """Return the sent messages of this type, and clear the record of all sent messages."""
         found = [message for message in self.sent if isinstance(message, kind)]
         self.sent.clear()
         return found
@@ -86,7 +87,7 @@ class Rig:
         return raft
 
     def accept(self, *others: ReplicaId, index: int | None = None, now_us: int = LATE_US) -> None:
-        """Others answer that they hold the log up to `index` (by default all of it)."""
+        """Deliver append responses in which `others` acknowledge the log up to `index` (by default, all of it)."""
         raft = self.raft
         for other in others:
             self.step(

@@ -1,25 +1,25 @@
 """The commands of Raft's golden scripts (`tests/golden/raft`), on a group whose election timeouts are known.
 
-Member n's timeout is 500 + 100 * (n - 1) ms, messages arrive in the order sent, and nothing moves by itself:
+Member n's timeout is 500 + 100 * (n - 1) ms, messages arrive in the order sent, and only commands advance the group:
 
-    group 1 2 3 [voters=1,2] [append=BYTES] [inflight=N] [window=BYTES] [uncommitted=BYTES] [beats=yes]       begin
-          [gather=MS] [bulk=MS]
-    join 4                     a replica without a configuration
-    settle                     deliver everything until nothing moves
-    deliver [FROM>TO …]        deliver what is under way now (of these pairs), once; Readies are done, answers wait
-    drop [FROM>TO …]           lose what is under way (of these pairs)
-    time MS [quiet]            let MS pass; deadlines are met, messages delivered at once ("quiet": they wait)
+    group 1 2 3 [voters=1,2] [append=BYTES] [inflight=N] [window=BYTES] [uncommitted=BYTES] [beats=yes]
+          [gather=MS] [bulk=MS]    create the group
+    join 4                     add a replica without a configuration
+    settle                     deliver messages until none is left
+    deliver [FROM>TO …]        deliver the messages now in flight (on these links), but not their responses
+    drop [FROM>TO …]           drop the messages in flight (on these links)
+    time MS [quiet]            advance the time, fire timers and deliver messages ("quiet": deliver none)
     campaign N | propose N DATA… | transfer N TO | config N VOTERS | quiesce N | unquiesce N
     learners N [LEARNERS] | joint N VOTERS      N proposes these learners, or a joint change to these voters
-    uninitialize N             N gives its state up
-    silently COMMAND …         without its trace
-    snapshots fail|ok|wait     whether snapshots arrive from now on; one that waits is never sent or reported
+    uninitialize N             N discards its state
+    silently COMMAND …         run the command without printing its trace
+    snapshots fail|ok|wait     set the outcome of later snapshots ("wait": never sent or reported)
     isolate N | cut FROM>TO | heal | crash N | restart N | compact N INDEX
-    hold N | release N         N's disk stalls: its Readies are begun and not finished
+    hold N | release N         stall or resume N's disk; while it is stalled, N's Ready stays outstanding
     status [N …] | log [N …] | lease N | peers N
 
-The trace: `1>2 …` a message when it is sent, `2: …` what a Ready said. Every command ends with `validate()`.
-Heartbeats and their answers are traced with beats=yes only.
+In the trace, `1>2 …` is a message from 1 to 2, and `2: …` is the content of a Ready of member 2. Every command ends
+with `validate()`. Heartbeats and their responses are traced with beats=yes only.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def replicas(text: str) -> tuple[ReplicaId, ...]:
 
 
 def format_entry(entry: Entry) -> str:
-    """index/term and what the entry holds."""
+    """Format an entry as `index/term content`."""
     if entry.kind == KIND_CONFIG:
         text = "config " + format_config(Config.decode(entry.data))
     else:
@@ -72,7 +72,7 @@ def format_entries(entries: Sequence[Entry]) -> str:
 
 
 def format_message(message: Message) -> str:
-    """One line for a message; send times are left out, they would tell nothing but the time."""
+    """Format a message as one line, without its send time."""
     head = f"{message.sender}>{message.to} {type(message).__name__} t{message.term}"
     match message:
         case PreVote() | Vote():
@@ -97,7 +97,7 @@ def format_message(message: Message) -> str:
 
 
 class TracingCluster(Cluster):
-    """Writes down what is sent and what each Ready says."""
+    """A cluster that records every sent message and the content of every Ready."""
 
     trace: list[str]
     beats = False
@@ -133,7 +133,7 @@ class TracingCluster(Cluster):
 
 
 class RaftScript:
-    """One script's world; `handle` is the golden runner's handler."""
+    """The state of one golden script. The golden runner calls `handle` for each command."""
 
     def __init__(self) -> None:
         self._cluster: TracingCluster | None = None
@@ -186,13 +186,13 @@ class RaftScript:
     def _member(self, number: str) -> Member:
         return self.cluster.members[int(number)]
 
-    # -- moving ------------------------------------------------------------------------------------------------------
+    # -- running the group -------------------------------------------------------------------------------------------
 
     def _do_settle(self) -> None:
         self.cluster.settle()
 
-    def _split(self, pairs: tuple[str, ...]) -> list[Message]:
-        """Take the messages of these pairs out of the network; all, when none is named."""
+    def _take_messages(self, pairs: tuple[str, ...]) -> list[Message]:
+        """Remove and return the messages in flight on the given links, or on all links if none is given."""
         cluster = self.cluster
         taken = [m for m in cluster.network if not pairs or f"{m.sender}>{m.to}" in pairs]
         cluster.network = [m for m in cluster.network if m not in taken]
@@ -200,13 +200,13 @@ class RaftScript:
 
     def _do_deliver(self, *pairs: str) -> None:
         self.cluster.pump_all()
-        for message in self._split(pairs):
+        for message in self._take_messages(pairs):
             self.cluster.deliver(message)
 
     def _do_drop(self, *pairs: str) -> None:
         self.cluster.pump_all()
         beats = self.cluster.beats
-        for message in self._split(pairs):
+        for message in self._take_messages(pairs):
             if beats or not isinstance(message, Heartbeat | HeartbeatResponse):
                 self.cluster.trace.append(f"lost {format_message(message)}")
 
@@ -256,7 +256,7 @@ class RaftScript:
     def _do_unquiesce(self, number: str) -> None:
         self._member(number).up.unquiesce(self.cluster.now_us)
 
-    # -- misfortune --------------------------------------------------------------------------------------------------
+    # -- faults ------------------------------------------------------------------------------------------------------
 
     def _do_isolate(self, number: str) -> None:
         self.cluster.isolate(int(number))
@@ -287,7 +287,7 @@ class RaftScript:
         self._member(number).held = False
         self.cluster.pump_all()
 
-    # -- looking -----------------------------------------------------------------------------------------------------
+    # -- inspection --------------------------------------------------------------------------------------------------
 
     def _chosen(self, numbers: tuple[str, ...]) -> list[Member]:
         members = self.cluster.members
