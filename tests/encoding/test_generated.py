@@ -1,4 +1,4 @@
-"""Functions made from text: compiled once, each with a scope of its own."""
+"""`define` compiles generated source once and gives each resulting function its own globals."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from txndb.encoding.generated import define
 SOURCE = "def add(value): return value + more"
 
 
-def test_one_text_makes_functions_that_have_nothing_in_common() -> None:
+def test_functions_from_the_same_source_share_code_but_not_globals() -> None:
     add_one, add_two = define(SOURCE, {"more": 1}, "add"), define(SOURCE, {"more": 2}, "add")
     assert (add_one(1), add_two(1)) == (2, 3)
     assert add_one.__code__ is add_two.__code__
 
 
-def test_what_is_nested_too_deeply_is_told_each_time() -> None:
+def test_too_deeply_nested_source_raises_on_every_attempt() -> None:
     for _ in range(2):
         with pytest.raises((SyntaxError, MemoryError, RecursionError)):
             define(f"def deep(): return {'(' * 1000}1{')' * 1000}", {}, "deep")

@@ -1,4 +1,4 @@
-"""The order of key bytes is the order of tuples; round trips; the key space."""
+"""Tests of key encoding: sort order, round trips and the layout of the key space."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
 
 
 def _rank(kind: str, value: Any) -> Any:
-    """Sorts as PostgreSQL orders the values of a kind."""
+    """Return a sort key that orders values of this kind as PostgreSQL does."""
     if kind in ("float", "decimal"):
         is_nan = value.is_nan() if isinstance(value, Decimal) else math.isnan(value)
         return (1, 0) if is_nan else (0, value)
@@ -63,7 +63,7 @@ def _schema_and_rows(draw: st.DrawFn) -> tuple[tuple[str, ...], tuple[bool, ...]
 @example((("float",), (False,), [(0.0,), (-0.0,)]))
 @example((("decimal",), (True,), [(Decimal("1.0"),), (Decimal("1.00"),)]))
 @example((("decimal",), (False,), [(Decimal("1E+5"),), (Decimal("99999"),)]))
-def test_order_of_bytes_is_order_of_tuples(
+def test_encoded_keys_sort_like_their_tuples(
     case: tuple[tuple[str, ...], tuple[bool, ...], list[tuple[Any, ...]]],
 ) -> None:
     kinds, descending, rows = case
@@ -76,7 +76,7 @@ def test_order_of_bytes_is_order_of_tuples(
 
 
 @given(_schema_and_rows())
-def test_round_trip_and_interpreted_encoder_agree(
+def test_keys_round_trip_and_compiled_and_interpreted_codecs_agree(
     case: tuple[tuple[str, ...], tuple[bool, ...], list[tuple[Any, ...]]],
 ) -> None:
     kinds, descending, rows = case
@@ -92,7 +92,7 @@ def test_round_trip_and_interpreted_encoder_agree(
 
 
 @given(st.lists(st.tuples(st.none() | VALUES["int"], st.none() | VALUES["str"]), min_size=2, max_size=6))
-def test_a_shorter_key_is_a_prefix_and_bounds_its_span(rows: list[tuple[Any, ...]]) -> None:
+def test_key_of_leading_columns_is_a_prefix_of_exactly_the_matching_keys(rows: list[tuple[Any, ...]]) -> None:
     short, full = keys.key_encoder(("int",)), keys.key_encoder(("int", "str"))
     for row in rows:
         prefix = short(row[:1])
@@ -135,7 +135,9 @@ def test_versions_of_different_keys_never_interleave(a: bytes, ts_a: int, b: byt
 
 
 @given(USER_KEYS, USER_KEYS, USER_KEYS, STAMPS, st.binary(max_size=3))
-def test_spans_hold_exactly_their_keys(key: bytes, start: bytes, end: bytes, ts: int, suffix: bytes) -> None:
+def test_encoded_span_contains_exactly_the_keys_of_the_user_span(
+    key: bytes, start: bytes, end: bytes, ts: int, suffix: bytes
+) -> None:
     low, high = keys.data_span(start, end)
     assert (low <= keys.data_key(key, ts) < high) == (start <= key < end)
     low, high = keys.anchored_span(start, end)

@@ -30,7 +30,7 @@ def _typed_row(draw: st.DrawFn) -> tuple[list[str], tuple[Any, ...]]:
 
 
 @given(_typed_row())
-def test_round_trip(case: tuple[list[str], tuple[Any, ...]]) -> None:
+def test_row_round_trips_with_its_value_types(case: tuple[list[str], tuple[Any, ...]]) -> None:
     kinds, row = case
     encode, decode = row_codec(kinds)
     back = decode(encode(row))
@@ -38,14 +38,14 @@ def test_round_trip(case: tuple[list[str], tuple[Any, ...]]) -> None:
     assert [type(value) for value in back] == [type(value) for value in row]
 
 
-def test_the_scale_of_a_decimal_and_its_nan_survive() -> None:
+def test_decimal_scale_and_nan_round_trip() -> None:
     encode, decode = row_codec(["decimal", "decimal"])
     one, nan = decode(encode((Decimal("1.500"), Decimal("NaN"))))
     assert str(one) == "1.500" and nan.is_nan()
 
 
 @given(_typed_row(), st.integers(0, 6))
-def test_short_rows_are_filled_with_the_missing_values(
+def test_columns_added_after_a_row_was_written_decode_as_their_defaults(
     case: tuple[list[str], tuple[Any, ...]], length: int
 ) -> None:
     kinds, row = case
@@ -63,7 +63,7 @@ def test_dropped_columns_read_as_null_and_are_not_written() -> None:
     assert b"secret" not in data and decode(data) == (1, None, None, 2)
 
 
-def test_wrong_lengths_are_refused() -> None:
+def test_wrong_number_of_columns_is_rejected() -> None:
     encode, decode = row_codec(["int"])
     with pytest.raises(ValueError, match="columns"):
         encode((1, 2))

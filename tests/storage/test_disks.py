@@ -1,4 +1,4 @@
-"""The real disk and the faulty one keep the same promises while nothing fails; what the faulty one does at a crash."""
+"""`OsDisk` and `SimDisk` behave alike without faults, and `SimDisk` simulates crashes and I/O errors."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def disk(request: pytest.FixtureRequest, tmp_path: Path) -> Disk:
     return OsDisk(str(tmp_path / "a" / "log")) if request.param == "os" else SimDisk(Random(1))
 
 
-def test_files_hold_what_was_written(disk: Disk) -> None:
+def test_file_reads_return_the_written_bytes(disk: Disk) -> None:
     file = disk.create("one")
     file.pwrite(b"hello", 3)
     file.pwrite(b"HE", 3)
@@ -39,7 +39,7 @@ def test_files_hold_what_was_written(disk: Disk) -> None:
     again.close()
 
 
-def test_directories_list_rename_and_unlink(disk: Disk) -> None:
+def test_files_can_be_listed_renamed_and_unlinked(disk: Disk) -> None:
     for name in ("b", "a"):
         file = disk.create(name)
         file.pwrite(name.encode(), 0)
@@ -57,7 +57,7 @@ def test_directories_list_rename_and_unlink(disk: Disk) -> None:
             call()
 
 
-def test_the_raft_log_lives_on_a_real_disk(tmp_path: Path) -> None:
+def test_raft_log_on_a_real_disk_reopens_and_detects_corruption(tmp_path: Path) -> None:
     disk = OsDisk(str(tmp_path / "log"))
     store_id = b"s" * 16
     with pytest.raises(StoreError):
@@ -83,7 +83,7 @@ def test_the_raft_log_lives_on_a_real_disk(tmp_path: Path) -> None:
         RaftLog.open(disk, store_id, create=False, rand_bytes=os.urandom)
 
 
-def _crashed(seed: int, *, synced: bool) -> tuple[set[str], bytes | None]:
+def _state_after_crash(seed: int, *, synced: bool) -> tuple[set[str], bytes | None]:
     disk = SimDisk(Random(seed))
     file = disk.create("f")
     file.pwrite(b"a" * 2 * PAGE_BYTES, 0)
@@ -100,14 +100,14 @@ def _crashed(seed: int, *, synced: bool) -> tuple[set[str], bytes | None]:
     return set(disk.list()), disk.open("f").pread(9 * PAGE_BYTES, 0)
 
 
-def test_a_crash_of_the_faulty_disk_spares_what_was_synced() -> None:
+def test_simulated_crash_keeps_synced_data() -> None:
     for seed in range(20):
-        names, data = _crashed(seed, synced=True)
+        names, data = _state_after_crash(seed, synced=True)
         assert names == {"f", "g"} and data == b"a" * PAGE_BYTES + b"b" * 2 * PAGE_BYTES
 
 
-def test_a_crash_of_the_faulty_disk_loses_keeps_and_tears_the_rest() -> None:
-    outcomes = [_crashed(seed, synced=False) for seed in range(60)]
+def test_simulated_crash_loses_keeps_or_tears_unsynced_writes() -> None:
+    outcomes = [_state_after_crash(seed, synced=False) for seed in range(60)]
     assert {frozenset(names) for names, _ in outcomes} == {frozenset({"f"}), frozenset({"f", "g"})}
     contents = [data for _, data in outcomes if data is not None]
     assert all(data[:PAGE_BYTES] == b"a" * PAGE_BYTES for data in contents)
@@ -115,10 +115,10 @@ def test_a_crash_of_the_faulty_disk_loses_keeps_and_tears_the_rest() -> None:
     assert b"a" * PAGE_BYTES in second and b"b" * PAGE_BYTES in second
     assert any(b"a" in page and b"b" in page for page in second)
     assert len({len(data) for data in contents}) > 1
-    assert outcomes == [_crashed(seed, synced=False) for seed in range(60)]
+    assert outcomes == [_state_after_crash(seed, synced=False) for seed in range(60)]
 
 
-def test_a_failed_sync_leaves_pages_that_look_clean() -> None:
+def test_data_stays_readable_after_a_failed_sync_but_may_be_lost_in_a_crash() -> None:
     lost = 0
     for seed in range(20):
         disk = SimDisk(Random(seed))
@@ -128,7 +128,7 @@ def test_a_failed_sync_leaves_pages_that_look_clean() -> None:
         disk.fail_next("sync")
         with pytest.raises(OSError):
             file.fdatasync()
-        file.fdatasync()  # "succeeds", writes nothing
+        file.fdatasync()  # The second sync succeeds without writing anything.
         assert file.pread(100, 0) == b"x" * 100
         disk.kill()
         assert disk.open("f").pread(100, 0) == b"x" * 100
@@ -137,7 +137,7 @@ def test_a_failed_sync_leaves_pages_that_look_clean() -> None:
     assert 0 < lost < 20
 
 
-def test_a_full_faulty_disk_refuses_and_an_ordered_crash_stops_everything() -> None:
+def test_simulated_disk_raises_when_full_and_after_a_scheduled_crash() -> None:
     disk = SimDisk(Random(1), capacity_bytes=1000)
     file = disk.create("f")
     file.pwrite(bytes(900), 0)
@@ -153,8 +153,10 @@ def test_a_full_faulty_disk_refuses_and_an_ordered_crash_stops_everything() -> N
     assert disk.list() in ([], ["f"])
 
 
-def test_room_that_the_files_beside_may_need_is_not_free(tmp_path: Path) -> None:
-    """RocksDB writes its tables anew before it deletes the old ones: a disk that was not full yet ended the node."""
+def test_free_bytes_excludes_space_reserved_for_engine_compaction(tmp_path: Path) -> None:
+    """RocksDB writes new SST files before it deletes the old ones. Without a reserve, a compaction could stop a node
+    whose disk was not full yet.
+    """
     (tmp_path / "engine").mkdir()
     (tmp_path / "engine" / "1.sst").write_bytes(bytes(50_000_000))
     alone = OsDisk(str(tmp_path / "log")).free_bytes()
@@ -162,8 +164,10 @@ def test_room_that_the_files_beside_may_need_is_not_free(tmp_path: Path) -> None
     assert 40_000_000 < alone - reserve_for < 60_000_000
 
 
-def test_a_write_that_was_cut_short_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A full disk takes what fits; only the next call says that it is full."""
+def test_short_write_is_continued_until_done_or_the_disk_is_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A nearly full disk writes as many bytes as fit. Only the next call reports ENOSPC."""
     file = OsDisk(str(tmp_path)).create("one")
     whole = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda fd, data, offset: whole(fd, data[:2], offset))
@@ -181,8 +185,8 @@ def test_a_write_that_was_cut_short_goes_on(tmp_path: Path, monkeypatch: pytest.
     file.close()
 
 
-def test_the_files_beside_are_not_counted_for_every_flush(tmp_path, monkeypatch):
-    """Each commit paid a system call for each of the engine's files."""
+def test_free_bytes_caches_the_size_of_the_engine_directory(tmp_path, monkeypatch):
+    """Without the cache, every commit would make one system call per engine file."""
     listed, scandir, now_s = [], os.scandir, 0.0
     monkeypatch.setattr(os, "scandir", lambda path: listed.append(path) or scandir(path))
     monkeypatch.setattr("time.monotonic", lambda: now_s)

@@ -34,7 +34,7 @@ def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
 
 
 def write(engine: Engine, *ops: tuple[Any, ...]) -> None:
-    """("put", key, value), ("delete", key) or ("delete_range", start, end), in one batch."""
+    """Write one batch of ("put", key, value), ("delete", key) and ("delete_range", start, end) operations."""
     batch = WriteBatch()
     for name, *arguments in ops:
         getattr(batch, name)(*arguments)
@@ -47,7 +47,7 @@ def pairs(
     return list(engine.iterate(start, end, reverse=reverse))
 
 
-def test_get_put_delete(engine: Engine) -> None:
+def test_get_reflects_puts_and_deletes(engine: Engine) -> None:
     assert engine.get(b"a") is None
     write(engine, ("put", b"a", b"1"), ("put", b"b", b""), ("put", b"\x00", b"zero"))
     assert (engine.get(b"a"), engine.get(b"b"), engine.get(b"\x00")) == (b"1", b"", b"zero")
@@ -80,7 +80,7 @@ def test_later_operations_of_a_batch_win(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_an_iterator_pins_its_view_when_it_is_made(engine: Engine, reverse: bool) -> None:
+def test_iterator_does_not_see_writes_after_its_creation(engine: Engine, reverse: bool) -> None:
     write(engine, *(("put", bytes([i]), b"old") for i in range(5)))
     iterator = engine.iterate(b"", b"\xff", reverse=reverse)
     started = engine.iterate(b"", b"\xff", reverse=reverse)
@@ -99,8 +99,8 @@ def test_an_iterator_pins_its_view_when_it_is_made(engine: Engine, reverse: bool
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_the_bounds_of_an_iterator_outlive_the_call(engine: Engine, reverse: bool) -> None:
-    """The engine must own the memory of a bound: many bounds of one length come and go while iterators are open."""
+def test_iterator_bounds_stay_valid_after_the_caller_frees_them(engine: Engine, reverse: bool) -> None:
+    """The engine must keep its bounds alive. The test allocates objects of the same size to overwrite freed memory."""
     write(engine, *(("put", b"\x04\x00\x01" + bytes([i]) * 8, b"v") for i in range(9)))
     for _ in range(3):
         opened = [engine.iterate(b"\x04", b"\x04\xff" + b"\xff" * i, reverse=reverse) for i in range(30)]
@@ -109,7 +109,7 @@ def test_the_bounds_of_an_iterator_outlive_the_call(engine: Engine, reverse: boo
         assert len(other) == 600
 
 
-def test_a_cursor_reads_what_new_iterators_read(engine: Engine) -> None:
+def test_cursor_returns_the_same_pairs_as_fresh_iterators(engine: Engine) -> None:
     write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 200, 2)))
     rng, cursor, at = random.Random(1), engine.cursor(b"190"), 0
     for _ in range(2000):
@@ -122,7 +122,7 @@ def test_a_cursor_reads_what_new_iterators_read(engine: Engine) -> None:
         )
 
 
-def test_first_pairs_are_those_of_new_iterators(engine: Engine) -> None:
+def test_first_pairs_returns_the_first_pair_of_each_span(engine: Engine) -> None:
     write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 100, 5)))
     rng = random.Random(1)
     for count in (1, 1, 1, 2, 3, 200):
@@ -150,7 +150,7 @@ def test_a_checkpoint_is_a_consistent_copy(engine: Engine, tmp_path: Path) -> No
     copy.close()
 
 
-def test_approximate_bytes_is_about_right(engine: Engine) -> None:
+def test_approximate_bytes_is_close_to_the_data_size(engine: Engine) -> None:
     value = os.urandom(200)
     for start in range(0, 30_000, 1000):
         write(engine, *(("put", b"k%06d" % i, value) for i in range(start, start + 1000)))
@@ -169,7 +169,7 @@ def test_a_locked_directory_gives_a_clear_error(tmp_path: Path) -> None:
     RocksEngine(str(tmp_path / "db")).close()
 
 
-def test_rocks_keeps_what_was_written_over_a_reopening(tmp_path: Path) -> None:
+def test_rocksdb_keeps_its_data_when_reopened(tmp_path: Path) -> None:
     path = str(tmp_path / "db")
     for round_number in range(3):
         engine = RocksEngine(path)
@@ -179,7 +179,7 @@ def test_rocks_keeps_what_was_written_over_a_reopening(tmp_path: Path) -> None:
 
 
 def test_rocks_asks_for_a_flush_before_its_write_buffer_is_full(tmp_path: Path) -> None:
-    """Rule P3: only the explicit flush switches memtables, so the log stays one file until then."""
+    """Only an explicit flush switches memtables (rule P3), so the write-ahead log stays one file until then."""
     engine = RocksEngine(str(tmp_path / "db"))
     value = bytes(64 * 1024)
     written = 0
@@ -206,7 +206,7 @@ OPS = st.one_of(
 
 
 class EngineMachine(RuleBasedStateMachine):
-    """Both engines do what a dict does; iterators keep what they saw when they were made."""
+    """Checks that both engines behave like a dict, and that an iterator reads a snapshot taken at its creation."""
 
     @initialize()
     def start(self) -> None:

@@ -1,4 +1,4 @@
-"""What is held on to must not write any more: a replica's log that another replaced, a memtable that is not synced."""
+"""A replaced replica's log handle rejects writes, and the engine syncs before it switches memtables."""
 
 from __future__ import annotations
 
@@ -12,10 +12,8 @@ from txndb.storage.engine import WriteBatch
 from txndb.storage.rocks import RocksEngine
 
 
-def test_P5_a_handle_to_a_replica_that_never_recorded_anything_does_not_begin_to_when_it_is_replaced() -> (
-    None
-):
-    """Its records would be those of a replica nobody knows, under the range of another."""
+def test_p5_log_handle_of_a_replaced_empty_replica_rejects_writes() -> None:
+    """Otherwise it would write records of an unknown replica for a range that now has another replica."""
     log = open_log(new_disk(), create=True)
     first = log.replica(1, 1)
     second = log.replica(1, 2)
@@ -25,10 +23,8 @@ def test_P5_a_handle_to_a_replica_that_never_recorded_anything_does_not_begin_to
     assert log.replicas() == [(1, 2)]
 
 
-def test_P3_a_memtable_is_synced_before_it_is_switched(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """After the switch its part of RocksDB's log may be gone, and with it what earlier batches say."""
+def test_p3_engine_syncs_before_switching_memtables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise a crash could lose earlier batches from RocksDB's old write-ahead log."""
     engine = RocksEngine(str(tmp_path / "db"))
     batch = WriteBatch()
     batch.put(b"k", b"v")
@@ -36,12 +32,12 @@ def test_P3_a_memtable_is_synced_before_it_is_switched(
     order: list[str] = []
     sync = engine.sync
 
-    def synced() -> None:
+    def recording_sync() -> None:
         order.append("sync")
         sync()
 
-    class Watched:
-        """The binding's database, whose flush is noted."""
+    class FlushRecorder:
+        """Wraps the RocksDB handle and records calls to `flush`."""
 
         def __init__(self, real: object) -> None:
             self.real = real
@@ -53,8 +49,8 @@ def test_P3_a_memtable_is_synced_before_it_is_switched(
         def __getattr__(self, name: str) -> object:
             return getattr(self.real, name)
 
-    monkeypatch.setattr(engine, "sync", synced)
-    monkeypatch.setattr(engine, "_db", Watched(engine._db))
+    monkeypatch.setattr(engine, "sync", recording_sync)
+    monkeypatch.setattr(engine, "_db", FlushRecorder(engine._db))
     engine.flush_memtables()
     engine.close()
     assert order[:2] == ["sync", "switch"]

@@ -1,5 +1,9 @@
-"""Log and engine together (rules P3, P4, P5): appends, applies, truncations, snapshots, splits and removals, with power
-lost at any operation of either, recovery included. After each recovery both agree, and what was committed is there."""
+"""Crash tests of the Raft log together with the storage engine.
+
+A store appends, applies, truncates (rule P3), installs snapshots (P4), splits (P5) and removes replicas. Power can
+fail at any operation, also during recovery. After each recovery, log and engine must agree and hold the committed
+data.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ class Stored(msgspec.Struct, array_like=True):
 
 
 class Node:
-    """A store without a cluster: it invents what the others would have committed."""
+    """A single store that simulates the rest of its cluster by deciding at random which entries commit."""
 
     def __init__(self, seed: object, broken: str = "") -> None:
         self.rng = Random(f"node {seed}")
@@ -51,15 +55,15 @@ class Node:
         self.engine: Engine = self.engines.open(1 << 30)
         self.log = RaftLog.open(self.disk, STORE_ID, create=True, rand_bytes=self.rng.randbytes, options=TINY)
         self.committed: dict[int, list[int]] = {}
-        """Range -> the terms of its committed entries from index 1 on, whoever committed them."""
+        """For each range, the terms of its committed entries, starting at index 1."""
         self.replica_ids: dict[int, int] = {}
         self.dead: dict[int, int] = {}
         self.votes: dict[int, tuple[int, int]] = {}
-        """Range -> (term, vote) that was answered to somebody."""
+        """For each range, the last (term, vote) that was flushed and so may have been sent to a peer."""
         self.create(1, 1)
         self.flush()
 
-    # ---- what survives
+    # ---- durable state
 
     def digest(self, range_id: int, index: int) -> bytes:
         return hashlib.blake2b(
@@ -80,7 +84,7 @@ class Node:
         self.engine.write(batch)
 
     def sync(self, rule: str = "") -> None:
-        """Sync the engine, unless the canary took this sync out."""
+        """Sync the engine, unless the test has disabled `rule`."""
         if rule and rule == self.broken:
             return
         if self.disk.take_crash():
@@ -102,7 +106,7 @@ class Node:
         batch.put(range_key(range_id, b"a"), msgspec.msgpack.encode(state))
 
     def create(self, range_id: int, replica_id: int) -> None:
-        """A new range of this store: the engine first (P5)."""
+        """Create a range on this store, writing to the engine before the log (P5)."""
         self.committed[range_id] = [SPLIT_TERM] * SPLIT_INDEX
         self.replica_ids[range_id] = replica_id
         batch = WriteBatch()
@@ -121,7 +125,7 @@ class Node:
         step(range_id)
 
     def append(self, range_id: int) -> None:
-        """Entries of the leader arrive, are made durable, and (perhaps more of them) commit."""
+        """Append and flush entries as if from a leader, and mark a random prefix of them as committed."""
         if self.stored(range_id) is None:
             return
         log = self.log.replica(range_id, self.replica_ids[range_id])
@@ -138,7 +142,7 @@ class Node:
         ]
 
     def matched(self, range_id: int, log: ReplicaLog) -> int:
-        """Up to where the log holds what is committed; an uncommitted suffix may conflict with it."""
+        """Return the last index up to which the log matches the committed entries."""
         terms = self.committed[range_id]
         index = log.truncation[0]
         while index < min(log.last_index(), len(terms)) and log.term(index + 1) == terms[index]:
@@ -146,7 +150,7 @@ class Node:
         return index
 
     def apply(self, range_id: int) -> None:
-        """Apply what is committed and durable here, a few entries a batch; some entries split the range."""
+        """Apply committed, durable entries in small batches. Some entries split the range."""
         state = self.stored(range_id)
         if state is None:
             return
@@ -165,7 +169,7 @@ class Node:
             assert state is not None
 
     def split(self, batch: WriteBatch, right: int) -> None:
-        """The right replica may have answered a vote already."""
+        """Create the right-hand range of a split. Sometimes its replica has already voted."""
         if self.rng.random() < 0.3:
             self.log.replica(right, 1).set_hard_state(7, 2, 0)
             self.flush()
@@ -195,7 +199,7 @@ class Node:
         self.flush()
 
     def snapshot(self, range_id: int) -> None:
-        """P4: intent, data, reset. The sender is ahead of this store's applied index."""
+        """Install a snapshot beyond the applied index: log the intent, write the data, then reset the log (P4)."""
         state = self.stored(range_id)
         terms = self.committed[range_id]
         terms += [max(terms, default=1)] * self.rng.randrange(3)
@@ -216,7 +220,7 @@ class Node:
         self.flush()
 
     def remove(self, range_id: int) -> None:
-        """The tombstone is durable before the data goes; recovery finishes what it begins."""
+        """Remove a replica: flush its tombstone, then delete its data. Recovery finishes an interrupted removal."""
         if range_id == 1:
             return
         replica_id = self.replica_ids[range_id]
@@ -262,7 +266,9 @@ class Node:
         self.check()
 
     def check(self) -> None:
-        """Everything committed is applied or in the log; votes are kept; the dead stay dead."""
+        """Check that the engine matches the committed entries and the log, that votes survive, and that removed
+        replicas stay removed.
+        """
         self.log.validate()
         for range_id in sorted(self.committed):
             state = self.stored(range_id)
@@ -270,7 +276,7 @@ class Node:
             if state is not None:
                 assert state.replica_id > tombstone
                 assert state.digest == self.digest(range_id, state.index)
-            self.forget_unborn(range_id, state, tombstone)
+            self.update_expected_replicas(range_id, state, tombstone)
         for range_id, replica_id in self.replica_ids.items():
             log = (
                 self.log.replica(range_id, replica_id)
@@ -288,8 +294,8 @@ class Node:
                 state.index if state else 0
             )
 
-    def forget_unborn(self, range_id: int, state: Stored | None, tombstone: int) -> None:
-        """The test's own notes about a replica whose creation or removal the crash undid or finished."""
+    def update_expected_replicas(self, range_id: int, state: Stored | None, tombstone: int) -> None:
+        """Update the expected state if the crash undid a replica's creation or completed its removal."""
         if tombstone >= self.replica_ids.get(range_id, 0):
             self.dead[range_id] = tombstone
         elif state is None and self.replica_ids[range_id] == 1 and range_id != 1:
@@ -297,7 +303,7 @@ class Node:
             del self.replica_ids[range_id], self.committed[range_id]
 
 
-def attack(seed: object, broken: str = "", crashes: int = 20) -> None:
+def run_with_crashes(seed: object, broken: str = "", crashes: int = 20) -> None:
     node = Node(seed, broken)
     for _ in range(crashes):
         node.disk.crash_at_operation = node.disk.operations + node.rng.randrange(1, 60)
@@ -317,16 +323,16 @@ def attack(seed: object, broken: str = "", crashes: int = 20) -> None:
 @pytest.mark.fuzz
 def test_p3_p4_p5_log_and_engine_agree_after_any_crash() -> None:
     for seed in seeds(SEEDS):
-        attack(seed)
+        run_with_crashes(seed)
 
 
 @pytest.mark.parametrize("rule", ["P3", "P4", "P4 sync", "P5"])
-def test_canary_each_step_of_the_rules_is_needed(rule: str) -> None:
+def test_skipping_a_required_sync_or_snapshot_intent_is_detected(rule: str) -> None:
     for seed in range(SEEDS):
         try:
-            attack(f"canary {seed}", rule)
+            run_with_crashes(f"canary {seed}", rule)
         except InternalError:
             raise
         except (AssertionError, TxndbError):
             return
-    pytest.fail(f"nothing went wrong in {SEEDS} seeds")
+    pytest.fail(f"none of {SEEDS} seeds detected the disabled rule")

@@ -40,7 +40,7 @@ def put(engine: Engine, key: bytes, ts: int, value: bytes | None) -> None:
 
 
 def scan_all(engine: Engine, ts: int, **options: Any) -> tuple[list[tuple[bytes, bytes]], int]:
-    """Every page of a scan of everything: (rows, highest version)."""
+    """Scan all keys page by page, and return the rows and the highest version timestamp."""
     rows: list[tuple[bytes, bytes]] = []
     newest = 0
     start, end = b"", KEY_END
@@ -71,7 +71,7 @@ def test_a_read_sees_the_newest_version_at_or_below_its_timestamp(engine: Engine
 
 
 @pytest.mark.parametrize("value", [b"", b"\x00", b"\x00\x00x", b"\x01", b"\x93abc"])
-def test_every_value_survives_and_none_is_a_tombstone(engine: Engine, value: bytes) -> None:
+def test_values_round_trip_and_are_never_mistaken_for_tombstones(engine: Engine, value: bytes) -> None:
     put(engine, b"k", 1, value)
     assert mvcc.get(engine, b"k") == (value, 1)
     assert mvcc.scan(engine, b"", KEY_END).rows == [(b"k", value)]
@@ -80,7 +80,7 @@ def test_every_value_survives_and_none_is_a_tombstone(engine: Engine, value: byt
     assert stored != mvcc.TOMBSTONE and mvcc.decode_value(stored) == value
 
 
-def test_a_scan_reports_the_versions_it_decided_on(engine: Engine) -> None:
+def test_scan_max_version_ts_includes_tombstones_but_not_later_versions(engine: Engine) -> None:
     put(engine, b"a", 10, b"1")
     put(engine, b"b", 50, None)
     put(engine, b"c", 30, b"refused")
@@ -92,7 +92,7 @@ def test_a_scan_reports_the_versions_it_decided_on(engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_limits_cut_pages_that_go_on(engine: Engine, reverse: bool) -> None:
+def test_scan_resumes_after_reaching_a_page_limit(engine: Engine, reverse: bool) -> None:
     for i in range(30):
         for version in range(1, 4):
             put(engine, b"k%02d" % i, version * 10, b"v%d" % version)
@@ -109,7 +109,7 @@ def test_limits_cut_pages_that_go_on(engine: Engine, reverse: bool) -> None:
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_keys_with_many_versions_are_sought_not_walked(engine: Engine, reverse: bool) -> None:
+def test_scan_seeks_past_keys_with_many_versions(engine: Engine, reverse: bool) -> None:
     batch = WriteBatch()
     for i in range(5):
         for version in range(1, 2001):
@@ -125,7 +125,7 @@ def test_keys_with_many_versions_are_sought_not_walked(engine: Engine, reverse: 
 
 
 def test_gc_keeps_a_tombstone_while_older_versions_remain(engine: Engine) -> None:
-    """Otherwise a version that was deleted would come back between two calls."""
+    """Otherwise a deleted value would reappear between two pages of garbage collection."""
     for ts in range(1, 10):
         put(engine, b"k", ts, b"v%d" % ts)
     put(engine, b"k", 10, None)
@@ -142,7 +142,7 @@ def test_gc_keeps_a_tombstone_while_older_versions_remain(engine: Engine) -> Non
     assert calls > 2 and list(engine.iterate(*data_span(b"", KEY_END))) == []
 
 
-def test_gc_passes_many_new_versions_and_resumes_by_key(engine: Engine) -> None:
+def test_gc_keeps_versions_above_the_threshold_and_resumes_by_key(engine: Engine) -> None:
     for i in range(6):
         for ts in range(1, 41):
             put(engine, b"k%d" % i, ts, b"v%d" % ts)
@@ -160,8 +160,8 @@ def test_gc_passes_many_new_versions_and_resumes_by_key(engine: Engine) -> None:
         assert mvcc.get(engine, b"k%d" % i, 4) == (None, 0)
 
 
-class Counted:
-    """An engine, and how often an iterator was made."""
+class CountingEngine:
+    """Wraps an engine and counts the iterators that are created."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine, self.count = engine, 0
@@ -174,13 +174,13 @@ class Counted:
         return self.engine.iterate(start, end, reverse=reverse)
 
 
-def test_many_new_rows_are_passed_with_one_iterator(engine: Engine) -> None:
-    """To make one costs as much as fifty pairs."""
+def test_skipping_many_newer_rows_uses_one_iterator(engine: Engine) -> None:
+    """Creating an iterator costs as much as reading fifty key-value pairs."""
     batch = WriteBatch()
     for i in range(1000):
         mvcc.put(batch, b"k%d" % i, 50, b"v")
     engine.write(batch)
-    counted = Counted(engine)
+    counted = CountingEngine(engine)
     assert mvcc.gc(counted, WriteBatch(), b"", KEY_END, 20, rows_max=1000).resume_key is None
     assert mvcc.scan(counted, b"", KEY_END, 20).rows == []
     assert counted.count == 2
@@ -193,7 +193,7 @@ STAMPS = st.integers(1, 60)
 
 
 class MvccMachine(RuleBasedStateMachine):
-    """Versions in a dict, and both engines."""
+    """Compares MVCC operations on both engines with a dict of versions."""
 
     @initialize()
     def start(self) -> None:
@@ -304,7 +304,7 @@ class MvccMachine(RuleBasedStateMachine):
             }
 
     @invariant()
-    def exactly_the_versions(self) -> None:
+    def version_count_matches_model(self) -> None:
         expected = sum(len(versions) for versions in getattr(self, "model", {}).values())
         for engine in getattr(self, "engines", []):
             assert len(list(engine.iterate(*data_span(b"", KEY_END)))) == expected
@@ -321,18 +321,18 @@ TestMvccMachine.settings = settings(max_examples=25, stateful_step_count=20)
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_a_page_ends_when_its_time_is_over_whether_it_found_rows_or_not(reverse: bool) -> None:
+def test_scan_page_ends_at_its_time_limit_even_without_matching_rows(reverse: bool) -> None:
     engine = MemoryEngine()
     batch = WriteBatch()
     for number in range(1000):
         mvcc.put(batch, b"%04d" % number, 1, b"v")
     engine.write(batch)
-    start, end, pages, looks = b"", b"a", 0, 0
+    start, end, pages, time_checks = b"", b"a", 0, 0
 
     def is_over() -> bool:
-        nonlocal looks
-        looks += 1
-        return looks % 4 == 0
+        nonlocal time_checks
+        time_checks += 1
+        return time_checks % 4 == 0
 
     while start < end:
         page = mvcc.scan(

@@ -1,5 +1,7 @@
-"""The Raft log against a disk that crashes anywhere, recovery included: what was acknowledged is there, whole flushes
-are atomic, nothing is invented."""
+"""Crash tests of the Raft log, with crashes at any disk operation and during recovery.
+
+Acknowledged writes must survive, each flush must be atomic, and no record may appear that was never written.
+"""
 
 from __future__ import annotations
 
@@ -45,8 +47,7 @@ def test_log_survives_crashes_at_any_operation() -> None:
 
 
 def test_log_survives_failing_writes_and_syncs() -> None:
-    """A failed write or sync ends the process; the restart, with or without a power loss, finds everything
-    acknowledged."""
+    """A failed write or sync is fatal. A restart recovers all acknowledged writes, with or without a power loss."""
     failures, chosen = 0, seeds(10)
     for seed in chosen:
         rng = Random(f"faults {seed}")
@@ -73,7 +74,7 @@ def test_log_survives_failing_writes_and_syncs() -> None:
 
 
 def test_log_stays_small_while_it_is_truncated() -> None:
-    """Floors rise, files go, and what is left is the whole truth."""
+    """Truncation lets the log delete old segments, and the remaining segments suffice for recovery."""
     rng = Random("floors")
     driver = Driver(rng, SimDisk(rng))
     most = 0

@@ -1,5 +1,7 @@
-"""Rules P1 to P7 of the storage chapter, a test for each, named after it. Where the rule is code that can be taken out,
-the test also takes it out and requires the faulty disk to find that (a canary)."""
+"""Tests of the persistence rules P1 to P7 in the manual's storage chapter. Test names start with the rule's id.
+
+A canary test disables the code of a rule and checks that simulated crashes then cause a detectable failure.
+"""
 
 from __future__ import annotations
 
@@ -29,9 +31,11 @@ from txndb.storage.raftlog.log import PendingFlush
 CANARY_SEEDS = 12
 
 
-def violations(name: str = "canary", *, kill_first: bool = False) -> int:
-    """How many seeds of crashes and recoveries end in a lost, invented or unreadable log. With `kill_first` each power
-    loss follows a kill, after which the log was recovered from the page cache."""
+def count_failing_seeds(name: str = "canary", *, kill_first: bool = False) -> int:
+    """Return the number of seeds in which crashes leave the log with missing, spurious or unreadable records.
+
+    With `kill_first`, each power loss is preceded by a process kill and a recovery from the page cache.
+    """
     found = 0
     for seed in range(CANARY_SEEDS):
         rng = Random(f"{name} {seed}")
@@ -50,15 +54,15 @@ def violations(name: str = "canary", *, kill_first: bool = False) -> int:
     return found
 
 
-def test_the_canaries_are_silent_with_all_rules_in_place() -> None:
-    assert violations() == 0
+def test_no_seed_fails_with_all_rules_enabled() -> None:
+    assert count_failing_seeds() == 0
 
 
 # ---- P1
 
 
-def test_p1_nothing_is_durable_before_its_flush_is() -> None:
-    """Completions name a flush: what is queued while one is in flight waits for the next."""
+def test_p1_write_is_durable_only_after_its_own_flush_ends() -> None:
+    """A write that is queued while a flush is in flight waits for the next flush."""
     log = open_log(new_disk(), create=True)
     assert log.barrier() == log.durable
     append(log, 1, 1, 3)
@@ -78,7 +82,7 @@ def test_p1_nothing_is_durable_before_its_flush_is() -> None:
 
 
 @pytest.mark.parametrize("fault", ["write", "short_write", "sync"])
-def test_p1_a_failed_write_or_sync_ends_the_process(fault: str) -> None:
+def test_p1_log_is_unusable_after_a_failed_write_or_sync(fault: str) -> None:
     disk = new_disk(fault)
     log = open_log(disk, create=True)
     append(log, 1, 1, 3)
@@ -95,9 +99,10 @@ def test_p1_a_failed_write_or_sync_ends_the_process(fault: str) -> None:
         log.begin_flush()
 
 
-def test_p1_the_restart_rewrites_pages_that_only_look_clean() -> None:
-    """After a failed sync a process restart reads the records from the cache; a power loss later must not lose what
-    the restarted node acted on."""
+def test_p1_restart_after_a_failed_sync_makes_cached_records_durable() -> None:
+    """After a failed sync, a restarted process reads the records from the page cache and acts on them. A later power
+    loss must not lose them.
+    """
     kept = 0
     for seed in range(30):
         disk = new_disk(seed)
@@ -123,15 +128,15 @@ def test_p1_each_flush_of_a_range_carries_its_commit_index() -> None:
     replica.set_hard_state(1, 2, 2)
     flush(log)
     replica.set_hard_state(1, 2, 3)
-    assert not log.has_queued()  # a commit index alone is worth no sync
+    assert not log.has_queued()  # A change of only the commit index needs no sync.
     append(log, 1, 4, 4)
     flush(log)
     disk.crash()
     assert open_log(disk).replica(1, 1).hard_state() == (1, 2, 3)
 
 
-def test_p1_the_reserve_is_given_up_before_a_flush_fails() -> None:
-    """A disk that fills up: proposals are refused first, the flush that must not fail still fits."""
+def test_p1_reserve_file_is_deleted_to_let_a_flush_succeed_on_a_full_disk() -> None:
+    """As the disk fills up, proposals are rejected first, while a hard state can still be flushed."""
     disk = new_disk()
     log = open_log(disk, create=True)
     assert log.has_room() and "reserve" in disk.list()
@@ -152,18 +157,18 @@ def test_p1_the_reserve_is_given_up_before_a_flush_fails() -> None:
         pending.run()
 
 
-def test_p1_canary_sync_of_file_and_directory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_p1_canary_skipping_file_or_directory_sync_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     with without({"P1"}):
-        assert violations() > CANARY_SEEDS // 2
+        assert count_failing_seeds() > CANARY_SEEDS // 2
     monkeypatch.setattr(SimDisk, "sync_dir", lambda self: None)
-    assert violations() > CANARY_SEEDS // 2
+    assert count_failing_seeds() > CANARY_SEEDS // 2
 
 
 # ---- P2
 
 
-def test_p2_segments_go_only_after_their_state_is_rewritten_and_the_floor_is_durable() -> None:
-    """A vote that nothing ever rewrites by itself survives the drop of the segment it was in."""
+def test_p2_replica_state_survives_the_deletion_of_its_segment() -> None:
+    """An idle replica's vote, snapshot intent or tombstone is copied forward before its segment is deleted."""
     disk = new_disk()
     log = open_log(disk, create=True)
     log.replica(2, 1).set_hard_state(3, 2, 0)
@@ -183,7 +188,7 @@ def test_p2_segments_go_only_after_their_state_is_rewritten_and_the_floor_is_dur
     assert log.replica(1, 1).truncation == (399, 1)
 
 
-def test_p2_a_live_entry_pins_its_segment_until_its_tail_is_rewritten() -> None:
+def test_p2_segment_is_kept_until_its_live_entries_are_rewritten() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     append(log, 2, 1, 3)
@@ -205,7 +210,7 @@ def test_p2_a_live_entry_pins_its_segment_until_its_tail_is_rewritten() -> None:
     assert log.replica(2, 1).entries(1, 4) == [entry(2, index, 1) for index in (1, 2, 3)]
 
 
-def test_p2_missing_below_the_floor_is_normal_at_or_above_it_is_corruption() -> None:
+def test_p2_missing_live_segment_is_corruption() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     for index in range(1, 80):
@@ -219,12 +224,12 @@ def test_p2_missing_below_the_floor_is_normal_at_or_above_it_is_corruption() -> 
         open_log(disk)
 
 
-def test_p2_a_tombstone_kills_only_its_id_and_lower_ones() -> None:
+def test_p2_tombstone_blocks_only_replica_ids_up_to_its_own() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     append(log, 1, 1, 3)
     with pytest.raises(InternalError):
-        log.replica(1, 5)  # the old one must be buried first
+        log.replica(1, 5)  # The old replica needs a tombstone first.
     log.replica(1, 1).tombstone(2)
     with pytest.raises(InternalError):
         log.replica(1, 2)
@@ -235,9 +240,11 @@ def test_p2_a_tombstone_kills_only_its_id_and_lower_ones() -> None:
     assert (log.replicas(), log.tombstones(), log.tombstone_of(1)) == ([(1, 5)], {1: 2}, 2)
 
 
-def test_p2_canary_rewriting_state_and_unlinking_late(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_p2_canary_deleting_segments_before_rewriting_their_state_is_detected(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with without({"P2"}):
-        assert violations() > CANARY_SEEDS // 2
+        assert count_failing_seeds() > CANARY_SEEDS // 2
     run = PendingFlush.run
 
     def unlink_first(self: PendingFlush) -> None:
@@ -248,13 +255,13 @@ def test_p2_canary_rewriting_state_and_unlinking_late(monkeypatch: pytest.Monkey
         run(self)
 
     monkeypatch.setattr(PendingFlush, "run", unlink_first)
-    assert violations() > CANARY_SEEDS // 2
+    assert count_failing_seeds() > CANARY_SEEDS // 2
 
 
 # ---- P3
 
 
-def test_p3_at_open_truncation_applied_and_last_index_are_in_order() -> None:
+def test_p3_applied_index_must_lie_between_truncation_point_and_last_index() -> None:
     log = open_log(new_disk(), create=True)
     replica = append(log, 1, 1, 10)
     replica.set_hard_state(1, 1, 4)
@@ -276,8 +283,9 @@ def test_p3_at_open_truncation_applied_and_last_index_are_in_order() -> None:
 
 @pytest.mark.parametrize("log_holds_it", [False, True])
 def test_p4_an_interrupted_snapshot_is_completed(log_holds_it: bool) -> None:
-    """The intent is durable, the engine has the data, the reset is lost. If the log holds (index, term) its suffix
-    stays."""
+    """The crash comes after the intent and the data are durable, but before the log is reset. If the log contains the
+    snapshot's last entry, the later entries are kept.
+    """
     disk = new_disk()
     log = open_log(disk, create=True)
     replica = append(log, 1, 1, 30 if log_holds_it else 10)
@@ -300,7 +308,7 @@ def test_p4_an_interrupted_snapshot_is_completed(log_holds_it: bool) -> None:
     assert replica.hard_state()[2] == 20
 
 
-def test_p4_a_stale_intent_changes_nothing_and_ahead_without_one_stops() -> None:
+def test_p4_unapplied_snapshot_intent_is_ignored_and_an_engine_beyond_it_is_corrupt() -> None:
     log = open_log(new_disk(), create=True)
     replica = append(log, 1, 1, 10)
     replica.snapshot_intent(20, 1)
@@ -312,8 +320,10 @@ def test_p4_a_stale_intent_changes_nothing_and_ahead_without_one_stops() -> None
 # ---- P5
 
 
-def test_p5_a_replica_the_engine_created_gets_only_a_missing_truncation_point() -> None:
-    """The batch of a split is durable before any record presumes it. A vote given to a message before stays."""
+def test_p5_recovery_sets_the_missing_truncation_point_of_a_new_replica() -> None:
+    """A split is durable in the engine before the log records it. Recovery keeps a vote that the new replica cast
+    before the split.
+    """
     log = open_log(new_disk(), create=True)
     log.replica(7, 3).set_hard_state(6, 2, 0)
     actions = reconcile(log, {7: AppliedState(3, 10, 5), 8: AppliedState(4, 10, 5)})
@@ -325,7 +335,7 @@ def test_p5_a_replica_the_engine_created_gets_only_a_missing_truncation_point() 
     assert log.replica(7, 3).last_index() == 11
 
 
-def test_p5_the_data_of_a_dead_replica_is_deleted() -> None:
+def test_p5_data_of_a_removed_replica_is_deleted() -> None:
     log = open_log(new_disk(), create=True)
     log.replica(1, 4).set_hard_state(1, 1, 0)
     log.replica(1, 4).tombstone(4)
@@ -336,7 +346,7 @@ def test_p5_the_data_of_a_dead_replica_is_deleted() -> None:
     assert log.replicas() == [(2, 9)]
 
 
-def test_p5_a_higher_replica_id_in_the_engine_buries_the_logs() -> None:
+def test_p5_higher_replica_id_in_the_engine_tombstones_the_replica_in_the_log() -> None:
     log = open_log(new_disk(), create=True)
     append(log, 1, 1, 4)
     actions = reconcile(log, {1: AppliedState(6, 12, 3)})
@@ -357,14 +367,15 @@ def _three_flushes(disk: SimDisk) -> tuple[RaftLog, str]:
     return log, segment_name(1)
 
 
-def test_p6_a_torn_tail_is_cut_and_rot_before_an_attested_offset_stops_the_node() -> None:
+def test_p6_damaged_last_flush_is_discarded_but_earlier_damage_is_corruption() -> None:
     disk = new_disk()
     _, name = _three_flushes(disk)
     size = disk.open(name).size()
     body = FLUSH_HEADER_BYTES + len(entry(1, 1, 1).data) + 34
     disk.rot(name, size - 1)
     disk.kill()
-    assert open_log(disk).replica(1, 1).last_index() == 2  # the documented limit: it looks like a torn write
+    # Damage in the last flush looks like a torn write. This is a documented limitation.
+    assert open_log(disk).replica(1, 1).last_index() == 2
     for offset in range(SEGMENT_HEADER_BYTES + FLUSH_HEADER_BYTES, SEGMENT_HEADER_BYTES + 2 * body, 13):
         other = new_disk(offset)
         _three_flushes(other)
@@ -373,10 +384,10 @@ def test_p6_a_torn_tail_is_cut_and_rot_before_an_attested_offset_stops_the_node(
         before = other.list()
         with pytest.raises(CorruptionError):
             open_log(other)
-        assert other.list() == before  # nothing was touched
+        assert other.list() == before  # No file was created or deleted.
 
 
-def test_p6_rot_of_a_segments_first_page_is_not_taken_for_an_unborn_segment() -> None:
+def test_p6_damaged_segment_header_is_not_mistaken_for_an_unfinished_segment() -> None:
     disk = new_disk()
     _, name = _three_flushes(disk)
     disk.rot(name, 0, SEGMENT_HEADER_BYTES + 20)
@@ -385,8 +396,10 @@ def test_p6_rot_of_a_segments_first_page_is_not_taken_for_an_unborn_segment() ->
         open_log(disk)
 
 
-def test_p6_an_idle_log_attests_its_last_flush() -> None:
-    """Then rot in it is found; without, it is taken for a torn tail."""
+def test_p6_idle_log_records_that_its_last_flush_was_synced() -> None:
+    """With that record (the attestation), damage in the last flush is reported instead of being discarded as a torn
+    write.
+    """
     disk = new_disk()
     log, name = _three_flushes(disk)
     last = disk.open(name).size() - 1
@@ -399,14 +412,15 @@ def test_p6_an_idle_log_attests_its_last_flush() -> None:
         open_log(disk)
 
 
-def test_p6_reads_of_old_entries_are_verified() -> None:
+def test_p6_reading_a_damaged_old_entry_raises_corruption_error() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     for index in range(1, 60):
         append(log, 1, index, index)
         flush(log)
     replica = log.replica(1, 1)
-    assert replica.entries(1, 2) == [entry(1, 1, 1)]  # no longer cached: 400 bytes are
+    # This is read from disk: the cache holds only 400 bytes.
+    assert replica.entries(1, 2) == [entry(1, 1, 1)]
     append(log, 1, 60, 60)
     second = SEGMENT_HEADER_BYTES + 2 * FLUSH_HEADER_BYTES + 34 + len(entry(1, 1, 1).data)
     disk.rot(segment_name(1), second + FLUSH_HEADER_BYTES + 40)
@@ -415,7 +429,7 @@ def test_p6_reads_of_old_entries_are_verified() -> None:
     assert replica.entries(59, 61) == [entry(1, index, 1) for index in (59, 60)]
 
 
-def test_p6_recovery_writes_the_unattested_tail_into_a_new_segment() -> None:
+def test_p6_recovery_copies_the_possibly_unsynced_tail_into_a_new_segment() -> None:
     disk = new_disk()
     _three_flushes(disk)
     disk.kill()
@@ -424,19 +438,21 @@ def test_p6_recovery_writes_the_unattested_tail_into_a_new_segment() -> None:
     assert log.replica(1, 1).entries(1, 4) == [entry(1, index, 1) for index in (1, 2, 3)]
     disk.rot(
         segment_name(1), disk.open(segment_name(1)).size() - 1
-    )  # where the tail was: nobody reads that again
+    )  # The old copy of the tail is never read again.
     disk.crash()
     assert open_log(disk).replica(1, 1).last_index() == 3
 
 
-def test_p6_canary_trusting_the_page_cache() -> None:
-    """Recovery that takes what it can read for synced."""
+def test_p6_canary_trusting_the_page_cache_is_detected() -> None:
+    """With P6 disabled, recovery assumes that all readable records were synced."""
     with without({"P6"}):
-        assert violations("trust", kill_first=True) > CANARY_SEEDS // 4
+        assert count_failing_seeds("trust", kill_first=True) > CANARY_SEEDS // 4
 
 
 @pytest.mark.parametrize(("rules", "last"), [((), 2), (("torn-tail",), 3)])
-def test_p6_canary_a_flush_of_which_a_byte_is_missing_is_none(rules: tuple[str, ...], last: int) -> None:
+def test_p6_flush_with_a_damaged_byte_is_discarded_unless_the_check_is_disabled(
+    rules: tuple[str, ...], last: int
+) -> None:
     disk = new_disk()
     _, name = _three_flushes(disk)
     disk.rot(name, disk.open(name).size() - 1)
@@ -448,7 +464,7 @@ def test_p6_canary_a_flush_of_which_a_byte_is_missing_is_none(rules: tuple[str, 
 # ---- P7
 
 
-def test_p7_a_missing_foreign_or_existing_log_is_refused() -> None:
+def test_p7_missing_log_or_log_of_another_store_is_rejected() -> None:
     disk = new_disk()
     with pytest.raises(StoreError, match="missing"):
         open_log(disk)
@@ -463,7 +479,7 @@ def test_p7_a_missing_foreign_or_existing_log_is_refused() -> None:
     assert open_log(disk).replica(1, 1).last_index() == 1
 
 
-def test_p7_a_crash_while_creating_can_be_repeated() -> None:
+def test_p7_log_creation_can_be_retried_after_a_crash() -> None:
     for operation in range(1, 9):
         for seed in range(5):
             disk = new_disk((operation, seed))

@@ -1,4 +1,6 @@
-"""Rule P3 on the real engine: after a crash RocksDB holds a prefix of its batches, and everything synced."""
+"""RocksDB after crashes and file damage. After a crash it holds a prefix of its batches that includes all synced ones
+(rule P3).
+"""
 
 from __future__ import annotations
 
@@ -15,15 +17,15 @@ from txndb.storage.rocks import FORCED_FLUSH_BYTES, RocksEngine
 
 
 def _write(engine: RocksEngine, number: int) -> None:
-    """Batch n: its own pair, and the counter that every batch overwrites (as an applied index is)."""
+    """Write one batch with a key of its own and a shared counter, which stands for the applied index."""
     batch = WriteBatch()
     batch.put(b"batch/%06d" % number, bytes(40))
     batch.put(b"applied", b"%d" % number)
     engine.write(batch)
 
 
-def _batches(path: Path) -> int:
-    """How many batches the store in a copied directory holds; they must be the first ones."""
+def _count_batches(path: Path) -> int:
+    """Open the store at `path`, check that it holds a prefix of the batches, and return their number."""
     engine = RocksEngine(str(path))
     keys = [key for key, _ in engine.iterate(b"batch/", b"batch0")]
     assert keys == [b"batch/%06d" % i for i in range(1, len(keys) + 1)]
@@ -37,7 +39,9 @@ def _newest_log(path: Path) -> Path:
 
 
 def _flush(engine: RocksEngine, path: Path) -> None:
-    """Switch the memtable and wait until the background flush dropped the old log, so that a copy is of one moment."""
+    """Switch the memtable and wait until the old write-ahead log is deleted, so that a copy of the directory is
+    consistent.
+    """
     engine.flush_memtables()
     while len(list(path.glob("*.log"))) > 1:
         os.sched_yield()
@@ -61,7 +65,7 @@ def test_p3_a_torn_log_leaves_a_prefix_of_the_batches(tmp_path: Path) -> None:
             log = _newest_log(copy)
             size = log.stat().st_size
             os.truncate(log, rng.randint(0, size))
-            count = _batches(copy)
+            count = _count_batches(copy)
             assert flushed <= count <= number
             found.add(count)
     engine.close()
@@ -69,7 +73,7 @@ def test_p3_a_torn_log_leaves_a_prefix_of_the_batches(tmp_path: Path) -> None:
 
 
 def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switched(tmp_path: Path) -> None:
-    """Nobody called `flush_memtables`: the write did, and everything in the old log is durable."""
+    """The large write triggers `flush_memtables` itself, which makes all earlier batches durable."""
     source = tmp_path / "db"
     engine = RocksEngine(str(source))
     big = WriteBatch()
@@ -84,7 +88,7 @@ def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switc
     copy = tmp_path / "copy"
     shutil.copytree(source, copy, ignore=shutil.ignore_patterns("LOCK"))
     os.truncate(_newest_log(copy), 0)
-    assert _batches(copy) == 1
+    assert _count_batches(copy) == 1
     engine.close()
 
 
@@ -100,12 +104,12 @@ def test_p3_writes_between_sync_and_flush_are_synced_before_the_switch(tmp_path:
     copy = tmp_path / "copy"
     shutil.copytree(source, copy, ignore=shutil.ignore_patterns("LOCK"))
     os.truncate(_newest_log(copy), 0)
-    assert _batches(copy) == 2
+    assert _count_batches(copy) == 2
     engine.close()
 
 
-def test_large_tables_keep_their_index_in_pieces_that_the_cache_can_hold(tmp_path: Path) -> None:
-    """One index block for two million rows outgrows a shard of the block cache: each seek read all of it again."""
+def test_rocksdb_uses_partitioned_indexes_and_filters(tmp_path: Path) -> None:
+    """A single index block for two million rows exceeds a shard of the block cache, so every seek would reread it."""
     engine = RocksEngine(str(tmp_path / "engine"))
     _write(engine, 1)
     engine.close()
@@ -115,7 +119,7 @@ def test_large_tables_keep_their_index_in_pieces_that_the_cache_can_hold(tmp_pat
     assert "pin_top_level_index_and_filter=true" in options
 
 
-def test_a_damaged_store_says_that_it_is_damaged(tmp_path: Path) -> None:
+def test_opening_a_damaged_store_raises_corruption_error_with_a_hint(tmp_path: Path) -> None:
     source = tmp_path / "db"
     engine = RocksEngine(str(source))
     _write(engine, 1)
@@ -132,14 +136,14 @@ def test_a_damaged_store_says_that_it_is_damaged(tmp_path: Path) -> None:
     assert "Replace this node" in caught.value.hint
 
 
-def test_a_store_that_is_open_elsewhere_says_so(tmp_path: Path) -> None:
+def test_opening_a_store_twice_reports_that_it_is_in_use(tmp_path: Path) -> None:
     engine = RocksEngine(str(tmp_path / "db"))
     with pytest.raises(StoreError, match="is in use by another process"):
         RocksEngine(str(tmp_path / "db"))
     engine.close()
 
 
-def test_a_damaged_block_is_an_error_and_never_the_end_of_a_scan(tmp_path: Path) -> None:
+def test_damaged_block_raises_instead_of_ending_the_scan_early(tmp_path: Path) -> None:
     source = tmp_path / "db"
     engine = RocksEngine(str(source))
     batch = WriteBatch()
@@ -165,7 +169,7 @@ def test_a_damaged_block_is_an_error_and_never_the_end_of_a_scan(tmp_path: Path)
     engine.close()
 
 
-def test_a_close_that_cannot_write_is_a_store_error(tmp_path: Path) -> None:
+def test_io_error_during_close_raises_store_error(tmp_path: Path) -> None:
     engine = RocksEngine(str(tmp_path / "db"))
     _write(engine, 1)
     engine.sync()
@@ -174,8 +178,8 @@ def test_a_close_that_cannot_write_is_a_store_error(tmp_path: Path) -> None:
         engine.close()
 
 
-def test_what_cannot_be_read_ends_the_node(tmp_path: Path) -> None:
-    """Answered as an error of the statement alone, a leader would go on leading what it cannot serve."""
+def test_read_of_a_damaged_block_calls_the_fatal_error_handler(tmp_path: Path) -> None:
+    """If only the statement failed, the node would keep leading ranges that it cannot serve."""
     source = tmp_path / "db"
     engine = RocksEngine(str(source))
     batch = WriteBatch()

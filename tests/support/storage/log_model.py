@@ -24,7 +24,7 @@ RANGES = (1, 2, 3)
 
 
 def payload(range_id: int, index: int, term: int) -> bytes:
-    """The data of an entry, a function of its identity, so that a mix-up shows."""
+    """Derive an entry's data from its range, index and term, so that tests notice swapped entries."""
     return f"{range_id}/{index}/{term};".encode() * (1 + (index * 7 + term) % 9)
 
 
@@ -61,7 +61,7 @@ class LogModel(msgspec.Struct):
 
 
 def check_equal(log: RaftLog, model: LogModel) -> None:
-    """The log says exactly what the model says, entries read back included."""
+    """Assert that the log matches the model, including the data of every entry."""
     log.validate()
     assert log.tombstones() == dict(sorted(model.tombstones.items()))
     assert log.replicas() == sorted((r, m.replica_id) for r, m in model.replicas.items() if m.exists)
@@ -105,7 +105,7 @@ def same(log: RaftLog, model: LogModel) -> bool:
 
 
 class Driver:
-    """Random steps on a log and its model over a faulty disk."""
+    """Applies the same random operations to a model and to a log on a simulated disk."""
 
     def __init__(self, rng: Random, disk: SimDisk, options: Options = TINY) -> None:
         self.rng = rng
@@ -113,14 +113,14 @@ class Driver:
         self.options = options
         self.log = RaftLog.open(disk, STORE_ID, create=True, rand_bytes=rng.randbytes, options=options)
         self.now = LogModel.new()
-        """What was queued."""
+        """The state including all queued changes."""
         self.durable = LogModel.new()
-        """What was acknowledged as durable."""
-        self.flying: LogModel | None = None
-        """What a flush that was begun, and perhaps run, would make durable."""
+        """The state as of the last completed flush."""
+        self.in_flight: LogModel | None = None
+        """The state that the flush in flight will make durable, or None if no flush is in flight."""
 
     def step(self) -> None:
-        """Queue something."""
+        """Queue one random change."""
         range_id = self.rng.choice(RANGES)
         model = self.now.replicas[range_id]
         replica = self.log.replica(range_id, model.replica_id)
@@ -175,33 +175,33 @@ class Driver:
             model.intent = None
 
     def flush(self, *, attest: bool = False) -> None:
-        """One whole flush; more is queued while it is in flight."""
+        """Run one flush, and queue more changes while it is in flight."""
         pending = self.log.begin_flush(attest=attest)
         if pending is None:
             return
-        self.flying = copy.deepcopy(self.now)
+        self.in_flight = copy.deepcopy(self.now)
         pending.run()
         for _ in range(self.rng.randrange(3)):
             self.step()
         self.log.end_flush(pending)
-        self.durable, self.flying = self.flying, None
+        self.durable, self.in_flight = self.in_flight, None
 
     def recover(self) -> None:
-        """Open the log again; it holds what was durable, or all of the flush in flight."""
+        """Reopen the log, and check that it holds the last durable state, with all or none of the flush in flight."""
         self.log = RaftLog.open(
             self.disk, STORE_ID, create=False, rand_bytes=self.rng.randbytes, options=self.options
         )
-        matches = [m for m in (self.flying, self.durable) if m is not None and same(self.log, m)]
+        matches = [m for m in (self.in_flight, self.durable) if m is not None and same(self.log, m)]
         assert matches, "the recovered log is neither the last durable state nor the one in flight"
         model = copy.deepcopy(matches[0])
         for range_id, replica in model.replicas.items():
             replica.commit = self.log.replica(range_id, replica.replica_id).hard_state()[2]
         check_equal(self.log, model)
-        self.durable, self.now, self.flying = copy.deepcopy(model), model, None
+        self.durable, self.now, self.in_flight = copy.deepcopy(model), model, None
 
 
 def run_until_crash(driver: Driver, steps: int) -> None:
-    """Steps and flushes until the ordered crash, or all of them."""
+    """Run `steps` random changes with flushes in between, and stop early if the scheduled crash occurs."""
     try:
         for _ in range(steps):
             driver.step()
