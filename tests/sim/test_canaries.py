@@ -1,4 +1,4 @@
-"""The table of canaries: complete, and judged honestly; and one of them, heard by the hunt."""
+"""Tests of the canary runner, which breaks one rule at a time and searches for a seed that detects the bug."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from txndb.sim.run import Request
 from txndb.sim.world import Report
 
 
-def test_the_table_names_every_broken_variant_and_no_other() -> None:
+def test_canary_table_lists_exactly_the_broken_variants() -> None:
     assert set(BROKEN) == {canary.rule for canary in CANARIES}
     assert len(CANARIES) == len(BROKEN)
 
 
-def test_every_broken_variant_replaces_something_that_exists() -> None:
+def test_every_broken_variant_patches_an_existing_attribute() -> None:
     variants = [variant for found in BROKEN.values() for variant in found]
     assert [variant for variant in variants if variant.name not in vars(variant.owner)] == []
 
 
-def test_the_product_does_not_know_that_rules_are_switched_off() -> None:
+def test_production_code_does_not_mention_canaries() -> None:
     root = Path(txndb.__file__).parent
     product = [
         path for path in root.rglob("*.py") if path.relative_to(root).parts[0] not in ("sim", "testing")
@@ -36,15 +36,15 @@ def test_the_product_does_not_know_that_rules_are_switched_off() -> None:
 
 
 @pytest.mark.parametrize(
-    ("program", "option"), [(command, "--canary"), (main, "--rule")], ids=["txndb sim", "the hunt"]
+    ("program", "option"), [(command, "--canary"), (main, "--rule")], ids=["txndb sim", "canary runner"]
 )
-def test_a_rule_that_is_none_is_refused_with_those_there_are(program: click.Command, option: str) -> None:
+def test_unknown_rule_is_rejected_with_a_list_of_valid_rules(program: click.Command, option: str) -> None:
     done = CliRunner().invoke(program, [option, "nope"])
     assert done.exit_code == 2
     assert "no rule is called nope; there are T1, T2, " in done.stderr
 
 
-def test_seeds_are_counted_from_catch_to_catch() -> None:
+def test_finding_reports_the_number_of_seeds_between_catches() -> None:
     by = ["", "", "checker of bank", "", "a node stopped: CorruptionError"]
     finding = judge(Canary("K1", "broken"), [SeedResult(seed, text) for seed, text in enumerate(by)])
     assert finding.distances == [3, 2] and finding.seeds == 5 and finding.median == 2.5
@@ -52,7 +52,7 @@ def test_seeds_are_counted_from_catch_to_catch() -> None:
     assert line_of(finding) == "| K1 | broken | checker of bank, a node stopped: CorruptionError | 2.5 |"
 
 
-def test_a_canary_that_is_not_caught_says_so() -> None:
+def test_uncaught_canary_is_reported_as_not_caught() -> None:
     finding = judge(Canary("K1", "broken"), [SeedResult(1)])
     assert finding.median is None and "not caught" in line_of(finding)
 
@@ -72,17 +72,17 @@ def test_a_canary_that_is_not_caught_says_so() -> None:
         ("[verdict, 9.0 s] total is 99", "checker of bank"),
     ],
 )
-def test_who_noticed_is_told_by_the_words(violation: str, by: str) -> None:
+def test_violation_text_identifies_the_check_that_caught_it(violation: str, by: str) -> None:
     report = Report(1, False, violation, 0, 0.0, 0.0, {}, {}, {}, "")
     assert catcher(Request(workload="bank"), report) == by
 
 
-def test_seeds_that_drew_nothing_of_the_rule_are_counted_and_not_run() -> None:
+def test_seeds_without_a_relevant_workload_count_as_misses() -> None:
     canary = Canary("D3", "broken", workloads=("no such workload",))
     assert [look.by for look in hunt(canary, Request(), range(1, 500), 1)] == [""] * 499
 
 
-def test_a_rule_may_be_about_what_is_done_to_the_database_as_well_as_about_traffic() -> None:
+def test_canary_can_select_seeds_by_background_database_operation() -> None:
     canary = Canary("D3", "broken", workloads=("schema_race",))
     options = [Request().options(seed) for seed in range(1, 100)]
     racing = [canary.may_show(each) for each in options]
@@ -90,14 +90,14 @@ def test_a_rule_may_be_about_what_is_done_to_the_database_as_well_as_about_traff
     assert True in racing and False in racing
 
 
-def test_with_a_workload_chosen_its_own_checker_is_seen_to_notice() -> None:
+def test_checker_of_the_selected_workload_catches_the_canary() -> None:
     asked = ["--rule", "sequence-unlocked", "--workload", "unique-ids", "--catches", "1", "--seeds-max", "20"]
     done = CliRunner().invoke(main, asked)
     assert done.exit_code == 0
     assert "| checker of unique-ids |" in done.stdout
 
 
-def test_a_log_that_an_idle_range_keeps_is_noticed() -> None:
+def test_untruncated_raft_log_of_an_idle_range_is_detected() -> None:
     request = Request()
     seeds = [seed for seed in range(19, 100) if request.options(seed).raft.log_bytes_max < 100_000]
     results = list(hunt(Canary("P8", "broken"), request, seeds, catches=1))

@@ -1,4 +1,4 @@
-"""What a simulated client claims to know: ok, fail or info, and never a transaction over two connections."""
+"""A simulated client records the correct outcome (ok, fail or info) and runs each transaction on one connection."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from txndb.workloads.api import RefusedError
 
 
 def _raise(error: TxndbError) -> Callable[[], None]:
-    def happen() -> None:
+    def hook() -> None:
         raise error
 
-    return happen
+    return hook
 
 
 @pytest.fixture
@@ -27,15 +27,15 @@ def setting() -> Iterator[Setting]:
     made.loop.dispose()
 
 
-def test_an_acknowledged_commit_is_ok(setting: Setting) -> None:
+def test_acknowledged_commit_is_recorded_as_ok(setting: Setting) -> None:
     assert setting.transact() == ["invoke", "ok"]
     assert setting.log == ["login", "BEGIN", "UPDATE", "COMMIT"]
     assert setting.history.ops[-1].value == "done"
 
 
-def test_a_lost_transaction_is_replayed_on_the_same_connection(setting: Setting) -> None:
-    setting.happen("UPDATE", _raise(RetryError("lost")))
-    setting.happen("COMMIT", _raise(RetryError("lost too")))
+def test_transaction_is_retried_on_the_same_connection(setting: Setting) -> None:
+    setting.on_statement("UPDATE", _raise(RetryError("lost")))
+    setting.on_statement("COMMIT", _raise(RetryError("lost too")))
     assert setting.transact() == ["invoke", "ok"]
     assert setting.log == [
         *("login", "BEGIN", "UPDATE", "ROLLBACK"),
@@ -44,14 +44,14 @@ def test_a_lost_transaction_is_replayed_on_the_same_connection(setting: Setting)
     ]
 
 
-def test_a_crash_before_commit_is_a_failure_and_nothing_runs_on_another_connection(setting: Setting) -> None:
-    setting.happen("UPDATE", setting.host.kill)
+def test_crash_before_commit_fails_the_operation_without_reconnecting(setting: Setting) -> None:
+    setting.on_statement("UPDATE", setting.host.kill)
     assert setting.transact() == ["invoke", "fail"]
     assert setting.log == ["login", "BEGIN", "UPDATE"]
 
 
-def test_a_crash_during_commit_is_unknown_and_retires_the_process(setting: Setting) -> None:
-    setting.happen("COMMIT", setting.host.kill)
+def test_crash_during_commit_has_an_unknown_outcome(setting: Setting) -> None:
+    setting.on_statement("COMMIT", setting.host.kill)
     assert setting.transact() == ["invoke", "info"]
     assert setting.client.process == 4
 
@@ -59,12 +59,14 @@ def test_a_crash_during_commit_is_unknown_and_retires_the_process(setting: Setti
 @pytest.mark.parametrize(
     ("error", "outcome"), [(OutcomeUnknownError("?"), "info"), (UnavailableError("no quorum"), "fail")]
 )
-def test_the_nodes_word_on_a_commit_is_believed(setting: Setting, error: TxndbError, outcome: str) -> None:
-    setting.happen("COMMIT", _raise(error))
+def test_commit_error_determines_whether_the_outcome_is_unknown_or_failed(
+    setting: Setting, error: TxndbError, outcome: str
+) -> None:
+    setting.on_statement("COMMIT", _raise(error))
     assert setting.transact() == ["invoke", outcome]
 
 
-def test_a_refusal_is_a_failure_and_the_connection_stays(setting: Setting) -> None:
+def test_refused_operation_is_recorded_as_failed_and_keeps_the_connection(setting: Setting) -> None:
     async def refuse() -> None:
         await setting.client.transaction(setting._work)
         raise RefusedError("nothing to do")
@@ -78,7 +80,7 @@ def test_a_refusal_is_a_failure_and_the_connection_stays(setting: Setting) -> No
     assert setting.client.operations_ok == 2
 
 
-def test_a_client_that_leaves_logs_in_anew(setting: Setting) -> None:
+def test_client_logs_in_again_after_disconnecting(setting: Setting) -> None:
     setting.transact()
     setting.loop.create_task(setting.client.leave())
     setting.transact()
@@ -86,12 +88,12 @@ def test_a_client_that_leaves_logs_in_anew(setting: Setting) -> None:
     assert setting.log.count("close") == 1
 
 
-def test_a_hanging_commit_is_given_up_as_unknown_and_hung_up(setting: Setting) -> None:
+def test_commit_timeout_has_an_unknown_outcome_and_closes_the_session(setting: Setting) -> None:
     def pause() -> None:
         assert setting.host.incarnation is not None
         setting.host.incarnation.pause()
 
-    setting.happen("COMMIT", pause)
+    setting.on_statement("COMMIT", pause)
     assert setting.transact() == ["invoke", "info"]
     assert setting.host.incarnation is not None
     setting.host.incarnation.resume()
@@ -99,8 +101,8 @@ def test_a_hanging_commit_is_given_up_as_unknown_and_hung_up(setting: Setting) -
     assert setting.log[-2:] == ["cancel", "close"]
 
 
-def test_what_arrives_together_with_the_hang_up_is_not_begun(setting: Setting) -> None:
-    """Seed 700518: it was begun beside the end of its session, whose transaction nobody ended then."""
+def test_statement_that_arrives_together_with_the_disconnect_is_not_started(setting: Setting) -> None:
+    """In seed 700518, the statement started while its session closed, leaving a transaction open forever."""
     setting.transact()
     before = list(setting.log)
     assert setting.host.incarnation is not None
@@ -111,22 +113,22 @@ def test_what_arrives_together_with_the_hang_up_is_not_begun(setting: Setting) -
     assert setting.log == [*before, "cancel", "close"]
 
 
-def test_a_session_ends_after_what_runs(setting: Setting) -> None:
+def test_session_closes_only_after_its_running_statement_ends(setting: Setting) -> None:
     setting.client.behavior = ClientBehavior(ClientOptions(hang_up=1.0), derive(4, "manners"))
-    setting.happen("COMMIT", lambda: setting.log.append("committed"))
+    setting.on_statement("COMMIT", lambda: setting.log.append("committed"))
     setting.transact()
     assert setting.log[-3:] == ["cancel", "committed", "close"]
 
 
 @pytest.mark.parametrize(("writes", "outcome"), [(True, "info"), (False, "fail")])
-def test_a_single_statement_under_way_is_unknown_only_if_it_writes(
+def test_interrupted_autocommit_statement_has_an_unknown_outcome_only_if_it_writes(
     setting: Setting, writes: bool, outcome: str
 ) -> None:
-    setting.happen("SINGLE", setting.host.kill)
+    setting.on_statement("SINGLE", setting.host.kill)
     assert setting.single(writes=writes) == ["invoke", outcome]
 
 
-def test_a_client_without_a_gateway_fails_and_comes_back(setting: Setting) -> None:
+def test_client_fails_while_its_gateway_is_down_and_reconnects_later(setting: Setting) -> None:
     setting.host.kill()
     assert setting.transact() == ["invoke", "fail"]
     setting.host.start()
@@ -134,10 +136,10 @@ def test_a_client_without_a_gateway_fails_and_comes_back(setting: Setting) -> No
     assert setting.transact() == ["invoke", "fail", "invoke", "ok"]
 
 
-def test_a_bug_in_a_statement_is_a_problem_of_the_run(setting: Setting) -> None:
+def test_unexpected_exception_in_a_statement_is_reported(setting: Setting) -> None:
     def bug() -> None:
         raise KeyError("oops")
 
-    setting.happen("UPDATE", bug)
+    setting.on_statement("UPDATE", bug)
     assert setting.transact() == ["invoke", "fail"]
     assert "KeyError: 'oops'" in setting.loop.problems[0]

@@ -1,4 +1,4 @@
-"""Damage under way: calls whose answer is lost for their caller, snapshots that are refused and sent again."""
+"""Network corruption: a damaged call has an unknown outcome, and a damaged snapshot is rejected and resent."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from txndb.cluster.statisticspeers import StatisticsPeers
 from txndb.errors import DamagedError, TxndbError
 from txndb.sim.machine.network import NetworkOptions, damaged
 
-BAD = NetworkOptions(corrupt=1.0)
+CORRUPT_EVERYTHING = NetworkOptions(corrupt=1.0)
 
 
-def test_damage_always_changes_something() -> None:
+def test_damaged_message_always_differs_from_the_original() -> None:
     rng = Random(1)
     for size in range(1, 300):
         message = rng.randbytes(size)
@@ -29,8 +29,8 @@ def test_damage_always_changes_something() -> None:
 # -- calls -----------------------------------------------------------------------------------------------------
 
 
-def _counting(member: Member) -> list[str]:
-    """The methods that this member executes, from now on."""
+def _record_calls(member: Member) -> list[str]:
+    """Return a list that collects the methods that this member executes from now on."""
     executed: list[str] = []
     serve = member.on_call
 
@@ -44,15 +44,15 @@ def _counting(member: Member) -> list[str]:
 
 @pytest.mark.parametrize("answer_only", [False, True], ids=["request", "answer"])
 def test_a_damaged_call_has_an_unknown_outcome(answer_only: bool) -> None:
-    """The caller is told the same whether it was executed or not: a `DamagedError`, never the callee's words."""
+    """The caller gets `DamagedError` whether or not the call was executed."""
     net = Net(NetworkOptions())
     caller, callee = net.members
-    executed = _counting(callee)
+    executed = _record_calls(callee)
     if not answer_only:
-        net.network.options = BAD
+        net.network.options = CORRUPT_EVERYTHING
     task = caller.incarnation.spawn(caller.transport.call("h2", "hang", b"p", 1_000_000))
     net.run(0.01)
-    net.network.options = BAD
+    net.network.options = CORRUPT_EVERYTHING
     if callee.hang is not None:
         callee.incarnation.call_soon(callee.hang.set_result, None)
     net.run(0.01)
@@ -62,7 +62,7 @@ def test_a_damaged_call_has_an_unknown_outcome(answer_only: bool) -> None:
     net.loop.dispose()
 
 
-def test_an_error_that_arrives_damaged_is_no_error_of_the_callee() -> None:
+def test_damaged_error_response_raises_damaged_error() -> None:
     net = Net(NetworkOptions())
     caller = net.members[0]
     failures = set()
@@ -76,8 +76,8 @@ def test_an_error_that_arrives_damaged_is_no_error_of_the_callee() -> None:
     net.loop.dispose()
 
 
-def test_nodes_restart_and_serve_although_much_of_what_they_ask_arrives_damaged() -> None:
-    world = LeaseWorld(seed=3)  # hosts of their own: they compare clocks too
+def test_nodes_restart_and_serve_queries_despite_corrupted_messages() -> None:
+    world = LeaseWorld(seed=3)  # With this seed the nodes run on separate hosts, so they also compare clocks.
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
     world.network.options = NetworkOptions(corrupt=0.01)
     for number in (1, 2, 3, 2, 1):
@@ -93,25 +93,28 @@ def test_nodes_restart_and_serve_although_much_of_what_they_ask_arrives_damaged(
 # -- snapshots -------------------------------------------------------------------------------------------------
 
 
-def _behind(world: LeaseWorld, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
+def _make_follower_lag(world: LeaseWorld, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
     return fall_behind(world, monkeypatch)
 
 
-def _said(world: LeaseWorld) -> list[str]:
-    """What nodes said of snapshots that failed."""
+def _snapshot_log_lines(world: LeaseWorld) -> list[str]:
+    """Return the nodes' log lines about failed snapshots."""
     return [line for line in world.network.trace.story if "snapshot of range" in line]
 
 
-def _harm(
+def _corrupt_snapshot_message(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, which: int, harm: Callable[[bytes], bytes]
 ) -> list[str]:
-    """Change one message of the next snapshot: 0 is its header. Returns what crosses the wires of it."""
+    """Apply `harm` to message number `which` of the next snapshot, where 0 is the header.
 
-    async def compare_nothing(watch: ClockWatch, *arguments: Any) -> None:
-        """So that no other call is under way."""
+    Return a list that collects the kinds of the messages sent.
+    """
 
-    monkeypatch.setattr(ClockWatch, "check", compare_nothing)
+    async def skip_clock_check(watch: ClockWatch, *arguments: Any) -> None:
+        """Skip clock checks, so that no other call is in flight."""
+
+    monkeypatch.setattr(ClockWatch, "check", skip_clock_check)
     monkeypatch.setattr(StatisticsPeers, "_maybe_notify", lambda peers: None)
     wire, seen = world.network.wire, list[str]()
 
@@ -141,21 +144,21 @@ def _sending_errors(world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, node: in
 
 
 def _same_state(world: LeaseWorld, one: int, other: int) -> bool:
-    """Whether range 1 is the same on both when both have applied the same."""
+    """Wait until both nodes have the same applied index in range 1, and return whether their checksums match."""
     for _ in range(500):
         if applied(world, one) == applied(world, other):
             return world.node(one).replica_checksums()[1] == world.node(other).replica_checksums()[1]
         world.wait(0.01)
-    raise AssertionError("one stays behind")
+    raise AssertionError("the replicas did not reach the same applied index")
 
 
 @pytest.mark.parametrize("which", range(4), ids=["header", "chunk", "end", "answer"])
-def test_a_snapshot_damaged_under_way_is_refused_and_sent_again(
+def test_snapshot_damaged_in_transit_is_rejected_and_resent(
     monkeypatch: pytest.MonkeyPatch, which: int
 ) -> None:
     world = LeaseWorld()
-    leader, away = _behind(world, monkeypatch)
-    seen = _harm(world, monkeypatch, which, lambda message: damaged(Random(1), message))
+    leader, away = _make_follower_lag(world, monkeypatch)
+    seen = _corrupt_snapshot_message(world, monkeypatch, which, lambda message: damaged(Random(1), message))
     errors = _sending_errors(world, monkeypatch, leader)
     world.rejoin(away)
     for _ in range(5_000):
@@ -165,20 +168,22 @@ def test_a_snapshot_damaged_under_way_is_refused_and_sent_again(
     assert "arrived" in errors[0] or "damaged" in errors[0]
     # A damaged answer is not logged if the follower's acknowledgement has overtaken it.
     if which < 3:
-        assert errors[0] in _said(world)[0]
+        assert errors[0] in _snapshot_log_lines(world)[0]
         assert applied(world, away) < applied(world, leader), "a damaged snapshot was installed"
     world.wait(5)
-    # What lost only its answer is there: a heartbeat says so.
-    assert seen.count("answer") == (2 if which < 3 else 1), "it was not sent again"
+    # If only the response was damaged, the snapshot is installed, and a heartbeat shows that.
+    assert seen.count("answer") == (2 if which < 3 else 1), "unexpected number of snapshot attempts"
     assert seen.count("snapshot") >= (4 if which < 3 else 3)
     assert _same_state(world, leader, away)
 
 
-def test_without_the_check_replicas_differ(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The canary `frames-unchecked`: what the comparison of replicas would find."""
+def test_damaged_snapshot_makes_replicas_diverge_without_frame_checksums(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The canary `frames-unchecked` causes a difference that the comparison of replica checksums detects."""
     world = LeaseWorld("frames-unchecked")
-    leader, away = _behind(world, monkeypatch)
-    _harm(world, monkeypatch, 1, lambda chunk: chunk[:-1] + bytes([chunk[-1] ^ 1]))
+    leader, away = _make_follower_lag(world, monkeypatch)
+    _corrupt_snapshot_message(world, monkeypatch, 1, lambda chunk: chunk[:-1] + bytes([chunk[-1] ^ 1]))
     world.rejoin(away)
     world.wait(5)
     assert not _same_state(world, leader, away)

@@ -1,4 +1,4 @@
-"""The faults themselves: what they do to wires, disks, clocks and clients, and that a log finds what they did to it."""
+"""Simulated faults of the network, disks, clocks and clients, and the Raft log's detection of disk damage."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.raftlog import RaftLog
 
-# -- wires
+# -- network
 
 
 @pytest.mark.parametrize("datagram", [False, True])
-def test_a_damaged_frame_ends_the_connection_and_has_no_effect(datagram: bool) -> None:
+def test_damaged_frame_closes_the_connection_and_is_not_delivered(datagram: bool) -> None:
     net = Net(NetworkOptions(datagram=datagram))
     net.network.options = NetworkOptions(datagram=datagram, corrupt=1.0)
     net.send(1, 2, b"harmful")
@@ -44,7 +44,7 @@ def test_a_damaged_frame_ends_the_connection_and_has_no_effect(datagram: bool) -
     net.loop.dispose()
 
 
-def test_a_clogged_link_delivers_late_in_order_and_only_it() -> None:
+def test_clogged_link_delays_one_direction_and_keeps_the_order() -> None:
     net = Net(NetworkOptions())
     net.network.clog([(1, 2)], 500_000)
     net.send(1, 2, b"a")
@@ -57,8 +57,8 @@ def test_a_clogged_link_delivers_late_in_order_and_only_it() -> None:
     net.loop.dispose()
 
 
-def test_a_healed_network_does_not_wait_for_what_a_slow_link_still_holds() -> None:
-    """Seed 500118: a frame took half a minute, and every other one of that connection waited behind it."""
+def test_new_frames_do_not_wait_behind_slow_ones_after_healing() -> None:
+    """Regression for seed 500118: one frame took half a minute and blocked all later frames of its connection."""
     net = Net(NetworkOptions())
     net.network.slow([(1, 2)], 100_000.0)
     net.send(1, 2, b"slow")
@@ -74,8 +74,8 @@ def test_a_healed_network_does_not_wait_for_what_a_slow_link_still_holds() -> No
 # -- disks
 
 
-def _filled(seed: int) -> SimDisk:
-    """A log of several segments, the last flush attested, its process gone."""
+def _disk_with_log(seed: int) -> SimDisk:
+    """Return the disk of a killed process, with a log of several segments whose last flush is recorded as synced."""
     disk = new_disk(seed)
     log = open_log(disk, create=True)
     for first in range(1, 40, 3):
@@ -87,20 +87,20 @@ def _filled(seed: int) -> SimDisk:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_p6_opening_finds_any_damage_to_attested_bytes(seed: int) -> None:
-    disk = _filled(seed)
+def test_p6_opening_the_log_detects_damage_to_bytes_recorded_as_synced(seed: int) -> None:
+    disk = _disk_with_log(seed)
     assert rot.damage(disk, Random(seed))
     with pytest.raises(CorruptionError):
         open_log(disk)
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_p6_opening_finds_a_write_that_went_astray_once_it_is_attested(seed: int) -> None:
+def test_p6_opening_the_log_detects_a_misdirected_write_recorded_as_synced(seed: int) -> None:
     disk = new_disk(seed)
     log = open_log(disk, create=True)
-    astray = Random(seed).randrange(2, 9)
+    misdirected_flush = Random(seed).randrange(2, 9)
     for number in range(1, 12):
-        if number == astray:
+        if number == misdirected_flush:
             disk.fail_next("misdirect")
         append(log, 1, number, number)
         flush(log)
@@ -112,7 +112,7 @@ def test_p6_opening_finds_a_write_that_went_astray_once_it_is_attested(seed: int
             open_log(disk)
 
 
-def test_a_write_astray_that_nothing_vouches_for_is_known_to_be_hidden() -> None:
+def test_misdirected_last_flush_is_classified_as_undetectable() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     append(log, 1, 1, 1)
@@ -125,7 +125,7 @@ def test_a_write_astray_that_nothing_vouches_for_is_known_to_be_hidden() -> None
     assert not rot.is_found_at_open(disk)
 
 
-def test_a_log_without_records_has_nothing_to_say() -> None:
+def test_holds_records_is_false_until_entries_are_flushed() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     assert not rot.holds_records(disk)
@@ -134,8 +134,8 @@ def test_a_log_without_records_has_nothing_to_say() -> None:
     assert rot.holds_records(disk)
 
 
-def test_a_copied_disk_and_engine_go_their_own_way() -> None:
-    disk = _filled(1)
+def test_copies_of_a_disk_and_an_engine_survive_wiping_the_originals() -> None:
+    disk = _disk_with_log(1)
     copy = disk.copy(Random(2))
     disk.wipe()
     assert disk.list() == []
@@ -150,7 +150,7 @@ def test_a_copied_disk_and_engine_go_their_own_way() -> None:
     assert store.open(1000).get(b"k") is None
 
 
-def test_an_engine_whose_sync_fails_says_so_once() -> None:
+def test_injected_engine_sync_failure_occurs_only_once() -> None:
     store = EngineStore(MemoryEngine, Random(1))
     engine = store.open(1000)
     store.fail_next_sync = True
@@ -163,7 +163,7 @@ def test_an_engine_whose_sync_fails_says_so_once() -> None:
 # -- clocks
 
 
-def test_a_clock_beyond_its_bound_knows_or_does_not() -> None:
+def test_clock_jump_is_unreported_while_a_lost_bound_widens_the_error() -> None:
     loop = VirtualLoop()
     clock = SimClock(loop, Random(1), ClockOptions(error_bound_us=0))
     clock.jump(5_000_000)
@@ -180,9 +180,9 @@ def test_a_clock_beyond_its_bound_knows_or_does_not() -> None:
 # -- clients
 
 
-def test_a_client_that_hangs_up_during_commit_does_not_know() -> None:
+def test_disconnect_during_commit_has_an_unknown_outcome() -> None:
     outcomes = set()
-    for seed in range(12):  # some are answered before they lose patience
+    for seed in range(12):  # With some seeds the response arrives before the client disconnects.
         setting = Setting()
         setting.client.behavior = ClientBehavior(ClientOptions(hang_up=1.0), Random(seed))
         outcomes.add(setting.transact()[-1])
@@ -190,7 +190,7 @@ def test_a_client_that_hangs_up_during_commit_does_not_know() -> None:
     assert outcomes == {"ok", "info"}
 
 
-def test_a_dawdling_client_holds_its_transaction_open() -> None:
+def test_slow_client_keeps_its_transaction_open() -> None:
     setting = Setting()
     setting.client.behavior = ClientBehavior(ClientOptions(dawdle=1.0, dawdle_max_us=900_000), Random(1))
     before_us = setting.loop.now_us
@@ -198,10 +198,10 @@ def test_a_dawdling_client_holds_its_transaction_open() -> None:
     assert setting.history.ops[-1].time_us - before_us > 100_000
 
 
-# -- what is looked at
+# -- safety checks
 
 
-def test_every_event_of_a_process_is_told_while_it_lives() -> None:
+def test_after_event_hook_runs_only_for_a_live_process() -> None:
     loop = VirtualLoop()
     process = Incarnation(loop, "n1.1")
     seen: list[int] = []
@@ -224,7 +224,7 @@ def test_every_event_of_a_process_is_told_while_it_lives() -> None:
         ({1: (1, b"a"), 2: (2, b"b")}, {2: (2, b"c")}, 2),
     ],
 )
-def test_log_matching(
+def test_first_mismatch_finds_violations_of_log_matching(
     one: dict[int, tuple[int, bytes]], other: dict[int, tuple[int, bytes]], index: int
 ) -> None:
     assert first_mismatch(one, other) == index

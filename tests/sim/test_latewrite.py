@@ -1,4 +1,6 @@
-"""A write that arrives after its catalog lease has ended is refused, and without the rules it breaks a constraint."""
+"""A write that arrives after its catalog lease expired is rejected. With that check disabled, it violates a
+constraint.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +19,12 @@ from txndb.sim.trace import Trace
 @pytest.mark.parametrize(
     "canaries", [(), ("D1",), ("M8-catalog",)], ids=lambda rules: "".join(rules) or "sound"
 )
-def test_only_the_end_of_its_lease_stops_a_late_write(
+def test_catalog_lease_expiry_keeps_a_late_write_from_violating_a_new_constraint(
     canaries: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         "tests.support.cluster.lease_world.LEASE_US", RACE_LEASE_US
-    )  # shorter than versions are kept
+    )  # The lease must be shorter than the retention of MVCC versions.
     world, trace = LeaseWorld(*canaries), Trace()
     problems: list[str] = []
     race = LateWrite(world.hosts, trace, problems.append)

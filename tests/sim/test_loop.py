@@ -1,4 +1,7 @@
-"""The virtual-time loop: order, time, death, pause and what leaves callbacks."""
+"""The virtual-time event loop: timer order, killed and paused processes, and error handling.
+
+An `Incarnation` is one simulated process of a node, from its start until it is killed.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ import pytest
 from txndb.sim.machine.loop import DeadlockError, Incarnation, LivelockError, ProcessEnded, VirtualLoop
 
 
-def test_timers_run_in_order_of_time_then_of_making() -> None:
+def test_timers_run_by_deadline_and_then_in_creation_order() -> None:
     loop = VirtualLoop()
     seen: list[tuple[int, str]] = []
     for delay, name in ((300, "c"), (100, "a"), (300, "d"), (200, "b")):
@@ -22,7 +25,7 @@ def test_timers_run_in_order_of_time_then_of_making() -> None:
     loop.dispose()
 
 
-def test_sleep_takes_exactly_its_time_and_nothing_real() -> None:
+def test_sleep_advances_virtual_time_exactly() -> None:
     loop = VirtualLoop()
 
     async def nap() -> list[int]:
@@ -36,7 +39,7 @@ def test_sleep_takes_exactly_its_time_and_nothing_real() -> None:
     loop.dispose()
 
 
-def test_timers_keep_their_order_when_the_cancelled_ones_are_forgotten() -> None:
+def test_timers_keep_their_order_when_cancelled_ones_are_purged() -> None:
     loop = VirtualLoop()
     seen: list[int] = []
     for number in range(5000):
@@ -48,7 +51,7 @@ def test_timers_keep_their_order_when_the_cancelled_ones_are_forgotten() -> None
     loop.dispose()
 
 
-def test_a_cancelled_timer_does_not_run_nor_move_time() -> None:
+def test_cancelled_timer_does_not_run() -> None:
     loop = VirtualLoop()
     loop.call_later(5.0, pytest.fail).cancel()
     seen: list[int] = []
@@ -76,7 +79,7 @@ def test_asyncio_timeout_and_gather_work() -> None:
     loop.dispose()
 
 
-def test_killing_an_incarnation_ends_its_tasks_without_running_finally() -> None:
+def test_killing_a_process_ends_its_tasks_without_running_finally() -> None:
     loop = VirtualLoop()
     node = Incarnation(loop, "n1")
     seen: list[str] = []
@@ -109,7 +112,7 @@ def test_killing_an_incarnation_ends_its_tasks_without_running_finally() -> None
     assert loop.problems == []
 
 
-def test_a_future_resolved_from_outside_does_not_wake_the_dead() -> None:
+def test_resolved_future_does_not_wake_a_killed_process() -> None:
     loop = VirtualLoop()
     node = Incarnation(loop, "n1")
     future: asyncio.Future[int] = loop.create_future()
@@ -127,7 +130,7 @@ def test_a_future_resolved_from_outside_does_not_wake_the_dead() -> None:
     loop.dispose()
 
 
-def test_a_paused_incarnation_catches_up_in_order() -> None:
+def test_paused_process_runs_its_overdue_callbacks_in_order_on_resume() -> None:
     loop = VirtualLoop()
     node = Incarnation(loop, "n1")
     seen: list[tuple[str, int]] = []
@@ -143,7 +146,7 @@ def test_a_paused_incarnation_catches_up_in_order() -> None:
     loop.dispose()
 
 
-def test_killing_a_paused_incarnation_drops_what_it_would_have_done() -> None:
+def test_killing_a_paused_process_drops_its_pending_callbacks() -> None:
     loop = VirtualLoop()
     node = Incarnation(loop, "n1")
     node.pause()
@@ -164,7 +167,7 @@ def test_killing_a_paused_incarnation_drops_what_it_would_have_done() -> None:
     loop.dispose()
 
 
-def test_an_exception_in_a_callback_leaves_the_loop() -> None:
+def test_exception_in_a_callback_propagates_out_of_the_loop() -> None:
     loop = VirtualLoop()
     loop.call_at_us(7, lambda: 1 // 0)
     with pytest.raises(ZeroDivisionError):
@@ -173,7 +176,7 @@ def test_an_exception_in_a_callback_leaves_the_loop() -> None:
     loop.dispose()
 
 
-def test_a_process_that_ends_itself_stops_there() -> None:
+def test_process_that_kills_itself_runs_no_further_callbacks() -> None:
     loop = VirtualLoop()
     node = Incarnation(loop, "n1")
     seen: list[str] = []
@@ -190,7 +193,7 @@ def test_a_process_that_ends_itself_stops_there() -> None:
     loop.dispose()
 
 
-def test_a_task_made_while_the_process_dies_is_no_problem() -> None:
+def test_task_created_by_a_killed_process_is_silently_dropped() -> None:
     loop = VirtualLoop()
     node = Incarnation(loop, "n1")
     seen: list[str] = []
@@ -211,7 +214,7 @@ def test_a_task_made_while_the_process_dies_is_no_problem() -> None:
     loop.dispose()
 
 
-def test_a_task_exception_that_nobody_takes_is_a_problem() -> None:
+def test_unretrieved_task_exception_is_reported() -> None:
     loop = VirtualLoop()
 
     async def fail() -> None:
@@ -224,7 +227,7 @@ def test_a_task_exception_that_nobody_takes_is_a_problem() -> None:
     loop.dispose()
 
 
-def test_callbacks_without_end_at_one_instant_are_a_livelock() -> None:
+def test_endless_callbacks_at_one_instant_raise_livelock_error() -> None:
     loop = VirtualLoop()
     loop.callbacks_at_once_max = 1000
 
@@ -239,7 +242,7 @@ def test_callbacks_without_end_at_one_instant_are_a_livelock() -> None:
     loop.dispose()
 
 
-def test_running_dry_with_a_result_awaited_is_a_deadlock() -> None:
+def test_waiting_with_no_scheduled_events_raises_deadlock_error() -> None:
     loop = VirtualLoop()
     never: asyncio.Future[None] = loop.create_future()
 
@@ -253,7 +256,7 @@ def test_running_dry_with_a_result_awaited_is_a_deadlock() -> None:
     loop.dispose()
 
 
-def test_the_same_program_runs_the_same_way() -> None:
+def test_task_scheduling_is_deterministic() -> None:
     def run() -> list[tuple[int, int]]:
         loop = VirtualLoop()
         order: list[tuple[int, int]] = []

@@ -29,7 +29,9 @@ def _put(key: bytes, value: bytes) -> WriteBatch:
     st.lists(st.sampled_from(["write", "sync", "crash", "kill", "close"]), min_size=1, max_size=40),
     st.integers(),
 )
-def test_p3_a_crash_keeps_a_prefix_that_holds_all_that_was_synced(steps: list[str], seed: int) -> None:
+def test_p3_crash_keeps_a_prefix_of_the_batches_including_all_synced_ones(
+    steps: list[str], seed: int
+) -> None:
     store = EngineStore(MemoryEngine, Random(seed))
     engine = store.open(1000)
     written = synced = 0
@@ -103,7 +105,7 @@ def test_io_calls_run_in_order_and_take_time() -> None:
     loop.dispose()
 
 
-def test_a_failing_io_call_fails_its_future_and_a_bug_leaves_the_loop() -> None:
+def test_io_error_fails_the_future_but_other_exceptions_stop_the_loop() -> None:
     loop = VirtualLoop()
     process = Incarnation(loop, "n1")
     io = SimIo(process, Random(3), IoOptions())
@@ -124,7 +126,7 @@ def test_a_failing_io_call_fails_its_future_and_a_bug_leaves_the_loop() -> None:
     loop.dispose()
 
 
-def test_a_crash_finds_an_io_call_done_or_not() -> None:
+def test_io_call_interrupted_by_a_crash_may_or_may_not_have_run() -> None:
     outcomes = set()
     for seed in range(50):
         loop = VirtualLoop()
@@ -140,7 +142,7 @@ def test_a_crash_finds_an_io_call_done_or_not() -> None:
     assert outcomes == {(True, False), (False, False)}
 
 
-def test_a_stalled_disk_makes_calls_late() -> None:
+def test_stalled_disk_delays_io_calls() -> None:
     loop = VirtualLoop()
     process = Incarnation(loop, "n1")
     io = SimIo(process, Random(3), IoOptions())
@@ -159,7 +161,9 @@ def test_a_stalled_disk_makes_calls_late() -> None:
 
 @settings(max_examples=40)
 @given(st.integers(), st.sampled_from([0, 200, 20_000]), st.sampled_from([100, 100_000]))
-def test_t1_clocks_stay_within_their_bound_and_only_steps_go_back(seed: int, bound: int, drift: int) -> None:
+def test_t1_clock_stays_within_its_error_bound_and_goes_back_only_when_stepped(
+    seed: int, bound: int, drift: int
+) -> None:
     loop = VirtualLoop()
     rng = Random(seed)
     clock = SimClock(loop, rng, ClockOptions(error_bound_us=bound, drift_ppm_max=drift, rate_ppm_max=20_000))

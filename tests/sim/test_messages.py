@@ -1,4 +1,4 @@
-"""Clients of the extended protocol: their transactions are what workloads take them for, and what is wrong is found."""
+"""Simulated clients of the extended protocol keep transaction semantics and expose bugs in portals and batches."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from txndb.sim.run import NODE_PARTS, Request, load_parts
 from txndb.sim.world import World
 from txndb.sql.session.session import Session
 
-ALL_WAYS = range(24)
-"""Seeds that between them draw every way to begin, go on and end."""
+SEEDS = range(24)
+"""Together, these seeds cover every way in which the client begins, continues and ends a transaction."""
 
 
-async def _two() -> tuple[Session, Session]:
+async def _two_sessions() -> tuple[Session, Session]:
     database = Database()
     session = await database.session()
     await session.execute("CREATE TABLE t (id int PRIMARY KEY, a int)")
@@ -28,10 +28,10 @@ async def _two() -> tuple[Session, Session]:
     return session, await database.session()
 
 
-@pytest.mark.parametrize("seed", ALL_WAYS)
-def test_what_lies_between_begin_and_commit_is_one_transaction(seed: int) -> None:
+@pytest.mark.parametrize("seed", SEEDS)
+def test_statements_between_begin_and_commit_form_one_transaction(seed: int) -> None:
     async def run() -> None:
-        session, other = await _two()
+        session, other = await _two_sessions()
         client = ExtendedSession(session, lambda: 1.0, Random(seed))
         for sql in ("BEGIN", "UPDATE t SET a = 11 WHERE id = 1", "SAVEPOINT s", "DELETE FROM t"):
             await client.execute(sql)
@@ -47,9 +47,9 @@ def test_what_lies_between_begin_and_commit_is_one_transaction(seed: int) -> Non
     run_async(run())
 
 
-def test_the_rest_of_a_slow_readers_result_waits_at_the_node() -> None:
+def test_slow_reader_fetches_a_consistent_result_in_parts() -> None:
     async def run(seed: int) -> list[str]:
-        session, other = await _two()
+        session, other = await _two_sessions()
         seen: list[str] = []
 
         def reading_us() -> int:
@@ -63,16 +63,16 @@ def test_the_rest_of_a_slow_readers_result_waits_at_the_node() -> None:
         assert (await reading).rows in ([(1, 10), (2, 20), (3, 30)], [(1, 0), (2, 0), (3, 0)])
         return seen
 
-    seen = [run_async(run(seed)) for seed in ALL_WAYS]
+    seen = [run_async(run(seed)) for seed in SEEDS]
     assert {status for statuses in seen for status in statuses} == {"T"}, (
-        "in pieces, and the transaction is open"
+        "expected the result to be fetched in parts while the transaction is open"
     )
 
 
-@pytest.mark.parametrize("seed", ALL_WAYS)
-def test_no_message_is_begun_after_the_client_has_hung_up(seed: int) -> None:
+@pytest.mark.parametrize("seed", SEEDS)
+def test_no_statement_runs_after_the_client_disconnects(seed: int) -> None:
     async def run() -> None:
-        session, other = await _two()
+        session, other = await _two_sessions()
         client = ExtendedSession(session, lambda: 1.0, Random(seed))
         client.cancel()
         for sql in ("BEGIN", "UPDATE t SET a = 0", "COMMIT"):
@@ -84,11 +84,11 @@ def test_no_message_is_begun_after_the_client_has_hung_up(seed: int) -> None:
     run_async(run())
 
 
-@pytest.mark.parametrize("seed", ALL_WAYS)
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("end", ["COMMIT", "ROLLBACK"])
-def test_what_failed_is_refused_until_it_ends(seed: int, end: str) -> None:
+def test_failed_transaction_rejects_statements_until_it_ends(seed: int, end: str) -> None:
     async def run() -> None:
-        session, other = await _two()
+        session, other = await _two_sessions()
         client = ExtendedSession(session, lambda: 1.0, Random(seed))
         await client.execute("BEGIN")
         await client.execute("UPDATE t SET a = 0")
@@ -115,18 +115,18 @@ def _violation(workload: str, seed: int = 1) -> str:
     )
 
 
-def test_portals_that_do_not_show_their_transaction_as_it_was_are_found(
+def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def settle_nothing(portals: object, block: object) -> None:
-        """Go on as if no portal were half read."""
+    async def skip_materialize(portals: object, block: object) -> None:
+        """Skip materializing the partly read portals."""
 
     assert _violation("append") == ""
-    monkeypatch.setattr("txndb.sql.session.queries.portal_registry.OpenQueries.materialize", settle_nothing)
+    monkeypatch.setattr("txndb.sql.session.queries.portal_registry.OpenQueries.materialize", skip_materialize)
     assert "LookError: a portal over SELECT" in _violation("append")
 
 
-def test_batches_that_are_several_transactions_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_that_is_not_atomic_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     assert _violation("bank", seed=3) == ""
     monkeypatch.setattr("txndb.sql.session.session.opens_no_implicit_block", lambda node: True)
     assert "read at" in _violation("bank", seed=3)

@@ -1,4 +1,4 @@
-"""The fault "moved": a data directory that is started on another host, where the clock is another."""
+"""The fault "moved": a node restarts with its data directory on a host with a different clock."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ from txndb.sim.world import World
 
 
 def _run() -> tuple[World, str]:
-    """A cluster on one host, whose first node moves: it joins nobody when it starts."""
+    """Start a cluster on one host and move its first node, which has no join addresses. Return the world and any
+    violation.
+    """
     drawn = Request(workload="register", faults="none", nodes=3, seconds=2.0).options(1)
     options = msgspec.structs.replace(
         drawn,
@@ -29,7 +31,7 @@ def _run() -> tuple[World, str]:
     return world, report.violation
 
 
-def test_t1_everybody_allows_for_the_clock_of_a_node_that_moved() -> None:
+def test_t1_all_nodes_widen_their_clock_error_bound_after_a_node_moves() -> None:
     world, violation = _run()
     assert violation == ""
     for host in world.hosts:
@@ -37,12 +39,12 @@ def test_t1_everybody_allows_for_the_clock_of_a_node_that_moved() -> None:
         assert host.core.node.clock.error_bound_us >= ELSEWHERE_US
 
 
-def test_t1_a_node_that_moved_and_asks_nobody_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Neither when it starts nor when it meets the others."""
+def test_t1_moved_node_that_skips_the_host_check_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The check is disabled both at startup and when the node reaches its peers."""
 
-    async def ask_nobody(host: HostClockNode, join: list[str]) -> None:
+    async def skip_host_check(host: HostClockNode, join: list[str]) -> None:
         host.clock.placed = True
 
-    monkeypatch.setattr("txndb.cluster.members.host_clock.check_host", ask_nobody)
+    monkeypatch.setattr("txndb.cluster.members.host_clock.check_host", skip_host_check)
     monkeypatch.setattr("txndb.cluster.members.host_clock.on_reached", lambda host: None)
-    assert "not ready: [1]" in _run()[1]  # the others contradict its clock
+    assert "not ready: [1]" in _run()[1]  # Its clock disagrees with those of the other nodes.

@@ -1,4 +1,4 @@
-"""Each fault does what its name says: partitions cut the links they should, and every fault changes what is sent."""
+"""Each kind of partition blocks the expected links, and every fault changes the network traffic."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from txndb.sim.world import World
 
 
 class _Machine:
-    """All that a partition asks of a host."""
+    """A stub host with only the attributes that partition faults use."""
 
     ready = False
     core = None
@@ -28,8 +28,8 @@ class _Machine:
         self.machine = machine
 
 
-def _cut(kind: str, count: int, seed: int) -> set[Link]:
-    """The links that are blocked while the fault lasts; none may be left when it has ended."""
+def _blocked_links(kind: str, count: int, seed: int) -> set[Link]:
+    """Return the links that a fault blocks, and check that it unblocks them all when it ends."""
     net = Net(NetworkOptions(), count)
     hosts = [_Machine(number) for number in range(1, count + 1)]
     options = draw_options(1)
@@ -51,26 +51,26 @@ def _cut(kind: str, count: int, seed: int) -> set[Link]:
 
 @pytest.mark.parametrize("count", [3, 4, 5, 7])
 @pytest.mark.parametrize("seed", range(4))
-def test_partitions_have_the_shape_of_their_names(count: int, seed: int) -> None:
+def test_each_partition_kind_blocks_the_expected_links(count: int, seed: int) -> None:
     machines = range(1, count + 1)
 
     def heard_by(cut: set[Link], machine: int) -> int:
         return sum((other, machine) not in cut for other in machines if other != machine)
 
-    ring = _cut("ring", count, seed)
+    ring = _blocked_links("ring", count, seed)
     assert {heard_by(ring, machine) for machine in machines} == ({1, 2} if count == 3 else {2})
-    alone = _cut("isolate", count, seed)
+    alone = _blocked_links("isolate", count, seed)
     assert sorted(heard_by(alone, machine) for machine in machines) == [0, *[count - 2] * (count - 1)]
-    bridge = _cut("bridge", count, seed)
+    bridge = _blocked_links("bridge", count, seed)
     assert [heard_by(bridge, machine) for machine in machines].count(count - 1) == 1
-    halves = _cut("halves", count, seed)
+    halves = _blocked_links("halves", count, seed)
     assert halves and halves == {(b, a) for a, b in halves}
-    one_way = _cut("one_way", count, seed)
+    one_way = _blocked_links("one_way", count, seed)
     assert one_way and not one_way & {(b, a) for a, b in one_way}
 
 
 class _OnlyFrames(Trace):
-    """A trace that hashes what was sent, and neither the story nor the number of callbacks."""
+    """A trace that hashes only the network traffic, and ignores log lines and callback counts."""
 
     def note(self, now_us: int, text: str) -> None:
         pass
@@ -79,7 +79,7 @@ class _OnlyFrames(Trace):
         pass
 
 
-def _frames(options: WorldOptions, *schedule: Fault) -> str:
+def _traffic_hash(options: WorldOptions, *schedule: Fault) -> str:
     kinds = tuple(fault.kind for fault in schedule)
     faulty = msgspec.structs.replace(options, fault_kinds=kinds, schedule=schedule)
     world = World(faulty, load_parts(NODE_PARTS))
@@ -90,22 +90,22 @@ def _frames(options: WorldOptions, *schedule: Fault) -> str:
 
 @pytest.fixture(scope="module")
 def undisturbed() -> tuple[WorldOptions, str]:
-    """A run's options, and what its nodes send where nothing goes wrong."""
+    """The options of a run, and the hash of its network traffic without faults."""
     options = draw_options(3, faults="none", workload="unique-ids", nodes=3, seconds=1.5, sql=True)
     clock = msgspec.structs.replace(options.clock, error_bound_us=10_000, elsewhere_us=20_000)
-    raft = RaftOptions(**SHORT_LOGS)  # the engine syncs often, and a log entry is long against the log
+    raft = RaftOptions(**SHORT_LOGS)  # Short logs fill up after a few entries, so the engine syncs often.
     options = msgspec.structs.replace(options, clock=clock, raft=raft, clients=4, fault_lasts_us=500_000)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("txndb.sim.world.Trace", _OnlyFrames)
-        first, again = _frames(options), _frames(options)
+        first, again = _traffic_hash(options), _traffic_hash(options)
     assert first == again
     return options, first
 
 
 @pytest.mark.parametrize("kind", sorted(FAULTS))
-def test_every_fault_has_an_effect(
+def test_every_fault_changes_the_network_traffic(
     kind: str, undisturbed: tuple[WorldOptions, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("txndb.sim.world.Trace", _OnlyFrames)
     options, frames = undisturbed
-    assert _frames(options, *(Fault(100_000 * n, kind, n) for n in range(1, 16))) != frames
+    assert _traffic_hash(options, *(Fault(100_000 * n, kind, n) for n in range(1, 16))) != frames

@@ -14,7 +14,7 @@ from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.nemesis import between, both
 
 
-def test_both_sides_hear_of_one_connection() -> None:
+def test_both_peers_are_notified_once_of_a_new_connection() -> None:
     net = Net(NetworkOptions(), 3)
     for member in net.members:
         assert sorted(member.ups) == [n for n in (1, 2, 3) if n != member.number]
@@ -32,7 +32,7 @@ def test_a_stream_keeps_the_order_of_frames() -> None:
     net.loop.dispose()
 
 
-def test_datagrams_overtake_get_lost_and_come_twice() -> None:
+def test_datagrams_are_reordered_lost_and_duplicated() -> None:
     net = Net(NetworkOptions(latency_mean_us=5_000, datagram=True, loss=0.1, duplicate=0.1))
     frames = [bytes([i]) for i in range(200)]
     for frame in frames:
@@ -46,7 +46,7 @@ def test_datagrams_overtake_get_lost_and_come_twice() -> None:
     net.loop.dispose()
 
 
-def test_a_lost_frame_breaks_a_stream_which_then_comes_back() -> None:
+def test_lost_frame_breaks_the_stream_until_it_reconnects() -> None:
     net = Net(NetworkOptions(loss=1.0))
     net.send(1, 2, b"a")
     net.run(0.001)
@@ -64,7 +64,7 @@ def test_a_lost_frame_breaks_a_stream_which_then_comes_back() -> None:
 
 
 @pytest.mark.parametrize("datagram", [False, True])
-def test_nothing_crosses_a_partition_and_healing_restores_it(datagram: bool) -> None:
+def test_partition_blocks_messages_until_it_is_healed(datagram: bool) -> None:
     net = Net(NetworkOptions(datagram=datagram), 3)
     links = between([1], [2, 3])
     net.network.block(links)
@@ -81,7 +81,7 @@ def test_nothing_crosses_a_partition_and_healing_restores_it(datagram: bool) -> 
     net.loop.dispose()
 
 
-def test_a_one_way_partition_lets_the_other_way_through() -> None:
+def test_one_way_partition_blocks_only_one_direction() -> None:
     net = Net(NetworkOptions(datagram=True))
     net.network.block([(1, 2)])
     net.send(1, 2, b"x")
@@ -92,7 +92,7 @@ def test_a_one_way_partition_lets_the_other_way_through() -> None:
     net.loop.dispose()
 
 
-def test_overlapping_partitions_end_one_by_one() -> None:
+def test_link_stays_blocked_until_all_overlapping_partitions_end() -> None:
     net = Net(NetworkOptions(datagram=True))
     net.network.block(both(1, 2))
     net.network.block([(1, 2)])
@@ -104,7 +104,7 @@ def test_overlapping_partitions_end_one_by_one() -> None:
     net.loop.dispose()
 
 
-def test_peers_notice_a_death_and_nothing_reaches_the_dead() -> None:
+def test_killed_peer_is_reported_down_and_reconnects_after_a_restart() -> None:
     net = Net(NetworkOptions())
     net.send(1, 2, b"late")
     net.members[1].incarnation.kill()
@@ -114,7 +114,7 @@ def test_peers_notice_a_death_and_nothing_reaches_the_dead() -> None:
     reborn = Member(net.network, 2)
     net.run(5)
     assert net.members[0].ups == [2, 2]
-    assert reborn.ups == [], "who does not know an address cannot answer there"
+    assert reborn.ups == [], "a peer must not be reported up before its address is known"
     first = net.members[0].transport.address
     reborn.incarnation.call_soon(reborn.transport.set_address, NodeId(1), first)
     net.run(5)
@@ -138,7 +138,7 @@ def _call(net: Net, method: str, address: str = "h2") -> bytes:
     return task.result()
 
 
-def test_a_call_returns_what_the_callee_answers_or_its_error() -> None:
+def test_call_returns_the_result_or_raises_the_callees_error() -> None:
     net = Net(NetworkOptions())
     assert _call(net, "echo") == b"echo:p"
     with pytest.raises(InternalError, match="p"):
@@ -146,7 +146,7 @@ def test_a_call_returns_what_the_callee_answers_or_its_error() -> None:
     net.loop.dispose()
 
 
-def test_a_call_to_nobody_or_without_answer_is_unavailable() -> None:
+def test_call_to_an_unknown_address_or_without_a_response_raises_unavailable() -> None:
     net = Net(NetworkOptions())
     with pytest.raises(UnavailableError, match="nobody listens"):
         _call(net, "echo", "h9")

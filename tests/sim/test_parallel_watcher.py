@@ -1,4 +1,4 @@
-"""The watcher of parallel commits tells a gateway's own abort from that of a recovery."""
+"""The simulator's checker of parallel commits distinguishes an abort by the gateway from an abort by recovery."""
 
 from __future__ import annotations
 

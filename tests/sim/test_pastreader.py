@@ -1,4 +1,4 @@
-"""Reads of the past, on a real cluster: they are repeated, and an answer that changes is a problem."""
+"""`PastReader` repeats a historical read at one timestamp and reports any change in the result."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _reader(world: LeaseWorld, trace: Trace, problems: list[str]) -> PastReader:
     return PastReader(client, 100, trace, problems.append)
 
 
-def test_a_moment_of_the_past_is_read_again_and_stays_as_it_was() -> None:
+def test_repeated_historical_read_is_unaffected_by_concurrent_updates() -> None:
     world, trace, problems = LeaseWorld(), Trace(), list[str]()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 0)")
     world.wait(2.0)
@@ -40,7 +40,7 @@ def test_a_moment_of_the_past_is_read_again_and_stays_as_it_was() -> None:
     assert problems == []
 
 
-def test_a_changed_past_is_a_problem() -> None:
+def test_changed_result_of_a_historical_read_is_reported() -> None:
     world, trace, problems = LeaseWorld(), Trace(), list[str]()
     reader = _reader(world, trace, problems)
     reader._compare("t", 17, 0, None, [(1, 0)])

@@ -1,4 +1,4 @@
-"""What the simulator does not validate after an event has not changed since it was validated last."""
+"""The simulator skips validating a replica after an event only if the replica has not changed."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ Shape = dict[str, Any]
 
 
 def _shape(machine: object) -> Shape:
-    """Every number and name of a machine, and the size of everything else."""
+    """Summarize an object's fields: the values of scalars and tuples, and the sizes of other collections."""
     return {
         name: len(value) if isinstance(value, Sized) and not isinstance(value, str | bytes | tuple) else value
         for name, value in vars(machine).items()
@@ -22,7 +22,7 @@ def _shape(machine: object) -> Shape:
     }
 
 
-def test_what_is_not_validated_has_not_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replica_that_skips_validation_is_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     known: dict[WatchedReplica, tuple[Shape, Shape]] = {}
     compared = 0
     validate = WatchedReplica.validate

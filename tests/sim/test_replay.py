@@ -1,4 +1,4 @@
-"""Recorded runs: the explicit schedule repeats them, shrinking makes them smaller, files keep them."""
+"""Replaying a recorded fault schedule, shrinking a failing run, and saving it to a replay file."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_the_recorded_schedule_repeats_a_run_exactly(seed: int) -> None:
     assert again.violation == report.violation
 
 
-def test_a_schedule_may_be_thinned_out_and_is_followed_to_the_letter() -> None:
+def test_explicit_schedule_limits_the_injected_faults() -> None:
     options, report = _failure()
     some = report.schedule[::2]
     thinner, _ = run_options(msgspec.structs.replace(options, schedule=some), TOY)
@@ -55,27 +55,27 @@ def test_a_schedule_may_be_thinned_out_and_is_followed_to_the_letter() -> None:
     assert none.faults == {}
 
 
-def test_a_failing_run_shrinks_to_one_that_fails_in_the_same_manner() -> None:
+def test_failing_run_shrinks_to_a_smaller_one_with_the_same_violation() -> None:
     options, report = _failure()
-    said: list[str] = []
-    smaller, found = shrunk(options, report, TORN, 20.0, said.append)
+    progress_lines: list[str] = []
+    smaller, found = shrunk(options, report, TORN, 20.0, progress_lines.append)
     assert not found.ok
     assert signature(found.violation) == signature(report.violation)
     assert smaller.schedule == ()
     assert smaller.nodes == 3
     assert smaller.seconds < options.seconds
-    assert said
+    assert progress_lines
     again, _ = run_options(smaller, TORN)
     assert again.trace_hash == found.trace_hash
 
 
-def test_the_signature_of_a_violation_leaves_out_when_and_where() -> None:
+def test_violation_signature_ignores_times_and_range_ids() -> None:
     first = signature("[rest, 12.100 s] replicas of range 4 differ: {...}")
     assert first == signature("[verdict, 3 s] replicas of range 77 differ: {'x'}")
     assert first != signature("[rest, 12.100 s] not within 60 s: no progress")
 
 
-def test_a_replay_file_gives_the_run_back(tmp_path: Path) -> None:
+def test_replay_file_reproduces_the_run(tmp_path: Path) -> None:
     options, report = _failure()
     path = replays.save(replay_of(options, report, TORN), tmp_path / "kept")
     loaded = replays.load(path)
@@ -83,7 +83,7 @@ def test_a_replay_file_gives_the_run_back(tmp_path: Path) -> None:
     assert (again.violation, again.trace_hash) == (report.violation, loaded.trace_hash)
 
 
-def test_other_files_are_refused(tmp_path: Path) -> None:
+def test_malformed_or_newer_replay_file_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "x.json"
     path.write_text('{"format": 1}')
     with pytest.raises(ProtocolError, match="not a replay file"):
@@ -95,7 +95,7 @@ def test_other_files_are_refused(tmp_path: Path) -> None:
     assert CliRunner().invoke(command, ["--replay", str(path)]).exit_code == 1
 
 
-def test_the_command_shrinks_saves_and_replays(tmp_path: Path) -> None:
+def test_sim_command_shrinks_saves_and_replays_failing_runs(tmp_path: Path) -> None:
     argv = ["--seeds", "1-2", "--seconds", "3", "--workload", "cycle", "--faults", "none", "--parts", TORN]
     result = CliRunner().invoke(command, [*argv, "--shrink", "--save", str(tmp_path)])
     assert result.exit_code == 1
@@ -112,7 +112,7 @@ def test_the_command_shrinks_saves_and_replays(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("last", ["c", "q"])
-def test_pdb_stops_the_world_at_the_violation(tmp_path: Path, last: str) -> None:
+def test_pdb_option_opens_the_debugger_at_the_violation(tmp_path: Path, last: str) -> None:
     options, report = _failure()
     path = replays.save(replay_of(options, report, TORN), tmp_path)
     code = f"from txndb.sim.cli import command; command(['--replay', {str(path)!r}, '--pdb'])"
@@ -130,7 +130,7 @@ def test_pdb_stops_the_world_at_the_violation(tmp_path: Path, last: str) -> None
     assert "Traceback" not in done.stderr and done.returncode == 1
 
 
-def test_a_soak_tells_what_it_ran_and_keeps_what_failed(tmp_path: Path) -> None:
+def test_soak_writes_a_report_and_saves_failing_runs(tmp_path: Path) -> None:
     argv = ["--minutes", "0.02", "--seconds", "1", "--jobs", "1", "--workload", "cycle"]
     argv += ["--save", str(tmp_path / "kept"), "--json", str(tmp_path / "report.json"), "--parts", TORN]
     result = CliRunner().invoke(soak.main, argv)
@@ -145,7 +145,7 @@ def test_a_soak_tells_what_it_ran_and_keeps_what_failed(tmp_path: Path) -> None:
     assert f"{len(report['violations'])} violations" in result.output
 
 
-def test_a_soak_makes_the_first_failing_run_of_each_sort_smaller(tmp_path: Path) -> None:
+def test_soak_shrinks_only_the_first_failing_run_of_each_kind(tmp_path: Path) -> None:
     argv = ["--minutes", "0.05", "--seconds", "1", "--jobs", "1", "--workload", "cycle", "--faults", "none"]
     result = CliRunner().invoke(soak.main, [*argv, "--save", str(tmp_path), "--parts", TORN])
     assert result.exit_code == 1

@@ -1,4 +1,4 @@
-"""The watch over Raft's safety properties: it sees two leaders of a term, and an index applied twice over."""
+"""`RaftWatch` detects two leaders in a term, different entries applied at one index, and two leaseholders."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from txndb.sim.machine.process import NodeCore
 from txndb.sim.safety import RaftWatch
 
 
-class _Told:
-    """A core that says of Raft what it is told to."""
+class _StubCore:
+    """A stub core that reports a fixed Raft state."""
 
     def __init__(self, leader_terms: dict[int, int], log: dict[int, int]) -> None:
         self._leader_terms = leader_terms
@@ -31,33 +31,33 @@ class _Told:
         return {7: entries} if entries else {}
 
 
-class _Machine:
-    """All of a host that the watch looks at."""
+class _StubHost:
+    """A stub host with only the attributes that `RaftWatch` reads."""
 
     def __init__(self, machine: int, leader_terms: dict[int, int], log: dict[int, int]) -> None:
         self.machine = machine
         self.ready = True
-        self.core: _Told | None = _Told(leader_terms, log)
+        self.core: _StubCore | None = _StubCore(leader_terms, log)
 
 
 def _host(machine: int, leader_terms: dict[int, int], log: dict[int, int]) -> SimHost:
-    return cast(SimHost, _Machine(machine, leader_terms, log))
+    return cast(SimHost, _StubHost(machine, leader_terms, log))
 
 
-def test_one_leader_a_term_and_one_entry_an_index_are_fine() -> None:
+def test_consistent_leaders_and_logs_are_not_a_violation() -> None:
     watch = RaftWatch()
     first, second = _host(1, {7: 3}, {10: 2, 11: 3}), _host(2, {7: 4}, {10: 2, 11: 3, 12: 4})
     assert [watch.look(host) for host in (first, second, first, second)] == [""] * 4
 
 
-def test_two_leaders_of_one_term_are_seen_even_one_after_the_other() -> None:
+def test_two_leaders_of_one_term_are_detected_even_at_different_times() -> None:
     watch = RaftWatch()
     assert watch.look(_host(1, {7: 3}, {})) == ""
     watch.forget(1)
     assert watch.look(_host(2, {7: 3}, {})) == "election safety: n1 and n2 led range 7 in term 3"
 
 
-def test_an_index_that_was_applied_as_something_else_is_seen_after_a_restart() -> None:
+def test_different_entry_applied_at_the_same_index_after_a_restart_is_detected() -> None:
     watch = RaftWatch()
     assert watch.look(_host(1, {}, {10: 2, 11: 3})) == ""
     watch.forget(1)
@@ -66,13 +66,13 @@ def test_an_index_that_was_applied_as_something_else_is_seen_after_a_restart() -
     )
 
 
-def test_a_machine_without_a_process_says_nothing() -> None:
-    host = _Machine(1, {7: 3}, {10: 2})
+def test_host_without_a_running_process_is_skipped() -> None:
+    host = _StubHost(1, {7: 3}, {10: 2})
     host.core = None
     assert RaftWatch().look(cast(SimHost, host)) == ""
 
 
-def test_a_lease_held_twice_is_seen() -> None:
+def test_two_holders_of_one_lease_are_detected() -> None:
     apart = [_host(1, {7: 3}, {}), _host(2, {8: 3}, {})]
     assert RaftWatch.compare_leases(apart) == ""
     assert (
@@ -82,10 +82,12 @@ def test_a_lease_held_twice_is_seen() -> None:
 
 
 @pytest.mark.parametrize("stage", ["incoming", "installing"])
-def test_a_log_that_a_snapshot_is_about_to_replace_is_not_looked_at(
+def test_log_is_not_checked_while_a_snapshot_is_replacing_it(
     monkeypatch: pytest.MonkeyPatch, stage: str
 ) -> None:
-    """Raft counts the snapshot as applied as soon as it accepts it; what the log holds was never committed, perhaps."""
+    """Raft counts a snapshot as applied as soon as it accepts it, while the old log may still hold uncommitted
+    entries.
+    """
     core = LeaseWorld().hosts[1].core
     assert isinstance(core, NodeCore)
     assert 1 in core.applied({})

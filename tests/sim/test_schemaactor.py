@@ -1,4 +1,4 @@
-"""The operator's schema changes, on a real cluster: they happen, and a wrong index is found."""
+"""`SchemaActor` makes random schema changes on a simulated cluster and detects inconsistent indexes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Setting:
         return {key for key, _ in self.world.node(1).engine.iterate(b"", b"\xff" * 64)}
 
 
-def test_changes_of_all_kinds_happen_and_leave_the_table_whole() -> None:
+def test_random_schema_changes_of_every_kind_preserve_the_rows() -> None:
     setting = Setting()
     rng = Random(4)
     for _ in range(50):
@@ -50,7 +50,7 @@ def test_changes_of_all_kinds_happen_and_leave_the_table_whole() -> None:
     assert setting.world.at(2, "SELECT count(*), sum(v) FROM t") == [(20, 21)]
 
 
-def test_an_index_that_lacks_an_entry_is_found() -> None:
+def test_missing_index_entry_is_detected() -> None:
     setting = Setting()
     world = setting.world
     before = setting.keys()

@@ -1,5 +1,8 @@
-"""Two changes of one table, one gateway asleep: both are there, or one was refused; without the rules one undoes the
-other, and the node that slept goes on with what the catalog was."""
+"""Two schema changes race on one table while one of their gateways is paused.
+
+Either both take effect or one is rejected. With the safety rules disabled, one change undoes the other, or the paused
+node keeps using a stale catalog.
+"""
 
 from __future__ import annotations
 
@@ -41,22 +44,22 @@ class Setting:
         return self.world.run(self.race.check(client))
 
 
-def test_a_change_that_slept_through_another_is_refused() -> None:
+def test_schema_change_overtaken_while_its_gateway_is_paused_is_rejected() -> None:
     setting = Setting()
     setting.run()
     assert setting.check() == []
     counts = setting.trace.counts
-    assert counts["raced"] >= RACES, "one of each pair at least"
-    assert counts["race_refused"] >= 1, "one slept too long"
+    assert counts["raced"] >= RACES, "at least one change of each race must succeed"
+    assert counts["race_refused"] >= 1, "at least one paused change must be rejected"
 
 
-def test_without_the_version_check_the_other_change_is_undone() -> None:
+def test_racing_schema_change_is_lost_without_the_version_check() -> None:
     setting = Setting("D2-version")
     setting.run()
     assert any(text.endswith("_early was acknowledged, and is gone") for text in setting.check())
 
 
-def test_a_refused_column_that_is_there_is_found() -> None:
+def test_column_that_exists_although_its_ddl_was_rejected_is_detected() -> None:
     setting = Setting()
     setting.run()
     there = "SELECT column_name FROM information_schema.columns WHERE table_name = 't'"
@@ -66,6 +69,6 @@ def test_a_refused_column_that_is_there_is_found() -> None:
     assert setting.check() == [f"race: column t.{refused} was refused, and is there"]
 
 
-def test_without_rule_d3_the_lease_of_who_slept_outlives_its_catalog() -> None:
+def test_paused_node_keeps_a_lease_on_a_stale_catalog_without_rule_d3() -> None:
     with pytest.raises(InternalError, match="catalog leases, invariant 7"):
         Setting("D3").run()

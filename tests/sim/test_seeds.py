@@ -1,4 +1,4 @@
-"""A few seeds with all that a run may draw: the part of the soak that every test run repeats."""
+"""A few simulator seeds with all faults enabled: a small sample of the soak test."""
 
 from __future__ import annotations
 
@@ -22,34 +22,34 @@ def _check(request: Request, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", [101, 102])
-def test_the_transaction_layer_holds_under_all_faults(seed: int) -> None:
+def test_transaction_layer_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, parts=KV), seed)
 
 
 @pytest.mark.parametrize("seed", range(1, 6))
-def test_the_database_holds_under_all_faults(seed: int) -> None:
+def test_database_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=2.0), seed)
 
 
 @pytest.mark.parametrize("seed", [101, 102])
-def test_ddl_holds_under_all_faults(seed: int) -> None:
+def test_ddl_workload_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, workload="ddl"), seed)
 
 
-def test_a_node_may_fail_to_join_while_a_members_clock_is_unsynchronized() -> None:
+def test_failed_join_is_no_violation_while_a_members_clock_is_unsynchronized() -> None:
     report, _ = run_seed(Request(seconds=3.0), 90208)
     assert report.ok, report.violation
 
 
-def test_transactions_of_many_parts_hold_while_ranges_split(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every write is a part of its own, as only large transactions have them otherwise."""
+def test_multi_part_commits_have_no_violations_while_ranges_split(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each write gets its own Raft entry. Normally only large transactions are divided like this."""
     monkeypatch.setattr("txndb.txn.commit.ENTRY_WRITES_MAX", 1)
     report, _ = run_seed(Request(seconds=3.0, faults="database"), 9)
     assert report.ok, report.violation
     assert report.faults["split"] > 0
 
 
-def test_a_node_gives_one_trace_in_any_process() -> None:
+def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
     hashes = {}
     for hash_seed in ("1", "815"):
         argv = ["--seed", "5", "--seconds", "1", "--nodes", "5", "--json"]

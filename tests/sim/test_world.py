@@ -1,4 +1,6 @@
-"""Whole worlds with a toy core: clean when it behaves, found out when it does not, the same in every process."""
+"""Whole simulations with a toy database: a correct one passes and injected bugs are detected. Also covers `txndb
+sim`.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +33,7 @@ def _run(seed: int, bug: str = "", workload: str = "", faults: str = "all", seco
 
 @pytest.mark.parametrize("workload", WORKLOADS)
 @pytest.mark.parametrize("seed", [1, 2])
-def test_a_correct_core_passes_under_all_faults(seed: int, workload: str) -> None:
+def test_correct_toy_database_passes_under_all_faults(seed: int, workload: str) -> None:
     report = _run(seed, workload=workload, seconds=6.0)
     assert report.violation == ""
     assert report.ok
@@ -50,7 +52,7 @@ def test_a_correct_core_passes_under_all_faults(seed: int, workload: str) -> Non
         ("stale-read", "register", "not linearizable"),
     ],
 )
-def test_a_wrong_core_is_found_out(bug: str, workload: str, finding: str) -> None:
+def test_bug_in_the_toy_database_is_detected(bug: str, workload: str, finding: str) -> None:
     seen = []
     for seed in range(1, 7):
         seen.append(_run(seed, bug, workload, faults="none", seconds=3).violation)
@@ -59,11 +61,11 @@ def test_a_wrong_core_is_found_out(bug: str, workload: str, finding: str) -> Non
     assert finding in seen[-1], seen
 
 
-def test_other_seeds_give_other_traces() -> None:
+def test_different_seeds_give_different_traces() -> None:
     assert len({_run(seed, seconds=1).trace_hash for seed in range(1, 5)}) == 4
 
 
-def test_faults_are_drawn_only_from_the_categories_asked_for() -> None:
+def test_faults_come_only_from_the_requested_categories() -> None:
     used = {category: 0 for category in CATEGORIES}
     for seed in range(60):
         none = draw_options(seed, faults="none")
@@ -87,7 +89,7 @@ def test_faults_are_drawn_only_from_the_categories_asked_for() -> None:
     assert all(5 < count < 55 for count in used.values()), used
 
 
-def test_every_fault_that_may_be_drawn_is_in_the_catalog_and_drawn() -> None:
+def test_seeds_select_exactly_the_registered_fault_kinds() -> None:
     drawn = {kind for seed in range(400) for kind in draw_options(seed, sql=True).fault_kinds}
     assert sorted(drawn) == sorted(FAULTS)
 
@@ -96,7 +98,7 @@ def _command(*argv: str) -> Result:
     return CliRunner().invoke(command, [*argv, "--parts", TOY])
 
 
-def test_the_command_prints_seed_and_options_first_and_exits_0() -> None:
+def test_sim_command_prints_seed_and_options_first_and_exits_0() -> None:
     result = _command("--seed", "2", "--seconds", "1", "--workload", "cycle", "--nodes", "5")
     assert result.exit_code == 0, result.output
     lines = result.output.splitlines()
@@ -106,7 +108,7 @@ def test_the_command_prints_seed_and_options_first_and_exits_0() -> None:
     assert "seed      2 ok" in lines[-1]
 
 
-def test_the_command_gives_json_with_the_agreed_fields() -> None:
+def test_sim_command_prints_one_json_report_per_seed() -> None:
     result = _command("--seeds", "1-3", "--seconds", "1", "--json", "--faults", "net,clock")
     assert result.exit_code == 0, result.output
     reports = [json.loads(line) for line in result.output.splitlines()]
@@ -115,7 +117,7 @@ def test_the_command_gives_json_with_the_agreed_fields() -> None:
         assert {"ok", "violation", "events", "virtual_s", "wall_s", "faults", "trace_hash"} <= set(report)
 
 
-def test_the_command_exits_1_on_a_violation_with_the_line_that_replays_it() -> None:
+def test_sim_command_exits_1_and_prints_a_replay_command_on_a_violation() -> None:
     argv = ["--seed", "1", "--seconds", "5", "--workload", "cycle", "--faults", "none"]
     result = CliRunner().invoke(command, [*argv, "--parts", "tests.support.sim.toy_node:torn_parts"])
     assert result.exit_code == 1
@@ -128,12 +130,14 @@ def test_the_command_exits_1_on_a_violation_with_the_line_that_replays_it() -> N
 @pytest.mark.parametrize(
     "argv", [["--faults", "fire"], ["--faults", "all,net"], ["--seeds", "9-1"], ["--nodes", "2"]]
 )
-def test_the_command_refuses_nonsense(argv: list[str]) -> None:
+def test_sim_command_rejects_invalid_options(argv: list[str]) -> None:
     assert _command(*argv).exit_code == 2
 
 
 def test_a_damaged_machine_is_replaced_once():
-    """Seed 7878: each failed start asked for it, and the last one wiped the replacement."""
+    """Regression for seed 7878: each failed start requested a replacement, and the last request wiped the new
+    machine.
+    """
     world = World(draw_options(1), toy_parts())
     host = world.hosts[1]
     host.suspect = True

@@ -1,4 +1,6 @@
-"""The real cluster: processes, links that break in a proxy, clocks moved by libfaketime."""
+"""Tests of `RealCluster`, which runs node processes, injects network faults by proxy and skews clocks with
+libfaketime.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +42,7 @@ def balances(cluster: RealCluster) -> list[tuple[int, ...]]:
 
 
 @pytest.mark.parametrize("at", [1, 2, 3])
-def test_every_statement_may_fail(cluster: RealCluster, at: int) -> None:
+def test_forced_retry_error_at_any_statement_is_retried(cluster: RealCluster, at: int) -> None:
     plan = cluster.force_retry_errors(2, at)
     run_transaction(cluster.connect(), transfer)
     assert plan.fired == 2 and balances(cluster) == [(99,), (101,)]
@@ -49,8 +51,8 @@ def test_every_statement_may_fail(cluster: RealCluster, at: int) -> None:
 
 @pytest.mark.parametrize("at", [1, 2, 3])
 @pytest.mark.parametrize("prepare", [None, 0])
-def test_psycopg_sees_the_failure_too(cluster: RealCluster, at: int, prepare: int | None) -> None:
-    """Another driver, by simple and by prepared statements: told 40001, rolled back, and usable afterwards."""
+def test_psycopg_receives_the_forced_retry_error(cluster: RealCluster, at: int, prepare: int | None) -> None:
+    """With and without prepared statements, psycopg gets 40001, and the connection is usable after a rollback."""
     cluster.force_retry_errors(1, at)
     with psycopg.connect(cluster.node_url(1)) as connection:
         connection.prepare_threshold = prepare
@@ -73,7 +75,7 @@ def leaseholder(cluster: RealCluster) -> int:
 
 
 def test_a_minority_cannot_commit(cluster: RealCluster) -> None:
-    """One that does not hold the rows' lease, which would wait for the outcome of a commit that it has proposed."""
+    """The isolated node is not the leaseholder, which would keep waiting for the outcome of its proposed commit."""
     number = leaseholder(cluster) % 3 + 1
     alone = cluster.connect(number, autocommit=True)
     alone.execute("SET statement_timeout = '2s'")
@@ -85,7 +87,7 @@ def test_a_minority_cannot_commit(cluster: RealCluster) -> None:
     assert balances(cluster) == [(99,), (101,)]
 
 
-def test_crash_pause_and_restart(cluster: RealCluster) -> None:
+def test_transactions_commit_while_one_node_is_crashed_or_paused(cluster: RealCluster) -> None:
     cluster.crash(2)
     run_transaction(cluster.connect(1), transfer)
     cluster.restart(2)
@@ -100,8 +102,7 @@ def test_crash_pause_and_restart(cluster: RealCluster) -> None:
 
 
 def test_a_new_cluster_survives_the_loss_of_its_first_node(tmp_path: Path) -> None:
-    """A node is ready before ranges have replicas elsewhere; the cluster is made when they have. Found by hand: every
-    other cluster that lost a node at once was lost with it."""
+    """A node is ready before its ranges are replicated, so `RealCluster` must wait for full replication at startup."""
     with RealCluster(tmp_path) as cluster:
         cluster.crash(1)
         with cluster.connect(2, autocommit=True) as connection:
@@ -121,7 +122,7 @@ def test_a_new_cluster_survives_the_loss_of_its_first_node(tmp_path: Path) -> No
         ({1: []}, False),
     ],
 )
-def test_a_range_has_all_its_replicas_when_all_its_nodes_say_so(
+def test_range_counts_as_replicated_once_all_its_nodes_report_all_replicas(
     held: dict[int, list[int]], whole: bool
 ) -> None:
     statuses = [
@@ -130,7 +131,7 @@ def test_a_range_has_all_its_replicas_when_all_its_nodes_say_so(
     assert replicated(statuses) is whole
 
 
-def test_a_clock_that_lies(tmp_path: Path) -> None:
+def test_skew_shifts_the_clock_of_a_node(tmp_path: Path) -> None:
     if faketime_library() is None:
         pytest.skip("libfaketime is not installed (Debian: faketime)")
     with RealCluster(tmp_path, 1, clocks=True) as cluster, cluster.connect(autocommit=True) as connection:
@@ -143,7 +144,7 @@ def test_a_clock_that_lies(tmp_path: Path) -> None:
         assert 3_590 < now() - before < 3_660
 
 
-def test_without_faked_clocks_nothing_is_moved(cluster: RealCluster) -> None:
+def test_skew_requires_the_clocks_option(cluster: RealCluster) -> None:
     with pytest.raises(ValueError, match="clocks=True"):
         cluster.skew(1, 5)
     assert cluster.url.count(",") == 2 and signal.SIGSTOP

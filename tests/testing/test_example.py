@@ -1,5 +1,4 @@
-"""The example of `docs/guides/testing-your-application.md`, which shows this file between its two marks (a test
-compares)."""
+"""The example in `docs/guides/testing-your-application.md`. The last test checks that the page matches this file."""
 
 from __future__ import annotations
 
@@ -11,7 +10,7 @@ import pytest
 from txndb.client import Connection, run_transaction
 from txndb.testing.world import SimulatedCluster
 
-# The application: an order takes an item from the stock, charges the customer and is written down.
+# The application: an order takes an item from the stock, charges the customer and is recorded.
 
 
 def place_order(connection: Connection, order: int) -> None:
@@ -26,7 +25,7 @@ def place_order(connection: Connection, order: int) -> None:
     run_transaction(connection, work)
 
 
-STATEMENTS = 5  # four, and COMMIT
+STATEMENTS = 5  # four statements plus COMMIT
 
 
 @pytest.fixture
@@ -40,8 +39,8 @@ def shop(txndb_world: SimulatedCluster) -> SimulatedCluster:
     return txndb_world
 
 
-def books(shop: SimulatedCluster) -> tuple[int, int, int]:
-    """(items left, money left, orders): they must always tell one story."""
+def shop_totals(shop: SimulatedCluster) -> tuple[int, int, int]:
+    """Return the stock, the customer's balance and the number of orders."""
     sql = "SELECT (SELECT count FROM stock), (SELECT balance FROM customer), (SELECT count(*) FROM orders)"
     with shop.connect(autocommit=True) as connection:
         left, money, orders = connection.execute(sql).fetchall()[0]
@@ -49,39 +48,39 @@ def books(shop: SimulatedCluster) -> tuple[int, int, int]:
 
 
 @pytest.mark.parametrize("failing", range(1, STATEMENTS + 1))
-def test_an_order_survives_every_failing_statement(shop: SimulatedCluster, failing: int) -> None:
-    """The transaction fails twice at statement `failing` (40001), then goes through: ordered exactly once."""
+def test_order_is_placed_once_despite_retry_errors(shop: SimulatedCluster, failing: int) -> None:
+    """The transaction fails twice with 40001 at statement `failing`, and then commits."""
     plan = shop.force_retry_errors(2, at=failing)
     place_order(shop.connect(), 1)
     assert plan.fired == 2
-    assert books(shop) == (2, 95, 1)
+    assert shop_totals(shop) == (2, 95, 1)
 
 
 @pytest.mark.parametrize("node", [1, 2, 3])
 def test_an_order_survives_the_loss_of_any_node(shop: SimulatedCluster, node: int) -> None:
-    """Whichever node crashes, leader or not: the next order goes through on the others."""
+    """After any one node crashes, the next order commits on the remaining nodes."""
     connection = shop.connect(node)
     place_order(connection, 1)
     shop.crash(node)
     place_order(connection, 2)
     shop.restart(node)
-    assert books(shop) == (1, 90, 2)
+    assert shop_totals(shop) == (1, 90, 2)
 
 
-def test_nobody_buys_what_is_sold_out(shop: SimulatedCluster) -> None:
+def test_order_for_a_sold_out_item_fails(shop: SimulatedCluster) -> None:
     connection = shop.connect()
     for order in range(3):
         place_order(connection, order)
     with pytest.raises(LookupError):
         place_order(connection, 3)
-    assert books(shop) == (0, 85, 3)
+    assert shop_totals(shop) == (0, 85, 3)
 
 
 # --- to here
 
 
-def test_the_page_shows_this_file() -> None:
+def test_guide_shows_the_same_code_as_this_file() -> None:
     text = Path(__file__).read_text()
     shown = text.partition("# --- shown from here\n")[2].partition("\n\n# --- to here")[0]
     page = (Path(__file__).parents[2] / "docs/guides/testing-your-application.md").read_text()
-    assert shown.strip() in page, "docs/guides/testing-your-application.md shows another text than this file"
+    assert shown.strip() in page, "docs/guides/testing-your-application.md differs from this file"

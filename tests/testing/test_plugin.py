@@ -1,4 +1,4 @@
-"""The pytest plugin, in a pytest of its own process."""
+"""Tests of the pytest plugin, which run pytest in a subprocess."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def run(directory: Path, *options: str, tests: str = TESTS) -> str:
     return done.stdout + done.stderr
 
 
-def test_fixtures_seeds_and_reports(tmp_path: Path) -> None:
+def test_failure_report_shows_the_seed_and_the_injected_faults(tmp_path: Path) -> None:
     out = run(tmp_path, "--txndb-seed=77")
     assert "2 passed" in out and "1 failed" in out, out
     assert "txndb: --txndb-seed=77" in out
@@ -67,14 +67,14 @@ def test_fixtures_seeds_and_reports(tmp_path: Path) -> None:
     assert "partition [[1], [2, 3]]" in out and "n2 lost power" in out
 
 
-def test_the_clocks_of_a_real_cluster_move_where_the_marker_says_so(tmp_path: Path) -> None:
+def test_clocks_marker_enables_skew_on_a_real_cluster(tmp_path: Path) -> None:
     if faketime_library() is None:
         pytest.skip("libfaketime is not installed (Debian: faketime)")
     out = run(tmp_path, tests=TEST_OF_CLOCKS)
     assert "1 passed" in out, out
 
 
-def test_a_drawn_seed_is_printed(request: pytest.FixtureRequest) -> None:
-    """This very run has one."""
+def test_report_header_shows_the_seed(request: pytest.FixtureRequest) -> None:
+    """The plugin also chose a seed for the pytest session that runs this test."""
     drawn = request.config.getoption("--txndb-seed")
     assert drawn is not None and pytest_report_header(request.config) == f"txndb: --txndb-seed={drawn}"

@@ -1,4 +1,4 @@
-"""The proxy's links are TCP, whatever is done to them."""
+"""The fault proxy preserves the byte order of a TCP stream."""
 
 import socket
 import threading
@@ -7,7 +7,7 @@ from contextlib import closing
 from txndb.tools.proxy import FaultProxy
 
 
-def test_nothing_overtakes_when_a_delay_ends():
+def test_bytes_stay_in_order_when_a_delay_ends():
     held = threading.Event()
 
     class LateOnce(FaultProxy):
@@ -18,8 +18,8 @@ def test_nothing_overtakes_when_a_delay_ends():
 
     with socket.create_server(("127.0.0.1", 0)) as node, closing(LateOnce(dict)) as proxy:
         node.settimeout(20)
-        door = "127.0.0.1", proxy.listen_for_peers(1, node.getsockname())
-        with socket.create_connection(door, 20) as caller, node.accept()[0] as called:
+        proxy_address = "127.0.0.1", proxy.listen_for_peers(1, node.getsockname())
+        with socket.create_connection(proxy_address, 20) as caller, node.accept()[0] as called:
             called.settimeout(20)
             caller.sendall(b"1")
             assert held.wait(20)

@@ -1,4 +1,4 @@
-"""The simulated cluster behind the driver: answers, faults, and the same course for the same seed."""
+"""Tests of `SimulatedCluster` through the Python driver: queries, fault injection and determinism."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ def balances(world: SimulatedCluster) -> list[tuple[int, ...]]:
         return connection.execute("SELECT balance FROM account ORDER BY id").fetchall()
 
 
-def test_a_cluster_behind_the_driver(world: SimulatedCluster) -> None:
+def test_driver_commits_a_transaction_on_the_simulated_cluster(world: SimulatedCluster) -> None:
     run_transaction(world.connect(2), transfer)
     assert balances(world) == [(99,), (101,)]
     world.validate()
 
 
 @pytest.mark.parametrize("at", [1, 2, 3])
-def test_every_statement_may_fail(world: SimulatedCluster, at: int) -> None:
-    """Statement `at` of the next two blocks fails; the third attempt goes through, and each block counted once."""
+def test_forced_retry_error_at_any_statement_is_retried(world: SimulatedCluster, at: int) -> None:
+    """Statement `at` fails in the first two attempts. The third commits, so the transfer is applied once."""
     plan = world.force_retry_errors(2, at)
     run_transaction(world.connect(), transfer)
     assert plan.fired == 2 and balances(world) == [(99,), (101,)]
 
 
-def test_without_a_replay_nothing_happened(world: SimulatedCluster) -> None:
+def test_forced_retry_error_at_commit_rolls_the_transaction_back(world: SimulatedCluster) -> None:
     world.force_retry_errors(1, at=3)
     connection = world.connect()
     transfer(connection)
@@ -48,7 +48,7 @@ def test_without_a_replay_nothing_happened(world: SimulatedCluster) -> None:
     assert not connection.in_transaction and balances(world) == [(100,), (100,)]
 
 
-def test_a_failed_block_answers_nothing_until_its_rollback(world: SimulatedCluster) -> None:
+def test_failed_transaction_rejects_statements_until_rollback(world: SimulatedCluster) -> None:
     world.force_retry_errors(1, at=2)
     connection = world.connect()
     connection.execute("UPDATE account SET balance = 0 WHERE id = 1")
@@ -62,8 +62,8 @@ def test_a_failed_block_answers_nothing_until_its_rollback(world: SimulatedClust
     assert connection.execute("SELECT balance FROM account WHERE id = 1").fetchall() == [(100,)]
 
 
-def test_the_first_node_crashes(world: SimulatedCluster) -> None:
-    """The driver goes on at another node; fail-over is seconds of virtual time."""
+def test_driver_fails_over_when_its_node_crashes(world: SimulatedCluster) -> None:
+    """The driver continues on another node within ten seconds of virtual time."""
     connection = world.connect(1)
     run_transaction(connection, transfer)
     world.crash(1)
@@ -84,7 +84,7 @@ def test_a_minority_cannot_commit(world: SimulatedCluster) -> None:
     assert balances(world) == [(99,), (101,)]
 
 
-def test_a_paused_node_wakes_up(world: SimulatedCluster) -> None:
+def test_resumed_node_sees_writes_committed_while_it_was_paused(world: SimulatedCluster) -> None:
     world.pause(1)
     run_transaction(world.connect(2), transfer)
     world.resume(1)
@@ -94,7 +94,7 @@ def test_a_paused_node_wakes_up(world: SimulatedCluster) -> None:
     ).fetchall() == [(99,)]
 
 
-def test_clocks_apart_within_the_bound(world: SimulatedCluster) -> None:
+def test_transactions_commit_with_clock_skew_within_the_bound(world: SimulatedCluster) -> None:
     world.skew(1, 2_000)
     world.skew(2, -2_000)
     for node in (1, 2, 3, 1, 2):
@@ -102,8 +102,8 @@ def test_clocks_apart_within_the_bound(world: SimulatedCluster) -> None:
     assert balances(world) == [(95,), (105,)]
 
 
-def test_the_story_tells_every_fault(world: SimulatedCluster) -> None:
-    """A failed test's report ends with the story: a fault that is missing there is looked for in the database."""
+def test_every_injected_fault_is_logged(world: SimulatedCluster) -> None:
+    """A failure report ends with the log in `story`. A fault missing from it would look like a database bug."""
     faults: list[tuple[Callable[[], object], str]] = [
         (lambda: world.partition([3]), "partition [[3], [1, 2]]"),
         (lambda: world.pause(2), "n2 is paused"),
@@ -119,20 +119,20 @@ def test_the_story_tells_every_fault(world: SimulatedCluster) -> None:
         (world.heal, "heal"),
         (lambda: world.restart(1), "n1 killed"),
     ]
-    for inflict, line in faults:
+    for inject, line in faults:
         before = len(world.story)
-        inflict()
-        told = [text.split(maxsplit=1)[1] for text in world.story[before:]]
-        assert line in told, f"{line!r} is not in {told}"
+        inject()
+        logged = [text.split(maxsplit=1)[1] for text in world.story[before:]]
+        assert line in logged, f"{line!r} is not in {logged}"
 
 
-def test_cancelling_from_outside_is_heard(world: SimulatedCluster) -> None:
+def test_cancel_on_an_idle_connection_does_not_affect_the_next_statement(world: SimulatedCluster) -> None:
     connection = world.connect(autocommit=True)
     connection.cancel()
     assert connection.execute("SELECT 1").fetchall() == [(1,)]
 
 
-def test_a_node_that_is_down_refuses(world: SimulatedCluster) -> None:
+def test_connecting_fails_while_all_nodes_are_down(world: SimulatedCluster) -> None:
     for node in world.nodes:
         world.kill(node)
     with pytest.raises(OperationalError) as caught:
@@ -144,7 +144,7 @@ def test_a_node_that_is_down_refuses(world: SimulatedCluster) -> None:
         world.crash(9)
 
 
-def course(seed: int) -> tuple[float, list[str]]:
+def run_scenario(seed: int) -> tuple[float, list[str]]:
     with SimulatedCluster(3, seed=seed) as world:
         connection = world.connect(2)
         connection.execute("CREATE TABLE account (id INT PRIMARY KEY, balance INT)")
@@ -155,6 +155,6 @@ def course(seed: int) -> tuple[float, list[str]]:
         return world.now_s, world.story
 
 
-def test_the_same_seed_takes_the_same_course() -> None:
-    assert course(3) == course(3)
-    assert course(3) != course(4)
+def test_same_seed_gives_the_same_run() -> None:
+    assert run_scenario(3) == run_scenario(3)
+    assert run_scenario(3) != run_scenario(4)

@@ -1,4 +1,4 @@
-"""Workloads: their traffic is what they say, their checkers are asked, and what is wrong is found – strictly or not."""
+"""Each workload performs its operations, and its checker detects anomalies with and without real-time order."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from txndb.workloads import MAKERS
 from txndb.workloads.append import Append
 from txndb.workloads.verdicts import judge
 
-DONE: dict[str, set[str]] = {
+EXPECTED_OPERATIONS: dict[str, set[str]] = {
     "analytics": {"read", "transfer"},
     "append": {"txn"},
     "bank": {"read", "transfer"},
@@ -43,48 +43,50 @@ DONE: dict[str, set[str]] = {
     "set-full": {"add", "read"},
     "unique-ids": {"generate"},
 }
-"""What each workload's clients get done in a run without faults."""
+"""The operations that each workload completes in a run without faults."""
 
 
-def test_every_workload_can_be_drawn_and_its_histories_judged() -> None:
-    assert set(MAKERS) == {*WORKLOADS, *SQL_WORKLOADS} == {*DONE, "ddl"}
-    own = {"schema"}  # a model of the simulator alone
+def test_every_workload_is_registered_and_has_a_checker_model() -> None:
+    assert set(MAKERS) == {*WORKLOADS, *SQL_WORKLOADS} == {*EXPECTED_OPERATIONS, "ddl"}
+    own = {"schema"}  # Only the simulator uses this model.
     assert {maker(Random(1)).model for maker in MAKERS.values()} <= {*MODELS, *own}
 
 
-@pytest.mark.parametrize("workload", sorted(DONE))
-def test_without_faults_everything_is_done_and_right(workload: str) -> None:
+@pytest.mark.parametrize("workload", sorted(EXPECTED_OPERATIONS))
+def test_workload_completes_every_kind_of_operation_without_faults(workload: str) -> None:
     world = World(
         Request(workload=workload, faults="none", nodes=3, seconds=1.0).options(1), load_parts(NODE_PARTS)
     )
     report = world.run()
     assert report.violation == ""
-    assert {op.f for op in world.history.ops if op.type == "ok"} - {"past"} == DONE[workload]
+    assert {op.f for op in world.history.ops if op.type == "ok"} - {"past"} == EXPECTED_OPERATIONS[workload]
     assert not world.workload.check(world.history, real_time=False)
 
 
 def _history(*lines: tuple[Any, ...]) -> History:
-    """Lines of (process, type, f, value[, key])."""
+    """Build a history from tuples of (process, type, f, value[, key])."""
     history = History()
     for place, (process, kind, f, value, *key) in enumerate(lines):
         history.add(process, kind, f, value, key[0] if key else None, place)
     return history
 
 
-def _one(process: int, f: str, argument: Any, result: Any, key: Any = None) -> list[tuple[Any, ...]]:
+def _completed_call(
+    process: int, f: str, argument: Any, result: Any, key: Any = None
+) -> list[tuple[Any, ...]]:
     return [(process, "invoke", f, argument, key), (process, "ok", f, result, key)]
 
 
 _STALE = "stale: an operation does not see what ended before it began"
 _BROKEN = "broken: no serial order explains it"
-WRONG: list[tuple[str, str, list[tuple[Any, ...]]]] = [
+INVALID_HISTORIES: list[tuple[str, str, list[tuple[Any, ...]]]] = [
     (
         "append",
         _STALE,
         [
-            *_one(0, "txn", [["append", 0, 1]], [["append", 0, 1]]),
-            *_one(1, "txn", [["r", 0, None]], [["r", 0, []]]),
-            *_one(1, "txn", [["r", 0, None]], [["r", 0, [1]]]),
+            *_completed_call(0, "txn", [["append", 0, 1]], [["append", 0, 1]]),
+            *_completed_call(1, "txn", [["r", 0, None]], [["r", 0, []]]),
+            *_completed_call(1, "txn", [["r", 0, None]], [["r", 0, [1]]]),
         ],
     ),
     (
@@ -95,7 +97,7 @@ WRONG: list[tuple[str, str, list[tuple[Any, ...]]]] = [
             (1, "invoke", "txn", [["r", 1, None], ["append", 0, 2]]),
             (0, "ok", "txn", [["r", 0, []], ["append", 1, 1]]),
             (1, "ok", "txn", [["r", 1, []], ["append", 0, 2]]),
-            *_one(0, "txn", [["r", 0, None], ["r", 1, None]], [["r", 0, [2]], ["r", 1, [1]]]),
+            *_completed_call(0, "txn", [["r", 0, None], ["r", 1, None]], [["r", 0, [2]], ["r", 1, [1]]]),
         ],
     ),
     (
@@ -112,41 +114,71 @@ WRONG: list[tuple[str, str, list[tuple[Any, ...]]]] = [
         "multi-register",
         _STALE,
         [
-            *_one(0, "txn", [["w", 0, 1], ["w", 1, 2]], [["w", 0, 1], ["w", 1, 2]]),
-            *_one(1, "txn", [["r", 0, None], ["r", 1, None]], [["r", 0, None], ["r", 1, None]]),
+            *_completed_call(0, "txn", [["w", 0, 1], ["w", 1, 2]], [["w", 0, 1], ["w", 1, 2]]),
+            *_completed_call(1, "txn", [["r", 0, None], ["r", 1, None]], [["r", 0, None], ["r", 1, None]]),
         ],
     ),
-    ("locks", _BROKEN, [*_one(0, "generate", None, 1, 0), *_one(1, "generate", None, 1, 0)]),
+    (
+        "locks",
+        _BROKEN,
+        [*_completed_call(0, "generate", None, 1, 0), *_completed_call(1, "generate", None, 1, 0)],
+    ),
     (
         "queue",
         _BROKEN,
-        [*_one(0, "enqueue", 1, 1), *_one(0, "dequeue", None, 1), *_one(1, "dequeue", None, 1)],
+        [
+            *_completed_call(0, "enqueue", 1, 1),
+            *_completed_call(0, "dequeue", None, 1),
+            *_completed_call(1, "dequeue", None, 1),
+        ],
     ),
-    ("restarts", _STALE, [*_one(0, "move", None, 2), *_one(1, "generate", None, 7)]),
-    ("paths", _BROKEN, [*_one(0, "insert", None, [1, [1, None]]), *_one(1, "insert", None, [1, [None, 1]])]),
-    ("skew", _BROKEN, [*_one(0, "insert", None, [1, [1, None]]), *_one(1, "insert", None, [1, [None, 1]])]),
-    ("counter", _BROKEN, [*_one(0, "add", 5, 5, 0), *_one(1, "read", None, 0, 0)]),
+    ("restarts", _STALE, [*_completed_call(0, "move", None, 2), *_completed_call(1, "generate", None, 7)]),
+    (
+        "paths",
+        _BROKEN,
+        [
+            *_completed_call(0, "insert", None, [1, [1, None]]),
+            *_completed_call(1, "insert", None, [1, [None, 1]]),
+        ],
+    ),
+    (
+        "skew",
+        _BROKEN,
+        [
+            *_completed_call(0, "insert", None, [1, [1, None]]),
+            *_completed_call(1, "insert", None, [1, [None, 1]]),
+        ],
+    ),
+    ("counter", _BROKEN, [*_completed_call(0, "add", 5, 5, 0), *_completed_call(1, "read", None, 0, 0)]),
     (
         "monotonic",
         _BROKEN,
-        [*_one(0, "add", None, 1, 0), *_one(1, "add", None, 1, 0), *_one(1, "read", None, [1], 0)],
+        [
+            *_completed_call(0, "add", None, 1, 0),
+            *_completed_call(1, "add", None, 1, 0),
+            *_completed_call(1, "read", None, [1], 0),
+        ],
     ),
-    ("migrations", _BROKEN, [*_one(0, "add", 7, 7), *_one(0, "read", None, [])]),
-    ("set", _BROKEN, [*_one(0, "add", 7, 7, 0), *_one(0, "read", None, [], 0)]),
+    ("migrations", _BROKEN, [*_completed_call(0, "add", 7, 7), *_completed_call(0, "read", None, [])]),
+    ("set", _BROKEN, [*_completed_call(0, "add", 7, 7, 0), *_completed_call(0, "read", None, [], 0)]),
     (
         "set-full",
         _STALE,
-        [*_one(0, "add", 7, 7, 0), *_one(0, "read", None, [], 0), *_one(0, "read", None, [7], 0)],
+        [
+            *_completed_call(0, "add", 7, 7, 0),
+            *_completed_call(0, "read", None, [], 0),
+            *_completed_call(0, "read", None, [7], 0),
+        ],
     ),
-    ("sequential", _STALE, _one(0, "read", 3, [3, [1, None]])),
+    ("sequential", _STALE, _completed_call(0, "read", 3, [3, [1, None]])),
     (
         "long-fork",
         _BROKEN,
         [
             (0, "invoke", "write", [["w", 0, 1]]),
             (1, "invoke", "write", [["w", 1, 2]]),
-            *_one(2, "read", [["r", 0, None], ["r", 1, None]], [["r", 0, 1], ["r", 1, None]]),
-            *_one(3, "read", [["r", 1, None], ["r", 0, None]], [["r", 1, 2], ["r", 0, None]]),
+            *_completed_call(2, "read", [["r", 0, None], ["r", 1, None]], [["r", 0, 1], ["r", 1, None]]),
+            *_completed_call(3, "read", [["r", 1, None], ["r", 0, None]], [["r", 1, 2], ["r", 0, None]]),
             (0, "ok", "write", [["w", 0, 1]]),
             (1, "ok", "write", [["w", 1, 2]]),
         ],
@@ -154,62 +186,95 @@ WRONG: list[tuple[str, str, list[tuple[Any, ...]]]] = [
     (
         "comments",
         _STALE,
-        [*_one(0, "write", 0, 0, 0), *_one(0, "write", 1, 1, 0), *_one(1, "read", None, [1], 0)],
+        [
+            *_completed_call(0, "write", 0, 0, 0),
+            *_completed_call(0, "write", 1, 1, 0),
+            *_completed_call(1, "read", None, [1], 0),
+        ],
     ),
     (
         "g2",
         _BROKEN,
         [
-            *_one(0, "insert", [0, [1, None]], [0, [1, None]]),
-            *_one(1, "insert", [0, [None, 2]], [0, [None, 2]]),
+            *_completed_call(0, "insert", [0, [1, None]], [0, [1, None]]),
+            *_completed_call(1, "insert", [0, [None, 2]], [0, [None, 2]]),
         ],
     ),
-    ("g2", _BROKEN, [*_one(0, "insert", [0, [1, None]], [0, [1, None]]), *_one(1, "read", None, [0, 0])]),
-    ("mutex", _BROKEN, [*_one(0, "acquire", None, None, 0), *_one(1, "acquire", None, None, 0)]),
-    ("unique-ids", _BROKEN, [*_one(0, "generate", None, 1, 0), *_one(1, "generate", None, 1, 0)]),
-    ("batches", _STALE, [*_one(0, "write", 1, 1, 0), *_one(1, "read", None, None, 0)]),
-    ("register", _STALE, [*_one(0, "write", 1, 1, (0, 0)), *_one(1, "read", None, None, (0, 0))]),
-    ("register", _BROKEN, [*_one(0, "write", 1, 1, (0, 0)), *_one(1, "read", None, 9, (0, 0))]),
+    (
+        "g2",
+        _BROKEN,
+        [
+            *_completed_call(0, "insert", [0, [1, None]], [0, [1, None]]),
+            *_completed_call(1, "read", None, [0, 0]),
+        ],
+    ),
+    (
+        "mutex",
+        _BROKEN,
+        [*_completed_call(0, "acquire", None, None, 0), *_completed_call(1, "acquire", None, None, 0)],
+    ),
+    (
+        "unique-ids",
+        _BROKEN,
+        [*_completed_call(0, "generate", None, 1, 0), *_completed_call(1, "generate", None, 1, 0)],
+    ),
+    ("batches", _STALE, [*_completed_call(0, "write", 1, 1, 0), *_completed_call(1, "read", None, None, 0)]),
+    (
+        "register",
+        _STALE,
+        [*_completed_call(0, "write", 1, 1, (0, 0)), *_completed_call(1, "read", None, None, (0, 0))],
+    ),
+    (
+        "register",
+        _BROKEN,
+        [*_completed_call(0, "write", 1, 1, (0, 0)), *_completed_call(1, "read", None, 9, (0, 0))],
+    ),
     (
         "register",
         _BROKEN,
         [
-            *_one(0, "write", 1, 1, (0, 0)),
-            *_one(0, "cas", (1, 2), True, (0, 0)),
-            *_one(1, "cas", (1, 3), True, (0, 0)),
+            *_completed_call(0, "write", 1, 1, (0, 0)),
+            *_completed_call(0, "cas", (1, 2), True, (0, 0)),
+            *_completed_call(1, "cas", (1, 3), True, (0, 0)),
         ],
     ),
 ]
 
 
 @pytest.mark.parametrize(
-    ("workload", "how", "lines"), WRONG, ids=[f"{w}-{h.split(':')[0]}" for w, h, _ in WRONG]
+    ("workload", "how", "lines"),
+    INVALID_HISTORIES,
+    ids=[f"{w}-{h.split(':')[0]}" for w, h, _ in INVALID_HISTORIES],
 )
-def test_what_is_wrong_is_found(workload: str, how: str, lines: list[tuple[Any, ...]]) -> None:
+def test_workload_checker_rejects_an_invalid_history(
+    workload: str, how: str, lines: list[tuple[Any, ...]]
+) -> None:
     history = _history(*lines)
     assert MAKERS[workload](Random(1)).check(history)
     relaxed = MAKERS[workload](Random(1)).check(history, real_time=False)
     assert bool(relaxed) == (how == _BROKEN), relaxed
 
 
-def test_reads_of_the_past_are_old_but_of_one_moment() -> None:
-    seen = _one(1, "past", [["r", 0, None], ["r", 1, None]], [["r", 0, []], ["r", 1, []]])
-    torn = _one(1, "past", [["r", 0, None], ["r", 1, None]], [["r", 0, [1]], ["r", 1, []]])
+def test_historical_reads_may_be_stale_but_must_be_consistent() -> None:
+    seen = _completed_call(1, "past", [["r", 0, None], ["r", 1, None]], [["r", 0, []], ["r", 1, []]])
+    torn = _completed_call(1, "past", [["r", 0, None], ["r", 1, None]], [["r", 0, [1]], ["r", 1, []]])
     both = [["append", 0, 1], ["append", 1, 2]]
-    last = _one(2, "txn", [["r", 0, None], ["r", 1, None]], [["r", 0, [1]], ["r", 1, [2]]])
+    last = _completed_call(2, "txn", [["r", 0, None], ["r", 1, None]], [["r", 0, [1]], ["r", 1, [2]]])
     for past, wrong in ((seen, False), (torn, True)):
         workload = next(made for seed in range(50) if (made := Append(Random(seed))).past)
-        assert bool(workload.check(_history(*_one(0, "txn", both, both), *past, *last))) == wrong
+        assert bool(workload.check(_history(*_completed_call(0, "txn", both, both), *past, *last))) == wrong
 
 
-def test_what_was_rolled_back_to_a_savepoint_may_not_be_seen() -> None:
+def test_read_of_a_write_rolled_back_to_a_savepoint_is_detected() -> None:
     workload = Append(Random(1))
     workload.performer._undone.add(-1)
-    found = workload.check(_history(*_one(0, "txn", [["r", 0, None]], [["r", 0, [-1]]])))
+    found = workload.check(_history(*_completed_call(0, "txn", [["r", 0, None]], [["r", 0, [-1]]])))
     assert any("rolled back" in text for text in found)
 
 
-def test_an_index_that_keeps_an_equal_value_of_another_form_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ddl_workload_detects_an_index_value_that_is_equal_but_not_identical(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def equal(before: Sequence[Any], after: Sequence[Any], positions: Sequence[int]) -> bool:
         return all(before[p] == after[p] for p in positions)
 
@@ -218,7 +283,7 @@ def test_an_index_that_keeps_an_equal_value_of_another_form_is_found(monkeypatch
     assert "forms are" in run_seed(request, 1)[0].violation
 
 
-def test_a_child_without_its_parent_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ddl_workload_detects_a_foreign_key_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     async def unchecked(*_: object) -> None:
         return None
 
@@ -231,7 +296,7 @@ def test_a_child_without_its_parent_is_found(monkeypatch: pytest.MonkeyPatch) ->
     "error",
     ["42P01: relation does not exist", "23505: duplicate key", "54001: stack depth", "XX000: internal"],
 )
-def test_an_error_that_no_statement_can_earn_is_a_finding(error: str) -> None:
+def test_unexpected_sqlstate_is_reported_as_a_violation(error: str) -> None:
     bank = MAKERS["bank"](Random(1))
     history = _history((0, "invoke", "read", None))
     history.add(0, "fail", "read", None, None, 1, "57P03: no leaseholder answers")

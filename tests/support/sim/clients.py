@@ -1,4 +1,4 @@
-"""A small setting for tests of the simulator's clients."""
+"""A stub server for tests of the simulator's clients."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from txndb.sim.trace import Trace
 
 
 class Scripted(Rangeless):
-    """A core and session in one: statements are logged, and `on` says what goes wrong at which."""
+    """A stub that is both core and session. It logs statements, and runs the hooks that `on` lists for each."""
 
     def __init__(self, log: list[str], on: dict[str, list[Callable[[], None]]]) -> None:
         self.log = log
@@ -35,9 +35,9 @@ class Scripted(Rangeless):
         self.log.append(sql)
         self.status = "I" if sql in ("COMMIT", "ROLLBACK") else "T" if sql == "BEGIN" else self.status
         await asyncio.sleep(0.001)
-        happenings = self.on.get(sql)
-        if happenings:
-            happenings.pop(0)()
+        hooks = self.on.get(sql)
+        if hooks:
+            hooks.pop(0)()
             await asyncio.sleep(0.001)
         return ToyResult(sql, [])
 
@@ -89,5 +89,5 @@ class Setting:
         task.result()
         return [op.type for op in self.history.ops]
 
-    def happen(self, at: str, *what: Callable[[], None]) -> None:
+    def on_statement(self, at: str, *what: Callable[[], None]) -> None:
         self.on[at] = list(what)

@@ -1,7 +1,7 @@
-"""The real node below, a handful of statements above: the simulator's workloads on the transaction layer alone.
+"""Runs the simulator's workloads on the real transaction layer, without the SQL layer.
 
-`KvSession` knows the workloads' statements by their shape and runs them on `txndb.txn.api`, so that a violation found
-with it lies below SQL. Used as `--parts tests.support.sim.kv_node:kv_parts`.
+`KvSession` recognizes the workloads' statements by pattern and runs them on `txndb.txn.api`, so any violation that it
+finds has its cause below SQL. Select it by passing this module's `kv_parts` to `txndb sim --parts`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def entry_key(table: str, value: Any) -> bytes:
 
 
 class KvSession:
-    """A session over begin, snapshot and commit."""
+    """A session that runs statements directly on the node's transaction API."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -221,7 +221,7 @@ class KvCore(NodeCore):
 
 
 def kv_parts() -> Parts:
-    """A world's parts with the real transaction layer and no SQL."""
+    """Return simulator parts that use the real transaction layer without SQL."""
 
     async def open_core(env: SimEnvironment) -> KvCore:
         return KvCore(await open_node(env), env)

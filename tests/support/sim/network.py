@@ -14,7 +14,7 @@ from txndb.sim.trace import Trace
 
 
 class Member:
-    """A process that records what reaches it."""
+    """A simulated process that records incoming messages and connection events."""
 
     def __init__(self, network: Network, number: int, cluster: bytes = b"c") -> None:
         self.incarnation = Incarnation(network.loop, f"n{number}")
@@ -48,7 +48,7 @@ class Member:
 
 
 class Net:
-    """Some members that know each other."""
+    """A simulated network of members that are all connected to each other."""
 
     def __init__(self, options: NetworkOptions, count: int = 2) -> None:
         self.loop = VirtualLoop()

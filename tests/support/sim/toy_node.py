@@ -1,9 +1,9 @@
-"""A toy core for the simulator's own tests: all "nodes" share one SQLite database behind one lock.
+"""A toy database for the simulator's own tests: all nodes share one SQLite database behind one lock.
 
-It is strictly serializable by construction, speaks enough SQL for the workloads, sends frames so that the network has
-something to carry, and can be told to go wrong (`bug`), so that the checkers have something to find:
-"stale-read" (autocommit reads may see an old copy), "torn" (a commit sometimes loses its last statement), "lost-update"
-(transactions read a copy from their beginning and nobody waits).
+It is strictly serializable by construction, supports enough SQL for the workloads, and sends frames to exercise the
+network. The `bug` argument injects a defect for the checkers to detect: "stale-read" (autocommit reads may see an old
+copy), "torn" (a transaction sometimes loses a write) or "lost-update" (transactions read a snapshot and take no
+lock).
 """
 
 from __future__ import annotations
@@ -31,7 +31,9 @@ class ToyResult(msgspec.Struct):
 
 
 def memory(owner: object) -> sqlite3.Connection:
-    """A database in memory that is closed with its owner, however that ends: a crash of the toy closes nothing."""
+    """Open an in-memory database that closes when `owner` is garbage collected, since a simulated crash closes
+    nothing.
+    """
     # The garbage collector, which closes it, runs in whatever thread allocates.
     made = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
     weakref.finalize(owner, made.close)
@@ -39,7 +41,7 @@ def memory(owner: object) -> sqlite3.Connection:
 
 
 class ToyDatabase:
-    """What the nodes share: the rows, and who may touch them."""
+    """The state that all toy nodes share: the rows and the global lock."""
 
     def __init__(self, bug: str = "") -> None:
         self.bug = bug
@@ -157,15 +159,14 @@ class ToySession:
     @staticmethod
     def _run(connection: sqlite3.Connection, sql: str, params: Sequence[Any]) -> ToyResult:
         text = re.sub(r"\$(\d)", r":p\1", sql).replace(" FOR UPDATE", "")
-        # by name: some releases of Python 3.12 warn of numbered ones
+        # Use named parameters, because some releases of Python 3.12 warn about numbered ones.
         cursor = connection.execute(text, {f"p{n}": value for n, value in enumerate(params, 1)})
         rows = cursor.fetchall()
         return ToyResult(f"{text.split()[0]} {max(cursor.rowcount, len(rows))}", rows)
 
 
 class Rangeless:
-    """What the simulator asks of a core (`txndb.sim.machine.host.Core`) that has no ranges, nor anything else to
-    look at."""
+    """A no-op implementation of the range-related methods of `txndb.sim.machine.host.Core`."""
 
     async def close(self) -> None:
         pass
@@ -270,7 +271,7 @@ class ToyNode(Rangeless):
 
 
 def toy_parts(bug: str = "") -> Parts:
-    """A world's parts with the toy inside."""
+    """Return simulator parts that run the toy database."""
     db = ToyDatabase(bug)
 
     async def open_core(env: SimEnvironment) -> ToyNode:
@@ -280,5 +281,5 @@ def toy_parts(bug: str = "") -> Parts:
 
 
 def torn_parts() -> Parts:
-    """A toy whose commits are sometimes torn."""
+    """Return simulator parts for a toy database whose transactions sometimes lose a write."""
     return toy_parts("torn")

@@ -6,6 +6,6 @@ from txndb.client import Connection
 
 
 def transfer(connection: Connection) -> None:
-    """Two statements; COMMIT is the third."""
+    """Move 1 from account 1 to account 2. This takes two statements, so the caller's COMMIT is the third."""
     connection.execute("UPDATE account SET balance = balance - 1 WHERE id = 1")
     connection.execute("UPDATE account SET balance = balance + 1 WHERE id = 2")
