@@ -1,4 +1,4 @@
-"""Whatever a file holds, a checker gives a verdict or says what is wrong with the file."""
+"""For any input, a checker returns a verdict or raises a one-line `HistoryError`."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ _values = st.recursive(
 
 @st.composite
 def _histories(draw: st.DrawFn, operations: tuple[str, ...]) -> list[dict[str, Any]]:
-    """Calls with their completions in some order, with any values."""
+    """Generate invocations and completions with arbitrary values and interleavings."""
     lines: list[dict[str, Any]] = []
     for process in range(draw(st.integers(0, 5))):
         f = draw(st.sampled_from(operations))
@@ -78,7 +78,7 @@ def _histories(draw: st.DrawFn, operations: tuple[str, ...]) -> list[dict[str, A
 @pytest.mark.parametrize("model", sorted(MODELS))
 @budget(15)
 @given(data=st.data())
-def test_any_values_end_in_a_verdict_or_a_complaint(model: str, data: st.DataObject) -> None:
+def test_arbitrary_values_give_a_verdict_or_a_history_error(model: str, data: st.DataObject) -> None:
     lines = data.draw(_histories(_OPERATIONS[model]))
     try:
         verdict = judge(read_history(msgspec.json.encode(lines)), model)
@@ -96,7 +96,7 @@ def test_any_values_end_in_a_verdict_or_a_complaint(model: str, data: st.DataObj
     | st.lists(_values, max_size=3).map(msgspec.json.encode)
     | _values.map(msgspec.json.encode)
 )
-def test_any_bytes_are_a_history_or_a_complaint(data: bytes) -> None:
+def test_arbitrary_bytes_parse_or_raise_a_history_error(data: bytes) -> None:
     try:
         read_history(data)
     except HistoryError as error:

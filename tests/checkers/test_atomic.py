@@ -1,6 +1,6 @@
-"""Objects that are right by construction are judged right, whatever overlaps, fails and crashes.
+"""The checkers accept every history of an atomic object, despite concurrency, failures and crashes.
 
-And the other way round: for tiny histories the fast deciders agree with the definition of linearizability.
+On tiny histories, they also agree with a brute-force check of linearizability.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _seeds = st.integers(min_value=0, max_value=1 << 32)
     clients=st.integers(2, 5),
     crash=st.sampled_from((0.0, 0.1)),
 )
-def test_an_atomic_object_is_never_found_wrong(
+def test_history_of_an_atomic_object_is_never_invalid(
     model: str, seed: int, calls: int, clients: int, crash: float
 ) -> None:
     ops = atomic.simulate(atomic.ALL[model](), Random(seed), calls=calls, clients=clients, crashes=crash)
@@ -47,23 +47,25 @@ def test_an_atomic_object_is_never_found_wrong(
 
 @settings(max_examples=60)
 @given(seed=_seeds, crash=st.sampled_from((0.0, 0.1)))
-def test_rows_with_timestamps_that_rise_are_never_found_wrong(seed: int, crash: float) -> None:
+def test_monotonic_checker_accepts_rows_with_increasing_timestamps(seed: int, crash: float) -> None:
     ops = atomic.simulate(atomic.timestamped(), Random(seed), calls=30, crashes=crash)
     assert judge(ops, "monotonic").valid
 
 
-def _explained(calls: Sequence[Call], initial: Any, do: Step) -> bool:
-    """Linearizability by its definition: some order of all the known and some of the unknown calls fits."""
+def _is_linearizable(calls: Sequence[Call], initial: Any, do: Step) -> bool:
+    """Check by brute force whether some order of all completed calls and any of the indeterminate ones is legal."""
     known = [call for call in calls if call.returned is not None]
     unknown = [call for call in calls if call.returned is None]
     for size in range(len(unknown) + 1):
         for chosen in itertools.combinations(unknown, size):
-            if any(_fits(order, initial, do) for order in itertools.permutations([*known, *chosen])):
+            if any(
+                _is_legal_order(order, initial, do) for order in itertools.permutations([*known, *chosen])
+            ):
                 return True
     return False
 
 
-def _fits(order: Sequence[Call], state: Any, do: Step) -> bool:
+def _is_legal_order(order: Sequence[Call], state: Any, do: Step) -> bool:
     for i, call in enumerate(order):
         if any(later.returned is not None and later.returned < call.invoked for later in order[i:]):
             return False
@@ -73,8 +75,8 @@ def _fits(order: Sequence[Call], state: Any, do: Step) -> bool:
     return True
 
 
-def _some_calls(rng: Random, draw: Callable[[Random], tuple[str, Any, Any]]) -> list[Call]:
-    """A tiny history with results out of the air; `draw` gives operation, argument, result."""
+def _random_calls(rng: Random, draw: Callable[[Random], tuple[str, Any, Any]]) -> list[Call]:
+    """Generate a tiny history with random results. `draw` returns (operation, argument, result)."""
     moments = list(range(12))
     rng.shuffle(moments)
     calls = []
@@ -130,13 +132,13 @@ _MULTI = multiregister.register_group(("x", "y"))
     ],
     ids=("register", "kv", "counter", "mutex", "multi-register"),
 )
-def test_both_searches_agree_with_the_definition(
+def test_linearizability_algorithms_agree_with_brute_force(
     draw: Callable[[Random], tuple[str, Any, Any]], initial: Any, do: Step, leaves: Pure
 ) -> None:
     verdicts = []
     for seed in range(300):
-        calls = _some_calls(Random(seed), draw)
-        want = _explained(calls, initial, do)
+        calls = _random_calls(Random(seed), draw)
+        want = _is_linearizable(calls, initial, do)
         for decide in (linearizability.sweep, linearizability.search, linearizability.check):
             assert decide(calls, initial, do, STEPS_MAX, leaves).valid is want, calls
             assert decide(calls, initial, do, STEPS_MAX).valid is want, calls
@@ -150,7 +152,7 @@ def _set_step(state: Any, call: Call) -> tuple[bool, Any]:
 
 
 def _perturbed(ops: list[Op], rng: Random) -> list[Op]:
-    """One answered read changed a little, or two that follow each other exchanged."""
+    """Add or remove one element in a read's result, or swap the results of two consecutive reads."""
     reads = [place for place, op in enumerate(ops) if op.type == "ok" and op.f == "read"]
     if rng.random() < 0.4 and len(reads) > 1:
         at = rng.randrange(len(reads) - 1)
@@ -168,7 +170,7 @@ def _perturbed(ops: list[Op], rng: Random) -> list[Op]:
     return ops
 
 
-def test_set_full_decides_linearizability_exactly() -> None:
+def test_set_full_checker_agrees_with_the_linearizability_checker() -> None:
     verdicts = []
     for seed in range(600):
         rng = Random(seed)
@@ -176,7 +178,7 @@ def test_set_full_decides_linearizability_exactly() -> None:
         ops = _perturbed(ops, rng)
         calls = [call for call in frozen_calls(pair(ops)) if call.f == "add" or call.returned is not None]
         if any(len(set(call.result)) < len(call.result) for call in calls if call.f == "read"):
-            continue  # an element twice in one read is an anomaly of its own
+            continue  # A duplicate element in a read is a separate anomaly.
         want = linearizability.check(calls, frozenset(), _set_step).valid
         assert sets.check_set_full(ops).valid is want, ops
         verdicts.append(want)
@@ -184,7 +186,7 @@ def test_set_full_decides_linearizability_exactly() -> None:
     assert verdicts.count(False) > 100
 
 
-def test_a_counter_within_bounds_may_still_fit_no_order() -> None:
+def test_counter_checker_rejects_nonlinearizable_reads_even_within_bounds() -> None:
     verdicts = []
     for seed in range(400):
         rng = Random(seed)
@@ -201,7 +203,7 @@ def test_a_counter_within_bounds_may_still_fit_no_order() -> None:
     assert {(True, True), (True, False), (False, False)} == set(verdicts)
 
 
-def test_registers_with_one_answer_changed_are_mostly_found() -> None:
+def test_register_checker_detects_a_read_of_an_unwritten_value() -> None:
     found = 0
     for seed in range(200):
         rng = Random(seed)

@@ -1,4 +1,4 @@
-"""`txndb check`: what it prints, and how it ends."""
+"""The output and exit codes of `txndb check`."""
 
 from __future__ import annotations
 
@@ -47,18 +47,18 @@ def _check(lines: list[dict[str, Any]] | str, *args: str) -> Result:
     return CliRunner().invoke(main, ["check", "-", *args], input=text)
 
 
-def test_a_valid_history_ends_with_0() -> None:
+def test_valid_history_exits_0() -> None:
     result = _check(_LINES, "--model", "register")
     assert (result.exit_code, result.output) == (0, "register: valid\n")
 
 
-def test_names_may_begin_with_a_colon_and_operations_may_be_one_array() -> None:
+def test_json_array_with_colon_prefixed_names_is_accepted() -> None:
     lines = [{**line, "type": f":{line['type']}", "f": f":{line['f']}"} for line in _LINES]
     result = _check(json.dumps(lines), "--model", "register")
     assert (result.exit_code, result.output) == (0, "register: valid\n")
 
 
-def test_an_invalid_history_ends_with_1_and_its_counter_example() -> None:
+def test_invalid_history_exits_1_and_prints_a_counterexample() -> None:
     lines: list[dict[str, Any]] = [*_LINES[:-1], {**_LINES[-1], "value": 5}]
     result = _check(lines, "--model", "register")
     assert result.exit_code == 1
@@ -69,9 +69,9 @@ def test_an_invalid_history_ends_with_1_and_its_counter_example() -> None:
     ]
 
 
-def test_an_unknown_verdict_ends_with_2() -> None:
+def test_unknown_verdict_exits_2() -> None:
     result = _check(_LINES[:3], "--model", "set-full", "--json")
-    assert result.exit_code == 65  # a write is none of a set's operations
+    assert result.exit_code == 65  # The set model has no write operation.
     result = _check([{**_LINES[0], "f": "add"}], "--model", "set-full", "--json")
     assert result.exit_code == 2
     assert json.loads(result.output)["valid"] == "unknown"
@@ -92,13 +92,13 @@ def test_json_has_the_verdict_the_anomalies_and_the_level() -> None:
     }
 
 
-def test_a_level_that_still_holds_is_valid() -> None:
+def test_level_option_accepts_anomalies_that_the_level_allows() -> None:
     assert _check(_SKEW, "--model", "append", "--level", "snapshot-isolation").exit_code == 0
     result = _check(_SKEW, "--model", "append", "--level", "none-such")
     assert result.exit_code == 64
 
 
-def test_the_cycle_is_drawn_by_the_suffix(tmp_path: Path) -> None:
+def test_plot_format_follows_the_file_suffix(tmp_path: Path) -> None:
     svg, dot = tmp_path / "cycle.svg", tmp_path / "cycle.dot"
     assert _check(_SKEW, "--model", "append", "--plot", str(svg)).exit_code == 1
     assert svg.read_text().startswith("<svg")
@@ -117,8 +117,8 @@ def test_the_cycle_is_drawn_by_the_suffix(tmp_path: Path) -> None:
     assert (result.exit_code, "cannot write the plot" in result.stderr) == (65, True)
 
 
-def test_operations_that_no_order_explains_are_drawn_in_time(tmp_path: Path) -> None:
-    """A row for each process; what the anomaly names in red, what nobody knows the end of dashed to the edge."""
+def test_nonlinearizable_operations_are_plotted_on_a_timeline(tmp_path: Path) -> None:
+    """Each process has a row. An operation with an unknown outcome is dashed and extends to the right edge."""
     svg = tmp_path / "stale.svg"
     result = _check(_STALE, "--model", "register", "--plot", str(svg))
     assert (result.exit_code, result.stderr) == (1, "")
@@ -130,7 +130,7 @@ def test_operations_that_no_order_explains_are_drawn_in_time(tmp_path: Path) -> 
         "write 7 (index 2 to unknown)",
         "write 1 (index 3 to 5)",
         "read 5 (index 4 to 6)",
-    ], "not the write that was over before"
+    ], "the write that completed before the anomaly must not be plotted"
     bars = [element for element in drawing.iter(f"{_SVG}rect")][1:]
     assert [bar.get("stroke-dasharray") for bar in bars] == ["5 3", None, None]
     x, width = float(bars[0].get("x", 0)), float(bars[0].get("width", 0))
@@ -147,12 +147,12 @@ def test_operations_that_no_order_explains_are_drawn_in_time(tmp_path: Path) -> 
         ("--model", "register", "--nonsense"),
     ],
 )
-def test_a_wrong_command_line_ends_with_64(args: tuple[str, ...]) -> None:
+def test_usage_error_exits_64(args: tuple[str, ...]) -> None:
     assert _check(_LINES, *args).exit_code == 64
 
 
 @pytest.mark.parametrize(
-    ("text", "complaint"),
+    ("text", "message"),
     [
         ("", "the input is empty"),
         ("{", "line 1: not JSON"),
@@ -172,34 +172,34 @@ def test_a_wrong_command_line_ends_with_64(args: tuple[str, ...]) -> None:
         ('{"process": 0, "type": "ok", "value": ' + "[" * 100_000, "line 1: not JSON"),
     ],
 )
-def test_what_is_no_history_ends_with_65_and_one_line(text: str, complaint: str) -> None:
+def test_malformed_history_exits_65_with_a_one_line_error(text: str, message: str) -> None:
     result = _check(text, "--model", "register")
-    if complaint == "item 1":  # an array is a history too, here of another model
-        complaint = "operation 0: no operation 'txn'"
+    if message == "item 1":  # The array parses, but its operations belong to another model.
+        message = "operation 0: no operation 'txn'"
     assert result.exit_code == 65
-    assert complaint in result.stderr
+    assert message in result.stderr
     assert result.stderr.count("\n") == 1
     assert result.stdout == ""
 
 
-def test_bytes_that_are_no_text_end_with_65() -> None:
+def test_invalid_utf8_exits_65() -> None:
     result = CliRunner().invoke(main, ["check", "-", "--model", "register"], input=b'{"process": "\xff\xfe"}')
     assert (result.exit_code, result.stderr.count("\n")) == (65, 1)
 
 
-def test_values_that_are_nested_too_deeply_end_with_65() -> None:
+def test_too_deeply_nested_value_exits_65() -> None:
     value = "[" * 600 + "]" * 600
     text = f'{{"process": 0, "type": "invoke", "f": "write", "value": {value}}}'
     result = _check(text, "--model", "register")
     assert (result.exit_code, result.stderr.count("\n")) == (65, 1)
 
 
-def test_a_file_that_is_not_there_ends_with_64(tmp_path: Path) -> None:
+def test_missing_file_exits_64(tmp_path: Path) -> None:
     result = CliRunner().invoke(main, ["check", str(tmp_path / "none"), "--model", "bank"])
     assert result.exit_code == 64
 
 
-def test_options_reach_the_models() -> None:
+def test_model_options_change_the_verdict() -> None:
     read: list[dict[str, Any]] = [
         {"process": 0, "type": "invoke", "f": "read"},
         {"process": 0, "type": "ok", "f": "read", "value": {"a": -1, "b": 6}},
@@ -217,7 +217,7 @@ def test_options_reach_the_models() -> None:
     assert _check(null, "--model", "register", "--initial", "1", "--null-reads", "unknown").exit_code == 0
 
 
-def test_help_names_every_model_and_the_exit_status() -> None:
+def test_help_lists_models_and_exit_codes() -> None:
     result = CliRunner().invoke(main, ["check", "--help"])
     assert result.exit_code == 0
     assert "total-queue" in result.output
@@ -226,12 +226,12 @@ def test_help_names_every_model_and_the_exit_status() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_history_with_a_byte_order_mark(encoding: str) -> None:
+def test_history_with_a_byte_order_mark_is_accepted(encoding: str) -> None:
     text = "\r\n".join(map(json.dumps, _LINES)).encode(encoding)
     assert CliRunner().invoke(main, ["check", "-", "--model", "register"], input=text).exit_code == 0
 
 
-def test_a_key_that_is_proven_wrong_ends_the_search_of_hard_ones() -> None:
+def test_invalid_key_stops_the_search_on_expensive_keys() -> None:
     lines = []
     for key, width in (("hard", 9), ("plain", 1)):
         appends = [{"process": n, "f": "append", "value": str(n)} for n in range(width)]

@@ -1,4 +1,4 @@
-"""Causal reverse by hand, and against the definition."""
+"""Tests of the `comments` checker, which detects causal reverse: a read that sees a write but misses an earlier one."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def check(*parts: list[tuple[int, str, str, Any]]) -> Verdict:
     return comments.check(history(*(line for part in parts for line in part)))
 
 
-def test_a_later_write_without_an_earlier_one() -> None:
+def test_seeing_a_later_write_without_an_earlier_one_is_causal_reverse() -> None:
     verdict = check(write(0, 1), write(1, 2), read(2, [2]))
     assert verdict.valid is False
     (anomaly,) = verdict.anomalies
@@ -39,10 +39,10 @@ def test_a_later_write_without_an_earlier_one() -> None:
     )
 
 
-def test_an_earlier_one_without_a_later() -> None:
+def test_seeing_a_prefix_of_the_writes_is_valid() -> None:
     assert check(write(0, 1), write(1, 2), read(2, [1])).valid is True
     assert check(write(0, 1), write(1, 2), read(2, [2, 1])).valid is True
-    assert check(write(0, 1), write(1, 2), read(2, [])).valid is True  # stale, which others judge
+    assert check(write(0, 1), write(1, 2), read(2, [])).valid is True  # Other checkers detect stale reads.
 
 
 def test_overlapping_writes_may_be_seen_in_any_order() -> None:
@@ -52,7 +52,7 @@ def test_overlapping_writes_may_be_seen_in_any_order() -> None:
         assert check(lines, read(2, [1])).valid is True
 
 
-def test_unknown_and_failed_writes() -> None:
+def test_indeterminate_write_is_optional_and_failed_write_must_not_be_seen() -> None:
     assert check(write(0, 1, "info"), write(1, 2), read(2, [2])).valid is True
     assert check(write(0, 1), write(1, 2, "info"), read(2, [2])).valid is False
     assert check(write(0, 1, "fail"), write(1, 2), read(2, [2])).valid is True
@@ -62,23 +62,23 @@ def test_unknown_and_failed_writes() -> None:
     assert [a.kind for a in never.anomalies] == ["unwritten-read"]
 
 
-def test_keys_are_judged_apart() -> None:
+def test_keys_are_checked_independently() -> None:
     def keyed(key: str, at: int, lines: list[tuple[int, str, str, Any]]) -> list[Op]:
         return [Op(at + n, p, kind, f, v, key) for n, (p, kind, f, v) in enumerate(lines)]
 
     apart = [*keyed("a", 0, write(0, 1)), *keyed("b", 2, write(1, 2)), *keyed("b", 4, read(2, [2]))]
     assert comments.check(apart).valid is True
     same = [*keyed("b", 0, write(0, 1)), *keyed("b", 2, write(1, 2)), *keyed("b", 4, read(2, [2]))]
-    same[-1].key = None  # a completion without a key has its invocation's
+    same[-1].key = None  # A completion without a key inherits the key of its invocation.
     assert comments.check(same).valid is False
 
 
-def test_nothing_read_is_unknown() -> None:
+def test_history_without_reads_has_an_unknown_verdict() -> None:
     assert check(write(0, 1)).valid is None
 
 
 @pytest.mark.parametrize(
-    ("lines", "says"),
+    ("lines", "message"),
     [
         ([*write(0, 1), *write(1, 1)], "the id 1 is written twice"),
         ([(0, "ok", "write", 1)], "completes what it did not invoke"),
@@ -86,13 +86,15 @@ def test_nothing_read_is_unknown() -> None:
         ([*read(0, 5)], "a read of 5 instead of a list"),
     ],
 )
-def test_other_histories_are_named(lines: list[tuple[int, str, str, Any]], says: str) -> None:
-    with pytest.raises(HistoryError, match=says):
+def test_malformed_history_raises_a_descriptive_error(
+    lines: list[tuple[int, str, str, Any]], message: str
+) -> None:
+    with pytest.raises(HistoryError, match=message):
         check(lines)
 
 
-def test_agrees_with_the_definition() -> None:
-    """w2 seen, w1 not seen, w1 completed before w2 was invoked."""
+def test_checker_agrees_with_the_definition_of_causal_reverse() -> None:
+    """A read is invalid if it sees w2 but not w1, although w1 completed before w2 was invoked."""
     outcomes = set()
     for seed in range(300):
         rng = Random(seed)

@@ -1,4 +1,4 @@
-"""Elle: known verdicts on recorded histories, and each anomaly by hand, with a neighbour that is none."""
+"""Tests of the Elle checker: a small history for each anomaly, and similar histories that are valid."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_recorded_histories_are_judged_as_their_authors_say() -> None:
 
 
 LISTS: list[tuple[str, set[str], str, tuple[str, ...]]] = [
-    # what it shows, anomalies, level that holds, concurrent transactions
+    # description, expected anomalies, strongest level satisfied, concurrent transactions
     ("writes in two orders", {"G0"}, "none", ("ax1 ay1", "ax2 ay2", "rx12 ry21")),
     ("writes in one order", set(), "strict_serializable", ("ax1 ay1", "ax2 ay2", "rx12 ry12")),
     ("an aborted read", {"G1a"}, "read_uncommitted", ("!ax1", "rx1")),
@@ -62,8 +62,8 @@ LISTS: list[tuple[str, set[str], str, tuple[str, ...]]] = [
     ("an unknown outcome not seen", set(), "strict_serializable", ("?ax1", "rx")),
     ("an intermediate read", {"G1b"}, "read_uncommitted", ("ax1 ax2", "rx1", "rx12")),
     ("a final read", set(), "strict_serializable", ("ax1 ax2", "rx12")),
-    ("its own intermediate", set(), "strict_serializable", ("ax1 rx1 ax2", "rx12")),
-    ("an append on another's middle", {"G0", "G1b"}, "none", ("ax1 ax2", "ax3 rx13")),
+    ("a read of its own intermediate version", set(), "strict_serializable", ("ax1 rx1 ax2", "rx12")),
+    ("an append after an intermediate version", {"G0", "G1b"}, "none", ("ax1 ax2", "ax3 rx13")),
     ("information both ways", {"G1c"}, "read_uncommitted", ("ax1 ry1", "ay1 rx1")),
     ("information one way", set(), "strict_serializable", ("ax1 ry1", "ay1 rx")),
     ("read skew", {"G-single-item"}, "read_committed", ("ax1 ay1", "rx1 ry")),
@@ -80,23 +80,35 @@ LISTS: list[tuple[str, set[str], str, tuple[str, ...]]] = [
     ("two reads that differ", {"internal", "G-single-item"}, "read_committed", ("rx rx1", "ax1")),
     ("two reads and an append between", set(), "strict_serializable", ("rx1 ax2 rx12", "ax1")),
     (
-        "an append made, seen twice out of place",
+        "a foreign element appears before its own append",
         {"internal", "G-single-item"},
         "read_committed",
         ("ax1", "rx1 ax3 rx123 rx123", "ax2"),
     ),
     ("an append before it is made", {"future-read"}, "read_uncommitted", ("rx1 ax1",)),
-    ("an aborted append below", {"G1a", "dirty-update"}, "read_uncommitted", ("!ax1", "ax2", "rx12")),
+    (
+        "an append after an aborted append",
+        {"G1a", "dirty-update"},
+        "read_uncommitted",
+        ("!ax1", "ax2", "rx12"),
+    ),
     ("reads in two orders", {"incompatible-order"}, "read_uncommitted", ("ax1", "ax2", "rx12", "rx2")),
     ("reads in one order", set(), "strict_serializable", ("ax1", "ax2", "rx12", "rx1")),
-    ("appends of one out of order", {"incompatible-order", "G1b"}, "read_uncommitted", ("ax1 ax2", "rx21")),
+    (
+        "one transaction's appends out of order",
+        {"incompatible-order", "G1b"},
+        "read_uncommitted",
+        ("ax1 ax2", "rx21"),
+    ),
     ("an element twice", {"duplicate-elements"}, "none", ("ax1", "rx11")),
     ("two elements", set(), "strict_serializable", ("ax1 ax1", "rx")[1:]),
 ]
 
 
 @pytest.mark.parametrize(("shows", "found", "level", "txns"), LISTS, ids=[case[0] for case in LISTS])
-def test_lists(shows: str, found: set[str], level: str, txns: tuple[str, ...]) -> None:
+def test_list_history_gives_the_expected_anomalies_and_level(
+    shows: str, found: set[str], level: str, txns: tuple[str, ...]
+) -> None:
     verdict = check_append(concurrent(*txns))
     assert (kinds(verdict), verdict.weakest_level) == (found, level)
     assert verdict.valid is (level == "strict_serializable")
@@ -129,20 +141,22 @@ REGISTERS = [case for case in REGISTERS if case[0] != "writes follow reads"]
 
 
 @pytest.mark.parametrize(("shows", "found", "level", "txns"), REGISTERS, ids=[case[0] for case in REGISTERS])
-def test_registers(shows: str, found: set[str], level: str, txns: tuple[str, ...]) -> None:
+def test_register_history_gives_the_expected_anomalies_and_level(
+    shows: str, found: set[str], level: str, txns: tuple[str, ...]
+) -> None:
     verdict = check_rw(concurrent(*txns, registers=True))
     assert (kinds(verdict), verdict.weakest_level) == (found, level)
     assert verdict.valid is (level == "strict_serializable")
 
 
-def test_versions_that_each_follow_the_other_are_named() -> None:
+def test_cyclic_version_order_is_reported() -> None:
     verdict = check_rw(concurrent("rx2 wx1", "rx1 wx2", registers=True))
     assert kinds(verdict) == {"cyclic-versions", "G1c"}
     assert verdict.levels["read_uncommitted"] and not verdict.levels["read_committed"]
 
 
-def test_the_order_of_a_registers_writes_never_refutes_read_uncommitted() -> None:
-    """That v follows u where somebody read u and wrote v is itself a premise of read committed."""
+def test_inferred_register_write_order_never_rules_out_read_uncommitted() -> None:
+    """Inferring that version v follows u, because a transaction read u and wrote v, already assumes read committed."""
     verdict = check_rw(concurrent("wx1 wy4", "rx1 wx2 wy3", "ry3 wy4 wx9", registers=True)[:2])
     assert verdict.levels["read_uncommitted"]
     cycle = concurrent("wx1 ry3 wy4", "rx1 wx2 wy3", registers=True)
@@ -150,7 +164,7 @@ def test_the_order_of_a_registers_writes_never_refutes_read_uncommitted() -> Non
     assert "G0" in kinds(verdict) and verdict.weakest_level == "read_uncommitted"
 
 
-def test_a_stale_read_breaks_strict_serializability_alone() -> None:
+def test_stale_read_is_serializable_but_not_strictly_serializable() -> None:
     lists = one_after_another("ax1", "ax2", "rx1", "rx12")
     registers = one_after_another("wx1", "wx2", "rx1", registers=True)
     for verdict in (check_append(lists), check_rw(registers)):
@@ -161,7 +175,7 @@ def test_a_stale_read_breaks_strict_serializability_alone() -> None:
     assert check_append(fresh, level="strict-serializable").valid is True
 
 
-def test_a_process_that_goes_back_in_time_breaks_its_session() -> None:
+def test_nonmonotonic_reads_of_one_process_violate_session_guarantees() -> None:
     lists = one_after_another("ax1", "ax2", "rx12", "rx1", processes=[0, 1, 2, 2])
     registers = one_after_another("wx1", "wx2", "rx2", "rx1", processes=[0, 0, 2, 2], registers=True)
     for verdict in (check_append(lists), check_rw(registers)):
@@ -173,7 +187,7 @@ def test_a_process_that_goes_back_in_time_breaks_its_session() -> None:
     assert check_append(with_sessions).weakest_level == "strong_session_serializable"
 
 
-def test_write_cycles_and_reads_of_the_future_in_real_time() -> None:
+def test_cycles_through_real_time_edges_are_reported() -> None:
     assert kinds(check_append(one_after_another("ax2", "ax1", "rx12"))) == {"G0-realtime"}
     assert kinds(check_append(one_after_another("rx1", "ax1"))) == {"G1c-realtime"}
     skew = check_append(one_after_another("rx ay1", "ry ax1"))
@@ -181,7 +195,7 @@ def test_write_cycles_and_reads_of_the_future_in_real_time() -> None:
     assert skew.levels["snapshot_isolation"] and not skew.levels["strong_snapshot_isolation"]
 
 
-def test_real_time_needs_invocations() -> None:
+def test_real_time_order_cannot_be_checked_without_invocations() -> None:
     completions = [op for op in one_after_another("ax1", "ax2", "rx1", "rx12") if op.type != "invoke"]
     verdict = check_append(completions)
     assert verdict.valid is True and verdict.weakest_level == "serializable"
@@ -190,24 +204,24 @@ def test_real_time_needs_invocations() -> None:
     assert kinds(check_append(same_process)) == {"G-single-item-process"}
 
 
-def test_an_unknown_outcome_may_come_late_and_precedes_nothing() -> None:
+def test_indeterminate_transaction_may_take_effect_any_time_after_its_invocation() -> None:
     assert check_append(one_after_another("?ax1", "rx", "rx1")).weakest_level == "strict_serializable"
     assert kinds(check_append(one_after_another("rx1", "?ax1"))) == {"G1c-realtime"}
     never = one_after_another("ax1", "rx1")
     assert check_append([*never, Op(9, 5, "invoke", "txn", [["append", "x", 2]])]).valid is True
 
 
-def test_what_a_key_that_is_read_only_holds_depends_on_the_model() -> None:
+def test_empty_reads_of_an_unwritten_key_are_valid_in_both_models() -> None:
     ops = concurrent("rx", "rx")
     assert check_append(ops).valid is True and check_rw(ops).valid is True
 
 
-def test_registers_may_start_with_a_value() -> None:
+def test_registers_may_have_a_non_null_initial_value() -> None:
     verdict = check_rw(concurrent("rx0 wy1", "ry0 wx1", registers=True))
     assert kinds(verdict) == {"G2-item"} and verdict.weakest_level == "snapshot_isolation"
 
 
-def test_keys_can_be_taken_to_be_linearizable() -> None:
+def test_linearizable_keys_option_infers_version_order_from_real_time() -> None:
     ops = one_after_another("wx1", "wx2", "rx1 wy1", "ry1", registers=True)
     plain, taken = check_rw(ops), check_rw(ops, linearizable_keys=True)
     assert plain.valid is True and kinds(plain) == {"G-single-item-realtime"}
@@ -218,7 +232,7 @@ def test_keys_can_be_taken_to_be_linearizable() -> None:
     assert kinds(check_rw(fork, linearizable_keys=True)) == {"G-single-item"}
 
 
-def test_readers_that_go_back_and_forth_contradict_any_order_of_versions() -> None:
+def test_alternating_reads_of_two_values_give_a_cyclic_version_order() -> None:
     writes = concurrent("wx1", "wx2", registers=True)
     reads = one_after_another("rx1", "rx2", "rx1", processes=[5, 5, 5], registers=True)
     ops = [*writes, *(Op(4 + op.index, op.process, op.type, op.f, op.value) for op in reads)]
@@ -227,7 +241,7 @@ def test_readers_that_go_back_and_forth_contradict_any_order_of_versions() -> No
     assert "T5 met 1, then T7 2; T7 met 2, then T9 1" in verdict.anomalies[0].text
 
 
-def test_malformed_histories_are_unknown_not_fatal() -> None:
+def test_malformed_history_has_an_unknown_verdict() -> None:
     twice = check_append(concurrent("ax1", "ax1", "rx1"))
     assert (twice.valid, kinds(twice)) == (None, {"duplicate-appends"}) and "twice" in twice.note
     unwritten = check_append(concurrent("ax2", "rx12"))
@@ -235,7 +249,7 @@ def test_malformed_histories_are_unknown_not_fatal() -> None:
     mixed = check_append([*concurrent("ax1", "rx1"), Op(9, 9, "ok", "txn", [["w", "x", 3]])])
     assert mixed.valid is None and "overwritten" in mixed.note
     proven = check_append(concurrent("ax1", "ax1", "ay1 az1", "ry1 rz"))
-    assert proven.valid is False  # what is malformed elsewhere takes nothing from a proof
+    assert proven.valid is False  # A malformed key does not hide an anomaly on other keys.
     assert check_append([]).valid is None
     assert check_append(concurrent("!ax1", "?ax2")).valid is None
     text = check_append(
@@ -244,7 +258,7 @@ def test_malformed_histories_are_unknown_not_fatal() -> None:
     assert text.valid is None and "not a list" in text.note
 
 
-def test_what_recorders_write_is_read() -> None:
+def test_colon_prefixes_composite_keys_and_foreign_operations_are_tolerated() -> None:
     ops: list[Op] = [
         Op(0, 0, ":invoke", "read", [[":append", [1, {"a": 1}], True]]),
         Op(0, 0, ":ok", "", [[":append", [1, {"a": 1}], True]]),
@@ -272,7 +286,7 @@ def test_lists_and_registers_may_share_a_history() -> None:
     assert kinds(check_append(ops)) == kinds(check_rw(ops)) == {"G-single-item"}
 
 
-def test_the_counter_example_is_a_cycle_of_history_indexes_with_reasons() -> None:
+def test_counterexample_lists_the_cycle_and_explains_each_edge() -> None:
     verdict = check_append(concurrent("ax1 ay1", "rx1 ry"))
     (anomaly,) = verdict.anomalies
     assert anomaly.cycle == ((2, "wr", 3), (3, "rw", 2)) and anomaly.ops == (2, 3)
@@ -286,7 +300,7 @@ def test_the_counter_example_is_a_cycle_of_history_indexes_with_reasons() -> Non
     assert verdict.as_json()["anomalies"][0]["cycle"] == [[2, "wr", 3], [3, "rw", 2]]
 
 
-def test_the_same_history_gives_the_same_verdict_whatever_its_indexes() -> None:
+def test_same_cycle_is_found_however_the_operations_are_numbered() -> None:
     ops = concurrent("ax1 ay1", "rx1 ry")
     renumbered = [Op(op.index * 10 + 5, op.process, op.type, op.f, op.value) for op in ops]
     assert check_append(renumbered).anomalies[0].cycle == ((25, "wr", 35), (35, "rw", 25))
@@ -294,7 +308,7 @@ def test_the_same_history_gives_the_same_verdict_whatever_its_indexes() -> None:
     assert check_append(unnumbered).anomalies[0].cycle == ((2, "wr", 3), (3, "rw", 2))
 
 
-def test_levels_form_a_lattice() -> None:
+def test_isolation_levels_form_a_lattice() -> None:
     assert all(weaker in BELOW for below in BELOW.values() for weaker in below)
     write_skew = holding(["repeatable_read"])
     assert [level for level, holds in write_skew.items() if holds] == [
@@ -309,8 +323,8 @@ def test_levels_form_a_lattice() -> None:
         canonical("linear")
 
 
-def _in_step(batches: list[Mops]) -> list[Op]:
-    """Ten new clients a batch: all invoke, then all complete, each with the same steps but values of its own."""
+def _concurrent_batches(batches: list[Mops]) -> list[Op]:
+    """Build a history in which ten new clients run each batch's steps concurrently, each writing its own values."""
     ops: list[Op] = []
     for number, steps in enumerate(batches):
         txns = {
@@ -322,27 +336,29 @@ def _in_step(batches: list[Mops]) -> list[Op]:
     return ops
 
 
-def test_real_time_is_kept_by_few_edges() -> None:
-    """A hundred transactions, ten at a time: its closure has 4,500 pairs, its reduction 900."""
-    _, _, graph = build(_in_step([[]] * 10), "append")
-    assert graph.count()["realtime"] == 9 * 10  # into hubs, from which as many lead on
+def test_real_time_order_needs_few_graph_edges() -> None:
+    """For 100 transactions, ten at a time, the full order has 4,500 pairs and its transitive reduction has 900.
+    Auxiliary hub nodes reduce that to 180 edges.
+    """
+    _, _, graph = build(_concurrent_batches([[]] * 10), "append")
+    assert graph.count()["realtime"] == 9 * 10  # These edges enter hubs, and equally many leave them.
     assert sum(len(targets) for targets in graph.succ) == 9 * (10 + 10)
 
 
-def test_real_time_reaches_through_hubs() -> None:
+def test_real_time_cycle_is_found_across_auxiliary_hub_nodes() -> None:
     between: list[Mops] = [[["append", "y", 0]]] * 5
-    ops = _in_step([[["append", "x", 0]], *between, [["r", "x", []]]])
+    ops = _concurrent_batches([[["append", "x", 0]], *between, [["r", "x", []]]])
     verdict = check_append(ops)
     assert kinds(verdict) == {"G-single-item-realtime"}
     assert {tuple(kind for _, kind, _ in anomaly.cycle) for anomaly in verdict.anomalies} == {
         ("realtime", "rw")
     }
-    ops = _in_step([[["r", "x", []]], *between, [["append", "x", 0]]])
+    ops = _concurrent_batches([[["r", "x", []]], *between, [["append", "x", 0]]])
     assert check_append(ops).weakest_level == "strict_serializable"
 
 
-def test_many_readers_before_many_writers_cost_a_hub() -> None:
-    """Two hundred reads of nothing and two hundred appends nobody saw: 40,000 pairs."""
+def test_edges_from_many_readers_to_many_writers_grow_linearly() -> None:
+    """Without a hub node, 200 empty reads and 200 unobserved appends would need 40,000 edges."""
     appends = [f"ax{n}" for n in range(1, 201)]
     ops = concurrent(*["rx"] * 200, *appends)
     _, _, graph = build(ops, "append")
@@ -355,7 +371,7 @@ def test_many_readers_before_many_writers_cost_a_hub() -> None:
         assert {edge[1] for edge in anomaly.cycle} == {"rw", "realtime"} and len(anomaly.cycle) == 2
 
 
-def test_cycles_are_drawn() -> None:
+def test_cycle_is_plotted_as_svg_and_dot() -> None:
     ops = concurrent("ax1", "ay1", "rx1 ry", "rx ry1")
     verdict = check_append(ops)
     drawing = ElementTree.fromstring(plot.svg(verdict, ops))
@@ -369,7 +385,7 @@ def test_cycles_are_drawn() -> None:
     assert "nothing to show" in plot.svg(check_append(good), good)
 
 
-def test_drawings_quote_what_they_show() -> None:
+def test_plots_escape_special_characters() -> None:
     ops = [
         Op(0, 0, "ok", "txn", [["append", '<"&>', '"'], ["append", "y", 1]]),
         Op(1, 1, "ok", "txn", [["r", '<"&>', ['"']], ["r", "y", None]]),

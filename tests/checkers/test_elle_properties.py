@@ -1,4 +1,4 @@
-"""Elle against executors whose isolation level is known, and against the definitions by brute force."""
+"""Checks Elle on histories generated at a known isolation level, and compares it with brute-force checks."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.checkers.elle_histories import Mops, asked, record
+from tests.support.checkers.elle_histories import Mops, record, without_results
 from tests.support.fuzz.budget import seeds
 from txndb.checkers.elle import check_append, check_rw
 from txndb.checkers.history import Op
 from txndb.checkers.verdict import Verdict
 
 SEEDS = st.integers(0, 2**32 - 1)
-FORMS = pytest.mark.parametrize("append", [True, False], ids=["lists", "registers"])
+LISTS_AND_REGISTERS = pytest.mark.parametrize("append", [True, False], ids=["lists", "registers"])
 
 
 def judge(ops: list[Op], append: bool) -> Verdict:
     return check_append(ops) if append else check_rw(ops)
 
 
-def found(level: str, append: bool, runs: int = 12, **options: Any) -> list[Verdict]:
+def verdicts_at_level(level: str, append: bool, runs: int = 12, **options: Any) -> list[Verdict]:
     return [judge(record(Random(seed), level, append=append, **options), append) for seed in range(runs)]
 
 
-@FORMS
+@LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=60)
 def test_serial_runs_are_strictly_serializable(append: bool, seed: int) -> None:
@@ -39,7 +39,7 @@ def test_serial_runs_are_strictly_serializable(append: bool, seed: int) -> None:
     assert verdict.weakest_level == "strict_serializable" and verdict.note == ""
 
 
-@FORMS
+@LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
 def test_reads_of_old_states_are_serializable(append: bool, seed: int) -> None:
@@ -48,44 +48,44 @@ def test_reads_of_old_states_are_serializable(append: bool, seed: int) -> None:
     assert all(anomaly.kind.endswith(("-process", "-realtime")) for anomaly in verdict.anomalies)
 
 
-@FORMS
+@LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
-def test_snapshots_are_strong_snapshot_isolation(append: bool, seed: int) -> None:
+def test_snapshot_runs_satisfy_strong_snapshot_isolation(append: bool, seed: int) -> None:
     verdict = judge(record(Random(seed), "snapshot", append=append), append)
     assert verdict.levels["strong_snapshot_isolation"]
     assert all(anomaly.kind.startswith("G2-item") for anomaly in verdict.anomalies)
 
 
-@FORMS
+@LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
-def test_read_committed_runs_never_refute_read_committed(append: bool, seed: int) -> None:
+def test_read_committed_runs_satisfy_read_committed(append: bool, seed: int) -> None:
     assert judge(record(Random(seed), "committed", append=append), append).levels["read_committed"]
 
 
-@FORMS
+@LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
-def test_runs_without_dirty_writes_never_refute_read_uncommitted(append: bool, seed: int) -> None:
+def test_runs_without_dirty_writes_satisfy_read_uncommitted(append: bool, seed: int) -> None:
     assert judge(record(Random(seed), "uncommitted", append=append), append).levels["read_uncommitted"]
 
 
-@FORMS
-def test_each_level_is_found_out(append: bool) -> None:
-    """Most runs of forty transactions at a level show what the next level forbids."""
-    stale = found("stale", append, lost=0.0)
+@LISTS_AND_REGISTERS
+def test_runs_at_a_weak_level_violate_the_next_stronger_level(append: bool) -> None:
+    """For each level, a minimum number of twelve random runs must show an anomaly that the next level forbids."""
+    stale = verdicts_at_level("stale", append, lost=0.0)
     assert sum(not verdict.levels["strict_serializable"] for verdict in stale) >= 9
-    skew = found("snapshot", append, txns=200, sessions=8)
+    skew = verdicts_at_level("snapshot", append, txns=200, sessions=8)
     assert sum("G2-item" in {a.kind for a in verdict.anomalies} for verdict in skew) >= 3
-    committed = found("committed", append, txns=80, sessions=8)
+    committed = verdicts_at_level("committed", append, txns=80, sessions=8)
     assert sum(not verdict.levels["snapshot_isolation"] for verdict in committed) >= 9
-    uncommitted = found("uncommitted", append, txns=80, sessions=8)
+    uncommitted = verdicts_at_level("uncommitted", append, txns=80, sessions=8)
     assert sum(not verdict.levels["read_committed"] for verdict in uncommitted) >= 9
 
 
-def test_a_read_that_misses_the_end_is_found() -> None:
-    """One read of a list in a serial run loses its last element: nearly always a proof of something."""
+def test_read_that_misses_the_last_element_is_usually_detected() -> None:
+    """Removing the last element from one read of a serial run nearly always violates strict serializability."""
     caught = tried = 0
     for seed in range(100):
         rng = Random(seed)
@@ -100,7 +100,7 @@ def test_a_read_that_misses_the_end_is_found() -> None:
     assert tried >= 90 and caught >= tried * 0.8
 
 
-def test_a_lost_write_is_found() -> None:
+def test_lost_append_is_usually_detected() -> None:
     """An acknowledged append that later reads do not show breaks strict serializability."""
     caught = 0
     for seed in range(40):
@@ -131,22 +131,22 @@ def test_verdicts_do_not_depend_on_names_of_keys() -> None:
         assert check_append(renamed).levels == check_append(ops).levels
 
 
-# --- the definitions, tried out on all orders
+# --- brute-force checks that try every order
 
 
-class Small:
+class SmallTxn:
     """One transaction of a small history."""
 
     def __init__(self, process: int, steps: Mops, status: str) -> None:
         self.process, self.steps, self.status = process, steps, status
         self.invoked, self.returned = 0, 0
 
-    def before(self, other: Small) -> bool:
+    def before(self, other: SmallTxn) -> bool:
         return self.status == "ok" and self.returned < other.invoked
 
 
-def _small(rng: Random, append: bool) -> tuple[list[Small], list[Op]]:
-    """Two to four transactions over two keys: run one after another, then spoilt; then given overlapping times."""
+def _random_small_history(rng: Random, append: bool) -> tuple[list[SmallTxn], list[Op]]:
+    """Run two to four transactions serially on two keys, corrupt some reads, and assign overlapping times."""
     values = itertools.count(1)
     written: dict[str, list[int]] = {"x": [], "y": []}
     txns = []
@@ -159,20 +159,20 @@ def _small(rng: Random, append: bool) -> tuple[list[Small], list[Op]]:
             else:
                 steps.append(["append" if append else "w", key, next(values)])
                 written[key].append(steps[-1][2])
-        txns.append(Small(process % 3, steps, rng.choices(["ok", "info", "fail"], [8, 1, 1])[0]))
+        txns.append(SmallTxn(process % 3, steps, rng.choices(["ok", "info", "fail"], [8, 1, 1])[0]))
     state: dict[str, Any] = {}
-    spoilt = rng.choice([0.0, 0.15, 0.6])
+    corruption_rate = rng.choice([0.0, 0.15, 0.6])
     for txn in txns:
         for step in txn.steps:
-            if step[0] == "r" and rng.random() < spoilt:
+            if step[0] == "r" and rng.random() < corruption_rate:
                 cut = rng.randint(0, len(written[step[1]]))
                 step[2] = written[step[1]][:cut] if append else rng.choice([None, *written[step[1]]])
             elif txn.status != "fail":
                 _apply(state, step, append)
-    return txns, _timed(rng, txns)
+    return txns, _history_with_random_times(rng, txns)
 
 
-def _timed(rng: Random, txns: list[Small]) -> list[Op]:
+def _history_with_random_times(rng: Random, txns: list[SmallTxn]) -> list[Op]:
     events = []
     free: dict[int, float] = {}
     for n, txn in enumerate(txns):
@@ -185,13 +185,13 @@ def _timed(rng: Random, txns: list[Small]) -> list[Op]:
             txn.invoked = position
         else:
             txn.returned = position
-        steps = txn.steps if kind == "ok" else asked(txn.steps)
+        steps = txn.steps if kind == "ok" else without_results(txn.steps)
         ops.append(Op(position, txn.process, kind, "txn", [list(step) for step in steps]))
     return ops
 
 
 def _apply(state: dict[str, Any], step: list[Any], append: bool) -> None:
-    """Do a step; a read is filled in."""
+    """Apply one step to `state`, and fill in the result if it is a read."""
     f, key, value = step
     if f == "r":
         step[2] = list(state.get(key, [])) if append else state.get(key)
@@ -199,8 +199,8 @@ def _apply(state: dict[str, Any], step: list[Any], append: bool) -> None:
         state[key] = [*state.get(key, []), value] if append else value
 
 
-def _fits(steps: Mops, state: dict[str, Any], append: bool) -> bool:
-    """Whether the reads of a transaction that starts in `state` are right; its writes are applied."""
+def _reads_match(steps: Mops, state: dict[str, Any], append: bool) -> bool:
+    """Apply a transaction's writes to `state`, and return whether all its reads match."""
     for f, key, value in steps:
         if f != "r":
             _apply(state, [f, key, value], append)
@@ -209,8 +209,8 @@ def _fits(steps: Mops, state: dict[str, Any], append: bool) -> bool:
     return True
 
 
-def _chosen(txns: list[Small]) -> Iterator[list[Small]]:
-    """All that committed, with any of those that may have (whose reads nobody knows)."""
+def _possible_committed_sets(txns: list[SmallTxn]) -> Iterator[list[SmallTxn]]:
+    """Yield the committed transactions together with each subset of those whose outcome is unknown."""
     sure = [txn for txn in txns if txn.status == "ok"]
     maybe = [txn for txn in txns if txn.status == "info"]
     for count in range(len(maybe) + 1):
@@ -218,12 +218,12 @@ def _chosen(txns: list[Small]) -> Iterator[list[Small]]:
             yield [*sure, *some]
 
 
-def _known(txn: Small) -> Mops:
+def _known_steps(txn: SmallTxn) -> Mops:
     return txn.steps if txn.status == "ok" else [step for step in txn.steps if step[0] != "r"]
 
 
-def _serializable(txns: list[Small], append: bool, kept: str) -> bool:
-    for chosen in _chosen(txns):
+def _serializable(txns: list[SmallTxn], append: bool, kept: str) -> bool:
+    for chosen in _possible_committed_sets(txns):
         for order in itertools.permutations(chosen):
             pairs = list(itertools.combinations(order, 2))
             if kept == "realtime" and any(b.before(a) for a, b in pairs):
@@ -231,34 +231,36 @@ def _serializable(txns: list[Small], append: bool, kept: str) -> bool:
             if kept == "process" and any(b.before(a) and a.process == b.process for a, b in pairs):
                 continue
             state: dict[str, Any] = {}
-            if all(_fits(_known(txn), state, append) for txn in order):
+            if all(_reads_match(_known_steps(txn), state, append) for txn in order):
                 return True
     return False
 
 
-def _snapshot_isolated(txns: list[Small], append: bool, strong: bool) -> bool:
-    """Some interleaving of starts and commits explains all, each reading as of its start, no two that overlap writing
-    one key."""
-    for chosen in _chosen(txns):
+def _snapshot_isolated(txns: list[SmallTxn], append: bool, strong: bool) -> bool:
+    """Return whether some order of starts and commits satisfies snapshot isolation.
+
+    Each transaction must read as of its start, and overlapping transactions must not write the same key.
+    """
+    for chosen in _possible_committed_sets(txns):
         for order in set(itertools.permutations([n for n in range(len(chosen)) for _ in "sc"])):
             if _si_order(chosen, order, append, strong):
                 return True
     return False
 
 
-def _si_order(txns: list[Small], order: tuple[int, ...], append: bool, strong: bool) -> bool:
+def _si_order(txns: list[SmallTxn], order: tuple[int, ...], append: bool, strong: bool) -> bool:
     state: dict[str, Any] = {}
     running: dict[int, set[str]] = {}
     committed: list[int] = []
     for n in order:
-        steps = _known(txns[n])
+        steps = _known_steps(txns[n])
         keys = {key for f, key, _ in steps if f != "r"}
         if n not in running:
             if strong and any(txns[n].before(txns[m]) for m in committed):
                 return False
             if strong and any(txns[m].before(txns[n]) and m not in committed for m in range(len(txns))):
                 return False
-            if not _fits(steps, dict(state), append):
+            if not _reads_match(steps, dict(state), append):
                 return False
             running[n] = set()
             continue
@@ -275,13 +277,13 @@ def _si_order(txns: list[Small], order: tuple[int, ...], append: bool, strong: b
 
 
 @pytest.mark.fuzz
-@FORMS
-def test_verdicts_agree_with_the_definitions(append: bool) -> None:
-    """What is ruled out has no explanation. For lists nothing else is left standing: what has none is ruled out."""
+@LISTS_AND_REGISTERS
+def test_verdicts_agree_with_brute_force(append: bool) -> None:
+    """Elle never rules out a level that holds. For lists it also misses no violation, and for registers very few."""
     missed = dict.fromkeys(("serializable", "process", "strict", "snapshot", "strong snapshot"), 0)
     chosen = seeds(600)
     for seed in chosen:
-        txns, ops = _small(Random(seed), append)
+        txns, ops = _random_small_history(Random(seed), append)
         levels = judge(ops, append).levels
         truth = {
             "serializable": (_serializable(txns, append, ""), levels["serializable"]),
@@ -303,9 +305,9 @@ def test_verdicts_agree_with_the_definitions(append: bool) -> None:
         assert max(missed.values()) <= max(3, len(chosen) // 150)
 
 
-@FORMS
-def test_ten_thousand_transactions_take_seconds(append: bool) -> None:
-    """About one second on a present machine; the bound leaves room for a slow and busy one."""
+@LISTS_AND_REGISTERS
+def test_ten_thousand_transactions_are_checked_within_seconds(append: bool) -> None:
+    """The check takes about one second. The limit allows for a slow or busy machine."""
     ops = record(Random(1), "serial", append=append, txns=10_000, sessions=20, keys=100)
     began = time.process_time()
     verdict = judge(ops, append)

@@ -1,4 +1,4 @@
-"""Predicate anti-dependencies by hand."""
+"""Tests of the G2 checker, which detects cycles of predicate anti-dependencies."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from txndb.checkers.history import Op
 
 
 def inserts(*outcomes: tuple[str, Any, Any]) -> list[Op]:
-    """Each a kind of completion, a key and a pair of ids."""
+    """Build a history of inserts from tuples of (completion type, key, pair of ids)."""
     ops: list[Op] = []
     for process, (kind, key, ids) in enumerate(outcomes):
         ops.append(Op(len(ops), process, "invoke", "insert", [key, ids]))
@@ -20,7 +20,7 @@ def inserts(*outcomes: tuple[str, Any, Any]) -> list[Op]:
     return ops
 
 
-def test_two_inserts_that_rule_each_other_out() -> None:
+def test_two_committed_inserts_for_one_key_are_a_g2_anomaly() -> None:
     verdict = g2.check(inserts(("ok", 7, [1, None]), ("ok", 7, [None, 2]), ("ok", 8, [3, None])))
     assert verdict.valid is False and verdict.note == "1 of 2 keys"
     (anomaly,) = verdict.anomalies
@@ -29,16 +29,16 @@ def test_two_inserts_that_rule_each_other_out() -> None:
     assert anomaly.text.startswith("T1 and T3 inserted rows of key 7")
 
 
-def test_one_of_two() -> None:
+def test_one_committed_insert_per_key_is_valid() -> None:
     assert g2.check(inserts(("ok", 7, [1, None]), ("fail", 7, [None, 2]), ("ok", 8, [None, 4]))).valid is True
 
 
-def test_an_unknown_outcome_proves_nothing() -> None:
+def test_insert_with_an_unknown_outcome_is_not_an_anomaly() -> None:
     assert g2.check(inserts(("ok", 7, [1, None]), ("info", 7, [None, 2]))).valid is True
     assert g2.check(inserts(("info", 7, [1, None]), ("fail", 7, [None, 2]))).valid is None
 
 
-def test_keys_of_any_kind() -> None:
+def test_key_may_be_a_list_or_come_from_the_key_field() -> None:
     twice = inserts(("ok", ["a", 1], [1, None]), ("ok", ["a", 1], [None, 2]))
     assert g2.check(twice).valid is False
     apart = [
@@ -51,6 +51,6 @@ def test_keys_of_any_kind() -> None:
 
 
 @pytest.mark.parametrize("value", [7, [7], [7, 8], [7, [1, 2]], [7, [None, None]], None, "ab"])
-def test_other_values_are_named(value: Any) -> None:
+def test_malformed_insert_raises_a_descriptive_error(value: Any) -> None:
     with pytest.raises(HistoryError, match=r"operation 4: an insert of .* instead of \[key, \[a, b\]\]"):
         g2.check([Op(4, 0, "ok", "insert", value)])

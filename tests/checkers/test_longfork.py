@@ -1,4 +1,4 @@
-"""Long forks by hand, and against orders of writes."""
+"""Tests of the long-fork checker, which detects two reads that see two writes in opposite orders."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def reads(*groups: dict[int, int | None]) -> list[Op]:
     return [Op(i, i, "ok", "read", [["r", k, v] for k, v in group.items()]) for i, group in enumerate(groups)]
 
 
-def test_two_branches_of_history() -> None:
+def test_reads_that_see_writes_in_opposite_orders_are_a_long_fork() -> None:
     ops = concurrent("wx1", "wy1", "rx1 ry", "rx ry1", registers=True)
     verdict = longfork.check(ops)
     assert verdict.valid is False
@@ -25,19 +25,19 @@ def test_two_branches_of_history() -> None:
     assert fork.text == "T6 saw the write of key x and not that of y; T7 saw that of y and not that of x"
 
 
-def test_one_branch() -> None:
+def test_reads_that_see_writes_in_one_order_are_valid() -> None:
     ops = concurrent("wx1", "wy1", "rx1 ry", "rx1 ry1", "rx ry", registers=True)
     assert longfork.check(ops).valid is True
 
 
-def test_reads_need_not_be_of_the_same_keys() -> None:
+def test_fork_is_detected_between_reads_of_overlapping_key_sets() -> None:
     assert longfork.check(reads({1: 1, 2: None, 3: None}, {1: None, 2: 1})).valid is False
     assert longfork.check(reads({1: 1, 2: None, 3: None}, {1: None, 3: 1})).valid is False
     assert longfork.check(reads({1: 1, 2: None}, {3: None, 4: 1})).valid is True
     assert longfork.check(reads({1: 1, 2: None}, {1: 1, 3: None})).valid is True
 
 
-def test_what_was_not_read_says_nothing() -> None:
+def test_failed_and_indeterminate_reads_are_ignored() -> None:
     ops = concurrent("wx1", "wy1", "rx1 ry", "?rx ry1", "!rx ry1", registers=True)
     verdict = longfork.check(ops)
     assert verdict.valid is None and verdict.note == "fewer than two reads committed"
@@ -47,28 +47,28 @@ def test_a_write_of_unknown_outcome_may_be_seen_or_not() -> None:
     assert longfork.check(concurrent("?wx1", "rx1", "rx", registers=True)).valid is True
 
 
-def test_reads_of_what_failed_or_never_was() -> None:
+def test_reads_of_failed_or_unwritten_values_are_anomalies() -> None:
     failed = longfork.check(concurrent("!wx1", "rx1", "rx1", registers=True))
     assert [(a.kind, a.ops) for a in failed.anomalies] == [("G1a", (3, 5))]
     never = longfork.check(concurrent("wx1", "rx2", "rx1", registers=True))
     assert [a.kind for a in never.anomalies] == ["unwritten-read"] and never.valid is False
 
 
-def test_a_key_written_twice_cannot_be_judged() -> None:
+def test_key_written_twice_gives_an_unknown_verdict() -> None:
     verdict = longfork.check(concurrent("wx1", "wx2", "wy1", "rx1 ry", "rx ry1", registers=True))
     assert verdict.valid is None and "written more than once" in verdict.note
     retried = longfork.check(concurrent("!wx1", "wx2", "wy1", "rx2 ry", "rx ry1", registers=True))
     assert retried.valid is False
 
 
-def test_too_many_pairs_are_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exceeding_the_limit_on_read_pairs_gives_an_unknown_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(longfork, "LONG_FORK_PAIRS_MAX", 2)
     verdict = longfork.check(reads({1: 1, 2: 1}, {1: 1, 3: 1}, {2: 1, 3: 1}, {1: 1, 4: 1}))
     assert verdict.valid is None and "not all reads" in verdict.note
     assert limits.LONG_FORK_PAIRS_MAX > 2
 
 
-def test_states_of_one_history_never_fork_and_swapped_answers_mostly_do() -> None:
+def test_random_consistent_reads_pass_and_an_inverted_read_usually_fails() -> None:
     caught = 0
     for seed in range(100):
         rng = Random(seed)
@@ -79,8 +79,8 @@ def test_states_of_one_history_never_fork_and_swapped_answers_mostly_do() -> Non
             keys = rng.sample(range(6), rng.randint(2, 6))
             groups.append({key: 1 if key in visible else None for key in keys})
         assert longfork.check(reads(*groups)).valid is True
-        spoilt = next(g for g in groups if len(set(g.values())) == 2)
-        for key in spoilt:
-            spoilt[key] = None if spoilt[key] else 1
+        inverted = next(g for g in groups if len(set(g.values())) == 2)
+        for key in inverted:
+            inverted[key] = None if inverted[key] else 1
         caught += longfork.check(reads(*groups)).valid is False
     assert caught >= 90

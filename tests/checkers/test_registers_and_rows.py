@@ -1,4 +1,4 @@
-"""Registers, banks with versions, rings: hand-made wrong histories, and the search against the definition."""
+"""The register, versioned bank and ring checkers on small histories, and a comparison with brute force."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_a_stale_read_is_not_linearizable() -> None:
     ]
 
 
-def test_a_concurrent_read_may_see_either_value_but_not_both_ways() -> None:
+def test_reads_during_a_write_may_see_old_then_new_but_not_the_reverse() -> None:
     write = _call("write", 1, 1, 0, 9)
     assert check_key([write, _call("read", None, None, 1, 2)]).valid
     assert check_key([write, _call("read", None, None, 1, 2), _call("read", None, 1, 3, 4)]).valid
@@ -35,14 +35,14 @@ def test_a_concurrent_read_may_see_either_value_but_not_both_ways() -> None:
     assert check_key(back).valid is False
 
 
-def test_an_unknown_write_may_take_effect_late_or_never() -> None:
+def test_indeterminate_write_may_take_effect_late_or_never() -> None:
     lost = _call("write", 7, None, 0, None)
     assert check_key([lost, _call("read", None, None, 1, 2)]).valid
     assert check_key([lost, _call("read", None, None, 1, 2), _call("read", None, 7, 3, 4)]).valid
     assert check_key([lost, _call("read", None, 7, 1, 2), _call("read", None, None, 3, 4)]).valid is False
 
 
-def test_a_compare_and_set_answers_truthfully() -> None:
+def test_cas_result_must_match_the_register_value() -> None:
     write = _call("write", 1, 1, 0, 1)
     assert check_key([write, _call("cas", (1, 2), True, 2, 3), _call("read", None, 2, 4, 5)]).valid
     assert check_key([write, _call("cas", (1, 2), False, 2, 3)]).valid is False
@@ -51,13 +51,13 @@ def test_a_compare_and_set_answers_truthfully() -> None:
     assert check_key(both).valid is False
 
 
-def test_a_lookup_by_value_answers_truthfully() -> None:
+def test_lookup_by_value_must_match_the_register_value() -> None:
     write = _call("write", 1, 1, 0, 1)
     assert check_key([write, _call("is", 1, True, 2, 3), _call("is", 4, False, 4, 5)]).valid
     assert check_key([write, _call("is", 1, False, 2, 3)]).valid is False
 
 
-def test_keys_are_judged_apart_and_unknown_reads_say_nothing() -> None:
+def test_keys_are_independent_and_indeterminate_reads_are_ignored() -> None:
     calls = [
         _call("write", 1, 1, 0, 1, key="a"),
         _call("read", None, None, 2, 3, key="b"),
@@ -66,25 +66,25 @@ def test_keys_are_judged_apart_and_unknown_reads_say_nothing() -> None:
     assert check_registers(calls) == []
 
 
-def test_the_search_gives_up_rather_than_guess() -> None:
+def test_search_returns_unknown_at_its_step_limit() -> None:
     calls = [_call("write", n, n, n, 100 + n) for n in range(12)] + [_call("read", None, -1, 50, 200)]
     assert check(calls, None, step, steps_max=100).valid is None
     assert check(calls, None, step).valid is False
 
 
-def _explained(calls: list[Call]) -> bool:
-    """Linearizability by its definition: some order of all the known and some of the unknown calls fits."""
+def _is_linearizable(calls: list[Call]) -> bool:
+    """Check by brute force whether some order of all completed calls and any of the indeterminate ones is legal."""
     known = [call for call in calls if call.returned is not None]
     unknown = [call for call in calls if call.returned is None]
     for size in range(len(unknown) + 1):
         for chosen in itertools.combinations(unknown, size):
             for order in itertools.permutations([*known, *chosen]):
-                if _fits(order):
+                if _is_legal_order(order):
                     return True
     return False
 
 
-def _fits(order: tuple[Call, ...]) -> bool:
+def _is_legal_order(order: tuple[Call, ...]) -> bool:
     state: Any = None
     for i, call in enumerate(order):
         if any(later.returned is not None and later.returned < call.invoked for later in order[i:]):
@@ -95,7 +95,7 @@ def _fits(order: tuple[Call, ...]) -> bool:
     return True
 
 
-def test_the_search_agrees_with_the_definition() -> None:
+def test_linearizability_search_agrees_with_brute_force() -> None:
     verdicts = []
     for seed in range(400):
         rng = Random(seed)
@@ -115,14 +115,15 @@ def test_the_search_agrees_with_the_definition() -> None:
                 calls.append(_call(f, (value, rng.choice((1, 2, 3))), rng.random() < 0.5, invoked, end))
         calls.sort(key=lambda call: call.invoked)
         got = check(calls, None, step).valid
-        assert got is _explained(calls), calls
-        assert check_key(calls).valid is got, calls  # where what nobody saw is alike
+        assert got is _is_linearizable(calls), calls
+        # `check_key` treats unobserved values as interchangeable.
+        assert check_key(calls).valid is got, calls
         verdicts.append(got)
     assert verdicts.count(True) > 50
     assert verdicts.count(False) > 50
 
 
-def test_a_ring_is_one_ring() -> None:
+def test_ring_must_be_one_cycle_through_all_keys() -> None:
     assert check_ring({0: 2, 2: 1, 1: 0}, 3) == ""
     assert "length 2" in check_ring({0: 2, 2: 0, 1: 1}, 3)
     assert "missing [1]" in check_ring({0: 2, 2: 0}, 3)
@@ -135,7 +136,7 @@ def _bank(*calls: tuple[str, Any, int, int | None]) -> list[str]:
     return [text[:1] for text in check_bank(made, accounts=2, total=20)]
 
 
-def test_a_bank_that_behaves_is_found_in_order() -> None:
+def test_valid_bank_history_has_no_findings() -> None:
     assert (
         _bank(
             ("read", [(0, 10, 0), (1, 10, 0)], 0, 1),
@@ -163,11 +164,13 @@ def test_a_bank_that_behaves_is_found_in_order() -> None:
         ("6", [("read", [(0, 9, 1), (1, 11, 1)], 0, 1)]),
     ],
 )
-def test_each_wrong_of_a_bank_is_found(finding: str, calls: list[tuple[str, Any, int, int | None]]) -> None:
+def test_versioned_bank_detects_each_kind_of_anomaly(
+    finding: str, calls: list[tuple[str, Any, int, int | None]]
+) -> None:
     assert finding in _bank(*calls)
 
 
-def test_pairing_leaves_out_failures_and_keeps_unknown_outcomes() -> None:
+def test_history_calls_omit_failures_and_keep_unknown_outcomes() -> None:
     history = History()
     for process, kind, value in (
         (0, "invoke", 1),

@@ -1,7 +1,7 @@
-"""Checkers that no workload uses, on what the simulated database answered: right, and wrong with one answer changed.
+"""Tests the checkers that no workload uses, on histories converted from other workloads.
 
-Registers are strings that are put and got, or begin with 0; what is added to a set is enqueued, and its last reads
-drain it.
+A register history becomes a `kv` or `cas-register` history. A set history becomes a queue history, in which additions
+enqueue and the final reads drain.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def _cas_register(ops: list[Op]) -> Iterator[Op]:
 
 
 def _kv(ops: list[Op]) -> Iterator[Op]:
-    """A compare-and-set that found its value is a put."""
+    """Convert a register history to the `kv` model. A successful compare-and-set becomes a put."""
     put: dict[int, str] = {}
     for op in _cas_register(ops):
         if op.f == "read":
@@ -39,8 +39,8 @@ def _queue(ops: list[Op]) -> Iterator[Op]:
     return (replace(op, f="enqueue" if op.f == "add" else "drain") for op in ops)
 
 
-def _changed(ops: list[Op]) -> list[Op]:
-    """With one element less in what the last read answered, or with a value that was never written."""
+def _corrupt_last_read(ops: list[Op]) -> list[Op]:
+    """Corrupt the last read: drop one element of a list, or substitute a value that was never written."""
     at = max(n for n, op in enumerate(ops) if op.type == "ok" and op.f == "read")
     value = ops[at].value[:-1] if isinstance(ops[at].value, list) else -1
     return [*ops[:at], replace(ops[at], value=value), *ops[at + 1 :]]
@@ -50,7 +50,7 @@ def _changed(ops: list[Op]) -> list[Op]:
     ("workload", "models"),
     [("register", {"cas-register": _cas_register, "kv": _kv}), ("set", {"total-queue": _queue})],
 )
-def test_one_changed_answer_is_found(
+def test_converted_history_is_valid_until_one_read_is_corrupted(
     workload: str, models: dict[str, Callable[[list[Op]], Iterator[Op]]]
 ) -> None:
     request = Request(workload=workload, faults="none", nodes=3, seconds=1.0)
@@ -59,4 +59,4 @@ def test_one_changed_answer_is_found(
     history = world.history.ops
     for model, form in models.items():
         assert judge(list(form(history)), model).valid is True
-        assert judge(list(form(_changed(history))), model).valid is False
+        assert judge(list(form(_corrupt_last_read(history))), model).valid is False

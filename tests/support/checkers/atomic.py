@@ -1,7 +1,7 @@
-"""Objects that are right by construction, and clients of them that overlap, fail and crash: histories that are valid.
+"""Generates valid histories from atomic objects whose clients run concurrently, fail and crash.
 
-Each call takes effect at one instant between its invocation and its return. A client that crashes leaves an `info`; its
-call takes effect at once, some time later, or never. A client that is refused leaves a `fail`, and nothing happened.
+Each call takes effect at one instant between its invocation and its return. If its client crashes, the call is
+recorded as `info` and takes effect at once, later or never. A rejected call is recorded as `fail` and has no effect.
 """
 
 from __future__ import annotations
@@ -16,21 +16,21 @@ import msgspec
 from txndb.checkers.history import Op
 
 Effect = Callable[[str, Any, Any], Any]
-"""(operation, key, argument) -> result, changing the object; raises `RefusedError` if nothing can be done."""
+"""Applies (operation, key, argument) to the object and returns the result, or raises `RefusedError`."""
 
 
 class RefusedError(Exception):
-    """The object cannot do it in this state."""
+    """The operation is not possible in the object's current state."""
 
 
 class Atomic(msgspec.Struct):
-    """One kind of object: how it does things, and what clients ask of it."""
+    """An atomic object together with a generator of random operations on it."""
 
     effect: Effect
     draw: Callable[[Random], tuple[str, Any, Any]]
-    """An operation, its key and its argument."""
+    """Returns a random (operation, key, argument)."""
     last: tuple[tuple[str, Any, Any], ...] = ()
-    """What one client asks at the end, when all others are done."""
+    """The final operations, which run in sequence after all other clients have finished."""
 
 
 class _Active(msgspec.Struct):
@@ -46,7 +46,7 @@ class _Run:
         self.kind = kind
         self.rng = rng
         self.ops: list[Op] = []
-        self.limbo: list[_Active] = []
+        self.abandoned: list[_Active] = []
         self.processes = 0
 
     def add(self, process: int, kind: str, call: _Active, value: Any) -> None:
@@ -57,11 +57,11 @@ class _Run:
         call.done = True
 
     def step(self, process: int, call: _Active, crashes: float) -> bool:
-        """One more thing that happens to a call under way; whether it is over."""
+        """Advance a running call by one step, and return whether it has ended."""
         if self.rng.random() < crashes:
             self.add(process, "info", call, None)
             if not call.done:
-                self.limbo.append(call)
+                self.abandoned.append(call)
             return True
         if call.done:
             self.add(process, "ok", call, call.result)
@@ -73,9 +73,9 @@ class _Run:
             return True
         return False
 
-    def haunt(self) -> None:
-        """A call whose client is gone takes effect, or never will."""
-        call = self.limbo.pop(self.rng.randrange(len(self.limbo)))
+    def resolve_abandoned_call(self) -> None:
+        """Apply or discard one pending call of a crashed client."""
+        call = self.abandoned.pop(self.rng.randrange(len(self.abandoned)))
         if self.rng.random() < 0.6:
             with contextlib.suppress(RefusedError):
                 self.perform(call)
@@ -84,12 +84,12 @@ class _Run:
 def simulate(
     kind: Atomic, rng: Random, *, calls: int = 30, clients: int = 4, crashes: float = 0.04
 ) -> list[Op]:
-    """A history that the object's model must explain."""
+    """Generate a random history that is valid for the object's model."""
     run = _Run(kind, rng)
     active: dict[int, _Active] = {}
     while calls or active:
-        if run.limbo and rng.random() < 0.1:
-            run.haunt()
+        if run.abandoned and rng.random() < 0.1:
+            run.resolve_abandoned_call()
         if calls and len(active) < clients and rng.random() < 0.5:
             f, key, argument = kind.draw(rng)
             call = _Active(f, key, argument)
@@ -198,12 +198,12 @@ def multi_register() -> Atomic:
     given = [0]
 
     def effect(f: str, key: Any, argument: Any) -> Any:
-        told = []
+        results = []
         for step, name, value in argument:
             if step == "w":
                 values[name] = value
-            told.append([step, name, values.get(name)])
-        return told
+            results.append([step, name, values.get(name)])
+        return results
 
     def draw(rng: Random) -> tuple[str, Any, Any]:
         steps: list[list[Any]] = []
@@ -232,7 +232,9 @@ def monotonic() -> Atomic:
 
 
 def timestamped() -> Atomic:
-    """As CockroachDB's test: rows of a number and a timestamp; an addition answers with the largest row before it."""
+    """Model CockroachDB's monotonic test: rows have a value and a timestamp, and `add` returns the previous largest
+    row.
+    """
     rows: list[dict[str, Any]] = [{"val": -1, "sts": "0"}]
     asked = [0]
 

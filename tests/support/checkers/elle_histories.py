@@ -1,10 +1,10 @@
-"""Histories for the tests of the transactional checkers: written by hand in short form, and run by real executors.
+"""Histories for the tests of the transactional checkers, written in a short notation or generated at random.
 
-The short form: `ax1` appends 1 to x, `wx1` writes it, `rx12` reads the list [1 2] (or, of a register, `rx1` the value
-1), `rx` reads nothing there. A transaction that starts with `!` failed, with `?` has an unknown outcome.
+In the notation, `ax1` appends 1 to x, and `wx1` writes 1 to x. `rx12` reads the list [1 2], `rx1` on a register reads
+the value 1, and `rx` reads an empty key. The prefix `!` marks a failed transaction, and `?` an unknown outcome.
 
-The executors run transactions of several processes step by step in a random interleaving, each at one isolation level
-and no better: what they record never contradicts that level, and contradicts the next one every so often.
+`record` interleaves the transactions of several processes at a given isolation level. Its histories always satisfy
+that level, and sometimes violate the next stronger one.
 """
 
 from __future__ import annotations
@@ -32,31 +32,31 @@ def mops(text: str, registers: bool = False) -> Mops:
     return out
 
 
-def asked(done: Mops) -> Mops:
-    """The same without what reads returned."""
+def without_results(done: Mops) -> Mops:
+    """Return the steps as they appear in an invocation, without the results of reads."""
     return [[f, key, None if f == "r" else value] for f, key, value in done]
 
 
 def concurrent(*txns: str, registers: bool = False) -> list[Op]:
-    """All invoked, then all completed, each by a process of its own. Completions have the indexes n, n+1, …"""
-    ops = [Op(i, i, "invoke", "txn", asked(mops(t, registers))) for i, t in enumerate(txns)]
+    """Build a history in which all n transactions overlap, each in its own process. Completions start at index n."""
+    ops = [Op(i, i, "invoke", "txn", without_results(mops(t, registers))) for i, t in enumerate(txns)]
     for i, t in enumerate(txns):
         status = STATUS.get(t[0], "ok")
         done = mops(t, registers)
-        ops.append(Op(len(txns) + i, i, status, "txn", done if status == "ok" else asked(done)))
+        ops.append(Op(len(txns) + i, i, status, "txn", done if status == "ok" else without_results(done)))
     return ops
 
 
 def one_after_another(
     *txns: str, processes: Sequence[int] | None = None, registers: bool = False
 ) -> list[Op]:
-    """Each invoked when the one before has completed. The completions have odd indexes."""
+    """Build a history in which the transactions run in sequence. Completions have odd indexes."""
     ops: list[Op] = []
     for i, t in enumerate(txns):
         process = processes[i] if processes else i
         status, done = STATUS.get(t[0], "ok"), mops(t, registers)
-        ops.append(Op(len(ops), process, "invoke", "txn", asked(done)))
-        ops.append(Op(len(ops), process, status, "txn", done if status == "ok" else asked(done)))
+        ops.append(Op(len(ops), process, "invoke", "txn", without_results(done)))
+        ops.append(Op(len(ops), process, status, "txn", done if status == "ok" else without_results(done)))
     return ops
 
 
@@ -71,12 +71,12 @@ class Running:
 
 
 class Store:
-    """Keys and values under one isolation level, for transactions whose steps are interleaved.
+    """A key-value store that runs interleaved transactions at one isolation level.
 
-    `serial` runs all steps of a transaction at once. `stale` does too, but read-only ones may read an old state:
-    serializable, not strictly. `snapshot` reads as of the start, and of two that overlap and write one key the
-    first to commit wins. `committed` reads what is committed now, `uncommitted` what is there; both lock what they
-    write.
+    `serial` runs all steps of a transaction at once. `stale` does too, but read-only transactions may read an old
+    state, which is serializable but not strictly so. `snapshot` reads as of the start, and the first committer wins a
+    write conflict. `committed` reads the latest committed value, and `uncommitted` the latest value; both lock the
+    keys they write.
     """
 
     def __init__(self, level: str, append: bool, rng: Random) -> None:
@@ -93,7 +93,7 @@ class Store:
         return Running(snapshot, len(self.states))
 
     def step(self, txn: Running, mop: list[Any]) -> bool:
-        """Do one step and fill in what it read. False: it cannot be done, the transaction must abort."""
+        """Run one step and fill in the result of a read. Return False if the transaction must abort."""
         f, key, value = mop
         if f == "r":
             base = self.data if self.level in ("committed", "uncommitted", "serial") else txn.snapshot
@@ -150,7 +150,7 @@ def record(
     keys: int = 3,
     lost: float = 0.05,
 ) -> list[Op]:
-    """Run transactions at a level and write down the history.
+    """Run random transactions at an isolation level and return their history.
 
     Args:
         lost: Share of transactions whose outcome their client never learns.
@@ -167,14 +167,14 @@ def record(
                 value += 1
                 write = ["append" if append else "w", f"k{rng.randrange(keys)}", value]
                 session.todo.append(write if rng.random() < 0.5 else ["r", write[1], None])
-            ops.append(Op(len(ops), session.process, "invoke", "txn", asked(session.todo)))
+            ops.append(Op(len(ops), session.process, "invoke", "txn", without_results(session.todo)))
             busy.append(session)
             continue
         session = rng.choice(busy)
         status = _advance(store, session)
         if status:
             status = "info" if rng.random() < lost else status
-            done = session.todo if status == "ok" else asked(session.todo)
+            done = session.todo if status == "ok" else without_results(session.todo)
             ops.append(Op(len(ops), session.process, status, "txn", done))
             session.process += sessions * 1000 if status == "info" else 0
             busy.remove(session)
@@ -183,7 +183,7 @@ def record(
 
 
 def _advance(store: Store, session: _Session) -> str:
-    """The next step of a transaction; its outcome, when that was the last."""
+    """Run the next step of a transaction. Return its outcome if it has ended, otherwise an empty string."""
     whole = store.level in ("serial", "stale")
     if session.txn is None:
         session.txn = store.begin(session.todo)

@@ -1,11 +1,11 @@
-"""Histories in short: one line per operation, `process type f value`, the value in JSON or left out.
+"""A short notation for histories: one `process type f value` per line, where the value is optional JSON.
 
     0 invoke write 1
     0 ok write 1
     1 invoke read
     1 info read
 
-A word `key=…` before the value gives the operation's key, `error` at the end its error.
+A word `key=…` before the value sets the operation's key. The word `error` at the end marks an error.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from txndb.checkers.history import Op
 
 
 def script(text: str) -> list[Op]:
-    """The operations of a script; lines are separated by newlines or semicolons."""
+    """Parse the notation into operations. Newlines or semicolons separate them."""
     ops: list[Op] = []
     for line in text.replace(";", "\n").splitlines():
         if line.strip():
