@@ -114,7 +114,9 @@ class JobAdopter:
             ):  # the job's record has the error, or the next poll tries again
                 await work()
         except Exception:  # noqa: BLE001
-            self._services.statements.log(f"a job has ended by a fault: {traceback.format_exc()}")
+            self._services.statements.log(
+                f"a job failed with an unexpected exception: {traceback.format_exc()}"
+            )
 
     async def _may_adopt(self, record: JobRecord) -> bool:
         """Whether this node sees the job's location, and not just a directory of the same name (rule J7). The node at
@@ -139,7 +141,7 @@ class JobAdopter:
         claim = await services.jobs.adopt(record.id)
         if claim is None:
             return
-        services.statements.log(f"job {claim.id} is adopted, for its run {claim.run}")
+        services.statements.log(f"adopted job {claim.id}, starting run {claim.run}")
         session = await open_job_session(services, claim.id, record.owner)
         session.backend_status.query = record.description
         try:

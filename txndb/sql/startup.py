@@ -164,4 +164,4 @@ async def migrate_definitions(services: SqlServices, log: Callable[[str], None])
             log(message)
     finally:
         await session.close()
-    log("the definitions in the catalog are migrated")
+    log("migrated the stored definitions in the catalog")

@@ -92,7 +92,7 @@ def test_the_past_is_read_by_the_privileges_of_today(root, keeper, ann):
         assert is_denied(ann, f"SELECT k FROM {name} {then}")
     assert rows(root, f"SELECT k FROM gone {then}") == []
     keeper.execute("ALTER POLICY p ON t USING (k IN (SELECT k FROM w))")
-    assert "cannot judge the past" in error(ann, f"SELECT k FROM t {then}").message_primary
+    assert "cannot be applied to a historical read" in error(ann, f"SELECT k FROM t {then}").message_primary
 
 
 def test_a_superusers_view_or_function_lends_no_past_definition(root, keeper, ann):

@@ -64,7 +64,9 @@ class BackupKey(msgspec.Struct, frozen=True):
         except (InvalidTag, ValueError):
             message = f'could not decrypt "{name}": the {_SECRET_NAMES[self.derivation.function]} is wrong'
             raise sql_error(
-                SqlState.INVALID_PASSWORD, message, detail="If it is right, the file has been altered."
+                SqlState.INVALID_PASSWORD,
+                message,
+                detail="If the key or passphrase is correct, the file has been altered.",
             ) from None
 
 
@@ -94,7 +96,7 @@ class Keyring:
         passphrase = options.get(PASSPHRASE_OPTION)
         key = options.get(KEY_OPTION)
         if key and not re.fullmatch(r"[0-9a-fA-F]{64}", key):
-            hint = "`openssl rand -hex 32` makes one."
+            hint = "Generate a key with `openssl rand -hex 32`."
             raise sql_error(
                 SqlState.INVALID_PARAMETER_VALUE, f"{KEY_OPTION} must be 64 hexadecimal digits", hint=hint
             )

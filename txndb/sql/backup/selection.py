@@ -88,7 +88,9 @@ class Selection:
     def add_tables(self, tables: list[TableDesc], into: DatabaseDesc, *, skip_foreign_keys: bool) -> None:
         """Add tables, which all belong to one database."""
         if self._source.default_collation(tables[0].database_id) != into.collation:
-            message = f'database "{into.name}" has another default collation than that of the backup'
+            message = (
+                f'database "{into.name}" has a different default collation than the database in the backup'
+            )
             raise sql_error(
                 SqlState.COLLATION_MISMATCH,
                 message,

@@ -350,7 +350,8 @@ def _bind_cte_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Lo
             return plan, names
         if len(common.scope.outer) > known:
             raise FeatureNotSupportedError(
-                "a common table that is volatile and uses an outer query's columns", position=cte.pos
+                "a volatile or materialized WITH query cannot refer to columns of an outer query",
+                position=cte.pos,
             )
         number = len(st.shared)  # numbered last, after the CTEs that it references
         st.shared.append((cte, plan, names))

@@ -396,7 +396,7 @@ def by_position(call: ast.FunctionCall) -> ast.FunctionCall:
             break
         args.append(named.pop(name, ast.Literal("string", default)))
     if named:
-        message = f"function {call.name[-1]} with these names of arguments does not exist"
+        message = f"function {call.name[-1]} with these argument names does not exist"
         raise sql_error(SqlState.UNDEFINED_FUNCTION, message, position=call.pos)
     return msgspec.structs.replace(call, args=tuple(args))
 

@@ -65,10 +65,10 @@ class Policies:
         name = self._table.name
         under_way = self._st.required_privileges.in_policies
         if text is NOT_FOR_THE_PAST:
-            detail = "It reads other tables, calls a function, or its table has other columns now."
+            detail = "The policy reads other tables or calls a function, or its table's columns have changed."
             raise sql_error(
                 SqlState.INSUFFICIENT_PRIVILEGE,
-                f'policy "{policy.name}" for table "{name}" cannot judge the past',
+                f'policy "{policy.name}" for table "{name}" cannot be applied to a historical read',
                 detail=detail,
             )
         node = restore(self._st.catalog, text, self._table)

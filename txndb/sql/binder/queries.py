@@ -522,7 +522,10 @@ class SelectBinder:
         if any(t.expr == key for t in targets[: _output_index(node, targets, "GROUP BY") or 0]):
             message = "grouping sets over two output columns with the same expression are not supported"
             raise sql_error(
-                SqlState.FEATURE_NOT_SUPPORTED, message, hint="Name the two in a subquery.", position=node.pos
+                SqlState.FEATURE_NOT_SUPPORTED,
+                message,
+                hint="Compute the two columns in a subquery.",
+                position=node.pos,
             )
 
     def _sets_first(

@@ -179,7 +179,9 @@ class Resolver:
     def _mirrored(self, syntax: ast.Node, **given: Value) -> Node:
         kind = KIND_OF.get(type(syntax))
         if kind is None:
-            raise FeatureNotSupportedError("this cannot be part of a stored definition", position=syntax.pos)
+            raise FeatureNotSupportedError(
+                "this syntax is not supported in a stored definition", position=syntax.pos
+            )
         fields = SYNTAX_OF[kind][1]
         return node(kind, *(given[f] if f in given else self._store(getattr(syntax, f)) for f in fields))
 

@@ -43,7 +43,9 @@ class UserAggregate:
             self.final = plain_call(apply(callee_name(catalog, desc.final), cols if desc.extra else cols[:1]))
         for callee, call in ((desc.step, self.step), (desc.final, self.final)):
             if callee is not None and callee.function_id != called_id(call):
-                raise FeatureNotSupportedError("a function of the aggregate is hidden by another of its name")
+                raise FeatureNotSupportedError(
+                    "a support function of the aggregate is shadowed by a function with the same name"
+                )
         self._state = state
         self._start = desc.start
         self._nulls = (None,) * len(given)
@@ -100,7 +102,8 @@ def as_aggregate(binder: BindsExprs, node: ast.FunctionCall, call: Expr, apply: 
     gathered = binder.bind(replace(node, name=(GATHER,), oid=ast.BUILT_IN, args=args, variadic=False))
     if not isinstance(gathered, Aggregate | WindowCall):
         raise FeatureNotSupportedError(
-            "a user's aggregate over an outer query's columns alone is not supported", position=node.pos
+            "a user-defined aggregate that uses only columns of an outer query is not supported",
+            position=node.pos,
         )
     # The arguments have been bound twice. The call's are kept, so the subqueries of the others must go.
     gathered = replace(gathered, args=call.args)

@@ -158,7 +158,8 @@ class CatalogNames:
     def oid_of(self, kind: str, name: str) -> int:
         if len(name) > NAME_CHARACTERS_MAX:
             raise sql_error(
-                SqlState.NAME_TOO_LONG, f"the input of {kind} has at most {NAME_CHARACTERS_MAX} characters"
+                SqlState.NAME_TOO_LONG,
+                f"input for type {kind} cannot exceed {NAME_CHARACTERS_MAX} characters",
             )
         if name.isascii() and name.isdigit():
             return int(text_parser(OID)(name, DEFAULT_CONTEXT))

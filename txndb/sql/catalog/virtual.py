@@ -176,7 +176,7 @@ class SessionInfo(msgspec.Struct):
     row_security: bool = True
     """If False, a statement that policies would restrict is refused."""
     privileges_key: str = ""
-    """The three fields above, encoded for plan cache keys."""
+    """`role_id`, `session_role_id` and `row_security`, encoded for plan cache keys."""
     identity: RoleSwitcher = _SET_BY_SESSION
     planner_settings: PlannerSettings = PlannerSettings()
     statistics: StatisticsSource = StatisticsSource()

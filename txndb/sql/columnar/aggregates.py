@@ -91,7 +91,7 @@ def count_of(given: Expressions, expr: Expr, least: int) -> str | None:
     """Return a parameter for a constant number of rows, or None if it is NULL."""
     number = given.constant(expr)
     if number is not None and not least <= number < 1 << 31:
-        raise ColumnarError("a number of rows is out of range")
+        raise ColumnarError("a row count or offset is out of range")
     return None if number is None else given.parameter(number, INT8).sql
 
 

@@ -88,7 +88,7 @@ async def run(session: Session, node: BackupStatement, _s: Source, params: Any, 
             session.notice(
                 "NOTICE",
                 SqlState.SUCCESSFUL_COMPLETION,
-                f'the backups from "{next(some).name}" on are of cluster {cluster}',
+                f'the backups from "{next(some).name}" onward were taken by cluster {cluster}',
             )
     shown = columns(node)
     return Result(node.verb, shown, [_row(backup)[: len(shown)] for backup in found])

@@ -79,7 +79,7 @@ async def latest_backup(services: SqlServices, archive: Archive, details: Backup
         if last.cluster != cluster and (details.is_incremental or not details.allow_other_cluster):
             raise sql_error(
                 SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-                f"the latest backup in {address} is of cluster {last.cluster}, and this is cluster {cluster}",
+                f"the latest backup in {address} was taken by cluster {last.cluster}, but this is cluster {cluster}",
                 hint="A new backup would be restored in its place. Choose another location, or take a full backup "
                 "WITH allow_other_cluster (txndb backup create --allow-other-cluster).",
             )
@@ -293,7 +293,7 @@ class _BackupRun:
         except SnapshotTooOldError as error:
             if not self._plan.manifest.base:
                 raise sql_error(error.code, error.message) from None
-            message = "versions since the latest backup were collected: an increment would miss deletions"
+            message = "row versions since the latest backup were collected: an incremental backup would miss deletions"
             raise sql_error(error.code, message, hint=_TAKE_FULL) from None
 
     async def _save(self, checkpoint: BackupCheckpoint, number: int) -> None:
@@ -309,7 +309,7 @@ class _BackupRun:
         except TxndbError as error:
             if error.code != SqlState.DISK_FULL:
                 raise
-            message = "the disk is full: old versions are not held for the next increment"
+            message = "the disk is full: old row versions are not protected for the next incremental backup"
             self._session.notice("WARNING", error.code, message)
 
     async def _release(self, first: int, last: int, expired: int = 0) -> None:

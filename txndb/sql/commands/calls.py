@@ -37,7 +37,7 @@ async def run_routine(
             reported = await transactions.failed(error)
             if isinstance(reported, RetryError) and call_stack.commits != commits:
                 # 40001 would claim that nothing happened, and clients would run the whole call again.
-                message = "a procedure lost a transaction after it had committed others"
+                message = "a conflict aborted a transaction of a procedure that had already committed others"
                 raise sql_error(SqlState.TRANSACTION_ROLLBACK, message, detail=reported.message) from None
             raise reported from None
         finally:

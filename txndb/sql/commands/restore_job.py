@@ -217,7 +217,7 @@ def _select_databases(
     if new_name and (len(details.target.names) > 1 or len(new_name.encode()) > NAME_BYTES_MAX):
         raise sql_error(
             SqlState.SYNTAX_ERROR,
-            f"new_db_name is the name of one database, of at most {NAME_BYTES_MAX} bytes",
+            f"new_db_name must name a single database, in at most {NAME_BYTES_MAX} bytes",
         )
     if not details.target.names and not target.databases:
         selection.add_roles()
@@ -226,7 +226,7 @@ def _select_databases(
         if database is None or target.tables:
             raise sql_error(
                 SqlState.INVALID_CATALOG_NAME,
-                f'database "{name}" is not in the backup, which is of {target.text}',
+                f'database "{name}" is not in the backup of {target.text}',
             )
         selection.add_database(database, new_name or name)
 

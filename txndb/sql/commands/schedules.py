@@ -46,14 +46,16 @@ def _check_options(node: CreateSchedule) -> dict[str, str]:
         if name in ("detached", "no_hold", "allow_other_cluster"):
             raise sql_error(SqlState.SYNTAX_ERROR, f'the backups of a schedule have no option "{name}"')
     if not 0 < len(node.label.encode()) <= NAME_BYTES_MAX:
-        raise sql_error(SqlState.INVALID_NAME, f"the label of a schedule has 1 to {NAME_BYTES_MAX} bytes")
+        raise sql_error(
+            SqlState.INVALID_NAME, f"the label of a schedule must have 1 to {NAME_BYTES_MAX} bytes"
+        )
     options: dict[str, str] = {}
     for name, value in node.options:
         if name not in ("retention", "first_run"):
             raise sql_error(
                 SqlState.SYNTAX_ERROR,
                 f'a schedule has no option "{name}"',
-                hint="It has retention and first_run.",
+                hint="The valid options are retention and first_run.",
             )
         if name in options:
             raise sql_error(SqlState.SYNTAX_ERROR, "conflicting or redundant options")
@@ -72,7 +74,7 @@ def _retention_us(text: str) -> int:
     ):  # an interval reads these as seconds and minutes
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE,
-            f'retention "{text}" needs a unit in full',
+            f'retention "{text}" needs a unit that is spelled out',
             hint="Write, for example, '30 days'.",
         )
     interval = parse_interval(text)

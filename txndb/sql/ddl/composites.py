@@ -58,7 +58,9 @@ def _must_be_free(found: TypeDesc, name: str) -> None:
 def _with_attribute(c: DdlContext, found: TypeDesc, node: ast.ColumnDef) -> TypeDesc:
     if node.constraints:
         raise sql_error(
-            SqlState.SYNTAX_ERROR, "an attribute can have no constraint", position=node.constraints[0].pos
+            SqlState.SYNTAX_ERROR,
+            "attributes of a composite type cannot have constraints",
+            position=node.constraints[0].pos,
         )
     _must_be_free(found, node.name)
     column = _attribute(c, found.next_position, node.name, node)

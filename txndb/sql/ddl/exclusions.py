@@ -45,7 +45,7 @@ async def add_exclusion(c: DdlContext, table: TableDesc, node: ast.Exclude) -> T
         raise FeatureNotSupportedError(f"exclusion constraints {where} are not supported", position=node.pos)
     if method != "gist" and set(node.operators) != {"="}:
         raise sql_error(
-            SqlState.WRONG_OBJECT_TYPE, f"an exclusion constraint USING {method} compares by = alone"
+            SqlState.WRONG_OBJECT_TYPE, f"an exclusion constraint USING {method} supports only the = operator"
         )
     parts = [table.name, *(output_name(one.expr).replace("?column?", "expr") for one in node.index.elements)]
     name = node.name or choose_name(c, table.schema_id, parts, "excl", table.constraint_names)

@@ -120,7 +120,9 @@ def _classes(
         if one.extension == "btree_gin" and not c.catalog.extension(c.info.database_id, one.extension):
             message = f'data type {type_by_oid(one.type_oid)} has no operator class for access method "gin"'
             raise sql_error(
-                SqlState.UNDEFINED_OBJECT, message, hint="Name one, or run CREATE EXTENSION btree_gin."
+                SqlState.UNDEFINED_OBJECT,
+                message,
+                hint="Specify an operator class, or run CREATE EXTENSION btree_gin.",
             )
     if method in VECTOR_METHODS and types[0].typmod < 0:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "column does not have dimensions")

@@ -44,7 +44,7 @@ def hand_over(c: DdlContext, found: Owned, new_owner: RoleDesc) -> None:
     elif not may.has_attribute("createdb"):
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied to change owner of database")
     if isinstance(found, SequenceDesc) and found.owner_table_id:
-        detail = "It belongs to a table, and has that one's owner."
+        detail = "It belongs to a table, and always has the same owner as the table."
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, f'cannot change owner of sequence "{found.name}"', detail=detail
         )

@@ -79,12 +79,12 @@ def _verifier(c: DdlContext, password: str | None) -> str:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED,
             "MD5 passwords are not supported",
-            hint="Give it in clear, or hashed for SCRAM-SHA-256.",
+            hint="Give the password in plain text, or hashed for SCRAM-SHA-256.",
         )
     given = Verifier.parse(password)
     if given is not None and given.iterations > ITERATIONS_MAX:
         raise sql_error(
-            SqlState.INVALID_PARAMETER_VALUE, f"a password is hashed with at most {ITERATIONS_MAX} iterations"
+            SqlState.INVALID_PARAMETER_VALUE, f"a password hash can have at most {ITERATIONS_MAX} iterations"
         )
     # Testing a hash of more iterations would hold up the node.
     if not password or (given is not None and given.iterations <= ITERATIONS and given.matches("")):
@@ -145,7 +145,7 @@ async def alter_role(c: DdlContext, node: AlterRole) -> str:
     made = _with_options(c, role, options)
     if role.id == ROOT_ROLE_ID and not (made.superuser and made.login and made.name == role.name):
         raise sql_error(
-            SqlState.FEATURE_NOT_SUPPORTED, f'role "{role.name}" keeps its name, SUPERUSER and LOGIN'
+            SqlState.FEATURE_NOT_SUPPORTED, f'role "{role.name}" cannot be renamed or lose SUPERUSER or LOGIN'
         )
     c.apply([made])
     await _join(c, made.name, options)

@@ -41,7 +41,7 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
     name = node.name.name
     if node.name.schema not in (None, _schema(c, table)):
         raise FeatureNotSupportedError(
-            "statistics in another schema than their table's are not supported", position=node.pos
+            "statistics in a different schema from their table are not supported", position=node.pos
         )
     if not _find(c, [_schema(c, table)], name):
         kinds = tuple(kind for kind in _KINDS if kind in node.kinds)
@@ -65,7 +65,9 @@ def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> Definiti
     if unknown := set(node.kinds) - set(_KINDS):
         raise sql_error(SqlState.SYNTAX_ERROR, f'unrecognized statistics kind "{min(unknown)}"')
     if len(bound) < len(node.exprs):
-        raise sql_error(SqlState.DUPLICATE_COLUMN, "a column or expression is there twice in the statistics")
+        raise sql_error(
+            SqlState.DUPLICATE_COLUMN, "a column or expression appears twice in the statistics definition"
+        )
     if len(bound) == 1 and isinstance(node.exprs[0], ast.ColumnRef):
         raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, "extended statistics require at least 2 columns")
     exprs = sorted(

@@ -149,7 +149,7 @@ def _check_transitions(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None
             )
         if len(node.events) > 1 or node.columns or "TRUNCATE" in node.events:
             raise FeatureNotSupportedError(
-                "transition tables need one event, which has rows and no column list"
+                "transition tables require a single INSERT, UPDATE or DELETE event without a column list"
             )
         if node.events[0] == _WITHOUT[side]:
             raise sql_error(

@@ -108,6 +108,6 @@ def _with_label(found: TypeDesc, node: ast.AlterEnum) -> list[EnumLabel]:
     if high - low < 2:
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED,
-            f'there is no room for another label at this place of type "{found.name}"',
+            f'there is no room for another label at this position in type "{found.name}"',
         )
     return [*labels[:at], EnumLabel((low + high) // 2, node.value), *labels[at:]]

@@ -71,7 +71,7 @@ class Reference:
     def __init__(self, catalog: Catalog, child: TableDesc, parent: TableDesc, desc: ForeignKeyDesc) -> None:
         index = parent.referenced_index(desc.referenced)
         if index is None:
-            raise InternalError(f"foreign key {desc.name} has lost the index that it refers to")
+            raise InternalError(f"the index that foreign key {desc.name} references does not exist")
         self.desc = desc
         self.child = table_codec(catalog, child)
         self.parent = table_codec(catalog, parent)

@@ -97,7 +97,9 @@ class StatementView:
 
     def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
         if self._wanted is None:
-            raise InternalError("rows are read with a lock that nobody takes")
+            raise InternalError(
+                "a READ COMMITTED statement made a locking read outside its lock-and-recheck step"
+            )
         self._wanted[lock].update(pairs)
 
     async def choose(self, read: Awaitable[Rows], keys_of: KeysOf | None) -> Rows:

@@ -285,7 +285,7 @@ class SequenceCache:
             holders = counter.holders
             if _turns_back(values, counter, committed):
                 raise FeatureNotSupportedError(
-                    f'sequence "{sequence.name}" cannot turn back before its ALTER SEQUENCE is committed',
+                    f'sequence "{sequence.name}" cannot reuse earlier values before its ALTER SEQUENCE is committed',
                     hint="Other sessions would draw its values again. Commit first, or add RESTART.",
                 )
             if holders is not None:

@@ -338,7 +338,7 @@ class RowWriter:
 def txn_of(x: ExecContext) -> Txn:
     """The transaction to write through."""
     if x.txn is None:
-        raise InternalError("a data change outside a read-write transaction")
+        raise InternalError("cannot change data outside a read-write transaction")
     return x.txn
 
 

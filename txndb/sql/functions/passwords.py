@@ -67,7 +67,7 @@ def _md5_crypt(password: bytes, salt: bytes) -> str:
     size = len(password)
     if size > MD5_BYTES_MAX:
         raise sql_error(
-            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a password for an MD5 hash has at most {MD5_BYTES_MAX} bytes"
+            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a password for an MD5 hash cannot exceed {MD5_BYTES_MAX} bytes"
         )
     mixed = (md5(password + salt + password).digest() * size)[:size]
     bits = b"".join(b"\0" if size >> at & 1 else password[:1] for at in range(size.bit_length()))

@@ -71,7 +71,7 @@ def _normalize(value: str, form: str = "NFC") -> str:
             if len(value) > MARKS_MAX and not value.isascii() and _MANY_MARKS.search(value):
                 raise sql_error(
                     SqlState.PROGRAM_LIMIT_EXCEEDED,
-                    f"a text to be normalized has at most {MARKS_MAX} combining marks in a row",
+                    f"cannot normalize text with more than {MARKS_MAX} combining marks in a row",
                 )
             return unicodedata.normalize(known, value)
     raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f"invalid normalization form: {form}")

@@ -65,7 +65,7 @@ def _jsonb_to_vector(oid: int, value: str, wanted: str = '"string"') -> str:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE,
             "wrong flag in flag array",
-            hint="There are key, string, numeric, boolean and all.",
+            hint="The valid values are key, string, numeric, boolean and all.",
         )
     return words.to_vector(
         oid, *(text for kind, text in _texts(load(value)) if kind in kinds or "all" in kinds)

@@ -63,7 +63,9 @@ def _unaccent(text: str) -> str:
 
 def _by_dictionary(oid: int, text: str) -> str:
     if oid != UNACCENT:
-        raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, "unaccent takes no other dictionary than unaccent")
+        raise sql_error(
+            SqlState.FEATURE_NOT_SUPPORTED, "unaccent() supports only the dictionary named unaccent"
+        )
     return _unaccent(text)
 
 

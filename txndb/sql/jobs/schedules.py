@@ -69,7 +69,7 @@ def next_time(expression: str, after_us: int) -> int:
             raise CronSimError("Wrong number of fields")
         found = next(CronSim(fields, datetime.fromtimestamp(after_us // 1_000_000, UTC)), None)
         if found is None:
-            raise CronSimError("It names no time")
+            raise CronSimError("The expression matches no future time")
     except (CronSimError, ValueError) as error:
         hint = f"Give minute, hour, day of month, month and day of week, or one of {', '.join(_NICKNAMES)}."
         message = f'invalid cron expression "{expression}"'

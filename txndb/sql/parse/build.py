@@ -26,7 +26,7 @@ class _NoLexer(Lexer):
         pass
 
     def lex(self, lexer_state: Any, parser_state: Any) -> Any:
-        raise InternalError("tokens come from txndb.sql.parse.tokens")
+        raise InternalError("the placeholder lexer was called: use txndb.sql.parse.tokens to tokenize")
 
 
 def compute(grammar: str) -> Tables:

@@ -189,7 +189,7 @@ class Parser:
                 values.append(children[0] if action is None else action(ctx, start, *children))
                 starts.append(start)
                 states.append(goto_rows[states[-1]][origin])
-        raise InternalError("the token list had no end")
+        raise InternalError("the parser ran out of tokens before the end-of-input token")
 
     def _raise_if_unsupported(
         self, row: dict[str, int], starts: list[int], ctx: ParseContext, token: Token

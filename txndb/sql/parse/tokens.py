@@ -148,7 +148,7 @@ _PLAIN_TOKENS: Final = re.compile(
 def _too_many_tokens() -> SqlError:
     return sql_error(
         SqlState.PROGRAM_LIMIT_EXCEEDED,
-        f"a statement has more than {limits.STATEMENT_TOKENS_MAX} words, constants and marks",
+        f"a statement has more than {limits.STATEMENT_TOKENS_MAX} tokens",
         hint="Use COPY, or several statements.",
     )
 

@@ -260,7 +260,9 @@ class Activation:
             else [result]
         )
         if result != RECORD and [t.oid for t in types] != [t.oid for t in wanted]:
-            detail = f"It has ({', '.join(map(str, types))}), not ({', '.join(map(str, wanted))})."
+            detail = (
+                f"The returned types are ({', '.join(map(str, types))}), not ({', '.join(map(str, wanted))})."
+            )
             raise sql_error(SqlState.DATATYPE_MISMATCH, message, detail=detail)
 
     def must_have_width(self, count: int) -> None:

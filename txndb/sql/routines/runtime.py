@@ -115,7 +115,7 @@ class Routines:
 
     def _running(self) -> RunningStatement:
         if not self.call_stack.running or not is_bridged():
-            raise FeatureNotSupportedError("functions that users made cannot be called here")
+            raise FeatureNotSupportedError("user-defined functions cannot be called here")
         return self.call_stack.running[-1]
 
     # --- functions and procedures

@@ -386,7 +386,7 @@ def size_text(size: int) -> str:
         rounded = (magnitude * 2 // unit + 1) // 2
         if rounded < 10 * 1024 or name == "PB":
             return f"{sign}{rounded} {name}"
-    raise AssertionError("the last unit takes everything")
+    raise AssertionError("unreachable: the largest unit fits every size")
 
 
 def _constant(value: Any) -> Callable[..., Any]:

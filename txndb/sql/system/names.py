@@ -73,7 +73,7 @@ def _operator_oid(context: CatalogContext, text: str, *, typed: bool) -> int:
     if typed and len(types) != 2:
         raise sql_error(
             SqlState.UNDEFINED_PARAMETER if len(types) < 2 else SqlState.TOO_MANY_ARGUMENTS,
-            "an operator has two argument types, or NONE and one",
+            "an operator needs two argument types, the first of which may be NONE",
         )
     args = [
         0 if one.strip().lower() == "none" else CatalogNames(context).oid_of("regtype", one) for one in types

@@ -42,7 +42,7 @@ def _role_id(context: CatalogContext, role: Any) -> int:
 def _acl_checker(context: CatalogContext, args: tuple[Any, ...], count: int) -> AclChecker:
     """Return the checker for the role argument that precedes the last `count` arguments, if there is one."""
     if not all(isinstance(arg, int | str) for arg in args):
-        raise sql_error(SqlState.UNDEFINED_FUNCTION, "roles and objects are given by name or by oid")
+        raise sql_error(SqlState.UNDEFINED_FUNCTION, "roles and objects must be given by name or by OID")
     may = context.info.acl_checker(context.catalog)
     return may.of(_role_id(context, args[0])) if len(args) > count else may
 

@@ -401,7 +401,7 @@ def _without_prefix(text: str, flags: str) -> tuple[str, str]:
 
 def too_slow() -> SqlError:
     """Return the error for a match that timed out."""
-    hint = "Write it without repetitions in repetitions, or match shorter texts."
+    hint = "Write it without nested repetitions, or match shorter texts."
     return sql_error(SqlState.STATEMENT_TOO_COMPLEX, "regular expression takes too long to match", hint=hint)
 
 

@@ -242,7 +242,7 @@ class CopyFrom:
             finally:
                 await self.block.rollback()
             if found is not error and isinstance(found, RetryError):
-                return RetryError("COPY lost its transaction to a conflict", detail=error.message)
+                return RetryError("the transaction of COPY was aborted by a conflict", detail=error.message)
             return found
         return await self.session.transactions.failed(error)
 

@@ -53,7 +53,7 @@ def _must_be_plain(table: TableDesc) -> None:
     if table.strategy or table.bound is not None:
         raise sql_error(
             SqlState.WRONG_OBJECT_TYPE,
-            f'"{table.name}" is partitioned or a partition, and takes no part in inheritance',
+            f'"{table.name}" is partitioned or a partition, and cannot take part in inheritance',
         )
 
 
@@ -128,7 +128,8 @@ async def _test_bounds(c: DdlContext, table: TableDesc) -> None:
 def _unlink(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
     if parent.id not in child.parent_ids:
         raise sql_error(
-            SqlState.UNDEFINED_TABLE, f'relation "{child.name}" is no partition or child of "{parent.name}"'
+            SqlState.UNDEFINED_TABLE,
+            f'relation "{child.name}" is not a partition or child of "{parent.name}"',
         )
     c.apply([without_parent(c.catalog, child, parent.id), without_child(parent, child.id)])
 

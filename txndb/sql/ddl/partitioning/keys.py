@@ -39,9 +39,13 @@ def partitioned(c: DdlContext, table: TableDesc, node: PartitionBy) -> TableDesc
             SqlState.INVALID_PARAMETER_VALUE, f'unrecognized partitioning strategy "{node.strategy}"'
         )
     if len(node.elements) > KEY_PARTS_MAX:
-        raise sql_error(SqlState.TOO_MANY_COLUMNS, f"a partition key has at most {KEY_PARTS_MAX} columns")
+        raise sql_error(
+            SqlState.TOO_MANY_COLUMNS, f"a partition key can have at most {KEY_PARTS_MAX} columns"
+        )
     if node.strategy == "list" and len(node.elements) > 1:
-        raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, "the key of a list has one column")
+        raise sql_error(
+            SqlState.INVALID_OBJECT_DEFINITION, "a list partition key must have exactly one column"
+        )
     key = tuple(_key_part(c, table, element, node.strategy) for element in node.elements)
     return replace(table, strategy=node.strategy, partition_key=key)
 

@@ -132,7 +132,7 @@ def must_fit(c: DdlContext, child: TableDesc, parent: TableDesc) -> None:
     if parent.strategy and (more := columns.keys() - visible_columns(parent).keys()):
         raise sql_error(
             SqlState.DATATYPE_MISMATCH,
-            f'table "{child.name}" has column "{min(more)}", and "{parent.name}" has not',
+            f'table "{child.name}" has column "{min(more)}", which "{parent.name}" lacks',
         )
     for name, column in visible_columns(parent).items():
         own = columns.get(name)

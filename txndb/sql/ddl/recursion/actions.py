@@ -233,7 +233,7 @@ class AlterRecursion:
 def _inherited(table: TableDesc, name: str) -> SqlError:
     return sql_error(
         SqlState.INVALID_TABLE_DEFINITION,
-        f'"{name}" of relation "{table.name}" is inherited, and changes with the parent only',
+        f'"{name}" of relation "{table.name}" is inherited, and can only be changed on the parent',
     )
 
 

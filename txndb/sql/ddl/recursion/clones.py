@@ -90,7 +90,7 @@ def _check_clones_remain(parent: TableDesc, was: TableDesc, now: TableDesc) -> N
         if not one.parent_id or one.parent_id not in originals:
             continue
         copy = copies.get(one.parent_id)
-        message = f'"{one.name}" of partition "{now.name}" changes only with that of "{parent.name}"'
+        message = f'"{one.name}" of partition "{now.name}" can only be changed on its parent "{parent.name}"'
         if copy is None:
             constraint = isinstance(one, ForeignKeyDesc) or (isinstance(one, IndexDesc) and one.constraint)
             raise sql_error(

@@ -137,7 +137,7 @@ def attach_index(c: DdlContext, name: ast.Name, action: ast.Attach) -> None:
         raise sql_error(
             SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
             message,
-            detail="Each partition has one part, and each part one parent.",
+            detail="An index can have one attached index for each partition, and only one parent index.",
         )
     if not _can_attach(c, child, part, parent, whole):
         raise sql_error(SqlState.INVALID_OBJECT_DEFINITION, message, detail="Their definitions differ.")

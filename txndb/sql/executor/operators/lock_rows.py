@@ -88,7 +88,7 @@ class LockRows(Operator):
 
     async def collect(self, x: ExecContext) -> Rows:
         if x.txn is None:
-            raise InternalError("rows are locked outside a read-write transaction")
+            raise InternalError("cannot lock rows outside a read-write transaction")
         if not (targets := self._to_claim(x)):
             return await self.input.collect(x)
         count = None

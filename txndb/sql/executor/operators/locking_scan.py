@@ -95,7 +95,7 @@ class ScanLocking:
         if x.txn is not None and locks_itself:
             return x.with_view(_LockingView(self, x.view, x.txn))
         if x.unlocked is None:
-            raise InternalError("rows are chosen for a lock that no operator takes")
+            raise InternalError("a locking scan has no LockRows operator above it to lock its rows")
         return x.with_view(x.unlocked)
 
 

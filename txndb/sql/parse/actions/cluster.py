@@ -38,7 +38,9 @@ def set_cluster_setting(
 ) -> SetClusterSetting:
     if local is not None:
         raise sql_error(
-            SqlState.SYNTAX_ERROR, "a cluster setting is not set for a session or a transaction", position=pos
+            SqlState.SYNTAX_ERROR,
+            "a cluster setting cannot be set for a session or a transaction",
+            position=pos,
         )
     return SetClusterSetting(name, value, pos=pos)
 

@@ -46,7 +46,7 @@ def column_options(ctx: ParseContext, pos: int, name: Token, items: list[Any] | 
     """Build a column of a partition. Its type is a placeholder for the type of the parent's column."""
     made = column_def(ctx, pos, name, ast.TypeName(("text",)), items)
     if any(isinstance(one, ast.Generated) for one in made.constraints):
-        unsupported("identity and generated columns of a partition's own are", pos)
+        unsupported("identity and generated columns defined on a partition are", pos)
     return made
 
 

@@ -286,7 +286,7 @@ def foreign_key(
 ) -> ast.Constraint:
     chosen = dict(actions or ())
     if len(chosen) < len(actions or ()):
-        raise sql_error(SqlState.SYNTAX_ERROR, "ON DELETE or ON UPDATE is there twice", position=pos)
+        raise sql_error(SqlState.SYNTAX_ERROR, "ON DELETE or ON UPDATE is specified twice", position=pos)
     deleted = chosen.get("DELETE")
     updated = chosen.get("UPDATE")
     if updated is not None and updated.columns:

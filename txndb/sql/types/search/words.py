@@ -103,7 +103,8 @@ def _stemmer(oid: int, text: str) -> Callable[[str], str]:
     """Return the function that makes the lexemes of a text's words."""
     if len(text) > CHARACTERS_MAX:
         raise sql_error(
-            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a text to be searched has at most {CHARACTERS_MAX} characters"
+            SqlState.PROGRAM_LIMIT_EXCEEDED,
+            f"text for full-text search cannot exceed {CHARACTERS_MAX} characters",
         )
     return _english if configuration(str(oid)) == ENGLISH else str
 
