@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 import txndb.client as blocking
-from tests.support.client.event_loop import on_a_loop
-from tests.support.client.failover import kill, lost_when_it_hangs, url_of
+from tests.support.client.event_loop import async_test
+from tests.support.client.failover import kill, kill_when_hanging, url_of
 from tests.support.pgwire.serving import Serving, serving
 from txndb import aio
 from txndb.testing.cluster import free_port
@@ -32,7 +32,7 @@ def test_async_driver_has_the_same_public_names_as_the_blocking_driver() -> None
         assert {name for name in dir(theirs) if name[0] != "_"} - set(dir(ours)) <= {"next"}
 
 
-@on_a_loop
+@async_test
 async def test_queries_copy_and_notifications_work_on_an_embedded_database() -> None:
     async def chunks() -> AsyncIterator[bytes]:
         yield b"9\tnine\n"
@@ -57,7 +57,7 @@ async def test_queries_copy_and_notifications_work_on_an_embedded_database() -> 
         assert [(n.channel, n.payload) for n in await conn.notifications(None)] == [("news", "hello")]
 
 
-@on_a_loop
+@async_test
 async def test_transaction_decorator_retries_after_a_conflict() -> None:
     both_have_read = asyncio.Barrier(2)
     attempts = []
@@ -79,7 +79,7 @@ async def test_transaction_decorator_retries_after_a_conflict() -> None:
         assert isinstance(second, aio.ProgrammingError), "two tasks must not share a transaction"
 
 
-@on_a_loop
+@async_test
 async def test_cancelling_a_task_cancels_its_statement_and_keeps_the_connection_usable() -> None:
     with serving() as server:
         async with await aio.connect(server.url, autocommit=True) as conn:
@@ -92,7 +92,7 @@ async def test_cancelling_a_task_cancels_its_statement_and_keeps_the_connection_
 
 
 @pytest.mark.parametrize(("how", "sqlstate"), [("cancel", "57014"), ("close", "08006")])
-@on_a_loop
+@async_test
 async def test_cancel_or_close_from_another_task_interrupts_a_statement(how: str, sqlstate: str) -> None:
     with serving() as server:
         async with await aio.connect(server.url, autocommit=True) as conn:
@@ -103,12 +103,12 @@ async def test_cancel_or_close_from_another_task_interrupts_a_statement(how: str
             assert caught.value.sqlstate == sqlstate
 
 
-@on_a_loop
+@async_test
 async def test_connection_fails_over_but_does_not_retry_a_commit_with_unknown_outcome() -> None:
     with serving() as one, serving() as two, serving() as three:
         async with await aio.connect(url_of(free_port(), one.port, two.port, three.port)) as conn:
             one.sessions[0].hang_on = "COMMIT"
-            with lost_when_it_hangs(one), pytest.raises(aio.OperationalError) as caught:
+            with kill_when_hanging(one), pytest.raises(aio.OperationalError) as caught:
                 await aio.run_transaction(conn, lambda conn: conn.execute("SELECT 1"))
             assert caught.value.sqlstate == "08007"
             assert await value(conn, "SELECT 2") == 2

@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterator
 import pytest
 
 import txndb.client as driver
-from tests.support.client.failover import kill, lost_when_it_hangs, url_of
+from tests.support.client.failover import kill, kill_when_hanging, url_of
 from tests.support.pgwire.serving import Serving, serving
 from txndb.client.protocol_session import _has_commit
 from txndb.errors import RetryError
@@ -224,7 +224,7 @@ def test_disconnect_during_commit_reports_an_unknown_outcome_without_retrying(
         conn.execute("SELECT 1")
         session.hang_on = "COMMIT"
 
-    with lost_when_it_hangs(servers[0]), pytest.raises(driver.OperationalError) as caught:
+    with kill_when_hanging(servers[0]), pytest.raises(driver.OperationalError) as caught:
         driver.run_transaction(connection, work)
     assert caught.value.sqlstate == "08007"
     assert calls == [1], "a transaction that may have committed must not be retried"
@@ -240,7 +240,7 @@ def test_disconnect_during_an_executed_commit_statement_reports_an_unknown_outco
     session = servers[0].sessions[0]
     session.hang_on = "COMMIT"
 
-    with lost_when_it_hangs(servers[0]), pytest.raises(driver.OperationalError) as caught:
+    with kill_when_hanging(servers[0]), pytest.raises(driver.OperationalError) as caught:
         connection.execute("COMMIT")
     assert caught.value.sqlstate == "08007"
     assert not connection.lost, "a transaction that may have committed must not be reported as lost"

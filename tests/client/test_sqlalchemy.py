@@ -14,7 +14,7 @@ from sqlalchemy import orm
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
 
-from tests.support.client.event_loop import on_a_loop
+from tests.support.client.event_loop import async_test
 from txndb.client.protocol_session import read_arguments
 from txndb.sqlalchemy import run_transaction, run_transaction_async
 from txndb.sqlalchemy.urls import arguments_of
@@ -91,7 +91,7 @@ def test_run_transaction_retries_on_a_new_connection_after_a_disconnect() -> Non
     engine.dispose()
 
 
-@on_a_loop
+@async_test
 async def test_async_sessions_retry_conflicts_and_stream_results() -> None:
     engine = create_async_engine("txndb://")
     sessions = async_sessionmaker(engine)

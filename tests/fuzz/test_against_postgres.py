@@ -1,4 +1,4 @@
-"""Random schemas, data, queries, DML and schema changes give what PostgreSQL 15 gives (`differential/`)."""
+"""Random queries, DML and schema changes give the same results as on PostgreSQL 15. See `differential/`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.fuzz.budget import seeds
 from txndb.tools.localcluster import LocalCluster
 
 SHARES_MAX: Final = {EXCLUDED: 0.05, FAILED: 0.2, EMPTY: 0.3}
-"""Bounds on the statements that compare little, so that the test cannot come to compare nothing."""
+"""The largest allowed shares of excluded, failed and empty statements, which keep the test from becoming vacuous."""
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def servers(postgres_url: str, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 @pytest.mark.fuzz
 @pytest.mark.process
-def test_seeds(servers: Servers) -> None:
+def test_random_statements_match_postgresql(servers: Servers) -> None:
     counts: Counter[str] = Counter()
     for seed in seeds(10):
         if difference := Trial(servers, seed, counts).run():
@@ -46,8 +46,8 @@ def test_seeds(servers: Servers) -> None:
 @pytest.mark.process
 def test_every_plan_gives_the_same_rows(servers: Servers) -> None:
     counts: Counter[str] = Counter()
-    for seed in seeds(15)[::5]:  # a seed has more work than others
-        servers.sharded = not servers.sharded and bool(counts)  # every second one
+    for seed in seeds(15)[::5]:  # use fewer seeds, because each is slow
+        servers.sharded = not servers.sharded and bool(counts)  # shard the indexes for every second seed
         if difference := PlanTrial(servers, seed, counts).run():
             pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts
@@ -64,7 +64,7 @@ def test_constants_are_written_as_literals_or_as_parameters() -> None:
     assert Statement(node, bind=True).written() == ("SELECT $1::int, $2, $3::date", ("-1", "it's", None))
 
 
-def test_only_what_sql_leaves_open_may_differ() -> None:
+def test_comparison_tolerates_only_differences_that_sql_leaves_unspecified() -> None:
     node, rows = sql(""), (("1",), (None,))
     forward, backward = Reply(rows=rows), Reply(rows=rows[::-1])
     assert not compare(Statement(node), forward, backward).differs
@@ -76,7 +76,7 @@ def test_only_what_sql_leaves_open_may_differ() -> None:
         assert compare(Statement(node, defines=True), Reply("23505"), actual).differs
 
 
-def test_a_script_is_shrunk() -> None:
+def test_shrinker_reduces_a_failing_script_to_the_relevant_statements() -> None:
     """Here a script fails if it creates a table and its last statement calls `upper`."""
     table = Table("t", (Column("a", "text"), Column("b", "int")))
     queries = (Queries([table], Random(shape), Random(1)).query() for shape in itertools.count())

@@ -1,8 +1,8 @@
-"""Calls and snapshots between members whose content is damaged and whose checksum is right: a refusal, not a crash.
+"""A node does not crash on RPCs or snapshots that have corrupt content but a valid checksum.
 
-No wire does that; a member of another version may, and one with a fault. Real calls and snapshots of a small cluster
-are recorded, harmed inside of their envelopes and handed to a node again. Some harm makes another valid message, a lie
-that no decoder finds: it is answered, and as with frames (`test_frames`) the table is still as it was.
+The network cannot cause this, but a buggy peer or one on another version can. The tests record the RPCs and snapshots
+of a small cluster, corrupt their payloads, and deliver them again. If the result happens to be a valid message, the
+node may answer it. Either way the stored data must not change.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from tests.support.cluster.lease_world import LeaseWorld
-from tests.support.fuzz.baseline import MAKE, kept
+from tests.support.fuzz.baseline import BASELINE_SETUP, read_baseline
 from tests.support.fuzz.budget import budget
 from tests.support.fuzz.damage import damaged
 from txndb.cluster.members.membership import decode_join_response, encode_join
@@ -33,18 +33,18 @@ from txndb.ids import NodeId
 pytestmark = pytest.mark.fuzz
 
 ONE_HOST, HOSTS_APART = 1, 3
-"""Seeds of a world: nodes that share a clock ask each other where they are, others how far their clocks may be off."""
+"""Seeds for a cluster whose nodes share a clock, and for one with separate clocks. They make different RPCs."""
 
 
 class Recorder:
-    """A cluster, with the calls and snapshots that made it."""
+    """A simulated cluster, with the RPCs and snapshots recorded during its setup."""
 
     def __init__(self, hosts: int = ONE_HOST) -> None:
         self.calls: list[tuple[int, str, bytes]] = []
-        """Who was asked, for what, and with what content."""
+        """The receiving node, method and payload of each RPC."""
         self.join_answers: list[bytes] = []
         self.snapshots: list[tuple[int, NodeId, list[bytes]]] = []
-        """Receiver, sender, and what the envelopes held, the header first."""
+        """The receiver, sender and messages of each snapshot. The header comes first, and checksums are removed."""
         on_call, on_snapshot = Node.on_call, Node.on_snapshot
 
         async def call(node: Node, method: str, payload: bytes) -> bytes:
@@ -70,8 +70,8 @@ class Recorder:
 
         with patch.object(Node, "on_call", call), patch.object(Node, "on_snapshot", snapshot):
             self.world = LeaseWorld(seed=hosts)
-            self.world.at(1, *MAKE)
-            self.kept = kept(self.world)
+            self.world.at(1, *BASELINE_SETUP)
+            self.baseline = read_baseline(self.world)
             self.world.restart(2)
             self.world.wait(1)
 
@@ -81,23 +81,23 @@ async def sealed(bodies: Sequence[bytes], chain: Chain) -> AsyncIterator[bytes]:
         yield chain.seal(body)
 
 
-async def refused_or_answered(node: Node, method: str, payload: bytes) -> None:
+async def try_call(node: Node, method: str, payload: bytes) -> None:
     try:
         await node.on_call(method, payload)
     except TxndbError as error:
         assert error.message
 
 
-async def offered(node: Node, sender: NodeId, bodies: Sequence[bytes]) -> bytes:
-    """A snapshot with checksums that match its content; the node's answer."""
+async def send_snapshot(node: Node, sender: NodeId, bodies: Sequence[bytes]) -> bytes:
+    """Deliver a snapshot with valid checksums, and return the node's reply."""
     chain = Chain()
     header = chain.seal(bodies[0])
     return await node.on_snapshot(sender, header, sealed(bodies[1:], chain))
 
 
-async def refused_or_taken(node: Node, sender: NodeId, bodies: Sequence[bytes]) -> None:
+async def try_snapshot(node: Node, sender: NodeId, bodies: Sequence[bytes]) -> None:
     try:
-        await offered(node, sender, bodies)
+        await send_snapshot(node, sender, bodies)
     except TxndbError as error:
         assert error.message
 
@@ -105,32 +105,32 @@ async def refused_or_taken(node: Node, sender: NodeId, bodies: Sequence[bytes]) 
 @pytest.mark.parametrize("hosts", [ONE_HOST, HOSTS_APART])
 @budget(2, by_seed=True)
 @given(seed=st.integers(0, 2**32))
-def test_no_call_makes_a_handler_raise(hosts: int, seed: int) -> None:
+def test_corrupt_rpc_does_not_crash_the_node_or_change_data(hosts: int, seed: int) -> None:
     rng = Random(seed)
-    made = Recorder(hosts)
+    recorder = Recorder(hosts)
     for _ in range(40):
-        number, method, payload = rng.choice(made.calls)
-        made.world.run(refused_or_answered(made.world.node(number), method, damaged(rng, payload)))
-    assert kept(made.world) == made.kept
+        number, method, payload = rng.choice(recorder.calls)
+        recorder.world.run(try_call(recorder.world.node(number), method, damaged(rng, payload)))
+    assert read_baseline(recorder.world) == recorder.baseline
 
 
 @budget(3, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_no_snapshot_makes_a_node_stop(seed: int) -> None:
+def test_corrupt_snapshot_does_not_crash_the_node_or_change_data(seed: int) -> None:
     rng = Random(seed)
-    made = Recorder()
+    recorder = Recorder()
     for _ in range(40):
-        number, sender, bodies = rng.choice(made.snapshots)
+        number, sender, bodies = rng.choice(recorder.snapshots)
         changed = list(bodies)
         at = rng.randrange(len(changed))
         changed[at] = damaged(rng, changed[at])
-        made.world.run(refused_or_taken(made.world.node(number), sender, changed))
-        made.world.wait(0.05)
-    assert kept(made.world) == made.kept
+        recorder.world.run(try_snapshot(recorder.world.node(number), sender, changed))
+        recorder.world.wait(0.05)
+    assert read_baseline(recorder.world) == recorder.baseline
 
 
 @pytest.mark.parametrize(
-    "lie",
+    "corrupt_header",
     [
         lambda head: replace(head, range_id=0),
         lambda head: replace(head, range_id=-1),
@@ -139,39 +139,39 @@ def test_no_snapshot_makes_a_node_stop(seed: int) -> None:
     ],
     ids=["another range", "no range", "another index", "no state"],
 )
-def test_a_snapshot_that_contradicts_itself_is_refused(
-    lie: Callable[[SnapshotHeader], SnapshotHeader],
+def test_snapshot_with_an_inconsistent_header_is_rejected(
+    corrupt_header: Callable[[SnapshotHeader], SnapshotHeader],
 ) -> None:
-    """Found by the test above: under another range's id an old state replaced the data of the range that it is of."""
-    made = Recorder()
-    number, sender, (header, *chunks) = made.snapshots[0]
-    changed = msgspec.msgpack.encode(lie(msgspec.msgpack.decode(header, type=SnapshotHeader)))
+    """Otherwise an old snapshot with the wrong range id could overwrite the current data of its own range."""
+    recorder = Recorder()
+    number, sender, (header, *chunks) = recorder.snapshots[0]
+    changed = msgspec.msgpack.encode(corrupt_header(msgspec.msgpack.decode(header, type=SnapshotHeader)))
     with pytest.raises(ProtocolError):
-        made.world.run(offered(made.world.node(number), sender, [changed, *chunks]))
-    assert kept(made.world) == made.kept
+        recorder.world.run(send_snapshot(recorder.world.node(number), sender, [changed, *chunks]))
+    assert read_baseline(recorder.world) == recorder.baseline
 
 
-def test_nobody_joins_under_a_number_that_is_no_node() -> None:
-    made = Recorder()
+def test_join_request_with_a_negative_node_id_adds_no_member() -> None:
+    recorder = Recorder()
     joins = [
         msgspec.msgpack.decode(payload, type=JoinRequest)
-        for _, method, payload in made.calls
+        for _, method, payload in recorder.calls
         if method == "join"
     ]
-    lie = encode_join(replace(joins[-1], node=NodeId(-1)))
-    made.world.run(refused_or_answered(made.world.node(1), "join", lie))
-    assert -1 not in made.world.node(1).membership.members
+    invalid_request = encode_join(replace(joins[-1], node=NodeId(-1)))
+    recorder.world.run(try_call(recorder.world.node(1), "join", invalid_request))
+    assert -1 not in recorder.world.node(1).membership.members
 
 
 @cache
 def join_answers() -> list[bytes]:
-    """What newcomers were told."""
+    """Return the recorded replies to join requests."""
     return Recorder().join_answers
 
 
 @budget(4, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_a_newcomer_understands_its_answer_or_says_so(seed: int) -> None:
+def test_corrupt_join_response_decodes_or_raises_protocol_error(seed: int) -> None:
     rng = Random(seed)
     for answer in join_answers():
         for _ in range(40):

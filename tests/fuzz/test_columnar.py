@@ -1,4 +1,4 @@
-"""Random queries over awkward values give the same bytes or the same error on columnar copies and on rows (V5)."""
+"""Random queries on edge-case values give the same result or error on the columnar and row engines (rule V5)."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ VALUES = {
     "bytes": ("bytea", "\\x \\x00 \\x0001 \\xff"),
     "uuid": ("uuid", "00000000-0000-0000-0000-000000000001 ffffffff-0000-0000-0000-000000000000"),
 }
-"""The type and the values of each column. The most awkward values come last, and some tables lack them."""
+"""The type and values of each column. The most extreme values come last, and some tables omit them."""
 NUMBERS = ("small", "int", "big", "money", "num")
 FORMS = {
     "int": "{int} + {int}|{int} - {small}|{int} * {int}|{int} / {int}|{int} % {int}|-{int}|abs({int})|{num}::int|"
@@ -84,7 +84,7 @@ IDENTICAL = (
     "bytes",
     "uuid",
 )
-"""The kinds whose equal values are identical, so that it does not matter which one a group shows."""
+"""The types whose equal values also print identically, so it does not matter which value represents a group."""
 
 
 def values_of(kind):
@@ -96,8 +96,8 @@ def literal(kind, value):
     return "NULL" if value is None else "'" + value.replace("'", "''") + "'"
 
 
-class Drawer:
-    """Draws tables and queries. Its items are expressions, so that it can fill in a template."""
+class QueryGenerator:
+    """Generates random tables and queries. Indexing it by type returns an expression, for use with `str.format_map`."""
 
     def __init__(self, seed):
         self.rng, self.depth, self.aliases = Random(seed), 0, ["t"]
@@ -169,7 +169,7 @@ class Drawer:
         )
 
     def query(self):
-        """Return a query, and whether it evaluates all its expressions for all rows, so that it must fail alike."""
+        """Return a query, and whether both engines must raise the same error because every expression is evaluated."""
         rng, self.aliases = self.rng, ["t"]
         form, kind, same = rng.randrange(10), rng.choice(list(VALUES)), self.expr(*IDENTICAL)
         where = f"WHERE {self.expr('bool')}" * (rng.random() < 0.4)
@@ -207,14 +207,14 @@ class Drawer:
 
 
 @pytest.mark.fuzz
-def test_columns_and_rows_give_the_same_answers(monkeypatch):
+def test_columnar_and_row_engines_return_the_same_results(monkeypatch):
     counts, run = Counter(), LocalRead.run
 
     async def counted(*args):
         try:
             result = await run(*args)
         except ColumnarError as error:
-            # Only the data may stop DuckDB. It must understand every query.
+            # DuckDB may fail on a value, but never because it cannot parse or bind the query.
             assert re.search("InvalidInput|OutOfRange|Conversion|OSError", error.message), (
                 error.__cause__,
                 args[1],
@@ -229,13 +229,13 @@ def test_columns_and_rows_give_the_same_answers(monkeypatch):
             "CREATE TYPE mood AS ENUM ('sad', 'happy'); ALTER TYPE mood ADD VALUE 'ok' BEFORE 'happy'"
         )
         for seed in seeds(6):
-            drawer = Drawer(seed)
-            connection.execute(f"DROP TABLE IF EXISTS t, u; {drawer.table('t')}; {drawer.table('u')}")
+            generator = QueryGenerator(seed)
+            connection.execute(f"DROP TABLE IF EXISTS t, u; {generator.table('t')}; {generator.table('u')}")
             connection.execute(
-                f"SET timezone = {drawer.rng.choice(('UTC', '5.5', '-8', repr('Europe/Berlin')))}"
+                f"SET timezone = {generator.rng.choice(('UTC', '5.5', '-8', repr('Europe/Berlin')))}"
             )
             for _ in range(60):
-                query, fails_alike = drawer.query()
+                query, fails_alike = generator.query()
                 on_rows, on_columns = (answer(connection, setting, query) for setting in ("off", "on"))
                 assert on_rows not in ("42601", "42883", "XX000"), query
                 if fails_alike or not isinstance(on_rows, str):

@@ -1,4 +1,4 @@
-"""Random concurrent sessions get results that PostgreSQL 15 gives too (`concurrent/`)."""
+"""Random concurrent sessions get results that are also possible on PostgreSQL 15. See `concurrent/`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def oracle(postgres_url: str) -> Iterator[Oracle]:
 
 
 @pytest.mark.fuzz
-def test_seeds(oracle: Oracle) -> None:
+def test_random_concurrent_sessions_match_postgresql(oracle: Oracle) -> None:
     kinds = set()
     for seed in seeds(15):
         trial = Trial(oracle, generate(seed))
@@ -32,18 +32,18 @@ def test_seeds(oracle: Oracle) -> None:
     assert kinds >= {judge.SERIAL, judge.SAME, judge.MIGRATED}
 
 
-def test_a_seed_always_has_the_same_history() -> None:
+def test_same_seed_produces_the_same_history() -> None:
     assert run_script(generate(1)) == run_script(generate(1))
 
 
 @pytest.mark.parametrize(("canary", "seed"), [("K11", 138), ("D11", 188), ("D11-parent", 214)])
-def test_a_canary_is_noticed(oracle: Oracle, canary: str, seed: int) -> None:
+def test_fuzzer_detects_a_deliberately_injected_bug(oracle: Oracle, canary: str, seed: int) -> None:
     script = generate(seed)
     assert Trial(oracle, script, [canary]).verdict.kind == judge.FAILED
     assert not Trial(oracle, script).verdict.failure
 
 
-def test_a_failure_is_shrunk(oracle: Oracle) -> None:
+def test_failing_script_is_shrunk_to_two_transactions(oracle: Oracle) -> None:
     trial = Trial(oracle, generate(214), ["D11-parent"])
     shrunk = trial.shrunk(tries=12)
     assert shrunk.verdict.failure.startswith("A constraint is violated")
@@ -52,7 +52,9 @@ def test_a_failure_is_shrunk(oracle: Oracle) -> None:
 
 
 def _failure(oracle: Oracle, isolation: str, *statements: tuple[str, str, Reply]) -> str:
-    """Judge an invented history, in which the sessions a and b have one transaction each and never wait."""
+    """Check a synthetic history, and return the failure, if any. Sessions a and b each run one transaction without
+    waits.
+    """
     script = Script(
         isolation=isolation,
         nodes=(1, 1),
@@ -96,7 +98,7 @@ def test_write_skew_is_accepted_only_at_read_committed(oracle: Oracle) -> None:
         ("COMMIT", Reply("40001"), "no documented cause"),
     ],
 )
-def test_a_wrong_reply_beside_an_open_delete_fails(
+def test_checker_rejects_replies_that_are_impossible_during_an_uncommitted_delete(
     oracle: Oracle, sql: str, reply: Reply, expected: str
 ) -> None:
     delete = ("a", "DELETE FROM t WHERE k = 1", Reply(tag="DELETE 1"))

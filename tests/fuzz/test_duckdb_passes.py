@@ -1,6 +1,6 @@
-"""Queries that are aimed at each of DuckDB's allowed optimizer passes give the row executor's answers (rule V7).
+"""Queries that trigger each enabled DuckDB optimizer pass return the same results as the row engine (rule V7).
 
-A query counts for a pass only if DuckDB has answered it, and executes it differently without that pass.
+A query triggers a pass if it runs on DuckDB, and its execution changes when the pass is disabled.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ VALUES = {
     "numeric(30,1)": ("-0.5", "0", "0.5", "1", "2", "100000000000000000000"),
     "bool": ("f", "t"),
 }
-"""Each type has so few values that there are many ties."""
+"""Each type has only a few values, so that duplicates are common."""
 TABLE_ROWS = {"large": 60, "medium": 14, "small": 4, "nulls": 3, "empty": 0}
 CHOICES = {
     "table": ("large", "medium", "medium", "small", "small", "nulls", "empty"),
@@ -120,10 +120,10 @@ TRIGGERS_MIN = 4
 """Each pass must be triggered this often with each seed's tables."""
 ATTEMPTS_MAX = 100
 SEED_STEP = 6 if EXAMPLES else 1
-"""A seed takes seconds, so it stands for several of the examples that `make fuzz` asks for."""
+"""A seed takes seconds, so `make fuzz` runs only every sixth seed."""
 
 
-class Drawer:
+class QueryGenerator:
     """Fills in the templates above, for columns of one type."""
 
     def __init__(self, seed: int) -> None:
@@ -149,7 +149,7 @@ class Drawer:
 
 
 def outline(operator: dict) -> tuple:
-    """Return what an executed operator has done, without times and estimates."""
+    """Summarize an operator's execution profile, omitting times and estimates."""
     details = {key: value for key, value in operator.get("extra_info", {}).items() if "Estimated" not in key}
     children = [outline(child) for child in operator.get("children", ())]
     return operator.get("operator_name"), operator.get("result_set_size"), details, children
@@ -167,22 +167,22 @@ def triggers(probe: DuckProbe, statement: Statement, name: str) -> bool:
     return execution(probe, statement) != without_pass
 
 
-def test_every_allowed_pass_has_queries() -> None:
+def test_every_enabled_optimizer_pass_has_query_templates() -> None:
     assert QUERIES.keys() == OPTIMIZER_PASSES
 
 
 @pytest.mark.fuzz
 @pytest.mark.parametrize("seed", seeds(2)[::SEED_STEP])
-def test_queries_that_trigger_a_pass_agree_with_rows(seed: int) -> None:
-    drawer = Drawer(seed)
+def test_queries_that_trigger_an_optimizer_pass_match_the_row_engine(seed: int) -> None:
+    generator = QueryGenerator(seed)
     with probing() as probe, txndb.connect(":memory:", autocommit=True) as connection:
-        drawer.create_tables(connection)
+        generator.create_tables(connection)
         for name in QUERIES:
-            if (name, drawer.type) == ("join_filter_pushdown", "float8"):
+            if (name, generator.type) == ("join_filter_pushdown", "float8"):
                 continue  # the pass needs a bare column, and the key of a float is an expression
             triggered = 0
             for _ in range(ATTEMPTS_MAX):
-                query = drawer[name]
+                query = generator[name]
                 on_rows = answer(connection, "off", query)
                 if on_rows == "0A000":
                     continue  # a FULL JOIN needs an equality

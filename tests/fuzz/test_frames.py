@@ -1,8 +1,7 @@
-"""Frames between members with damage that no checksum found: dropped, refused or answered, never an exception.
+"""A node does not crash on frames whose corruption the checksum missed. It drops, rejects or answers them.
 
-Real frames of a small cluster are recorded while it runs SQL; bytes of them are changed and handed to a node again. Who
-speaks for a member can lie in ways that no check finds (that is what TLS is for); what is tested is that nothing
-a decoder accepts makes a handler raise, and that afterwards every node answers, from data that is as it was.
+The test records the frames of a small cluster that runs SQL, changes some bytes, and delivers them again. No handler
+may raise, and every node must still serve the same data. Forged frames are out of scope, because TLS prevents them.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from tests.support.cluster.lease_world import LeaseWorld
-from tests.support.fuzz.baseline import MAKE, kept
+from tests.support.fuzz.baseline import BASELINE_SETUP, read_baseline
 from tests.support.fuzz.budget import budget
 from tests.support.fuzz.damage import damaged
 from txndb.cluster.wire.messages import KvRequest, decode_frame
@@ -26,11 +25,11 @@ from txndb.ranges import api
 pytestmark = pytest.mark.fuzz
 
 Frame = tuple[int, NodeId, bytes]
-"""Bytes that mean something in msgpack: nil, wide integers, ends of ranges."""
+"""The receiving node, the sending node and the payload."""
 
 
-def recorded() -> tuple[LeaseWorld, list[Frame]]:
-    """A cluster, and the frames of its short life."""
+def record_frames() -> tuple[LeaseWorld, list[Frame]]:
+    """Run a short workload, and return the cluster and the frames that its nodes received."""
     world = LeaseWorld()
     frames: list[Frame] = []
 
@@ -42,7 +41,7 @@ def recorded() -> tuple[LeaseWorld, list[Frame]]:
     for number in (1, 2, 3):
         node = world.node(number)
         node.on_message = partial(record, number, node.on_message)  # type: ignore[method-assign]
-    world.at(2, *MAKE, "ALTER TABLE kept SPLIT AT VALUES (5)")
+    world.at(2, *BASELINE_SETUP, "ALTER TABLE kept SPLIT AT VALUES (5)")
     world.at(3, "BEGIN", "UPDATE kept SET b = 'y' WHERE a IN (1, 9)", "SELECT count(*) FROM kept", "COMMIT")
     world.wait(1)
     for number in (1, 2, 3):
@@ -51,7 +50,7 @@ def recorded() -> tuple[LeaseWorld, list[Frame]]:
 
 
 def is_split(item: object) -> bool:
-    """A split that names another range's id is a lie that its log then holds, not damage."""
+    """Return whether this is a split request. With a corrupt range id it would still be valid, and enter the log."""
     return isinstance(item, KvRequest) and isinstance(item.request, api.SplitAt)
 
 
@@ -61,10 +60,10 @@ def is_split(item: object) -> bool:
 @example(40)
 @example(292)
 @example(377)
-def test_no_frame_makes_a_handler_raise(seed: int) -> None:
+def test_corrupt_frame_does_not_crash_the_node_or_change_data(seed: int) -> None:
     rng = Random(seed)
-    world, frames = recorded()
-    before = kept(world)
+    world, frames = record_frames()
+    before = read_baseline(world)
     for _ in range(60):
         number, sender, payload = rng.choice(frames)
         world.hosts[number - 1].incarnation.call_soon(
@@ -73,4 +72,4 @@ def test_no_frame_makes_a_handler_raise(seed: int) -> None:
         world.loop.run_until_us(world.loop.now_us)
         if rng.random() < 0.1:
             world.wait(0.1)
-    assert kept(world) == before
+    assert read_baseline(world) == before

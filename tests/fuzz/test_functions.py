@@ -1,7 +1,7 @@
-"""Every SQL function, operator, cast and aggregate under hostile arguments gives a value or an error of SQL, and soon.
+"""Every SQL function, operator, cast and aggregate quickly returns a value or a SQL error for extreme arguments.
 
-An exception of another kind would end the client's connection; a long call would stop the node, whose core is one
-thread. The arguments are the ends of every type's range, empty and long texts, and templates that ask for much.
+Any other exception is an internal error, and a slow call would block the node's event loop. The arguments include the
+limits of each type, empty and long strings, and format strings that request huge output.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ pytestmark = pytest.mark.fuzz
 _POLYMORPHIC: Final = {2276: 25, 2277: 1007, 2283: 23, 2776: 25, 5077: 1700, 5078: 1231}
 _TEXT: Final = 25
 _PSEUDO: Final = (2249, 3500)
-"""Records and enumerated values have no literal without a type of the catalog's."""
+"""The pseudo-types record and anyenum, which have no literals without a user-defined type."""
 
 
 def signatures() -> Iterator[tuple[str, str, tuple[int, ...], int | None]]:
-    """Kind, name, argument types and the repeated last one's type of every row of both tables."""
+    """Yield the kind, name, argument types and variadic type of every function, operator, aggregate and cast."""
     for name, functions in FUNCTIONS.items():
         for function in functions:
             if not set(_PSEUDO) & set(function.args):
@@ -61,7 +61,7 @@ def signatures() -> Iterator[tuple[str, str, tuple[int, ...], int | None]]:
 
 
 def argument(rng: Random, oid: int) -> Argument:
-    """A hostile literal of a type."""
+    """Return a random edge-case literal of the given type."""
     wanted = type_by_oid(_POLYMORPHIC.get(oid, oid))
     if rng.random() < 0.06:
         return Argument(f'"{wanted.name}"', (None,))
@@ -83,13 +83,13 @@ def argument(rng: Random, oid: int) -> Argument:
 
 
 def rows(rng: Random, oid: int) -> Argument:
-    """Some rows for an aggregate."""
+    """Return three random input values for an aggregate."""
     several = [argument(rng, oid) for _ in range(3)]
     return Argument(several[0].type_name, tuple(one.literals[0] for one in several))
 
 
 def call(rng: Random, signature: tuple[str, str, tuple[int, ...], int | None]) -> Case:
-    """A call of one overload."""
+    """Return a call of the given overload with random arguments."""
     kind, name, oids, repeated = signature
     if kind == "agg":
         return Case(kind, name, tuple(rows(rng, oid) for oid in oids))
@@ -103,9 +103,8 @@ SIGNATURES: Final = tuple(signatures())
 
 @budget(3)
 @given(st.integers(0, 2**32))
-def test_calls(seed: int) -> None:
-    """Each function and operator once a seed. `evaluate` lets every exception through that is no SQL error, and raises
-    one for an expression that takes long."""
+def test_builtins_return_a_value_or_sql_error_for_extreme_arguments(seed: int) -> None:
+    """Call every overload once per seed. `evaluate` raises if a call is slow or fails with anything but a SQL error."""
     rng = Random(seed)
     for signature in SIGNATURES:
         case = call(rng, signature)

@@ -1,4 +1,4 @@
-"""The hand-written parsers answer with a value or a SQL error, in linear time, if any part of a valid text repeats."""
+"""The hand-written parsers return a value or a SQL error in linear time when any part of a valid input is repeated."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ INPUTS = {
     "SELECT set_config('search_path', {}, true)": ('a, "b"',),
     "DO {}": ("<<l>> DECLARE a int; BEGIN RETURN; FOR i IN 1..2 LOOP a:=(1); RAISE '%',a; END LOOP; END",),
 }
-"""Each statement passes a text to a parser, and comes with valid texts."""
+"""Maps each statement that invokes a parser to valid inputs for that parser."""
 MARKS = " \n09a.,:-+*/\\'\"([{<!$é²٣"
 
 
@@ -116,12 +116,12 @@ def execute() -> Iterator[Callable[[str, str], object]]:
 
 
 @pytest.mark.parametrize("name", READERS)
-def test_readers_of_sql(name):
+def test_sql_scanners_and_parsers_take_linear_time(name):
     _check(READERS[name], STATEMENTS)
 
 
 @pytest.mark.parametrize("statement", INPUTS)
-def test_parsers_of_values(statement, execute):
+def test_value_parsers_take_linear_time(statement, execute):
     _check(partial(execute, statement), INPUTS[statement])
 
 
@@ -136,5 +136,5 @@ def test_parsers_of_values(statement, execute):
     ],
     ids=["signs", "parentheses", "to_char", "parse_ident", "time zone"],
 )
-def test_long_runs_take_linear_time(read, family, repeats):
+def test_long_runs_of_a_repeated_token_take_linear_time(read, family, repeats):
     assert not is_superlinear(read, family, repeats)

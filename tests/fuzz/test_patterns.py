@@ -26,7 +26,7 @@ EXAMPLE_LOCALS = {
     "mark": "-",
     "width": 8,
 }
-"""These stand for the local variables of the functions that build a pattern."""
+"""Example values for the local variables that dynamically built patterns depend on."""
 EXEMPT = {
     "server.disk.s3._check_environment": "It reads only the node's environment.",
     "sim.recording._DRAWN_FROM_STATE": "It reads only the simulator's events.",
@@ -47,7 +47,7 @@ def _problem(use: Use) -> str | None:
     return None
 
 
-def test_every_pattern_takes_linear_time():
+def test_every_regular_expression_takes_linear_time():
     uses = list(all_uses(EXAMPLE_LOCALS))
     assert len(uses) > 200
     assert EXEMPT.keys() <= {use.place for use in uses}

@@ -1,8 +1,8 @@
-"""Damaged Raft log files: opening one gives what was synced or a clear error, and touches nothing when it refuses.
+"""Opening a corrupt Raft log either recovers the synced entries, or fails clearly without modifying any file.
 
-Bytes of a closed log are flipped, cut, repeated, swapped with another place or replaced; then it is opened. Damage that
-takes the last flushes together with every header that attests them looks like a log that ended there (rule P6 states
-the limit); then what is left must be a prefix, never something else.
+The tests flip, overwrite, zero, copy or truncate bytes of a closed log. If the last flushes are destroyed together
+with every later header that records them as synced, the log seems to end earlier (a limit that rule P6 states). The
+recovered entries must then be a prefix of the original ones.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ pytestmark = pytest.mark.fuzz
 
 ENTRIES = 40
 TAIL_BYTES = 500
-"""The last data flush and the one that attests it lie within so many bytes of the end."""
+"""The last data flush, and the flush that records it as synced, lie within this many bytes of the log's end."""
 
 
-def written() -> SimDisk:
-    """A log of three ranges over several segments, all of it attested."""
+def disk_with_log() -> SimDisk:
+    """Return a disk with a closed log of three ranges in several segments, with every entry recorded as synced."""
     disk = SimDisk(Random(1))
     log = RaftLog.open(disk, STORE_ID, create=True, rand_bytes=Random(7).randbytes, options=TINY)
     for index in range(1, ENTRIES + 1):
@@ -50,7 +50,7 @@ def written() -> SimDisk:
 
 
 def damage(disk: SimDisk, rng: Random) -> bool:
-    """Harm one file; whether that may have taken the end of the log with all that attests it."""
+    """Corrupt one segment. Return whether this may have removed the log's tail undetectably."""
     names = [name for name in disk.list() if name.endswith(".log")]
     name = rng.choice(names)
     is_last = name == max(names)
@@ -81,25 +81,25 @@ def damage(disk: SimDisk, rng: Random) -> bool:
 
 
 def contents(disk: SimDisk) -> dict[str, bytes]:
-    found = {}
+    files = {}
     for name in disk.list():
         file = disk.open(name)
-        found[name] = file.pread(file.size(), 0)
-    return found
+        files[name] = file.pread(file.size(), 0)
+    return files
 
 
 @budget(150, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_what_was_synced_or_an_error(seed: int) -> None:
+def test_corrupt_log_recovers_the_synced_entries_or_fails_to_open(seed: int) -> None:
     rng = Random(seed)
-    disk = written()
+    disk = disk_with_log()
     end_lost = [damage(disk, rng) for _ in range(rng.randrange(1, 3))]
     before = contents(disk)
     try:
         log = RaftLog.open(disk, STORE_ID, create=False, rand_bytes=Random(8).randbytes, options=TINY)
     except (CorruptionError, StoreError) as error:
         assert str(error)
-        assert contents(disk) == before, "a refused log was touched"
+        assert contents(disk) == before, "the failed open modified the log"
         return
     for range_id in (1, 2, 3):
         replica = log.replica(range_id, 1)
@@ -117,7 +117,7 @@ def test_what_was_synced_or_an_error(seed: int) -> None:
         st.tuples(st.sampled_from([segment_name(n) for n in range(4)]), st.binary(max_size=300)), max_size=4
     )
 )
-def test_files_of_garbage(files: list[tuple[str, bytes]]) -> None:
+def test_segments_of_random_bytes_are_rejected(files: list[tuple[str, bytes]]) -> None:
     disk = SimDisk(Random(1))
     for name, data in dict(files).items():
         file = disk.create(name)
@@ -129,4 +129,4 @@ def test_files_of_garbage(files: list[tuple[str, bytes]]) -> None:
     except (CorruptionError, StoreError) as error:
         assert str(error)
     else:
-        raise AssertionError("garbage was taken for a log")
+        raise AssertionError("random bytes were accepted as a log")

@@ -1,8 +1,8 @@
-"""SQL text: any statement gives a result or an error of PostgreSQL's kind, and the session goes on.
+"""Any SQL text produces a result or a regular SQL error, and leaves the session usable.
 
-Statements of the conformance scripts are cut, glued, swapped and sprinkled with tokens. What must never come: an
-exception that is not a `TxndbError`, an internal error (XX000), a session that no longer answers, and anything in the
-store that a failed statement, or a failed transaction block, has left there or taken away.
+The tests mutate the statements of the conformance scripts by inserting, deleting and swapping tokens. They fail on an
+exception other than `TxndbError`, an internal error (XX000), an unresponsive session, or any change to the store by a
+failed statement or transaction.
 """
 
 from __future__ import annotations
@@ -46,18 +46,21 @@ _EXTRA = (
     *("U&'\\0000'", "B'1'", "x'zz'", "$$", "date", "'infinity'", "interval", "timestamp", "ANY", "ALL"),
     *("ARRAY[", "]", "IN", "BETWEEN", "LIKE", "ESCAPE", "ä", "💥"),
 )
-_EVIL = ("pg_sleep", "generate_series", "repeat", "lpad", "rpad")
-"""Functions whose cost a random number decides are another test's business."""
+_EXPENSIVE_FUNCTIONS = ("pg_sleep", "generate_series", "repeat", "lpad", "rpad")
+"""Statements with these functions are skipped, because a mutated argument could make them arbitrarily slow."""
 
 
 _COUNTERS = (NEXT_ID_KEY, ROWID_KEY, sequence_key(0)[:-8])
-"""Numbers that were drawn are not given back, as in PostgreSQL."""
+"""The keys of sequences and id counters, which are not rolled back, as in PostgreSQL."""
 _ENDS_BLOCK = re.compile(r"\b(commit|end|rollback|abort|begin|start)\b", re.IGNORECASE)
 
 
 def scripts() -> list[list[str]]:
-    found = [[record.sql for record in slt.read(path)] for path in sorted(slt.SCRIPTS.glob("*.slt"))]
-    return [[sql for sql in script if not any(word in sql for word in _EVIL)] for script in found]
+    all_scripts = [[record.sql for record in slt.read(path)] for path in sorted(slt.SCRIPTS.glob("*.slt"))]
+    return [
+        [sql for sql in script if not any(word in sql for word in _EXPENSIVE_FUNCTIONS)]
+        for script in all_scripts
+    ]
 
 
 SCRIPTS = scripts()
@@ -65,7 +68,7 @@ CORPUS = [sql for script in SCRIPTS for sql in script]
 
 
 def mutate(rng: Random, sql: str = "") -> str:
-    """A statement near a valid one: near this one, or any."""
+    """Return a random mutation of `sql`, or of a random statement from the corpus if `sql` is empty."""
     tokens = _TOKEN.findall(sql or rng.choice(CORPUS))
     for _ in range(rng.randrange(1, 5)):
         at = rng.randrange(len(tokens) + 1)
@@ -85,13 +88,13 @@ def mutate(rng: Random, sql: str = "") -> str:
 
 
 def contents(database: Database) -> dict[bytes, bytes]:
-    """Everything committed: rows, indexes and the catalog."""
+    """Return all committed rows, index entries and catalog entries."""
     newest = ((key, versions[-1][1]) for key, versions in database.kv.data.items())
     return {key: value for key, value in newest if value is not None and not key.startswith(_COUNTERS)}
 
 
-async def attack(database: Database, session: Session, sql: str) -> None:
-    """Run a text. What it did up to its last result may stay: it may commit, and fail later."""
+async def run_and_check(database: Database, session: Session, sql: str) -> None:
+    """Run SQL text. If it fails, check that the error is well-formed and that the failed statement changed nothing."""
     before = contents(database)
     try:
         async for _ in session.simple(sql):
@@ -103,20 +106,20 @@ async def attack(database: Database, session: Session, sql: str) -> None:
         assert contents(database) == before, f"{sql!r} failed and had an effect"
 
 
-async def attack_in_block(database: Database, session: Session, *statements: str) -> None:
-    """Run texts in a block, which commits nothing when one of them fails."""
+async def run_block_and_check(database: Database, session: Session, *statements: str) -> None:
+    """Run statements in a transaction block, and check that nothing is committed if one fails."""
     before = contents(database)
     for sql in ("BEGIN", *statements):
-        await attack(database, session, sql)
+        await run_and_check(database, session, sql)
     failed = session.status == "E"
-    await attack(database, session, "COMMIT")
+    await run_and_check(database, session, "COMMIT")
     assert not failed or contents(database) == before, f"{statements} failed and had an effect"
 
 
 @budget(25, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_mutated_statements(seed: int) -> None:
-    """Forty statements on one session, which then still works."""
+def test_mutated_statements_succeed_or_fail_cleanly(seed: int) -> None:
+    """Run forty mutated statements in one session, and check that the session still works."""
     rng = Random(seed)
 
     async def run() -> None:
@@ -126,10 +129,10 @@ def test_mutated_statements(seed: int) -> None:
             "CREATE TABLE t (a INT PRIMARY KEY, b TEXT)",
             "INSERT INTO t VALUES (1, 'x'), (2, NULL)",
         ):
-            await attack(database, session, setup)
+            await run_and_check(database, session, setup)
         for _ in range(40):
-            await attack(database, session, mutate(rng))
-        await attack(database, session, "ROLLBACK")
+            await run_and_check(database, session, mutate(rng))
+        await run_and_check(database, session, "ROLLBACK")
         assert (await session.execute("SELECT 1 + 1")).rows == [(2,)]
 
     asyncio.run(run())
@@ -137,8 +140,8 @@ def test_mutated_statements(seed: int) -> None:
 
 @budget(8, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_scripts_between_mutants(seed: int) -> None:
-    """A script's statements, each after one or two near it: there are tables and rows that a failure could harm."""
+def test_failed_mutations_of_a_script_do_not_change_its_data(seed: int) -> None:
+    """Run mutations before each statement of a script, so that there is data that a failure could damage."""
     rng = Random(seed)
 
     async def run() -> None:
@@ -147,17 +150,17 @@ def test_scripts_between_mutants(seed: int) -> None:
         for sql in rng.choice(SCRIPTS)[:60]:
             mutant = mutate(rng, sql)
             if session.status == "I" and not _ENDS_BLOCK.search(sql + mutant):
-                await attack_in_block(database, session, sql, mutant)
-            await attack(database, session, mutate(rng, sql))
-            await attack(database, session, sql)
-        await attack(database, session, "ROLLBACK")
+                await run_block_and_check(database, session, sql, mutant)
+            await run_and_check(database, session, mutate(rng, sql))
+            await run_and_check(database, session, sql)
+        await run_and_check(database, session, "ROLLBACK")
         assert (await session.execute("SELECT 1 + 1")).rows == [(2,)]
 
     asyncio.run(run())
 
 
-def test_a_digit_behind_a_string_is_no_part_of_a_parameter() -> None:
-    """Found by mutants: `'a'1` was lifted to `$1` and `1`, so that it gave the statement's eleventh constant."""
+def test_digit_directly_after_a_string_literal_is_a_syntax_error() -> None:
+    """Replacing the literal in `'a'1` with `$1` must not produce `$11`, which refers to the eleventh constant."""
 
     async def run() -> None:
         session = await Database().session()
@@ -180,12 +183,12 @@ def test_a_digit_behind_a_string_is_no_part_of_a_parameter() -> None:
 @example("SELECT '" + "x" * 100_000)
 @example("SELECT " + "a." * 3000 + "a")
 @example("SELECT 'a'1")
-def test_texts(text: str) -> None:
+def test_random_or_deeply_nested_text_succeeds_or_fails_cleanly(text: str) -> None:
     async def run() -> None:
         database = Database()
         session = await database.session()
-        await attack(database, session, text)
-        await attack(database, session, "ROLLBACK")
+        await run_and_check(database, session, text)
+        await run_and_check(database, session, "ROLLBACK")
         assert (await session.execute("SELECT 1 + 1")).rows == [(2,)]
 
     asyncio.run(run())

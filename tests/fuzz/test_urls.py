@@ -1,4 +1,4 @@
-"""Client URLs and addresses: anything a person may type gives a target or one `InterfaceError`, never another error."""
+"""Parsing an arbitrary URL or address either succeeds or raises the documented error, and never any other exception."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ URLS = st.lists(PIECES | st.text(max_size=4), max_size=12).map("".join)
 @example("txndb://h:99999/d")
 @example("txndb://h/d?connect_timeout=nan")
 @example("txndb://h/d?connect_timeout=-1")
-def test_a_target_or_one_clear_error(text: str) -> None:
+def test_random_url_parses_or_raises_interface_error(text: str) -> None:
     for prefix in ("", "txndb://"):
         try:
             target = parse_target(prefix + text)
@@ -46,7 +46,7 @@ def test_a_target_or_one_clear_error(text: str) -> None:
 
 @budget(300)
 @given(URLS)
-def test_an_address_or_one_clear_error(text: str) -> None:
+def test_random_address_parses_or_raises_protocol_error(text: str) -> None:
     with contextlib.suppress(ProtocolError):
         host, port = parse_address(text)
         assert host and 0 <= port < 65_536

@@ -1,8 +1,9 @@
-"""Bytes on a real node's ports: an error or a closed connection, never a crash, a hang, unbounded memory or an effect.
+"""Garbage sent to a real node's ports causes an error or a disconnect, but no crash, hang, memory leak or data
+change.
 
-A conversation is a start-up (valid or not) and messages with valid, mutated or random bodies; lengths may lie. After
-each test every node must answer a new client, with memory that has not grown beyond a bound, and a database that no
-valid statement named, `vault`, must be as it was.
+Each SQL connection sends a valid or invalid startup message, followed by valid, mutated or random messages whose
+lengths may be wrong. After each test, every node must accept a new client and stay within a memory bound. The
+database `vault`, in which no connection commits, must be unchanged.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support.fuzz.baseline import LOOKS, MAKE
+from tests.support.fuzz.baseline import BASELINE_QUERIES, BASELINE_SETUP
 from tests.support.fuzz.budget import budget
 from txndb.cluster.wire.packets import encode_packet
 from txndb.server.peers.handshake import VERSION, Hello, encode_hello
@@ -30,9 +31,9 @@ from txndb.tools.localcluster import LocalCluster
 
 pytestmark = pytest.mark.fuzz
 
-BOUND_S = 20.0
+TIMEOUT_S = 20.0
 SILENCE_S = 0.2
-"""Nothing is waited for that takes so long; on a machine where something does, a conversation is cut short."""
+"""The client disconnects after this long without a reply. On a slow machine that only shortens the exchange."""
 GROWTH_BYTES_MAX = 60_000_000
 _QUERIES = (
     b"SELECT 1", b"SELECT $1::int", b"BEGIN", b"COMMIT", b"ROLLBACK", b"COPY fuzz FROM STDIN", b"COPY fuzz TO STDOUT",
@@ -58,7 +59,7 @@ def startup(rng: Random) -> bytes:
     return rng.randbytes(rng.randrange(200))
 
 
-def one_message(rng: Random) -> bytes:
+def random_message(rng: Random) -> bytes:
     name = rng.choice((b"", b"a", b"b"))
     query = rng.choice(_QUERIES)
     valid = rng.choice(
@@ -104,8 +105,8 @@ def one_message(rng: Random) -> bytes:
     return rng.randbytes(rng.randrange(1, 60))
 
 
-def unfinished(rng: Random) -> bytes:
-    """A conversation that deletes rows of the vault, goes wrong and never commits."""
+def uncommitted_delete(rng: Random) -> bytes:
+    """Return messages that delete rows in the database `vault`, but never commit."""
     body = b"user\0root\0database\0vault\0\0"
     start = struct.pack("!II", len(body) + 8, 196608) + body
     delete = message(b"P", b"\0DELETE FROM kept\0\0\0") + message(b"B", bytes(8)) + message(b"E", bytes(5))
@@ -114,40 +115,42 @@ def unfinished(rng: Random) -> bytes:
         return start + delete  # and no Sync
     if draw == 1:
         return start + delete + message(b"B", b"\0nobody\0" + bytes(6)) + message(b"S", b"")
-    garbage = [one_message(rng) for _ in range(rng.randrange(6))]
+    garbage = [random_message(rng) for _ in range(rng.randrange(6))]
     ends = (b"COMMIT", b"ROLLBACK")  # after either, a valid statement may have an effect
     garbage = [data for data in garbage if not any(word in data for word in ends)]
     return start + message(b"Q", b"BEGIN\0") + delete + message(b"S", b"") + b"".join(garbage)
 
 
-def converse(host: str, port: int, data: bytes) -> int:
-    """Send everything, hang up the sending side and read to the end; the count of bytes answered."""
-    with socket.create_connection((host, port), timeout=BOUND_S) as sock:
+def send_bytes(host: str, port: int, data: bytes) -> int:
+    """Send `data`, shut down the sending side, and return the number of bytes received until EOF."""
+    with socket.create_connection((host, port), timeout=TIMEOUT_S) as sock:
         try:
             sock.sendall(data)
             sock.shutdown(socket.SHUT_WR)
         except ConnectionError:
             return 0
-        return read_on(sock)
+        return read_until_eof(sock)
 
 
-def converse_in_sql(host: str, port: int, data: bytes) -> int:
-    """The same, but a node that hears a client hang up leaves undone what that has asked for: so it is told Terminate
-    after everything else. Where a message's false length has swallowed that, both sides wait, and the client goes."""
+def send_sql_messages(host: str, port: int, data: bytes) -> int:
+    """Like `send_bytes`, but end with Terminate, because a node drops the queued requests of a disconnected client.
+
+    If a wrong message length swallows the Terminate, both sides wait, so the client disconnects after `SILENCE_S`.
+    """
     with socket.create_connection((host, port), timeout=SILENCE_S) as sock:
         try:
             sock.sendall(data + message(b"X", b""))
-            return read_on(sock)
+            return read_until_eof(sock)
         except ConnectionError:
             return 0
         except TimeoutError:
-            sock.settimeout(BOUND_S)
+            sock.settimeout(TIMEOUT_S)
             sock.shutdown(socket.SHUT_WR)
-            return read_on(sock)
+            return read_until_eof(sock)
 
 
-def read_on(sock: socket.socket) -> int:
-    """The count of bytes until the peer hangs up."""
+def read_until_eof(sock: socket.socket) -> int:
+    """Read until the peer disconnects, and return the number of bytes received."""
     answered = 0
     with contextlib.suppress(ConnectionError):
         while piece := sock.recv(65_536):
@@ -163,38 +166,37 @@ def resident_bytes(pid: int) -> int:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Two members, so that one has a peer to be confused about."""
-    with LocalCluster(tmp_path_factory.mktemp("fuzz"), 2) as made:
-        with psycopg.connect(made.nodes[0].url, autocommit=True) as connection:
+    """Yield a cluster with the database `vault`. It has two nodes, so that the fuzzed node has a real peer."""
+    with LocalCluster(tmp_path_factory.mktemp("fuzz"), 2) as running:
+        with psycopg.connect(running.nodes[0].url, autocommit=True) as connection:
             connection.execute("CREATE DATABASE vault")
-        with psycopg.connect(made.nodes[0].url, autocommit=True, dbname="vault") as connection:
-            for sql in MAKE:
+        with psycopg.connect(running.nodes[0].url, autocommit=True, dbname="vault") as connection:
+            for sql in BASELINE_SETUP:
                 connection.execute(sql)
-        yield made
+        yield running
 
 
-class Seen(NamedTuple):
-    """A node: its memory, and what it answers about the vault."""
+class NodeState(NamedTuple):
+    """A node's resident memory, and the contents of the database `vault` as read through that node."""
 
     resident_bytes: int
     vault: list[list[tuple[Any, ...]]]
 
 
-def look(cluster: LocalCluster) -> list[Seen]:
-    """Every node as it is now."""
-    found = []
+def node_states(cluster: LocalCluster) -> list[NodeState]:
+    """Return the current state of every node."""
+    states = []
     for node in cluster.nodes:
         assert node.is_running, node.last_log_line()
         with psycopg.connect(node.url, autocommit=True, dbname="vault") as connection:
-            vault = [connection.execute(sql).fetchall() for sql in LOOKS]
-        found.append(Seen(resident_bytes(node.info.pid), vault))
-    return found
+            vault = [connection.execute(sql).fetchall() for sql in BASELINE_QUERIES]
+        states.append(NodeState(resident_bytes(node.info.pid), vault))
+    return states
 
 
-def survives(cluster: LocalCluster, before: list[Seen]) -> None:
-    """Every node is the process it was, serves the same data, has not grown without bound and complained of no internal
-    error."""
-    for node, was, now in zip(cluster.nodes, before, look(cluster), strict=True):
+def assert_unharmed(cluster: LocalCluster, before: list[NodeState]) -> None:
+    """Assert that every node still runs, serves the same data, has bounded memory, and logged no traceback."""
+    for node, was, now in zip(cluster.nodes, before, node_states(cluster), strict=True):
         assert now.vault == was.vault
         assert now.resident_bytes < was.resident_bytes + GROWTH_BYTES_MAX
         assert "Traceback" not in node.log_path.read_text("utf-8", "replace")
@@ -206,40 +208,42 @@ def host_and_port(address: str) -> tuple[str, int]:
 
 
 @pytest.mark.process
-def test_conversations_of_a_confused_client(cluster: LocalCluster) -> None:
-    before = look(cluster)
+def test_node_survives_malformed_messages_on_the_sql_port(cluster: LocalCluster) -> None:
+    before = node_states(cluster)
     host, port = host_and_port(cluster.nodes[0].info.sql)
 
     @budget(60, by_seed=True)
     @given(st.integers(0, 2**32))
     def attack(seed: int) -> None:
         rng = Random(seed)
-        converse_in_sql(
-            host, port, startup(rng) + b"".join(one_message(rng) for _ in range(rng.randrange(12)))
+        send_sql_messages(
+            host, port, startup(rng) + b"".join(random_message(rng) for _ in range(rng.randrange(12)))
         )
 
     attack()
-    survives(cluster, before)
+    assert_unharmed(cluster, before)
 
 
 @pytest.mark.process
-def test_what_a_confused_client_began_is_undone(cluster: LocalCluster) -> None:
-    before = look(cluster)
+def test_uncommitted_delete_is_rolled_back_after_malformed_messages_or_a_disconnect(
+    cluster: LocalCluster,
+) -> None:
+    before = node_states(cluster)
     host, port = host_and_port(cluster.nodes[0].info.sql)
 
     @budget(30, by_seed=True)
     @given(st.integers(0, 2**32))
     def attack(seed: int) -> None:
-        converse_in_sql(host, port, unfinished(Random(seed)))
+        send_sql_messages(host, port, uncommitted_delete(Random(seed)))
 
     attack()
-    survives(cluster, before)
+    assert_unharmed(cluster, before)
 
 
 def peer_bytes(rng: Random, cluster_id: bytes) -> bytes:
-    """What somebody confused may send: hellos of nobody, packets that are damaged, frames of nothing.
+    """Return garbage for the RPC port: handshakes with wrong node ids, corrupt packets and random frames.
 
-    It never speaks for node 2 with the cluster's own id: who knows that and lies can do harm, without TLS
+    The data never impersonates node 2. Without TLS, an impersonator that knows the cluster id can do real harm
     (`docs/reference/guarantees.md`).
     """
     node = rng.choice((1, 3, 77, 0, -1, 2**63 - 1))
@@ -262,23 +266,23 @@ def peer_bytes(rng: Random, cluster_id: bytes) -> bytes:
 
 
 @pytest.mark.process
-def test_bytes_on_the_port_for_members(cluster: LocalCluster) -> None:
-    before = look(cluster)
+def test_node_survives_garbage_on_the_rpc_port(cluster: LocalCluster) -> None:
+    before = node_states(cluster)
     target = cluster.nodes[0].info
     host, port = host_and_port(target.rpc)
 
     @budget(60, by_seed=True)
     @given(st.integers(0, 2**32))
     def attack(seed: int) -> None:
-        converse(host, port, peer_bytes(Random(seed), bytes.fromhex(target.cluster_id)))
+        send_bytes(host, port, peer_bytes(Random(seed), bytes.fromhex(target.cluster_id)))
 
     attack()
-    survives(cluster, before)
+    assert_unharmed(cluster, before)
 
 
 @pytest.mark.process
-def test_bytes_on_the_http_port(cluster: LocalCluster) -> None:
-    before = look(cluster)
+def test_node_survives_garbage_on_the_http_port(cluster: LocalCluster) -> None:
+    before = node_states(cluster)
     host, port = host_and_port(cluster.nodes[0].info.http)
     for data in (
         b"GET / HTTP/9\r\n\r\n",
@@ -286,5 +290,5 @@ def test_bytes_on_the_http_port(cluster: LocalCluster) -> None:
         b"GET /" + b"a" * 100_000 + b" HTTP/1.1\r\n\r\n",
         b"POST /healthz HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
     ):
-        converse(host, port, data)
-    survives(cluster, before)
+        send_bytes(host, port, data)
+    assert_unharmed(cluster, before)

@@ -61,7 +61,7 @@ def test_unsupported_function_call_message_rolls_back_the_pipeline(clients: tupl
 def test_error_is_sent_without_waiting_for_sync(clients: tuple[Raw, Raw], ask: bytes) -> None:
     """A client may wait for a reply before sending Sync, and after an error the server skips its Flush."""
     one, _ = clients
-    replies = one.hear(ErrorResponse, batch("INSERT INTO t VALUES (1, 1)", "SELECT 1 / 0"), ask)
+    replies = one.send_and_wait_for(ErrorResponse, batch("INSERT INTO t VALUES (1, 1)", "SELECT 1 / 0"), ask)
     assert summarize(replies) == ["INSERT 0 1", "22012"]
     assert summarize(one.put(frontend.SYNC)) == ["I"]
 
@@ -79,7 +79,7 @@ def test_failed_pipeline_rolls_back_its_ddl(clients: tuple[Raw, Raw]) -> None:
 def test_pipeline_holds_read_locks_until_sync_to_prevent_lost_updates(clients: tuple[Raw, Raw]) -> None:
     one, other = clients
     one.query("INSERT INTO t VALUES (1, 0)")
-    replies = one.hear(CommandComplete, batch("SELECT b FROM t WHERE a = 1"), frontend.FLUSH)
+    replies = one.send_and_wait_for(CommandComplete, batch("SELECT b FROM t WHERE a = 1"), frontend.FLUSH)
     assert values(replies) == [[b"0"]]
     other.query("SET lock_timeout = '100ms'")
     assert summarize(other.put(frontend.query("UPDATE t SET b = b + 1"))) == ["55P03", "I"]

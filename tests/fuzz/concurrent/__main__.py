@@ -47,7 +47,7 @@ def main() -> int:
             verdicts[trial.verdict.kind] += 1
             conflicts.update(trial.verdict.conflicts)
             if UNCONFIRMED_DEADLOCK in trial.verdict.conflicts:
-                print(f"-- seed {seed} needs a look: {UNCONFIRMED_DEADLOCK}", flush=True)
+                print(f"-- seed {seed} needs manual review: {UNCONFIRMED_DEADLOCK}", flush=True)
             if trial.verdict.failure:
                 failed.append(seed)
                 trial = trial.shrunk(options.tries)

@@ -1,4 +1,4 @@
-"""Checks that each transaction which lost a conflict had a cause that docs/reference/isolation.md gives."""
+"""Checks that every transaction that failed with a conflict has a cause documented in docs/reference/isolation.md."""
 
 from __future__ import annotations
 

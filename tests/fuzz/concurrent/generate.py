@@ -1,4 +1,4 @@
-"""Draws a script from a seed.
+"""Generates a random script from a seed.
 
 There are few rows, and each seed uses only a few families of statements, so that the sessions often conflict.
 """

@@ -38,7 +38,7 @@ class Verdict:
     failure: str = ""
     """The kind of failure, followed by a colon and the details."""
     conflicts: tuple[str, ...] = ()
-    """The cause for each transaction that lost a conflict. Such transactions are left out of the comparison."""
+    """The cause of each transaction's conflict error. These transactions are excluded from the comparison."""
 
 
 def judge(oracle: Oracle, script: Script, history: History) -> Verdict:
@@ -108,13 +108,17 @@ def _as_block(transaction: list[Event]) -> list[Event]:
 
 
 def _read_committed_units(block: list[Event], blocks: list[list[Event]]) -> list[Unit]:
-    """A statement may restart until it ends (K11). A migration acts as if all of it ran at its commit (D11)."""
+    """Split a transaction into units that the search can reorder.
+
+    A statement may restart with a new snapshot at any time before it ends (rule K11). A migration behaves as if all
+    of it ran at its commit (rule D11).
+    """
     first = block[0]
     last = block[-1]
     is_autocommit = first.end_us == last.end_us
     if is_autocommit and first.step.sql.startswith("SELECT") and " FOR " not in first.step.sql:
-        # The query does not hold up DDL while it pauses, as it would in PostgreSQL. So its replay does not pause.
-        sql = first.step.sql.replace("lock_shared(", "lock_shared(-")  # Nobody holds a negative key.
+        # Unlike in PostgreSQL, a paused query does not block DDL in txndb, so the replay must not pause.
+        sql = first.step.sql.replace("lock_shared(", "lock_shared(-")  # Negative keys are never locked.
         query = replace(first, step=replace(first.step, sql=sql))
         return [Unit([query, *block[1:]], first.start_us, first.end_us)]
     if not is_migration(block):

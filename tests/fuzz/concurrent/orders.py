@@ -1,6 +1,6 @@
 """Searches for an order of a history's events in which PostgreSQL gives all of txndb's replies.
 
-An order has to respect real time: what had ended in txndb before a statement began must have ended in PostgreSQL too.
+An order must respect real time: if one statement ended before another began in txndb, it must do so in PostgreSQL too.
 So a statement that fails to wait for a lock is noticed, even if its result is right.
 """
 
@@ -38,7 +38,7 @@ class Unit:
 @dataclass(frozen=True)
 class Mismatch:
     position: int
-    """The position in the order of the unit at which the replay failed."""
+    """The index of the unit at which the replay failed."""
     description: str
 
 
@@ -64,8 +64,9 @@ class _Replay:
         self._oracle = oracle
         self._latest: dict[str, Unit] = {}
         self.early_violations: dict[Unit, int] = {}
-        """The units that hit a constraint in txndb while they still waited in PostgreSQL, each with the position
-        at which it was canceled. They have to hit it however the open transactions end."""
+        """Maps each unit that violated a constraint in txndb, but blocked in PostgreSQL, to the index at which it was
+        canceled. The violation must occur whether the open transactions commit or roll back.
+        """
 
     def send(self, order: Sequence[Unit]) -> Mismatch | None:
         for position, unit in enumerate(order):
@@ -93,15 +94,16 @@ class _Replay:
         return None
 
     def _overdue(self, unit: Unit) -> list[Unit]:
-        """Return the units that are blocked although they have to end before this one goes on."""
+        """Return the units that are still blocked although they must finish before `unit` continues."""
         blocked = [self._latest[session] for session in self._oracle.waiting]
         return [other for other in blocked if other.session == unit.session or other.end_us < unit.start_us]
 
 
 def search(oracle: Oracle, script: Script, units: Sequence[Unit]) -> Mismatch | None:
-    """Return None if some order agrees, or else the mismatch of the order that got furthest.
+    """Return None if PostgreSQL matches txndb in some order, or else the mismatch of the order that got furthest.
 
-    The first order has each unit at the moment at which it ended. No order repeats a prefix that has failed."""
+    The first attempt sorts the units by end time. Orders that begin with a failed prefix are skipped.
+    """
     failed: set[tuple[Unit, ...]] = set()
     mismatches = []
     by_end = sorted(units, key=lambda unit: unit.end_us)
@@ -119,7 +121,7 @@ def search(oracle: Oracle, script: Script, units: Sequence[Unit]) -> Mismatch | 
 
 
 def _likely_orders(units: list[Unit]) -> Iterator[tuple[Unit, ...]]:
-    """Yield the orders in which each unit is at its end, except that a few of those which waited are at their start."""
+    """Yield orders sorted by end time, in which a few of the units that waited use their start time instead."""
     waited = [unit for unit in units if unit.end_us - unit.start_us > REPLY_DELAY_US]
     for count in range(_EARLY_UNITS_MAX + 1):
         for early in itertools.combinations(waited, count):

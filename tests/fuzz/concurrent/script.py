@@ -73,7 +73,9 @@ class Reply:
         return self.sqlstate.startswith("23")
 
     def agrees_with(self, other: Reply) -> bool:
-        """SQL leaves open which of several violated constraints is reported."""
+        """Compare two replies. All constraint violations count as equal, because SQL does not specify which is
+        reported.
+        """
         return self == other or (self.violates_constraint and other.violates_constraint)
 
     def __str__(self) -> str:

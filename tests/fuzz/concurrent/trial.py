@@ -23,7 +23,7 @@ class Trial:
         self.verdict = judge(oracle, script, self.history)
 
     def shrunk(self, tries: int = TRIES_MAX) -> Trial:
-        """Return the smallest trial with the same kind of failure that so many tries find."""
+        """Return the smallest trial with the same kind of failure that is found within `tries` attempts."""
         kind = self.verdict.failure.partition(":")[0]
         smallest = self
         previous = None
@@ -57,7 +57,7 @@ class Trial:
 def _removable_parts(script: Script) -> Iterator[Sequence[Step | str]]:
     """Yield sessions, transactions, statements and parts of the setup, in that order.
 
-    A migration stays whole, because D11 covers only the statements that follow its DDL."""
+    A migration is never split, because its isolation guarantee (rule D11) covers only the statements after its DDL."""
     steps = script.steps
     for session in dict.fromkeys(step.session for step in steps):
         yield [step for step in steps if step.session == session]

@@ -28,7 +28,9 @@ def main() -> int:
     parser.add_argument(
         "--tries", type=int, default=TRIES_MAX, help="how many scripts to try while shrinking"
     )
-    parser.add_argument("--plans", action="store_true", help="draw joins and subqueries over indexed tables")
+    parser.add_argument(
+        "--plans", action="store_true", help="generate joins and subqueries over indexed tables"
+    )
     parser.add_argument("--sharded", action="store_true", help="make txndb's indexes hash-sharded")
     options = parser.parse_args()
     counts: Counter[str] = Counter()

@@ -1,8 +1,8 @@
-"""The functions, operators and casts that are drawn, by the family of their result. `<family>` marks an argument.
+"""The functions, operators and casts to generate, by the type family of their result. `<family>` marks an argument.
 
-A *total* call has a value for all arguments and may stand anywhere. A *partial* one fails for some. SQL leaves open
-whether a condition or a subquery is evaluated for a row that turns out not to be needed, so a partial call stands only
-where it is certain to be evaluated: at the top of a select list or of an assigned value.
+A *total* call succeeds for all arguments, and may appear anywhere. A *partial* call fails for some arguments. SQL
+does not specify whether a condition or subquery is evaluated for a row that is later discarded, so partial calls
+appear only where evaluation is certain: at the top level of a select list or an assigned value.
 """
 
 from __future__ import annotations
@@ -136,7 +136,7 @@ _ARGUMENT: Final = re.compile(r"<([a-z0-9]+)>")
 
 
 class Call(NamedTuple):
-    """`text` has `{}` for each argument."""
+    """A template for a call. `text` has `{}` for each argument."""
 
     family: str
     text: str
@@ -144,7 +144,7 @@ class Call(NamedTuple):
 
 
 def _for_arrays(table: str) -> str:
-    """Write a table for each family of arrays. Elements are cast, so that the result stays in the family."""
+    """Expand call templates for each array family. Elements are cast, so that the result stays in the family."""
     lines = []
     for name, family in FAMILIES.items():
         if family.element:

@@ -1,4 +1,4 @@
-"""Random tables, indexes, constraints, views and changes of them. Every name is new within its seed."""
+"""Generates random DDL for tables, indexes, constraints and views. A seed never reuses a name."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.fuzz.differential.values import FAMILIES, comparable_with
 
 ACTIONS: Final = ("NO ACTION", "RESTRICT", "CASCADE", "CASCADE", "SET NULL", "SET DEFAULT")
 GIN: Final = {"jsonb": ("", " jsonb_path_ops"), "tsvector": ("",), "text": (" gin_trgm_ops",)}
-"""The operator classes of the families that GIN indexes besides arrays."""
+"""The GIN operator classes for each type family other than arrays."""
 
 
 def _names(columns: Sequence[Column]) -> str:
@@ -29,14 +29,14 @@ def _ordered(table: Table) -> list[Column]:
 
 
 class Ddl(Dml):
-    """Writes the schema changes and the DML of one seed. `families` are those that new columns have."""
+    """Generates the DDL and DML of one seed. New columns get their types from `families`."""
 
     def __init__(self, rng: Random, families: Sequence[str]) -> None:
         super().__init__((), rng, rng)
         self.families = families
         self.numbers = itertools.count(1)
         self.indexed: defaultdict[str, list[Node]] = defaultdict(list)
-        """By table, for `Table.indexed`."""
+        """The generated index expressions and predicates, by table name."""
 
     def name(self, prefix: str) -> str:
         return f"{prefix}{next(self.numbers)}"
@@ -148,7 +148,9 @@ class Ddl(Dml):
         return sql("CREATE SEQUENCE numbers{}", listed(map(clause, self.some(options, 4)), " "))
 
     def use_sequence(self) -> Node:
-        """Draw numbers, or set the next one. Other changes of a sequence may leave a gap, and are not drawn."""
+        """Return a statement that advances or resets the sequence. Other changes may leave gaps, so they are not
+        tested.
+        """
         number = self.word("small")
         return self.pick(
             (
@@ -162,7 +164,7 @@ class Ddl(Dml):
     # --- changes
 
     def ddl(self, table: Table) -> Node:
-        """Return any schema change that concerns a table."""
+        """Return a random schema change for a table."""
         if self.chance(0.6):
             kinds = (
                 self._add_column,

@@ -1,8 +1,8 @@
-"""Random INSERT, UPDATE, DELETE and MERGE statements whose effect SQL determines.
+"""Generates random INSERT, UPDATE, DELETE and MERGE statements with deterministic effects.
 
-Unique constraints are checked row by row, in an order that is open. So UPDATE gives a column of such a constraint the
-same value in all rows: then a conflict on the way is also a conflict at the end. INSERT … SELECT has an order, because
-the first of two rows with one key wins. UPDATE … FROM assigns nothing that depends on which partner a row finds.
+Unique constraints are checked row by row in an unspecified order. UPDATE therefore sets a unique column to the same
+value in all rows, so that any intermediate conflict is also a final one. INSERT … SELECT is ordered, because the
+first of two rows with the same key wins. UPDATE … FROM assigns no value that depends on which joined row matches.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from tests.fuzz.differential.values import FAMILIES
 
 
 class Dml(Queries):
-    """Writes statements that change the rows of a table."""
+    """Generates statements that change the rows of a table."""
 
     def dml(self, table: Table) -> Statement:
         kinds = (self.insert, self.insert, self._upsert, self._insert_select, self._merge)
@@ -105,7 +105,7 @@ class Dml(Queries):
         return Statement(sql(f"DELETE FROM {table.name}{{}}", self._selection(table, "USING")))
 
     def change_key(self, table: Table, key: Index) -> Statement:
-        """Delete the rows with some value in a key that foreign keys refer to, or give them another."""
+        """Return a DELETE or UPDATE of a key that foreign keys reference."""
         column = self.pick(key.columns)
         where = self.restrict(Node(column.family, column.name), "=")
         if self.chance(0.5):

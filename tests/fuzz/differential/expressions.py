@@ -1,4 +1,4 @@
-"""Random expressions and conditions. All are total (`calls.py`), except those that `partial` returns."""
+"""Generates random expressions and conditions. Only those from `partial` can fail at run time (see `calls.py`)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DEPTH_MAX: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """The columns that may be named at a place, and whether a subquery may stand there."""
+    """The columns that an expression may reference, and whether it may contain a subquery."""
 
     columns: tuple[Node, ...] = ()
     subqueries: bool = True
@@ -41,15 +41,15 @@ def scope_of(table: Table, alias: str = "") -> Scope:
 
 
 def canonical(family: str, value: Node) -> Node:
-    """Return the value in the one spelling that all equal values share. Shrinking does not take the two apart."""
+    """Wrap a value so that equal values, such as 1.0 and 1.00, print identically. Shrinking keeps the wrapper."""
     return Node(family, FAMILIES[family].canonical, (Node("", value.text, value.parts),))
 
 
 class Expressions:
-    """Writes expressions over some tables.
+    """Generates expressions over the given tables.
 
-    Their shape follows from one random source and their constants from another, so that a statement can be drawn
-    again with other constants and meet its cached plan.
+    Shapes and constants use separate random generators, so that a statement can be generated again with other
+    constants to exercise its cached plan.
     """
 
     def __init__(self, tables: Sequence[Table], shapes: Random, constants: Random) -> None:
@@ -96,7 +96,7 @@ class Expressions:
         return Constant("", "int" if kind == "small" else "", value=value, literal=self.chance(0.7))
 
     def family(self, scope: Scope, *, ordered: bool = True) -> str:
-        """Return a family, mostly that of a column."""
+        """Return a random type family, usually the family of a column in scope."""
         while True:
             of_column = scope.columns and self.chance(0.85)
             family = (
@@ -106,7 +106,7 @@ class Expressions:
                 return family
 
     def comparable(self, family: str) -> str:
-        """Return the same family, or now and then one that compares with it."""
+        """Return `family`, or occasionally another family that is comparable with it."""
         return self.pick(comparable_with(family)) if self.chance(0.3) else family
 
     def expression(self, family: str, scope: Scope, depth: int = 1) -> Node:
@@ -124,7 +124,7 @@ class Expressions:
         return self._choice(family, scope, depth + 1)
 
     def _useful(self, calls: Sequence[Call], scope: Scope) -> Call:
-        """Pick a call, mostly one that takes a column."""
+        """Pick a call, preferring those that accept a column in scope."""
         families = {column.kind for column in scope.columns}
         useful = [call for call in calls if families.intersection(call.arguments)]
         return self.pick(useful if useful and self.chance(0.85) else calls)
@@ -217,7 +217,7 @@ class Expressions:
         return Node("bool", f"({{}} {self.pick(COMPARISONS)} {{}})", self._operands(scope, depth, 2))
 
     def _restriction(self, scope: Scope, depth: int) -> Node:
-        """Compare a column, or a call on one, with a constant: an index or partition pruning may answer that."""
+        """Compare a column, or a call on a column, with a constant, to exercise indexes and partition pruning."""
         if not scope.columns:
             return self._comparison(scope, depth)
         value = self.pick(scope.columns)

@@ -1,4 +1,4 @@
-"""Trials for the planner: indexed tables with few different values, so that joins match and every access path applies.
+"""Fuzzes the planner on indexed tables with few distinct values, so that joins match and every access path applies.
 
 Nothing here can fail at run time, so any plan must give PostgreSQL's rows.
 """
@@ -23,7 +23,7 @@ STATEMENTS: Final = 60
 
 
 class PlanQueries:
-    """Draws statements. Each relation in a FROM has all of the tables' columns."""
+    """Generates statements for the planner. Every relation in a FROM clause has the same columns."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -245,7 +245,7 @@ class PlanQueries:
 
 
 class PlanTrial(Trial):
-    """Runs each statement as it is, and then with other plans."""
+    """Runs each query with the default plan, on the columnar engine, and with random planner settings."""
 
     def __init__(self, servers: Servers, seed: int, counts: Counter[str]) -> None:
         super().__init__(servers, seed, counts)

@@ -1,7 +1,7 @@
-"""Random queries whose answer SQL determines.
+"""Generates random queries with deterministic results.
 
-LIMIT follows only an ORDER BY over all columns, window frames take all peers or none, aggregates that depend on order
-are given one, and where any of several equal values may be shown, the value is shown in its canonical spelling.
+LIMIT follows only an ORDER BY over all columns. Window frames include all peer rows or none. Order-sensitive
+aggregates have an ORDER BY. Where any of several equal values may be returned, the value is put in canonical form.
 """
 
 from __future__ import annotations
@@ -54,13 +54,15 @@ class Query(NamedTuple):
 
 
 def _query(text: str, columns: Sequence[Node], *parts: Node) -> Query:
-    """Return a query whose text begins with its select list. Another with such columns can replace it."""
+    """Build a query with `columns` as its select list. Shrinking may replace it with a query of the same column
+    types.
+    """
     families = tuple(column.kind for column in columns)
     return Query(Node(f"query of {families}", text, (listed(columns), *parts)), families)
 
 
 class Queries(Expressions):
-    """Writes whole queries."""
+    """Generates complete queries."""
 
     def query(self) -> Statement:
         draw = self.shapes.random()
@@ -112,7 +114,7 @@ class Queries(Expressions):
         return Constant("", "int", value=str(self.constants.randint(0, 5)))
 
     def index_search(self, table: Table) -> Node:
-        """Return conditions that an index of the table may answer: equalities on its first columns, and more."""
+        """Return conditions that an index can serve: equalities on its leading columns, and other predicates."""
         columns = self.pick([index.columns for index in table.indexes] or [table.columns])
         keys = [Node(c.family, c.name) for c in columns if FAMILIES[c.family].ordered]
         keys = keys[: self.shapes.randint(1, 3)]
@@ -150,7 +152,7 @@ class Queries(Expressions):
         return Statement(node, reads_only=True)
 
     def _nested_calls(self) -> Node:
-        """Pass columns through several calls, so that each meets the NULLs and the odd values that others return."""
+        """Return a query with nested calls, so that functions receive the NULLs and edge cases that others return."""
         table, scope = self.table()
         columns = []
         for _ in range(8):
@@ -246,7 +248,7 @@ class Queries(Expressions):
         for _ in range(self.pick((0, 0, 1, 1, 1, 2)) if depth == 0 else self.pick((0, 0, 0, 1))):
             other, more = self._source(depth + 1)
             join, equal = self.pick(JOINS), self.pairs(scope, more, "=")
-            if join == "FULL JOIN" and equal:  # PostgreSQL has it on equality only
+            if join == "FULL JOIN" and equal:  # PostgreSQL supports FULL JOIN only on equality
                 source = Node(SOURCE, f"{{}} FULL JOIN {{}} ON {self.pick(equal)}", (source, other))
             elif join in ("FULL JOIN", "CROSS JOIN"):
                 source = Node(SOURCE, "{} CROSS JOIN {}", (source, other))
@@ -290,7 +292,7 @@ class Queries(Expressions):
         return Query(sql(text, query.node, self.on(one, two)), (*query.families, query.families[0]))
 
     def _lateral(self) -> Query:
-        """Join each row of a table with the first rows of another that depend on it."""
+        """Return a query that joins a table with a correlated LATERAL subquery that has a LIMIT."""
         (table, scope), (other, inner) = self.table(), self.table()
         column = self.pick(inner.columns)
         join, on = self.pick((("CROSS JOIN", ""), ("LEFT JOIN", " ON true")))

@@ -1,4 +1,4 @@
-"""What the generator knows of the tables. It reads that from PostgreSQL's catalog after every schema change."""
+"""The generator's model of the tables, which is read from PostgreSQL's catalog after every schema change."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Index:
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """`kind` is pg_class.relkind."""
+    """A table or view. `kind` is its pg_class.relkind."""
 
     name: str
     columns: tuple[Column, ...]
@@ -62,7 +62,7 @@ class Table:
     indexes: tuple[Index, ...] = ()
     constraints: tuple[str, ...] = ()
     indexed: tuple[Node, ...] = ()
-    """The expressions and predicates that were drawn for its indexes."""
+    """The expressions and predicates of the table's indexes."""
 
     @property
     def keys(self) -> list[Index]:

@@ -22,13 +22,13 @@ SAME: Final = "same"
 FAILED: Final = "failed on both"
 EXCLUDED: Final = "excluded"
 RUNTIME_ERRORS: Final = ("0A", "21", "22", "23", "27", "44")
-"""The classes of SQLSTATE that may depend on a row. Which row or constraint fails first is open."""
+"""The SQLSTATE classes of data-dependent errors. SQL does not specify which row or constraint fails first."""
 DEFINITION_ERRORS: Final = (*RUNTIME_ERRORS, "2B", "42", "55")
 MALFORMED_TIME: Final = {"22007", "22008", "22009", "22023"}
-"""A text that is no date or time is often wrong in its format, in a field and in its zone at once."""
+"""These SQLSTATEs count as equal, because an invalid date or time often has several faults at once."""
 
-# All that is excluded from the comparison. docs/reference/differences.md states them. The patterns are matched
-# against the statement's first word, the SQLSTATE and the message of one server's error.
+# The known differences that are excluded from the comparison, as listed in docs/reference/differences.md. Each
+# pattern is matched against the statement's first word, followed by the SQLSTATE and message of the error.
 FAILING_CONSTANT: Final = "PostgreSQL computes a failing constant that perhaps no row needs"
 STABLE_IN_POSTGRES: Final = "PostgreSQL marks a function STABLE that is immutable in txndb"
 _DEFERRABLE_ARBITER: Final = {
@@ -58,7 +58,7 @@ _TRANSACTION_CONTROL: Final = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT")
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """What a server answered. A lost connection has the SQLSTATE 08006."""
+    """A server's reply to a statement. A lost connection has the SQLSTATE 08006."""
 
     error: str = ""
     message: str = ""
@@ -72,13 +72,13 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """`kind` is SAME, FAILED or EXCLUDED, or says how the replies differ."""
+    """The result of comparing two replies. `kind` is SAME, FAILED, EXCLUDED or a description of the difference."""
 
     kind: str
     expected: Reply
     actual: Reply
     reason: str = ""
-    """Why it is excluded."""
+    """The reason why the statement is excluded from the comparison."""
 
     @property
     def differs(self) -> bool:
@@ -153,7 +153,7 @@ class Session:
         return reply.rows
 
     def begin(self) -> tuple[str, str]:
-        """Begin a step that can be undone. Return the statements that keep it and that undo it."""
+        """Begin a transaction or savepoint. Return the statements that commit it and that roll it back."""
         if self.in_block:
             self.send("SAVEPOINT step")
             return "RELEASE step", "ROLLBACK TO step"
@@ -192,7 +192,7 @@ class Servers:
             session.client.connection.finish()
 
     def reset(self) -> None:
-        """Begin again with a new session of txndb and an empty schema on both sides."""
+        """Open a new txndb session, and recreate an empty schema on both servers."""
         self.txndb.client.connection.finish()
         self.txndb = Session(self._urls[1])
         self.postgres.send("ROLLBACK; RESET ALL")
@@ -240,7 +240,7 @@ class Servers:
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
 
     def _artifact(self, statement: Statement, expected: Reply, undo: str) -> str:
-        """Return why an error of PostgreSQL comes from how it is built rather than from the statement, or ""."""
+        """Return the reason if PostgreSQL's error is an artifact of its implementation, or else an empty string."""
         text = statement.written()[0]
         if expected.error == "2BP01" and re.match(r"ALTER TABLE .* ALTER COLUMN \S+ TYPE ", text):
             return "PostgreSQL drops an index to change the type of a column"

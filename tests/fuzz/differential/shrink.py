@@ -1,7 +1,7 @@
-"""Shrinks a script whose last statement fails, as long as that still fails.
+"""Shrinks a script while its last statement keeps failing.
 
-Earlier statements, columns and clauses are left out, and expressions, sources and queries give way to a part of their
-own kind or to a constant. None of these steps opens an answer that SQL determined before.
+It removes earlier statements, columns and clauses. It replaces expressions, FROM items and queries with a constant or
+with a subtree of the same kind. No step makes a deterministic result nondeterministic.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ TRIES_MAX: Final = 400
 
 
 def _simpler(node: Node) -> Iterator[Node]:
-    """Yield the tree with one branch cut, high branches first."""
+    """Yield copies of the tree with one subtree simplified, starting at the root."""
     if node.kind == CLAUSE:
         yield NOTHING
     elif node.kind and node.parts:
@@ -38,7 +38,7 @@ def _without_column(node: Node, name: str) -> Node:
 
 
 def _fewer_statements(script: Script, fails: Fails) -> Script:
-    """Leave out stretches before the last statement, long ones first."""
+    """Remove runs of statements before the last one, trying long runs first."""
     *earlier, last = script
     length = len(earlier)
     while length:
@@ -61,13 +61,14 @@ def _simplify(script: Script, i: int, fails: Fails) -> Script:
 
 
 def shrink(script: Script, fails: Fails, tries: int = TRIES_MAX) -> Script:
-    """Return the smallest failing script that was found within so many tries."""
+    """Return the smallest failing script that is found within `tries` attempts."""
     left = iter(range(tries))
 
     def still_fails(shorter: Script) -> bool:
         return next(left, None) is not None and fails(shorter)
 
-    if script[-1].reads_only:  # trying another query needs no replay, and a simpler one needs fewer tables
+    # Simplify the final query first: that needs no new setup, and a simpler query uses fewer tables.
+    if script[-1].reads_only:
         script = _simplify(script, len(script) - 1, still_fails)
     script = _fewer_statements(script, still_fails)
     for i in reversed(range(len(script))):

@@ -14,11 +14,11 @@ _NUMBER: Final = {"int": re.compile(r"-?\d+"), "numeric": re.compile(r"-?\d+\.\d
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A piece of a statement: its text, with `{}` for each of its parts.
+    """A fragment of a statement. `text` has `{}` for each of its parts.
 
-    One node can replace another of the same `kind`; an expression's kind is its family, and "" matches nothing. A
-    node with a `separator` is a list of its parts. `column` names the table column without which the node is not
-    needed.
+    Shrinking may replace a node with another of the same `kind`. An expression's kind is its type family, and an
+    empty kind matches nothing. A node with a `separator` is a list. If shrinking drops `column`, it drops the node
+    too.
     """
 
     kind: str
@@ -45,11 +45,11 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Constant(Node):
-    """A value. Its `text` is its type, or "" if the context is to decide the type."""
+    """A constant value. `text` is its type, or is empty if the type is inferred from the context."""
 
     value: str | None = None
     literal: bool = False
-    """Whether it stays a literal among bind parameters, as some constants of real statements do."""
+    """Whether the constant stays a literal when the others become bind parameters, as happens in real applications."""
 
     def write(self, params: list[str | None] | None) -> str:
         cast = f"::{self.text}" if self.text else ""
@@ -67,12 +67,12 @@ NOTHING: Final = Node("", "")
 
 
 def sql(text: str, *parts: Node) -> Node:
-    """Return a node that no other can replace."""
+    """Return a node that shrinking cannot replace."""
     return Node("", text, parts)
 
 
 def clause(text: str, *parts: Node, column: str = "") -> Node:
-    """Return a node that can be left out."""
+    """Return a node that shrinking may remove."""
     return Node(CLAUSE, text, parts, column=column)
 
 
@@ -83,7 +83,7 @@ def listed(parts: Iterable[Node], separator: str = ", ") -> Node:
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """A statement, how to send it, and how much of its answer SQL determines."""
+    """A statement, with flags for how to send it and how strictly to compare its results."""
 
     node: Node
     bind: bool = False
@@ -92,13 +92,13 @@ class Statement:
     ordered: bool = False
     """Whether the order of its rows is determined."""
     one_error: bool = False
-    """Whether it has only one way to fail. Otherwise any of several rows or constraints may be reported."""
+    """Whether only one error is possible. Otherwise the servers may report different rows or constraints."""
     defines: bool = False
-    """Whether it changes the schema. Of two mistakes in a definition either may be reported."""
+    """Whether the statement is DDL. If a definition has two mistakes, either may be reported."""
     lazy: bool = False
-    """Whether it assigns values that perhaps no row needs."""
+    """Whether the statement assigns values that need not be evaluated if no row matches."""
     steering: tuple[tuple[str, str], ...] = ()
-    """The settings with which txndb plans it."""
+    """The planner settings to apply in txndb."""
 
     def written(self) -> tuple[str, tuple[str | None, ...]]:
         """Return the SQL and its parameters."""

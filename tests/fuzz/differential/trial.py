@@ -1,4 +1,4 @@
-"""One seed: tables with rows, then queries, DML and schema changes in turn, until the servers differ."""
+"""Runs one seed: creates and fills tables, and then alternates queries, DML and DDL until the servers differ."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ EMPTY: Final = "without rows"
 
 @dataclass
 class Difference(Exception):
-    """A script to whose last statement the servers reply differently."""
+    """A script whose last statement gets different replies from the two servers."""
 
     script: Script
     verdict: Verdict
@@ -44,7 +44,7 @@ class Difference(Exception):
         return "\n".join([self.verdict.kind, *map(str, self.script), *replies])
 
     def shrunk(self, servers: Servers, tries: int = TRIES_MAX) -> Difference:
-        """Return the same kind of difference with a small script."""
+        """Return a minimized script that shows the same kind of difference."""
         verdict = self.verdict
         loaded: Script | None = None
 
@@ -56,25 +56,25 @@ class Difference(Exception):
                 servers.reset()
                 if any(servers.run(statement).differs for statement in earlier):
                     return False
-            found = servers.run(last)
-            loaded = earlier if last.reads_only and found.actual.error[:2] not in ("08", "XX") else None
-            if found.kind == self.verdict.kind:
-                verdict = found
-            return found.kind == self.verdict.kind
+            candidate = servers.run(last)
+            loaded = earlier if last.reads_only and candidate.actual.error[:2] not in ("08", "XX") else None
+            if candidate.kind == self.verdict.kind:
+                verdict = candidate
+            return candidate.kind == self.verdict.kind
 
-        # Earlier queries matter only if they have left a plan behind.
+        # Earlier queries can matter only through the plan cache.
         short = [*(statement for statement in self.script[:-1] if not statement.reads_only), self.script[-1]]
         script = shrink(short if fails(short) else self.script, fails, tries)
         return Difference(script, verdict)
 
 
 def on_columns(query: Statement) -> Statement:
-    """Run all of a query on columnar copies that can run there."""
+    """Return the query with a setting that makes it use the columnar engine wherever possible."""
     return replace(query, steering=(("txndb.columnar", "on"),))
 
 
 class Trial:
-    """Draws the statements of a seed and runs them. `counts` counts the verdicts, and the reasons of exclusions."""
+    """Generates and runs the statements of one seed. `counts` tallies the verdicts and the reasons for exclusions."""
 
     def __init__(self, servers: Servers, seed: int, counts: Counter[str]) -> None:
         self.servers = servers
@@ -101,7 +101,7 @@ class Trial:
             self._changes()
 
     def _steered(self, statement: Statement) -> Statement:
-        """Give the planner false statistics, and take some or all of its rules and methods away."""
+        """Return the statement with settings that falsify statistics and disable random planner rules and methods."""
         rng = self._steering
         share = rng.choice((0, 0, 0.2, 0.5, 1))
         settings = [
@@ -168,7 +168,7 @@ class Trial:
             self._check(replace(again, bind=self.rng.random() < 0.5))
 
     def _changes(self) -> None:
-        """Change rows and definitions, in a transaction block or each by itself, and compare all tables."""
+        """Run random DML and DDL, in a transaction block or in autocommit, and then compare all tables."""
         block = self.rng.random() < 0.4
         if block:
             self._check(Statement(sql(self.rng.choice(("BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED")))))

@@ -1,7 +1,7 @@
-"""The types that are drawn, and their values.
+"""The types and values that the generator uses.
 
-A *family* is a set of types of which one can stand for another in an expression. Its first values are drawn most
-often, so that joins and foreign keys find partners, and are equal values in different spellings where it has such.
+A *family* is a set of types that are interchangeable in an expression. Its first values are chosen most often, so
+that joins and foreign keys find matches. They include equal values that print differently, such as 1.0 and 1.00.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ USER_TYPES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    """The first of `types` is the type of constants.
+    """A set of interchangeable types. Constants have the first of `types`.
 
-    `canonical` maps equal values to one spelling. It is applied wherever SQL leaves open which of several equal values
-    is shown: after DISTINCT, GROUP BY, set operations, min and max, and among the ties of ORDER BY.
+    `canonical` is SQL that makes equal values print identically. It is applied wherever any of several equal values
+    may be returned: after DISTINCT, GROUP BY, set operations, min and max, and among the ties of ORDER BY.
     """
 
     types: tuple[str, ...]
     values: tuple[str, ...]
     canonical: str = "{}"
     ordered: bool = True
-    """Whether the two servers are to agree on an order of the values."""
+    """Whether both servers must sort the values in the same order."""
     min_max: bool = False
     element: str = ""
     """The family of an array's elements."""
@@ -149,7 +149,7 @@ COMPARABLE: Final = (
     ("date", "timestamp", "timestamptz"),
 )
 COMMON: Final = ("int", "int", "num", "float", "text", "char", "citext", "jsonb", "timestamptz", "interval")
-"""Families that are drawn more often than the others."""
+"""The families that are chosen more often than the others."""
 TIME_ZONES: Final = ("UTC", "UTC", "America/New_York", "Asia/Kolkata")
 
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 
-def on_a_loop(test: Callable[..., Any]) -> Callable[..., None]:
+def async_test(test: Callable[..., Any]) -> Callable[..., None]:
     @functools.wraps(test)
     def run(**fixtures: Any) -> None:
         asyncio.run(test(**fixtures))

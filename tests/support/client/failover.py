@@ -1,4 +1,4 @@
-"""Helpers that make a client lose its server."""
+"""Helpers for killing a test server while a client is connected to it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def kill(server: Serving) -> None:
 
 
 @contextmanager
-def lost_when_it_hangs(server: Serving) -> Iterator[None]:
+def kill_when_hanging(server: Serving) -> Iterator[None]:
     """Shut the server down as soon as a statement of its first session hangs."""
 
     def lose() -> None:

@@ -1,4 +1,4 @@
-"""What garbage must leave as it was: a table with rows and an index, and the catalog of its database."""
+"""Baseline data that fuzzing must not change: a table with rows and an index, and its database's catalog."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from typing import Any, Final
 
 from tests.support.cluster.lease_world import LeaseWorld
 
-MAKE: Final = (
+BASELINE_SETUP: Final = (
     "CREATE TABLE kept (a INT PRIMARY KEY, b TEXT)",
     "CREATE INDEX kept_b ON kept (b)",
     "INSERT INTO kept SELECT g, 'x' || g FROM generate_series(1, 10) g",
 )
-LOOKS: Final = (
+BASELINE_QUERIES: Final = (
     "SELECT a, b FROM kept ORDER BY a",
     "SELECT b, a FROM kept WHERE b > '' ORDER BY b",
     "SELECT c.relname, a.attname, a.atttypid FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid"
@@ -21,6 +21,6 @@ LOOKS: Final = (
 )
 
 
-def kept(world: LeaseWorld) -> list[list[tuple[Any, ...]]]:
-    """What every node of a simulated cluster answers to `LOOKS`."""
-    return [world.at(number, sql) for number in (1, 2, 3) for sql in LOOKS]
+def read_baseline(world: LeaseWorld) -> list[list[tuple[Any, ...]]]:
+    """Return the results of `BASELINE_QUERIES` on every node of a simulated cluster."""
+    return [world.at(number, sql) for number in (1, 2, 3) for sql in BASELINE_QUERIES]

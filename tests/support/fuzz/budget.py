@@ -1,6 +1,7 @@
-"""How hard to fuzz: few examples in the suite, as many as wanted with TXNDB_FUZZ_EXAMPLES (`make fuzz EXAMPLES=N`).
+"""Sets the number of examples that each fuzz test runs.
 
-`make fuzz` runs the tests with the mark `fuzz`."""
+The regular suite runs only a few. `make fuzz EXAMPLES=N` sets TXNDB_FUZZ_EXAMPLES, and runs the tests marked `fuzz`.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +13,15 @@ EXAMPLES = int(os.environ.get("TXNDB_FUZZ_EXAMPLES", "0"))
 
 
 def seeds(few: int) -> range:
-    """Seeds of one test: the first `few` in the suite."""
+    """Return the seeds for a test: the first `few`, unless TXNDB_FUZZ_EXAMPLES overrides the number."""
     return range(EXAMPLES or few)
 
 
 def budget(examples: int, *, by_seed: bool = False) -> settings:
-    """Settings of one test; `examples` is what the suite can afford. `by_seed`: its input is a seed, of which a smaller
-    one is no simpler: looking for it would take minutes."""
+    """Return the Hypothesis settings for a test that runs `examples` examples in the regular suite.
+
+    Set `by_seed` if the input is a random seed. It disables shrinking, which would take minutes and simplify nothing.
+    """
     return settings(
         phases=[phase for phase in Phase if not (by_seed and phase in (Phase.shrink, Phase.explain))],
         max_examples=EXAMPLES or examples,

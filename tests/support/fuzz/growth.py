@@ -51,7 +51,7 @@ def is_superlinear(function: Callable[[str], object], family: Pumped, repeats: i
     gc.disable()  # The time of a collection depends on what other tests have left in memory.
     previous = signal.signal(signal.SIGVTALRM, _interrupt)
     try:
-        for count in range(repeats, repeats + 3):  # The texts differ, so that no cache answers.
+        for count in range(repeats, repeats + 3):  # Vary the text to avoid cache hits.
             short_s = _seconds(function, family.text(count))
             if short_s < NEGLIGIBLE_S:
                 return False

@@ -54,7 +54,7 @@ def all_uses(example_locals: dict[str, Any]) -> Iterator[Use]:
 
 
 def _calls(source: str) -> Iterator[tuple[str, str, ast.Call]]:
-    """Yield each call of `re`, after the name of its top-level statement and the name that it is assigned to."""
+    """Yield (name of the top-level definition, assigned name, call) for each call into `re` or `regex`."""
     lines = source.split("\n")
     for statement in ast.parse(source).body:
         if not any(map(_CALL.search, lines[statement.lineno - 1 : statement.end_lineno])):
@@ -113,7 +113,7 @@ def _examples(sequence: Any) -> list[str]:
 
 
 def _loops(sequence: Any, prefix: str) -> Iterator[tuple[str, str]]:
-    """Yield a text that leads to each loop, with each text that could repeat there."""
+    """Yield (prefix, body) for each repetition in a pattern: text that reaches it, and text that it can repeat."""
     for at, node in enumerate(sequence):
         kind = node[0].name
         if kind in _REPEATS and node[1][1] > 100:

@@ -10,7 +10,7 @@ from txndb.server.embedded import Embedded
 
 
 class Raw:
-    """A client that says exactly what a test tells it."""
+    """A connection to an embedded node that sends raw protocol messages."""
 
     def __init__(self, embedded: Embedded) -> None:
         self.sock = embedded.connect()
@@ -19,30 +19,30 @@ class Raw:
         self.put(frontend.startup({"user": "root", "database": "defaultdb"}))
 
     def put(self, *data: bytes) -> list[Any]:
-        """Send, and read up to ReadyForQuery."""
+        """Send messages, and return the replies up to ReadyForQuery."""
         self.sock.sendall(b"".join(data))
-        got: list[Any] = []
-        while not any(isinstance(message, ReadyForQuery) for message in got):
+        replies: list[Any] = []
+        while not any(isinstance(message, ReadyForQuery) for message in replies):
             more = self.sock.recv(1 << 20)
             assert more, "the server hung up"
-            got += self.parser.feed(more)
-        return got
+            replies += self.parser.feed(more)
+        return replies
 
-    def hear(self, kind: type, *data: bytes) -> list[Any]:
-        """Send, and read up to a message of this kind."""
+    def send_and_wait_for(self, kind: type, *data: bytes) -> list[Any]:
+        """Send messages, and return the replies up to one of type `kind`."""
         self.sock.sendall(b"".join(data))
-        got: list[Any] = []
-        while not any(isinstance(message, kind) for message in got):
-            got += self.parser.feed(self.sock.recv(1 << 20))
-        return got
+        replies: list[Any] = []
+        while not any(isinstance(message, kind) for message in replies):
+            replies += self.parser.feed(self.sock.recv(1 << 20))
+        return replies
 
     def query(self, sql: str) -> list[Any]:
-        """A Query; its rows."""
+        """Run a simple query, and return its rows."""
         return values(self.put(frontend.query(sql)))
 
 
 def batch(*texts: str) -> bytes:
-    """Parse, Bind and Execute of each."""
+    """Return the Parse, Bind and Execute messages for each statement, without a Sync."""
     return b"".join(
         frontend.parse("", sql) + frontend.bind("", "", []) + frontend.execute("", 0) for sql in texts
     )

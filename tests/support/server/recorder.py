@@ -1,4 +1,4 @@
-"""A `Receiver` that keeps what it is given, and waits for it without sleeping."""
+"""A `Receiver` that records everything it receives, and lets tests wait for it without polling."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ WAIT_S = 10.0
 
 
 class Recorder:
-    """Records frames and peer changes; answers calls by their method's name."""
+    """Records frames, snapshots and peer changes, and serves the test RPCs echo, retry, wait and hang."""
 
     def __init__(self) -> None:
         self.frames: list[tuple[NodeId, bytes]] = []
@@ -65,7 +65,7 @@ class Recorder:
         return b"%d" % len(received)
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Return once `condition` holds, looking again after each thing received."""
+        """Wait until `condition` holds, checking it again after each event."""
         async with asyncio.timeout(WAIT_S):
             while not condition():
                 self._changed.clear()
