@@ -26,7 +26,7 @@ def test_dead_peer_is_detected_but_a_slow_peer_stays_connected() -> None:
     alone = ["unshare", "--map-root-user", "--net"]
     if not shutil.which("unshare") or subprocess.run([*alone, "ip", "link"], capture_output=True).returncode:
         pytest.skip("network namespaces are not available")
-    command = [*alone, sys.executable, "-m", "tests.client.vanishing"]
+    command = [*alone, sys.executable, "-m", "tests.client.network_outage"]
     printed = subprocess.check_output(command, cwd=Path(__file__).parents[2], timeout=120)
     assert set(json.loads(printed)) == {"held up", "asking", "awaiting", "node"}
 
