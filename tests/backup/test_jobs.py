@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tests.support.backup.jobs import KEY, files, outcome, until
-from tests.support.cluster.disk_space import leave
+from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds
 from txndb.encoding.keys import TABLES, prefix_end
 from txndb.errors import TxndbError
@@ -331,7 +331,7 @@ def test_a_full_disk_does_not_prevent_a_backup(is_full_at_start):
         _, task, _ = run_partway(world, sql, 0.1)
         world.pause(2)
     for number in (1, 2, 3):
-        leave(world, number, LOG_ROOM_BYTES_MIN - 1)
+        set_free_space(world, number, LOG_ROOM_BYTES_MIN - 1)
     world.wait(1.2)
     world.resume(2)
     if is_full_at_start:

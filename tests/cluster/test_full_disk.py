@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster.disk_space import leave
+from tests.support.cluster.disk_space import set_free_space
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.errors import DiskFullError
 from txndb.ids import Timestamp
@@ -27,7 +27,7 @@ def cluster_with_table() -> LeaseWorld:
 def test_leader_with_a_full_disk_transfers_its_leases_and_writes_continue() -> None:
     world = cluster_with_table()
     full = leader(world)
-    leave(world, full, LOG_ROOM_BYTES_MIN - 1)
+    set_free_space(world, full, LOG_ROOM_BYTES_MIN - 1)
     world.wait(5)
     assert leader(world) != full and not world.node(full).metrics()["txndb_disk_has_room"]
     for number in (1, 2, 3):
@@ -43,7 +43,7 @@ def test_writes_fail_but_reads_continue_when_a_majority_of_disks_are_full() -> N
     leads = leader(world)
     for number in (1, 2, 3):
         if number != leads:
-            leave(world, number, LOG_ROOM_BYTES_MIN - 1)
+            set_free_space(world, number, LOG_ROOM_BYTES_MIN - 1)
     world.wait(5)
     with pytest.raises(DiskFullError):
         world.at(leads, "INSERT INTO t VALUES (1, 'x')")
@@ -57,7 +57,7 @@ def test_writes_fail_but_reads_continue_when_a_majority_of_disks_are_full() -> N
 def test_full_follower_reserves_enough_space_to_restart_and_catch_up() -> None:
     world = cluster_with_table()
     full = next(number for number in (1, 2, 3) if number != leader(world))
-    leave(world, full, LOG_ROOM_BYTES_MIN // 2 - 1)
+    set_free_space(world, full, LOG_ROOM_BYTES_MIN // 2 - 1)
     world.wait(2)
     free = world.hosts[full - 1].disk.free_bytes()
     for k in range(5):
@@ -112,7 +112,7 @@ def test_full_follower_accepts_a_limited_amount_of_statistics_writes(monkeypatch
     leads = leader(world)
     full = next(number for number in (1, 2, 3) if number != leads)
     world.wait(3)
-    leave(world, full, LOG_ROOM_BYTES_MIN // 2 - 1)
+    set_free_space(world, full, LOG_ROOM_BYTES_MIN // 2 - 1)
     world.wait(2)
     (slot,) = world.node(full).store.slots.values()
     before = slot.log.log_bytes()

@@ -26,7 +26,7 @@ def test_range_ids_are_not_reused_after_their_counter_is_lost(merged):
     delete_id_counter(world, NEXT_RANGE_KEY)
     world.sql("ALTER TABLE t SPLIT AT VALUES (25)")
     assert world.ranges()[1].range_id == 3
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_node_ids_are_not_reused_after_their_counter_is_lost():

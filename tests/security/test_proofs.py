@@ -54,11 +54,12 @@ def test_client_requiring_channel_binding_refuses_other_authentication_methods(c
 
 def test_parallel_connections_do_not_bypass_the_login_throttle():
     async def scenario():
-        brake = LoginThrottle()
+        throttle = LoginThrottle()
         tries = [("a", "ann", False)] * 5 + [("a", "ann", True), ("a", "bob", True), ("b", "ann", True)]
         tries += [("c", str(number), False) for number in range(21)]
         tasks = [
-            asyncio.create_task(brake.wait_for_turn(host, user, correct=right)) for host, user, right in tries
+            asyncio.create_task(throttle.wait_for_turn(host, user, correct=right))
+            for host, user, right in tries
         ]
         await asyncio.sleep(0)
         return [number for number, task in enumerate(tasks) if not task.done()]

@@ -39,18 +39,18 @@ def run(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
 
     def run_file(script: str | bytes) -> tuple[str, str]:
         Path("a.sql").write_bytes(script.encode() if isinstance(script, str) else script)
-        shown, messages = list[str](), list[str]()
-        runner = Runner(database.clone(), Display("csv", shown.append), messages.append, dispatch)
+        output, messages = list[str](), list[str]()
+        runner = Runner(database.clone(), Display("csv", output.append), messages.append, dispatch)
         with suppress(Failed, Quit):
             runner.run_file("a.sql")
         runner.conn.close()
-        return "".join(shown), "".join(messages)
+        return "".join(output), "".join(messages)
 
     return run_file
 
 
 @pytest.mark.parametrize(
-    ("script", "shown"),
+    ("script", "output"),
     [
         ("\ufeffSELECT length('a\r\nb') n;\r\n\\echo x\r\n", "n\n4\nx\n"),
         ("-- a\rSELECT -- b;\r1 n;\r\\echo x\rSELECT length('a\rb') n", "n\n1\nx\nn\n3\n"),
@@ -68,8 +68,8 @@ def run(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
         ("\\di peo*", "Schema,Name,Type,Owner,Table\npublic,people_pkey,index,root,people\n"),
     ],
 )
-def test_script_prints_the_expected_output(run: Run, script: str, shown: str) -> None:
-    assert run(script)[0] == shown
+def test_script_prints_the_expected_output(run: Run, script: str, output: str) -> None:
+    assert run(script)[0] == output
 
 
 @pytest.mark.parametrize(
@@ -93,27 +93,27 @@ def test_script_error_reports_its_file_and_line(run: Run, script: str | bytes, e
 
 
 def test_describe_commands_and_help_print_their_sections(run: Run) -> None:
-    shown, _ = run('\\dn\n\\du\n\\pset format aligned\n\\d+ people\n\\d "Pets"\n\\d+ names\nhelp')
+    output, _ = run('\\dn\n\\du\n\\pset format aligned\n\\d+ people\n\\d "Pets"\n\\d+ names\nhelp')
     wanted = ("public,", "Superuser", "in full", "Referenced by", "Foreign-key", "View definition", "\\watch")
-    assert [text for text in wanted if text not in shown] == []
+    assert [text for text in wanted if text not in output] == []
 
 
 def test_privileges_and_policies_are_listed(run: Run) -> None:
-    shown, _ = run(
+    output, _ = run(
         "BEGIN; CREATE ROLE staff; CREATE USER ann IN ROLE staff; CREATE TABLE g (k int);"
         "GRANT SELECT, UPDATE (k) ON g TO ann; CREATE POLICY p ON g FOR SELECT USING (k > 0);\n"
         "\\du ann\n\\z g\n\\pset format aligned\n\\d g\nROLLBACK;"
     )
     wanted = ("{staff}", "ann=r/root", "k: ann=w/root", "Policies:\n    p FOR SELECT TO public USING (k > 0)")
-    assert [text for text in wanted if text not in shown] == []
+    assert [text for text in wanted if text not in output] == []
 
 
 def test_copy_and_output_commands_use_local_files(run: Run) -> None:
-    shown, messages = run(
+    output, messages = run(
         "CREATE TEMP TABLE t (a TEXT);\n\\copy (SELECT 'to' FROM (VALUES (1)) v) TO 'a b.csv' csv header\n"
         "\\copy t FROM 'a b.csv' (FORMAT csv, HEADER)\n\\o out\nTABLE t;\n\\o\n\\copy no TO out"
     )
-    assert (shown, Path("out").read_text(), messages[:8]) == ("", "a\nto\n", "a.sql:7:")
+    assert (output, Path("out").read_text(), messages[:8]) == ("", "a\nto\n", "a.sql:7:")
 
 
 def test_edit_command_opens_the_last_statement_and_runs_the_result(
@@ -132,8 +132,8 @@ def test_shell_restores_a_pg_dump_script(run: Run, postgres_url: str) -> None:
             [POSTGRES_BIN / "pg_dump", "--create", f"{postgres_url}?dbname=a%20zoo"]
         )
         admin.execute('DROP DATABASE "a zoo"')
-    shown, messages = run(dump + b"SELECT current_database(), max(name) FROM public.names;")
-    assert shown.endswith("a zoo,a;\\q\n"), messages
+    output, messages = run(dump + b"SELECT current_database(), max(name) FROM public.names;")
+    assert output.endswith("a zoo,a;\\q\n"), messages
 
 
 @pytest.mark.parametrize(

@@ -20,13 +20,13 @@ def test_rebalancing_evens_out_replicas_and_then_stops():
     world.wait(15)
     assert (world.ranges(), [node.store.elections_won for node in world.running()]) == before
     assert set(world.leases()) <= {1, 2, 3}
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_ranges_survive_the_loss_of_a_site():
     world = PlaceWorld(5, 2, localities=("site=a", "site=a", "site=a", "site=b", "site=c"))
     world.until(lambda: all(nodes[1:] == [4, 5] for nodes in world.holders()))
-    world.must_be_sound()
+    world.assert_consistent()
     for host in world.hosts[:3]:
         host.kill()
     assert world.at(4, "UPDATE t SET v = '' WHERE k IN (1, 99) RETURNING k") == [(1,), (99,)]
@@ -42,7 +42,7 @@ def test_busy_range_splits_at_its_load_median_and_merges_when_idle(monkeypatch):
     )
     assert 72 < int(world.sql("SHOW RANGES FROM TABLE t")[1][1].rpartition("/")[2]) < 88
     world.until(lambda: len(world.ranges()) == 1)
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ def test_transaction_keeps_its_locks_when_the_leaseholder_is_decommissioned():
     world.until(lambda: members(world) == [[2, 3, 4]] * 3)
     assert world.sql("COMMIT", "SELECT count(*) FROM t WHERE v = 'kept'") == [(2,)]
     assert world.refusal("ALTER NODE 1 RECOMMISSION") == ("55000", "node 1 is decommissioned")
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_decommission_respects_num_replicas_and_can_be_undone():
@@ -49,7 +49,7 @@ def test_node_decommissioned_while_unreachable_stops_when_it_returns(absence):
     world.restart(2)
     world.hosts[2].start() if absence == "down" else world.rejoin(3)
     world.until(lambda: not world.hosts[2].alive)
-    assert world.told("n3 this node is decommissioned") and members(world) == [[1, 2, 4]] * 3
+    assert world.log_lines_with("n3 this node is decommissioned") and members(world) == [[1, 2, 4]] * 3
 
 
 def test_T1_the_clock_bound_is_raised_without_a_decommissioned_node():

@@ -27,7 +27,7 @@ def test_ranges_have_one_replica_per_machine_as_machines_are_added(monkeypatch):
     assert world.refusal("ALTER NODE 3 DECOMMISSION")[0] == "55000"
     world.sql("ALTER NODE 2 DECOMMISSION")
     world.until(lambda: world.holders() == [[1, 3, 4]] * 4 and len(world.running()) == 3)
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_allocator_prefers_a_new_machine_over_balance_between_regions():

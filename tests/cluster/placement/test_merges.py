@@ -32,7 +32,7 @@ def test_ranges_on_different_nodes_merge_except_at_manual_split_points():
     world.sql("ALTER TABLE t UNSPLIT ALL", "ALTER TABLE t SPLIT AT VALUES (50)")
     world.until(lambda: len(world.ranges()) == 2)
     world.wait(3)
-    world.must_be_sound()
+    world.assert_consistent()
     assert [row[1] for row in world.sql("SHOW RANGES FROM TABLE t")] == [None, "/t/t_pkey/50"]
     engine = world.node(world.holders()[0][0]).engine
     assert len(mvcc.scan(engine, META, META_END, TIMESTAMP_MAX, limit=9, bytes_max=9999).rows) == 2
@@ -48,7 +48,7 @@ def test_G14_range_frozen_for_a_merge_serves_again_after_its_leader_dies(monkeyp
     assert len(world.node(2).store.descriptors()) == 2
     world.rejoin(1)
     world.restart(1)
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["merged", "split again"])
@@ -63,7 +63,7 @@ def test_G14_node_that_missed_a_merge_catches_up(monkeypatch, raft, again):
     assert not world.ranges()[0].precedes(frozen)  # Otherwise the stale replica would be unfrozen.
     world.wait(4)
     world.rejoin(3)
-    world.must_be_sound()
+    world.assert_consistent()
     assert 2 not in world.node(3).store.slots
 
 
@@ -78,7 +78,7 @@ def test_P3_merge_completes_after_all_nodes_lose_power(monkeypatch, after_us):
         host.power_off()
         host.start()
     world.until(lambda: len(world.running()) == 3 and len(world.ranges()) == 1)
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_K1_merge_waits_until_locks_are_released():
@@ -101,7 +101,7 @@ def test_R1_delayed_duplicate_split_request_does_not_revive_a_merged_range():
     world.finish(world.hosts[0].incarnation.spawn(late))
     world.wait(0.5)
     assert sorted(world.node(1).store.slots) == [one.range_id for one in world.ranges()]
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 @pytest.mark.parametrize("restart", [False, True], ids=["running", "restarted"])
@@ -117,7 +117,7 @@ def test_G5_replica_that_was_uninitialized_during_a_merge_is_cleaned_up(monkeypa
     world.rejoin(3)
     if restart:
         world.restart(3)
-    world.must_be_sound()
+    world.assert_consistent()
     world.until(lambda: list(world.node(3).store.slots) == [1], 6)
 
 
@@ -143,4 +143,4 @@ def test_G14_merge_into_range_1_is_not_blocked_by_its_own_meta_index_write():
     world.wait(3)
     world.sql("COMMIT")
     world.until(lambda: len(world.ranges()) == 1)
-    world.must_be_sound()
+    world.assert_consistent()

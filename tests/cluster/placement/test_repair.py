@@ -14,7 +14,7 @@ def test_G10_a_dead_node_is_replaced_and_cleans_up_when_it_comes_back():
     assert world.holders() == [[1, 2, 3]] * 3
     world.until(lambda: world.holders() == [[1, 2, 4]] * 3, 4)
     world.restart(3)
-    world.must_be_sound()
+    world.assert_consistent()
     world.wait(0.5)
     assert not world.node(3).store.slots and len(world.node(3).store.log.tombstones()) == 3
     assert not list(world.node(3).engine.iterate(*data_span(KEY_MIN, KEY_MAX)))
@@ -28,7 +28,7 @@ def test_G10_unresponsive_leader_of_a_quiesced_range_is_replaced():
         lambda: [sorted(one.sure_nodes()) for one in world.node(2).store.descriptors()] == [[2, 3, 4]] * 2
     )
     world.resume(1)
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_G10_G5_one_broken_link_does_not_cause_replica_removal():
@@ -73,7 +73,7 @@ def test_ranges_quiesce_while_a_node_is_down_and_it_catches_up_on_restart():
     world.sql("UPDATE t SET v = 'new'")
     world.until(lambda: all(world.node(2).store.slots[one].replica.raft.quiesced for one in (2, 3, 4)))
     world.restart(3)
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_quiesced_ranges_are_repaired_despite_infrequent_scans(monkeypatch):
@@ -84,7 +84,7 @@ def test_quiesced_ranges_are_repaired_despite_infrequent_scans(monkeypatch):
     world.pause(1)
     world.until(lambda: len(world.node(4).store.descriptors()) == 6)
     world.resume(1)
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_adding_a_replica_that_fills_the_targets_disk_is_retried_with_backoff(monkeypatch):

@@ -37,7 +37,7 @@ def test_replicas_and_leases_follow_the_tables_zone_configuration():
         (None, 3, "[]", "[]"),
         ("t", 3, '{"+region=eu": 2, "+region=us,+zone=b": 1}', "[[+zone=c], [+region=us]]"),
     ]
-    world.must_be_sound()
+    world.assert_consistent()
     world.sql("TRUNCATE t", "VACUUM")
     assert world.node(1).policy.tables
     world.sql("DROP TABLE t")
@@ -51,7 +51,7 @@ def test_range_with_one_replica_moves_to_satisfy_constraints():
         world.until(lambda node=node: placed(world) == [(node, [node])])
     world.sql("ALTER RANGE default CONFIGURE ZONE DISCARD")
     world.until(lambda: world.holders() == [[1, 2, 3]])
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_cluster_settings_reach_a_node_that_was_down_and_survive_restarts():

@@ -17,9 +17,9 @@ def lose_a_row(world, number):
 def test_diverged_replica_is_quarantined_and_rebuilt(number):
     world = PlaceWorld(consistency_check_interval=1_000_000)
     world.until(lambda: world.node(1).metrics()["txndb_consistency_checks_total"])
-    assert not world.told("differ")
+    assert not world.log_lines_with("differ")
     lose_a_row(world, number)
-    world.must_be_sound()
+    world.assert_consistent()
     quarantined = {node.node: node.metrics()["txndb_replicas_quarantined_total"] for node in world.running()}
     assert quarantined == {1: 0, 2: 0, 3: 0, number: 1}
 
@@ -28,6 +28,6 @@ def test_no_replica_is_quarantined_if_no_quorum_agrees():
     world = PlaceWorld(consistency_check_interval=1_000_000)
     for number in (1, 2):
         lose_a_row(world, number)
-    world.until(lambda: world.told("no quorum agrees"))
+    world.until(lambda: world.log_lines_with("no quorum agrees"))
     world.wait(1)
-    assert not world.told("quarantined")
+    assert not world.log_lines_with("quarantined")

@@ -56,7 +56,7 @@ def test_interrupted_snapshot_resumes_and_does_not_block_commits():
     world.isolate(4)
     world.wait(1)
     world.rejoin(4)
-    world.must_be_sound()
+    world.assert_consistent()
     sender = world.node(1).placement.sender
     assert world.holders() == [[1, 2, 3, 4]]
     assert sender.resumed_count == 1 and sender.sent_bytes < 1.2 * incoming.size_bytes
@@ -69,7 +69,7 @@ def test_snapshot_restarts_after_the_sender_or_receiver_crashes(number):
     world.hosts[number - 1].power_off()
     world.restart(number)
     world.until(lambda: world.holders() == [[1, 2, 3, 4]])
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_partial_snapshot_is_deleted_when_the_replica_change_is_cancelled():
@@ -88,7 +88,7 @@ def test_voter_restarted_during_a_snapshot_can_still_vote():
     wait_for_partial_snapshot(world, 3)
     world.hosts[0].kill()
     world.restart(3)
-    world.must_be_sound()
+    world.assert_consistent()
 
 
 def test_writes_are_throttled_so_that_a_snapshot_need_not_be_resent(monkeypatch):
@@ -139,6 +139,6 @@ def test_replica_that_is_catching_up_applies_entries_in_bounded_batches():
 
     store._pump = counting
     world.rejoin(3)
-    world.must_be_sound()
+    world.assert_consistent()
     assert counts[-1] - counts[0] >= 400
     assert max(later - earlier for earlier, later in pairwise(counts)) <= 128

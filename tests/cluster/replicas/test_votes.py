@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, HandIo, StoreWorld, descriptor, split
+from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, ManualIo, StoreWorld, descriptor, split
 from tests.support.fuzz.budget import seeds
 from txndb.ids import RangeId
 from txndb.limits import ELECTION_MAX_US
@@ -54,7 +54,7 @@ class Storm:
     def engine(self) -> None:
         self._finish(self.world.engine_calls)
 
-    def _finish(self, io: HandIo) -> None:
+    def _finish(self, io: ManualIo) -> None:
         if io.waiting:
             io.finish()
 

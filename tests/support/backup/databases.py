@@ -7,6 +7,7 @@ import txndb
 
 @pytest.fixture
 def one():
+    """Yield a connection to a new in-memory database. The fixture `other` gives a second, separate database."""
     with txndb.connect(":memory:", autocommit=True) as conn:
         yield conn
 
@@ -19,6 +20,7 @@ def rows(conn, sql):
 
 
 def code(conn, sql):
+    """Run a statement that is expected to fail, and return its SQLSTATE."""
     with pytest.raises(txndb.Error) as raised:
         conn.execute(sql)
     return raised.value.sqlstate

@@ -18,6 +18,7 @@ def follower(world: LeaseWorld) -> int:
 
 
 def applied(world: LeaseWorld, number: int) -> int:
+    """Return a node's applied index of range 1, or 0 if its replica is uninitialized."""
     state = world.node(number).store.slots[RangeId(1)].replica.state
     return state.applied_index if state is not None else 0
 

@@ -62,11 +62,11 @@ class PlaceWorld(LeaseWorld):
     def leases(self):
         return [len(list(node.store.leaders())) for node in self.running()]
 
-    def told(self, text):
+    def log_lines_with(self, text):
         """Return the trace lines that contain the text."""
         return [line for line in self.network.trace.story if text in line]
 
-    def must_be_sound(self):
+    def assert_consistent(self):
         """Wait until no work is pending and all replicas are in place and equal. Then assert that no row is lost."""
 
         def is_calm():

@@ -73,7 +73,7 @@ def split(cut: bytes, right_id: int, generation: int = 1) -> SplitCommand:
     return SplitCommand(TERM, generation, cut, RangeId(right_id), (FIRST, ME, THIRD))
 
 
-class HandIo:
+class ManualIo:
     """An `IoExecutor` that queues its calls until the test runs them with `finish`."""
 
     def __init__(self, loop: VirtualLoop) -> None:
@@ -94,7 +94,7 @@ class HandIo:
             future.set_result(call())
 
 
-class HandTime:
+class LoopTime:
     """A `TimeSource` that shows the loop's time."""
 
     def __init__(self, loop: VirtualLoop) -> None:
@@ -120,7 +120,7 @@ class MidpointRandom:
         return stop // 2
 
 
-class RoomDisk(MemoryDisk):
+class AdjustableDisk(MemoryDisk):
     """An in-memory disk whose free space is set by the test."""
 
     def __init__(self) -> None:
@@ -160,9 +160,9 @@ class StoreWorld:
     def __init__(self, *ranges: RangeDescriptor, options: RaftOptions = RaftOptions()) -> None:
         self.options = options
         self.loop = VirtualLoop()
-        self.time: TimeSource = HandTime(self.loop)
+        self.time: TimeSource = LoopTime(self.loop)
         self.rand: Rand = MidpointRandom()
-        self.log_calls, self.engine_calls = HandIo(self.loop), HandIo(self.loop)
+        self.log_calls, self.engine_calls = ManualIo(self.loop), ManualIo(self.loop)
         self.log_io: IoExecutor = self.log_calls
         self.engine_io: IoExecutor = self.engine_calls
         self.story: list[str] = []
@@ -181,7 +181,7 @@ class StoreWorld:
         self.engine.write(bootstrap)
         self.page_cache_bytes = PAGE_CACHE_BYTES_MIN
         self.is_volatile = False
-        self.room = RoomDisk()
+        self.room = AdjustableDisk()
         self.log_disk: Disk = self.room
         self.collected: Callable[[Replica, Effect], None] = lambda replica, effect: None
         """Called when a garbage collection command has been applied."""
@@ -250,7 +250,7 @@ class StoreWorld:
             (self.log_calls if self.log_calls.waiting else self.engine_calls).finish()
             self.turn()
 
-    def until_waiting(self, io: HandIo) -> None:
+    def until_waiting(self, io: ManualIo) -> None:
         """Finish the other executor's calls until `io` has a queued call."""
         other = self.log_calls if io is self.engine_calls else self.engine_calls
         self.turn()
