@@ -185,7 +185,7 @@ def test_a_statement_of_too_many_words_is_refused(monkeypatch: pytest.MonkeyPatc
         for error in (await error_of(session, sql), await error_of(session, f"SELECT 1; {sql}")):
             assert error.code == "54000"
             assert error.hint == "Use COPY, or several statements."
-        with pytest.raises(Exception, match="has more than 20000 tokens"):
+        with pytest.raises(Exception, match=f"has more than {limits.STATEMENT_TOKENS_MAX} tokens"):
             await session.prepare("", sql)
 
     run_async(run())
@@ -331,7 +331,7 @@ def test_others_run_while_a_long_filter_is_evaluated() -> None:
 def test_a_text_with_far_too_many_tokens_is_refused_before_it_is_scanned() -> None:
     terms = limits.STATEMENT_TOKENS_MAX // 4
     check_length("1e+5 = 'a''b' OR " * (terms - 1))
-    with pytest.raises(TxndbError, match="has more than 20000 tokens"):
+    with pytest.raises(TxndbError, match=f"has more than {limits.STATEMENT_TOKENS_MAX} tokens"):
         check_length("1e+5 = 'a''b' OR " * terms)
 
 
