@@ -124,7 +124,7 @@ def test_multi_statement_query_keeps_arrow_results_separate_even_after_an_error(
     assert results == [[1, 2], [], [19, 20]]
 
 
-def test_execute_copy_and_pg_stat_statements_see_all_rows_of_a_columnar_query(conn: Connection) -> None:
+def test_columnar_result_is_complete_in_prepared_statements_copy_and_statistics(conn: Connection) -> None:
     query = "SELECT s, t FROM handed ORDER BY k"
     on_rows, _ = run_on_both_engines(conn, query)
     conn.execute("CREATE EXTENSION pg_stat_statements")

@@ -209,7 +209,7 @@ def test_query_with_a_nul_character_is_rejected() -> None:
         frontend.query("SELECT '\0'")
 
 
-def test_changed_plan_error_names_the_routine_that_makes_drivers_prepare_again() -> None:
+def test_stale_plan_error_tells_drivers_to_prepare_again() -> None:
     """Drivers recognize this error by PostgreSQL's routine name. Without it, they pass the error to the application."""
     assert b"\0RRevalidateCachedQuery\0" in error_response(sql_error("0A000", PLAN_CHANGED))
     assert b"\0R" not in error_response(sql_error("0A000", "something else"))

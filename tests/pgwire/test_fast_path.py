@@ -159,7 +159,7 @@ def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, m
 
 
 @pytest.mark.parametrize("in_block", [False, True])
-def test_cached_statement_starts_in_data_received_without_allocating_a_portal_or_context(
+def test_fast_path_starts_in_the_socket_callback_without_allocating_a_portal_or_context(
     pair, monkeypatch, in_block
 ):
     _, _, (client, _) = pair

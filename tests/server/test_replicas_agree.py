@@ -18,7 +18,7 @@ from txndb.tools.demo import compare
         ([], None),
     ],
 )
-def test_comparison_is_inconclusive_unless_all_replicas_are_at_the_same_log_index(
+def test_replica_checksums_are_compared_only_at_the_same_log_index(
     nodes: list[dict[int, tuple[int, str]]], verdict: bool | None
 ) -> None:
     assert compare(nodes) is verdict

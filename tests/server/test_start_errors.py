@@ -78,7 +78,7 @@ def test_directory_with_unrelated_files_is_refused_and_not_modified(tmp_path: Pa
     assert sorted(os.listdir(tmp_path)) == ["PG_VERSION", "base", "log"]
 
 
-def test_data_directory_tolerates_lost_and_found_dotfiles_and_files_added_later(tmp_path: Path) -> None:
+def test_harmless_extra_files_in_the_data_directory_are_accepted(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
     (tmp_path / ".keep").touch()
     DataDir.open(tmp_path).close()
