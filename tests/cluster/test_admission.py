@@ -188,7 +188,7 @@ def test_q3_statements_beyond_the_queue_limit_are_refused_immediately_without_ef
     assert metrics["txndb_admission_refused_total"] == 2 and metrics["txndb_admission_wait_seconds_total"] > 1
 
 
-def test_q4_only_the_first_query_of_a_transaction_is_refused(tenants):
+def test_q4_overload_refuses_only_the_first_query_of_a_transaction(tenants):
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1", "ALTER ROLE ann SET txndb.max_queue_delay = 10")
     holder, locker, late, first = tenants.sessions("ann", 4)
     tenants.ask(holder, "BEGIN", "ROLLBACK", "BEGIN", "COMMIT", "BEGIN", ADD.format(1))
@@ -267,7 +267,7 @@ def test_background_work_yields_and_does_not_starve(tenants):
     assert tenants.scheduler.is_overloaded
 
 
-def test_no_tenant_can_change_its_own_share(tenants):
+def test_tenant_cannot_change_its_own_cpu_share(tenants):
     tenants.admin(
         "CREATE DATABASE shop OWNER ann",
         "ALTER ROLE ann SET txndb.cpu_weight = 5",
@@ -304,7 +304,7 @@ def test_cpu_shares_require_cluster_version_9():
         world.at(1, "CREATE ROLE ann", "ALTER ROLE ann SET txndb.cpu_weight = 5")
 
 
-def test_a_peer_with_an_older_catalog_does_not_restore_an_old_limit(tenants):
+def test_peer_with_a_stale_catalog_does_not_restore_an_old_cpu_limit(tenants):
     (session,) = tenants.sessions("ann")
     old = session.context.job.tenant.share
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 10")

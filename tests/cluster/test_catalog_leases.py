@@ -153,7 +153,7 @@ def test_d4_lease_release_cancels_a_pending_acquisition(world: LeaseWorld) -> No
     assert world.loop.now_us - before_us < LEASE_US // 4, "DDL must not wait for a stopped node"
 
 
-def test_without_d1_a_paused_node_reads_with_a_stale_catalog(build: Build) -> None:
+def test_d1_without_lease_expiry_a_paused_node_reads_with_a_stale_catalog(build: Build) -> None:
     assert _truncate_while_node_is_paused(build("D1")) == [(1,)]
 
 
@@ -207,7 +207,7 @@ def test_d2_ddl_waits_for_an_older_transaction(world: LeaseWorld) -> None:
     assert _truncate_during_older_insert(world) == [(0,)], "TRUNCATE must commit after the INSERT"
 
 
-def test_without_d2_an_acknowledged_row_is_lost(build: Build) -> None:
+def test_d2_without_lease_revocation_an_acknowledged_row_is_lost(build: Build) -> None:
     assert _truncate_during_older_insert(build("D2")) == [(1,)], (
         "the row inserted after TRUNCATE should be lost"
     )
@@ -235,7 +235,7 @@ def test_d2_ddl_planned_against_a_stale_catalog_must_retry(world: LeaseWorld) ->
         _two_ddls_on_one_version(world)
 
 
-def test_without_d2_version_check_one_ddl_undoes_another(build: Build) -> None:
+def test_d2_without_the_catalog_version_check_one_ddl_undoes_another(build: Build) -> None:
     assert "early" not in _two_ddls_on_one_version(build("D2-version"))
 
 
@@ -263,7 +263,7 @@ def test_d3_renewal_after_missed_ddl_does_not_extend_open_transactions(world: Le
     assert _renew_after_missed_ddl(world) == ("", [])
 
 
-def test_without_d3_an_open_transaction_keeps_using_a_stale_catalog(build: Build) -> None:
+def test_d3_without_a_version_check_on_renewal_a_transaction_uses_a_stale_catalog(build: Build) -> None:
     assert _renew_after_missed_ddl(build("D3")) == ("catalog leases, invariant 7", [(1, 10)])
 
 
@@ -292,7 +292,7 @@ def test_d4_ddl_waits_for_an_unreleased_lease_to_expire(world: LeaseWorld) -> No
     assert world.at(3, "SELECT * FROM t") == [(1, 10, 5)]
 
 
-def test_without_d4_a_node_reads_with_a_stale_catalog(build: Build) -> None:
+def test_d4_without_waiting_for_unreleased_leases_a_node_reads_with_a_stale_catalog(build: Build) -> None:
     assert _alter_while_node_ignores_revocations(build("D4")) == (True, [(1, 10)])
 
 
@@ -395,7 +395,7 @@ def test_d6_lease_acquisition_inherits_the_age_of_its_oldest_waiter(world: Lease
 
 
 @WHOLE_LEASES
-def test_without_d6_an_older_transaction_waits_behind_younger_ddl(build: Build) -> None:
+def test_d6_without_age_inheritance_an_older_transaction_waits_behind_younger_ddl(build: Build) -> None:
     assert _older_txn_joins_blocked_acquisition(build("D6")) == (False, "catalog leases, invariant 3")
 
 
@@ -412,7 +412,7 @@ def _is_committing(world: LeaseWorld, number: int) -> bool:
 
 
 @WHOLE_LEASES
-def test_d6_acquisition_replaced_during_its_commit_is_not_retried(world: LeaseWorld) -> None:
+def test_d6_lease_acquisition_replaced_during_its_commit_is_not_retried(world: LeaseWorld) -> None:
     """Node 3 is isolated while an acquisition commits. An older transaction starts a second acquisition, and the
     first one then learns that it was aborted.
     """
@@ -598,6 +598,6 @@ def test_d8_default_of_an_added_column_is_evaluated_once_for_existing_rows(world
     assert world.at(3, "SELECT count(DISTINCT since) FROM t") == [(2,)]
 
 
-def test_d8_readding_a_dropped_column_does_not_restore_its_values(world: LeaseWorld) -> None:
+def test_d8_adding_a_dropped_column_again_does_not_restore_its_values(world: LeaseWorld) -> None:
     world.at(1, "ALTER TABLE t DROP COLUMN v", "ALTER TABLE t ADD COLUMN v INT DEFAULT 5")
     assert world.at(2, "SELECT v FROM t") == [(5,)]

@@ -143,7 +143,7 @@ def test_d6_an_older_transaction_does_not_wait_for_a_younger_ddl(world: LeaseWor
     assert _older_txn_proceeds_during_ddl(world)
 
 
-def test_without_d6_an_older_transaction_waits_for_younger_ddl(build: Build) -> None:
+def test_d6_without_age_inheritance_an_older_transaction_waits_for_younger_ddl(build: Build) -> None:
     assert not _older_txn_proceeds_during_ddl(build("D6"))
 
 
@@ -247,7 +247,7 @@ def test_catalog_is_loaded_incrementally_if_the_change_log_covers_the_gap(
     assert found.table(DEFAULTDB_ID, "t") is known.table(DEFAULTDB_ID, "t")
 
 
-def test_d9_insert_on_a_partitioned_node_does_not_skip_a_new_index(world: LeaseWorld) -> None:
+def test_d9_insert_on_an_unreachable_node_does_not_skip_a_new_index(world: LeaseWorld) -> None:
     """Node 2 creates an index but cannot reach node 3, where an INSERT waits for the lock that the DDL holds."""
     ddl, writer = world.connect(2), world.connect(3)
     world.execute(ddl, "BEGIN", "CREATE INDEX t_v ON t (v)")
@@ -336,12 +336,12 @@ def _insert_during_truncate(world: LeaseWorld) -> list[tuple[int, ...]]:
     return world.at(1, "SELECT k FROM t")
 
 
-def test_d9_transaction_on_a_partitioned_node_is_aborted_if_its_table_changed(world: LeaseWorld) -> None:
+def test_d9_transaction_on_an_unreachable_node_is_aborted_if_its_table_changed(world: LeaseWorld) -> None:
     with pytest.raises(RetryError):
         _insert_during_truncate(world)
 
 
-def test_without_d9_an_acknowledged_row_is_lost(build: Build) -> None:
+def test_d9_without_the_read_set_check_an_acknowledged_row_is_lost(build: Build) -> None:
     assert _insert_during_truncate(build("D9")) == []
 
 

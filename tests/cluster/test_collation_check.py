@@ -45,7 +45,7 @@ def fingerprints(world: LeaseWorld) -> list[str]:
 
 
 @pytest.mark.parametrize("version", [OLD_VERSION, Since.COLLATION_FINGERPRINTS])
-def test_a_mismatch_is_reported_until_the_database_is_reindexed(monkeypatch, version):
+def test_collation_mismatch_is_reported_until_the_database_is_reindexed(monkeypatch, version):
     world = world_with_index(version)
     change_finnish_keys(monkeypatch)
     restart_all(world, version)
@@ -62,7 +62,7 @@ def test_a_mismatch_is_reported_until_the_database_is_reindexed(monkeypatch, ver
     assert not idle.warnings()
 
 
-def test_one_wrong_key_in_the_middle_of_an_old_index_is_found(monkeypatch):
+def test_single_outdated_collation_key_is_detected_in_an_index_without_a_fingerprint(monkeypatch):
     world = world_with_index(OLD_VERSION, row_count=600)
     change_finnish_keys(monkeypatch, only="1300")
     restart_all(world, Since.COLLATION_FINGERPRINTS)

@@ -67,10 +67,11 @@ class Storm(LeaseWorld):
             if key.startswith(PREFIX) and isinstance(request, DUPLICATED_REQUESTS):
                 self.copies.append((key, request))
                 if isinstance(rest[-1], Transmissions):
-                    rest[-1].copies += 1  # the copy has left the node, even if the original never does
+                    rest[-1].copies += 1  # The duplicate counts as sent, even if the original is not.
                 if self.rng.random() < 0.15:
                     await asyncio.sleep(self.rng.choice((0.002, 0.02, 0.3)))
-                if self.rng.random() < 0.05 and hasattr(request, "txn"):  # the gateway is falsely suspected
+                # Wrongly suspect that the gateway is dead.
+                if self.rng.random() < 0.05 and hasattr(request, "txn"):
                     self._suspect(request.txn.attempt)
             return await send(key, request, *rest)
 

@@ -66,7 +66,7 @@ def test_exported_snapshot_stays_readable_beyond_the_gc_ttl() -> None:
     assert world.run(read_protected_timestamps(world.node(1))) == []
 
 
-def test_deleting_a_parent_without_checks_still_conflicts_with_a_new_child() -> None:
+def test_parent_delete_with_foreign_keys_disabled_still_waits_for_a_child_insert() -> None:
     world = LeaseWorld()
     world.at(1, *PARENT_AND_CHILD)
     inserter, deleter = world.connect(1), world.connect(2)

@@ -54,7 +54,7 @@ def test_writes_fail_but_reads_continue_when_a_majority_of_disks_are_full() -> N
     assert world.at(leads, "INSERT INTO t VALUES (1, 'x') RETURNING k") == [(1,)]
 
 
-def test_full_follower_reserves_enough_space_to_restart_and_catch_up() -> None:
+def test_follower_with_a_full_disk_reserves_space_to_restart_and_catch_up() -> None:
     world = cluster_with_table()
     full = next(number for number in (1, 2, 3) if number != leader(world))
     set_free_space(world, full, LOG_ROOM_BYTES_MIN // 2 - 1)
@@ -105,7 +105,7 @@ def test_reads_continue_during_a_write_stall_longer_than_the_catalog_lease(monke
     assert read.done() and not read.exception()
 
 
-def test_full_follower_accepts_a_limited_amount_of_statistics_writes(monkeypatch) -> None:
+def test_follower_with_a_full_disk_accepts_only_limited_statistics_writes(monkeypatch) -> None:
     monkeypatch.setattr("txndb.cluster.replicas.store.LATE_STATISTICS_BYTES_MAX", 100_000)
     world = cluster_with_table()
     world.at(1, "INSERT INTO t SELECT k, repeat('x', 900) || k FROM generate_series(1, 50) k")

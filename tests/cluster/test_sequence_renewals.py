@@ -20,7 +20,7 @@ def test_node_that_misses_the_setval_notice_stops_using_its_cached_values(pause_
     world.wait(pause_s)
     setting = world.start(world.connect_later(1, "SELECT setval('s', 1000)"))
     world.wait(0.1)
-    world.execute(drawing, "SELECT nextval('s')")  # a used block is due for renewal
+    world.execute(drawing, "SELECT nextval('s')")  # Using the cached block makes it due for renewal.
     world.finish(setting)
     world.wait(0.05)
     assert world.execute(drawing, "SELECT nextval('s')")[0][0] > 1000

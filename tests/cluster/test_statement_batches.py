@@ -29,7 +29,7 @@ class Clients:
                 id serial)""",
             "CREATE INDEX ON t (v)",
         )
-        world.wait(3)  # the new table gets its range
+        world.wait(3)  # Wait for the new table to get its range.
         self.sessions = [world.connect(GATEWAY) for _ in range(8)]
         self.warm(INSERT.format(1, "a", 0, 1), INSERT.format(2, "b", 0, 1), ADD.format(0), READ.format(0))
 

@@ -83,7 +83,7 @@ def test_a_table_is_analyzed_once_after_enough_changes_on_all_nodes(world):
     assert 9 in planner_stats(world, 1).columns[1].common_values
 
 
-def test_new_data_and_new_expressions_are_analyzed_at_once(world):
+def test_new_tables_and_expression_indexes_are_analyzed_promptly(world):
     world.at(1, "CREATE TABLE c AS SELECT generate_series(1, 100) AS n")
     world.at(1, "CREATE TABLE p (n int) PARTITION BY LIST (n)", "CREATE TABLE p1 PARTITION OF p DEFAULT")
     world.at(1, "INSERT INTO p TABLE c")

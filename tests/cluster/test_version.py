@@ -118,7 +118,7 @@ def test_version_raise_fails_if_a_node_joined_meanwhile(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("delay_us", [0, 2_000, 4_000, 7_000, 12_000])
-def test_a_power_failure_during_the_migration_of_definitions_loses_nothing(monkeypatch, delay_us):
+def test_power_loss_during_catalog_migration_preserves_views_and_indexes(monkeypatch, delay_us):
     world, begun, migrate = releases(4, 4, 4), [], startup.migrate
     monkeypatch.setattr(startup, "migrate", lambda c: (begun.append(world.loop.now_us), migrate(c)))
     world.at(

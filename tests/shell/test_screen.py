@@ -62,7 +62,7 @@ def test_output_that_does_not_fit_is_paged(show: Show, script: str, is_paged: bo
     assert tuple(map(bool, show(script))) == (not is_paged, is_paged)
 
 
-def test_psql_pager_overrides_pager_and_an_unusable_pager_is_skipped(
+def test_psql_pager_variable_selects_the_pager_and_an_unusable_one_is_skipped(
     show: Show, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table, _ = show(LONG, terminal=False)

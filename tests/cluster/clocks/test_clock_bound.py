@@ -57,7 +57,7 @@ def test_nodes_on_one_host_still_share_its_clock_after_a_restart() -> None:
     assert world.hosts[1].ready
 
 
-def test_t1_join_from_another_host_raises_the_bound_to_cover_its_kernel_error() -> None:
+def test_t1_join_from_another_host_raises_the_clock_bound_to_cover_its_kernel_error() -> None:
     world = LeaseWorld(seed=3)
     newcomer = world.hosts[2].duplicate()
     newcomer.wipe()
@@ -105,7 +105,7 @@ def _bounds_of(world: LeaseWorld, number: int) -> tuple[int, int]:
 
 @pytest.mark.parametrize("step", [WIDEN_EARLIEST, WIDEN_LATEST])
 @pytest.mark.parametrize("again", [1, 2, 3])
-def test_t1_interrupted_raise_of_the_bound_is_completed_by_the_next_join(step: int, again: int) -> None:
+def test_t1_interrupted_raise_of_the_clock_bound_is_completed_by_the_next_join(step: int, again: int) -> None:
     """The next join may go to a member that the interrupted raise reached, or to one that it missed."""
     world = LeaseWorld()
     _before_step(world, 3, step, _fail_connection)
@@ -115,7 +115,7 @@ def test_t1_interrupted_raise_of_the_bound_is_completed_by_the_next_join(step: i
     assert _bounds(world) == [(10_000, 10_000)] * 3
 
 
-def test_t1_raising_the_bound_does_not_skip_a_concurrently_admitted_node() -> None:
+def test_t1_raising_the_clock_bound_does_not_skip_a_concurrently_admitted_node() -> None:
     world = LeaseWorld()
     # After this raise, a node with the same clock error is admitted without another one.
     first = world.finish(_admit(world, 1, 5_000))
@@ -135,7 +135,7 @@ def test_t1_raising_the_bound_does_not_skip_a_concurrently_admitted_node() -> No
     assert all(latest <= narrowest.error_bound_us for _, latest in _bounds(world))
 
 
-def test_t1_node_admitted_during_a_raise_receives_the_new_bound() -> None:
+def test_t1_node_admitted_during_a_raise_receives_the_new_clock_bound() -> None:
     world = LeaseWorld()
     world.finish(_admit(world, 1, 5_000))
     for n in (1, 2, 3):
@@ -151,7 +151,7 @@ def test_t1_node_admitted_during_a_raise_receives_the_new_bound() -> None:
     assert decode_join_response(admitted[0]).error_bound_us == 40_000
 
 
-def test_t1_concurrent_raises_never_lower_the_bound() -> None:
+def test_t1_concurrent_raises_never_lower_the_clock_bound() -> None:
     world = LeaseWorld()
     joining = [_admit(world, n, error_us) for n, error_us in ((1, 20_000), (2, 30_000), (3, 25_000))]
     seen = _bounds(world)
@@ -168,7 +168,7 @@ def test_t1_concurrent_raises_never_lower_the_bound() -> None:
     assert [task.exception() for task in joining].count(None) > 0
 
 
-def test_t1_larger_of_two_simultaneously_received_bounds_is_kept() -> None:
+def test_t1_larger_of_two_simultaneously_received_clock_bounds_is_kept() -> None:
     """The node handles both requests in one event loop iteration. The second must not undo the first."""
     world = LeaseWorld()
     node = world.node(3)
@@ -183,7 +183,7 @@ def test_t1_larger_of_two_simultaneously_received_bounds_is_kept() -> None:
     assert (node.clock.error_bound_us, identity.error_bound_us) == (40_000, 40_000)
 
 
-def test_t1_restarted_node_adopts_a_larger_bound_from_its_peers() -> None:
+def test_t1_restarted_node_adopts_a_larger_clock_bound_from_its_peers() -> None:
     world = LeaseWorld(seed=3)
     node = world.node(3)
     identity = load_identity(node.engine)
@@ -195,7 +195,7 @@ def test_t1_restarted_node_adopts_a_larger_bound_from_its_peers() -> None:
     assert _bounds(world) == [(10_000, 10_000)] * 3
 
 
-def test_join_requires_all_members_only_if_the_bound_must_be_raised() -> None:
+def test_join_requires_all_members_only_if_the_clock_bound_must_be_raised() -> None:
     world = LeaseWorld()
     world.finish(_admit(world, 1, 5_000))
     world.hosts[2].kill()
@@ -221,7 +221,7 @@ def test_old_identity_record_without_host_fields_is_readable() -> None:
         assert identity.settled_bound_us == bound_us
 
 
-def test_t1_raising_the_bound_after_power_loss_still_requires_all_admitted_members() -> None:
+def test_t1_raising_the_clock_bound_after_power_loss_still_requires_all_admitted_members() -> None:
     world = LeaseWorld()
     world.hosts[0].power_off()
     world.isolate(1)
@@ -245,7 +245,7 @@ def test_t1_member_list_received_on_join_survives_power_loss() -> None:
         assert {member.node for member in load_members(newcomer.store.open(1_000_000))} >= {1, 2, 3}
 
 
-def test_t1_bound_rises_as_the_kernel_clock_error_grows() -> None:
+def test_t1_clock_bound_rises_as_the_kernel_clock_error_grows() -> None:
     """The error grows by 500 us per second, as it does between the updates of a time daemon."""
     world = LeaseWorld(seed=3)
     clocks = [_restart(world, number, 1_000) for number in (1, 2, 3)]
@@ -259,7 +259,7 @@ def test_t1_bound_rises_as_the_kernel_clock_error_grows() -> None:
 
 
 @pytest.mark.parametrize("error_us", [600_000, 1 << 62])
-def test_t1_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_one(
+def test_t1_clock_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_one(
     error_us: int,
 ) -> None:
     """Otherwise the healthy nodes would stop serving too, or would wait out the huge error at every future commit."""
@@ -277,7 +277,7 @@ def test_t1_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_one(
     assert world.node(3).clock.within_bound()
 
 
-def test_constant_clock_error_equal_to_the_bound_does_not_raise_it() -> None:
+def test_constant_clock_error_equal_to_the_clock_bound_does_not_raise_it() -> None:
     """An error that does not grow needs no headroom below the bound."""
     world = LeaseWorld(seed=3)
     before = _bounds(world)
@@ -286,7 +286,7 @@ def test_constant_clock_error_equal_to_the_bound_does_not_raise_it() -> None:
     assert _bounds(world) == before
 
 
-def test_t1_node_whose_error_exceeds_the_bound_recovers_when_all_members_are_up() -> None:
+def test_t1_node_whose_error_exceeds_the_clock_bound_recovers_when_all_members_are_up() -> None:
     world = LeaseWorld(seed=3)
     clock = _restart(world, 1, 1_000)
     world.hosts[2].kill()
@@ -299,7 +299,7 @@ def test_t1_node_whose_error_exceeds_the_bound_recovers_when_all_members_are_up(
     assert len(set(_bounds(world))) == 1
 
 
-def test_t1_unsynchronized_clock_stops_its_node_without_raising_the_bound() -> None:
+def test_t1_unsynchronized_clock_stops_its_node_without_raising_the_clock_bound() -> None:
     world = LeaseWorld(seed=3)
     clock = _restart(world, 1, 1_000)
     before = _bounds(world)
@@ -310,7 +310,7 @@ def test_t1_unsynchronized_clock_stops_its_node_without_raising_the_bound() -> N
     assert _bounds(world) == before
 
 
-def test_t1_node_at_another_members_address_cannot_confirm_a_raise_for_it() -> None:
+def test_t1_node_at_another_members_address_cannot_acknowledge_a_clock_bound_for_it() -> None:
     """Otherwise the raise would skip the absent member, which could return at a new address with the old bound."""
     world = LeaseWorld(seed=3)
     world.hosts[2].kill()
@@ -332,7 +332,7 @@ class _KernelClock(SimClock):
         return 1_500 + (self._loop.now_us % 64_000_000) // 2_000
 
 
-def test_first_node_raises_the_bound_when_its_own_clock_error_grows() -> None:
+def test_first_node_raises_the_clock_bound_when_its_own_clock_error_grows() -> None:
     """Regression test: the bound stayed at the error measured at the first start, so the node might never serve."""
     world = LeaseWorld(seed=3, started=0)
     host = world.hosts[0]
@@ -345,7 +345,7 @@ def test_first_node_raises_the_bound_when_its_own_clock_error_grows() -> None:
     assert world.hosts[1].ready
 
 
-def test_cluster_restarts_when_all_addresses_change_and_the_bound_must_rise() -> None:
+def test_cluster_restarts_when_all_addresses_change_and_the_clock_bound_must_rise() -> None:
     world = LeaseWorld(seed=3)
     world.wait(3.0)
     for host in world.hosts:

@@ -229,7 +229,7 @@ def test_t1_skew_between_nodes_that_claim_a_shared_clock_is_detected() -> None:
 
 @pytest.mark.parametrize("declared_error_us", [0, 5_000])
 @pytest.mark.parametrize("empty", [True, False], ids=["newcomer", "restarted"])
-def test_t1_joining_with_a_falsely_shared_clock_raises_the_error_bound(
+def test_t1_joining_node_that_wrongly_claims_a_shared_clock_raises_the_clock_bound(
     empty: bool, declared_error_us: int
 ) -> None:
     """The bound rises to the node's declared error (as with --clock fixed:5000), or to the default between hosts."""
@@ -251,7 +251,7 @@ def test_t1_joining_with_a_falsely_shared_clock_raises_the_error_bound(
 
 
 @pytest.mark.parametrize("empty", [True, False], ids=["newcomer", "restarted"])
-def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_error_bound(
+def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_clock_bound(
     monkeypatch: pytest.MonkeyPatch, empty: bool
 ) -> None:
     """A time daemon may do this soon after boot. A clock probe's reply then has an earlier time than its request."""
@@ -279,7 +279,9 @@ def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_error_boun
 
 
 @pytest.mark.parametrize(("seed", "off_us"), [(1, 2_000), (3, -300_000)], ids=["one-host", "several-hosts"])
-def test_t1_node_reusing_a_dead_members_address_has_one_vote_on_clocks(seed: int, off_us: int) -> None:
+def test_t1_node_reusing_a_dead_members_address_counts_once_in_clock_comparisons(
+    seed: int, off_us: int
+) -> None:
     """Two members have the same address. The node must not be probed twice, and must not probe itself."""
     world = LeaseWorld(seed=seed)
     machine = world.hosts[1]

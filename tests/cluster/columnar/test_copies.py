@@ -30,7 +30,7 @@ def sizes(world):
     )
 
 
-def test_a_large_table_is_copied_at_its_second_scan_and_dropped_when_unused(
+def test_large_table_gets_a_columnar_copy_on_its_second_scan_and_loses_it_when_unused(
     low_columnar_thresholds, monkeypatch
 ):
     world = with_table(rows=10, started=1)
@@ -53,7 +53,7 @@ def test_a_large_table_is_copied_at_its_second_scan_and_dropped_when_unused(
     assert not world.node(1).sql.columnar.copies.workers.is_running
 
 
-def test_columnar_storage_parameter_forces_or_forbids_a_copy():
+def test_storage_parameter_forces_or_forbids_a_columnar_copy():
     world = with_table(started=1)
     world.at(1, "ALTER TABLE t SET (columnar = true)", "TABLE t")
     world.wait(2.0)
@@ -67,7 +67,7 @@ def test_columnar_storage_parameter_forces_or_forbids_a_copy():
         world.at(1, "ALTER TABLE t SET (columnar = sometimes)")
 
 
-def test_copy_stays_correct_under_writes_during_build_compaction_and_gc(monkeypatch):
+def test_columnar_copy_stays_correct_under_writes_during_build_compaction_and_gc(monkeypatch):
     for name in ("STEP_VERSIONS", "INSERT_BYTES", "PENDING_VERSIONS_MIN", "COMPACT_VERSIONS_MIN"):
         monkeypatch.setattr(copy, name, 1)
     monkeypatch.setattr(copies, "HISTORY_US", 100_000)
@@ -110,7 +110,7 @@ def test_rewritten_mvcc_versions_neither_duplicate_rows_nor_revive_deleted_ones(
         assert on_columns(world, reader) == before[1:]
 
 
-def test_copy_stays_correct_across_schema_changes():
+def test_columnar_copy_stays_correct_across_schema_changes():
     world = with_table(rows=3, started=1)
     reader = forced(world)
     for change in (
@@ -127,7 +127,7 @@ def test_copy_stays_correct_across_schema_changes():
     assert world.node(1).engine.on_write is None
 
 
-def test_unrepresentable_value_excludes_only_its_column_from_the_copy():
+def test_unrepresentable_value_excludes_only_its_column_from_the_columnar_copy():
     world = with_table(started=1)
     world.at(1, "ALTER TABLE t ADD n numeric, ADD f float8", "UPDATE t SET n = k, f = k")
     reader = forced(world)
@@ -139,7 +139,7 @@ def test_unrepresentable_value_excludes_only_its_column_from_the_copy():
     on_columns(world, reader)
 
 
-def test_least_recently_used_copy_is_evicted():
+def test_least_recently_used_columnar_copy_is_evicted():
     world = with_table(rows=100, started=1)
     world.at(1, "CREATE TABLE u AS TABLE t", "CREATE TABLE huge AS SELECT generate_series(1, 500) AS k")
     node, reader = world.node(1), forced(world)
@@ -152,7 +152,7 @@ def test_least_recently_used_copy_is_evicted():
     assert len(world.execute(reader, ROWS)) == 100
 
 
-def test_copies_are_disabled_when_disk_space_is_low(monkeypatch):
+def test_columnar_copies_are_disabled_when_disk_space_is_low(monkeypatch):
     world = with_table(started=1)
     reader = forced(world)
     on_columns(world, reader)
@@ -162,7 +162,7 @@ def test_copies_are_disabled_when_disk_space_is_low(monkeypatch):
     assert not world.node(1).sql.columnar.copies.workers.is_running
 
 
-def test_copy_is_correct_when_a_new_column_reuses_a_rolled_back_position():
+def test_columnar_copy_is_correct_when_a_new_column_reuses_a_rolled_back_position():
     world = with_table(rows=1, started=1)
     reader = forced(world)
     world.execute(
@@ -173,7 +173,7 @@ def test_copy_is_correct_when_a_new_column_reuses_a_rolled_back_position():
 
 
 @pytest.mark.parametrize("error", [MemoryError, asyncio.CancelledError])
-def test_copy_is_not_read_after_applying_changes_to_it_failed(error, monkeypatch):
+def test_columnar_copy_is_not_read_after_applying_changes_to_it_failed(error, monkeypatch):
     world = with_table(started=1)
     reader = forced(world)
     on_columns(world, reader)

@@ -26,7 +26,7 @@ def test_every_replica_answers_with_the_latest_commit():
         assert outcome(world, reader, ROWS) == [node]
 
 
-def test_copies_are_used_only_by_reads_without_locks_or_own_writes():
+def test_columnar_copies_are_used_only_by_reads_without_locks_or_own_writes():
     world = with_table(started=1)
     world.at(1, "CREATE TABLE other (k int)")
     connection = forced(world)

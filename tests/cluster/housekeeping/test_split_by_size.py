@@ -166,7 +166,7 @@ def test_unsplittable_range_too_large_for_a_snapshot_is_replicated_after_gc(
         world.execute(connection, f"UPDATE t SET v = repeat('{number % 10}', 10000)")
     world.join(2)
     assert world.at(2, "UPDATE t SET v = 'new' RETURNING k") == [(1,)]
-    world.wait(10.0)  # its old versions are collected
+    world.wait(10.0)  # Wait for GC to remove the row's old versions.
     assert _replica_counts(world) == {2}
 
 

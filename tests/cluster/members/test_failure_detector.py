@@ -34,7 +34,7 @@ def hundred_detectors(seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_hundred_nodes_notice_a_silent_one_in_a_few_rounds_and_its_return_in_one(seed):
+def test_hundred_nodes_detect_a_failure_within_nine_rounds_and_a_recovery_within_one(seed):
     detectors = hundred_detectors(seed)
     assert all(len(one.probed) == PROBES and not one.suspects for one in detectors.values())
     run_rounds(detectors, 9, lambda *pair: 7 not in pair)

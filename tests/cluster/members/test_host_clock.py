@@ -59,7 +59,7 @@ def _identity(world: LeaseWorld, number: int) -> Identity:
 
 
 @pytest.mark.parametrize("number", [1, 3])
-def test_t1_moving_a_node_to_another_host_raises_the_error_bound(number: int) -> None:
+def test_t1_moving_a_node_to_another_host_raises_the_clock_bound(number: int) -> None:
     """Node 3 has a seed address to join through, and node 1 has none."""
     world = LeaseWorld()
     clock = _start(world, number, "elsewhere", 8_000)
@@ -70,7 +70,7 @@ def test_t1_moving_a_node_to_another_host_raises_the_error_bound(number: int) ->
     assert world.at(number, "SELECT 1") == [(1,)]
 
 
-def test_t1_moved_node_does_not_serve_until_the_bound_is_raised() -> None:
+def test_t1_moved_node_does_not_serve_until_the_clock_bound_is_raised() -> None:
     world = LeaseWorld()
     world.hosts[0].kill()
     _start(world, 3, "elsewhere", 8_000).jump(2_000)
@@ -99,7 +99,7 @@ def test_t1_moved_node_with_an_unsynchronized_clock_does_not_start() -> None:
     assert world.hosts[2].ready
 
 
-def test_blocked_moved_node_does_not_prevent_other_nodes_from_restarting() -> None:
+def test_moved_node_stuck_in_startup_does_not_prevent_other_nodes_from_restarting() -> None:
     """The moved node keeps retrying, so a node that restarts meanwhile sees a member on another host."""
     world = LeaseWorld()
     _start(world, 3, "elsewhere")
@@ -150,8 +150,8 @@ def test_nodes_of_a_rebooted_host_start_without_a_lost_member() -> None:
     assert world.node(3).node == 4
 
 
-def test_sole_replica_holder_restarts_after_reboot_without_an_absent_member() -> None:
-    """The absent member was admitted to the cluster but never started."""
+def test_rebooted_node_does_not_wait_for_a_member_that_never_started() -> None:
+    """The rebooted node holds the only replica of every range. The other member was admitted but never ran."""
     world = LeaseWorld(started=1)
     world.finish(world.start(world.node(1).on_call("join", join_request(world, 1, 0, "host"))))
     _start(world, 1, "rebooted")
@@ -159,7 +159,7 @@ def test_sole_replica_holder_restarts_after_reboot_without_an_absent_member() ->
     assert world.hosts[0].ready
 
 
-def test_t1_restarting_a_node_left_on_the_old_host_raises_the_bound() -> None:
+def test_t1_restarting_a_node_left_on_the_old_host_raises_the_clock_bound() -> None:
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2):
@@ -193,7 +193,7 @@ def test_t1_node_that_knows_only_the_old_addresses_of_moved_peers_rejoins() -> N
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-def test_t1_node_isolated_while_its_peers_moved_rejoins_with_a_raised_bound() -> None:
+def test_t1_node_isolated_while_its_peers_moved_rejoins_with_a_raised_clock_bound() -> None:
     world = LeaseWorld()
     _start(world, 3, "host", 8_000)
     world.isolate(3)
@@ -250,7 +250,7 @@ def test_t1_node_distrusts_its_clock_once_peers_on_another_host_start_serving() 
     assert not world.node(3).clock.within_bound()
 
 
-def test_t1_blocked_moved_nodes_do_not_outvote_the_clock_of_the_remaining_node() -> None:
+def test_t1_moved_nodes_stuck_in_startup_do_not_make_a_healthy_clock_untrusted() -> None:
     world = LeaseWorld()
     for number in (1, 2):
         world.hosts[number - 1].kill()
@@ -263,7 +263,7 @@ def test_t1_blocked_moved_nodes_do_not_outvote_the_clock_of_the_remaining_node()
     assert world.at(3, "SELECT 1") == [(1,)]
 
 
-def test_t1_minority_on_the_old_host_does_not_serve_until_the_bound_is_raised() -> None:
+def test_t1_minority_on_the_old_host_does_not_serve_until_the_clock_bound_is_raised() -> None:
     """The majority on the new host keeps serving meanwhile."""
     world = LeaseWorld()
     world.hosts[2].kill()
@@ -280,7 +280,7 @@ def test_t1_minority_on_the_old_host_does_not_serve_until_the_bound_is_raised() 
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-def test_t1_moving_all_nodes_to_separate_hosts_raises_the_bound() -> None:
+def test_t1_moving_all_nodes_to_separate_hosts_raises_the_clock_bound() -> None:
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2, 3):

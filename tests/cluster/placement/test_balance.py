@@ -122,7 +122,7 @@ def test_allocator_converges_to_one_replica_per_site(seed):
     assert all(len({node.locality for node in voters}) == len(voters) == 3 for voters, _ in ranges)
 
 
-def test_a_busy_node_sheds_a_lease_though_counts_are_even():
+def test_busy_node_sheds_a_lease_even_when_lease_counts_are_equal():
     busy, idle = (
         NodeView(n, live=True, is_eligible=True, leases=2, load=load) for n, load in ((1, 2000), (2, 0))
     )

@@ -52,7 +52,7 @@ def test_node_decommissioned_while_unreachable_stops_when_it_returns(absence):
     assert world.log_lines_with("n3 this node is decommissioned") and members(world) == [[1, 2, 4]] * 3
 
 
-def test_T1_the_clock_bound_is_raised_without_a_decommissioned_node():
+def test_T1_decommissioning_a_dead_node_unblocks_raising_the_clock_bound():
     world = PlaceWorld(4, spare=1)
     world.hosts[3].kill()
     world.hosts[4].move()

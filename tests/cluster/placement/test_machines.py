@@ -40,7 +40,7 @@ def test_allocator_prefers_a_new_machine_over_balance_between_regions():
     assert choose_change(voters, others[:1], Zone(num_replicas=4), balance=True) is None
 
 
-def test_nodes_of_one_machine_share_one_vote_on_clocks():
+def test_nodes_of_one_machine_count_once_in_clock_comparisons():
     world = LeaseWorld(started=6, machines=6, localities=on_machines(*"abcaaa"))
     for number in (1, 4, 5, 6):
         world.hosts[number - 1].clock.jump(5_000_000)

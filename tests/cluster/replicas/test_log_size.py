@@ -65,7 +65,7 @@ def idle_entries(world: StoreWorld) -> list[int]:
 
 @pytest.mark.parametrize("ranges", [2, 20])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_idle_ranges_keep_no_old_segments(ranges: int, restarts: bool) -> None:
+def test_idle_ranges_do_not_pin_old_log_segments(ranges: int, restarts: bool) -> None:
     world = new_world(ranges)
     for range_id in [*range(1, ranges + 1), *[BUSY] * 30]:
         world.append(range_id, write(range_id))
@@ -75,7 +75,7 @@ def test_idle_ranges_keep_no_old_segments(ranges: int, restarts: bool) -> None:
     assert grow_and_compact(world, size=0) <= OPTIONS.recent_log_bytes
 
 
-def test_a_removed_replica_keeps_no_segments() -> None:
+def test_removed_replica_does_not_pin_log_segments() -> None:
     world = with_proposals(30, are_committed=False)
     world.loop.call_soon(world.store.destroy, world.store.slots[IDLE])
     world.settle()
@@ -83,7 +83,7 @@ def test_a_removed_replica_keeps_no_segments() -> None:
 
 
 @pytest.mark.parametrize("silence_us", [0, HEARTBEAT_MISSED_US + 1], ids=["lagging", "dead"])
-def test_entries_are_kept_for_a_follower_only_within_the_limit(silence_us: int) -> None:
+def test_entries_are_kept_for_a_follower_only_within_the_log_size_limit(silence_us: int) -> None:
     world = with_proposals(3, are_committed=True)
     world.wait_us(silence_us)
     grow_and_compact(world, size=OPTIONS.log_bytes_max // 2)
@@ -102,7 +102,7 @@ def test_compaction_moves_entries_that_are_still_needed_out_of_old_segments(send
     assert idle_entries(world) == entries
 
 
-def test_entries_larger_than_the_limit_are_not_moved_again_and_again() -> None:
+def test_compaction_does_not_repeatedly_rewrite_entries_that_exceed_the_size_limit() -> None:
     world = with_proposals(100, are_committed=False)
     grow_and_compact(world)
     flushes = world.store.flush_count
@@ -110,7 +110,7 @@ def test_entries_larger_than_the_limit_are_not_moved_again_and_again() -> None:
     assert world.store.flush_count == flushes
 
 
-def test_entries_are_not_moved_on_a_full_disk() -> None:
+def test_compaction_does_not_rewrite_entries_on_a_full_disk() -> None:
     world = with_proposals(3, are_committed=False)
     world.store.free_bytes = 0
     grow_and_compact(world)

@@ -195,7 +195,7 @@ def test_mvcc_gc_continues_in_chunks_until_all_old_versions_are_removed(
     assert len(list(world.engine.iterate(*versions))) == 2
 
 
-def test_outcome_gc_continues_in_chunks_within_one_anchor_key(
+def test_gc_removes_all_commit_outcomes_of_one_key_in_several_chunks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """All outcomes share one anchor key, so each chunk must resume after the previous chunk's last attempt id."""

@@ -322,7 +322,7 @@ def propose_and_turn(world: StoreWorld) -> int:
     return replica.raft.last_index
 
 
-def test_B5_a_leader_whose_disk_hangs_sends_once_and_applies_nothing() -> None:
+def test_B5_leader_with_a_hung_disk_stops_sending_and_applying_after_one_append() -> None:
     world = StoreWorld(WHOLE)
     lead(world)
     world.sent.clear()
@@ -471,7 +471,7 @@ def test_store_accepts_the_plain_handle_that_uvloop_returns_for_short_timers(
     assert len(woken) == 1
 
 
-# -- log retention for lagging followers ------ ----------------------------------------------------------------
+# -- log retention for lagging followers -----------------------------------------------------------------------
 
 
 def _commit_entries(world: StoreWorld, third: int) -> int:

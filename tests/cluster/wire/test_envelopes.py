@@ -119,7 +119,7 @@ class SentSnapshot:
 
 @pytest.fixture
 def sent(monkeypatch: pytest.MonkeyPatch) -> SentSnapshot:
-    monkeypatch.setattr(snapshots, "CHUNK_BYTES", 1)  # each pair is a chunk
+    monkeypatch.setattr(snapshots, "CHUNK_BYTES", 1)  # Send one key per chunk.
     return SentSnapshot(b"a")
 
 
