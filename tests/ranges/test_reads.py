@@ -14,7 +14,7 @@ from tests.support.ranges.range_script import RangeScript, stamp
 from txndb.ids import TIMESTAMP_MAX
 from txndb.limits import ANSWER_BYTES_MAX, GET_KEYS_MAX, ROW_BYTES_MAX
 from txndb.ranges import api
-from txndb.ranges.leaseholder import REDISPATCH_US_MAX
+from txndb.ranges.leaseholder.core import REDISPATCH_US_MAX
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch

@@ -4,7 +4,7 @@ A pure step machine: requests, applied effects and the passing of time in; propo
 out. It implements the rules L1, L2, C2, C3, K1–K5, K9, M1–M8, S1, R1–R4, T2–T6, G14 and G15 of the protocol, each named
 where it applies.
 
-A request is either answered at once, or parked with the reason it waits for (`ranges.waits`), and dispatched
+A request is either answered at once, or parked with the reason it waits for (`ranges.leaseholder.waits`), and dispatched
 again *from its beginning* when the reason is gone; so every check is repeated after every wait, and there is one path
 to reason about. Whatever is proposed is remembered by log index until it has applied; until then its transaction counts
 as prepared.
@@ -36,7 +36,7 @@ from txndb.limits import (
     GET_KEYS_MAX,
     HEARTBEAT_MISSED_US,
 )
-from txndb.ranges import api, commit_locks
+from txndb.ranges import api
 from txndb.ranges.command import (
     AbortCommand,
     CloseCommand,
@@ -59,6 +59,8 @@ from txndb.ranges.command import (
 from txndb.ranges.deadlocks import Deadlocks
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.handover import encode_handover
+from txndb.ranges.leaseholder import commit_locks
+from txndb.ranges.leaseholder.waits import Parked, Waits
 from txndb.ranges.lockitems import (
     EXCLUSIVE,
     FREE_ONLY,
@@ -75,7 +77,6 @@ from txndb.ranges.outputs import Handle, Handover, NotifyWounded, Outbox, SendRe
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import Matcher, ReplicaReader
 from txndb.ranges.state import UNBOUNDED, Effect, PreparedAttempt, RangeState, Verdict
-from txndb.ranges.waits import Parked, Waits
 from txndb.sqlstate import SqlState
 from txndb.storage import mvcc
 
