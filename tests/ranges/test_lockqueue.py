@@ -20,6 +20,6 @@ def test_a_release_does_not_examine_the_queues_of_hot_rows(monkeypatch):
         table, "_wound_conflicting", lambda one: examined.append(one) or wound_conflicting(one)
     )
     table.release(entries[0])
-    assert [one.handle for one in table.granted] == [one.handle for one in examined] == [4]
+    assert [one.parked for one in table.granted] == [one.parked for one in examined] == [4]
     assert table.are_unwanted([b"other"], EXCLUSIVE)
     table.validate()

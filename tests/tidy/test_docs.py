@@ -228,7 +228,7 @@ def test_the_checks_themselves_can_fail() -> None:
     assert name_is_known("txndb.cluster.replicas.store.Store._pump")
     assert not name_is_known("txndb.cluster.replicas.store.Store.no_such_thing")
     assert not name_is_known("txndb.cluster.no_such_module")
-    assert name_is_known("Leaseholder._bound"), "inherited members count"
+    assert name_is_known("Leaseholder._redirect"), "inherited members count"
     assert not name_is_known("Leaseholder.no_such_thing")
     assert not name_is_known("routing.no_such_thing")
     assert name_is_known("cur.execute"), "what is not ours is not judged"

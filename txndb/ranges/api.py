@@ -11,6 +11,7 @@ them with `==`, not with `is`.
 from __future__ import annotations
 
 from enum import IntEnum
+from operator import itemgetter
 from typing import Annotated, Final
 
 import msgspec
@@ -26,6 +27,9 @@ Span = tuple[bytes, bytes | None]
 
 Write = tuple[bytes, bytes | None]
 """(key, value), or (key, None) for a deletion."""
+
+key_of: Final = itemgetter(0)
+"""Returns the key of a `Write`, or the first key of a `Span`."""
 
 OUTLIVED_RETENTION: Final = "it lasted longer than outcomes are kept"
 
@@ -425,6 +429,9 @@ Request = (
     | Settle
     | ReadIndex
 )
+LockingRequest = Get | Scan | LockSpan
+SnapshotRequest = SnapshotGet | SnapshotScan | ReadIndex
+CommitRequest = OnePhase | Prepare
 
 
 # -- answers -----------------------------------------------------------------------------------------------

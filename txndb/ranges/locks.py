@@ -28,15 +28,15 @@ from __future__ import annotations
 import enum
 import struct
 from bisect import insort
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from operator import attrgetter
-from typing import Any
+from typing import Final
 
 from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import InternalError, LimitError
 from txndb.ids import RangeId, Timestamp, Token
 from txndb.limits import GET_KEYS_MAX, LOCK_WAITERS_MAX
-from txndb.ranges.api import DowngradeLocks, TxnMeta
+from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
 from txndb.ranges.lockqueue import Age as Age
 from txndb.ranges.lockqueue import WaitersByKey
@@ -54,6 +54,12 @@ POINTS_MAX = 16_384
 """An entry with more points than this locks whole pages as spans where no other entry has locks. Each point is an
 object, and a million of them stall the node during Python's garbage collection."""
 
+LOWEST_BOUND: Final = Timestamp(1)
+"""The bound of an aborted entry until it is released. An abort has no timestamp, and 0 would mean no bound."""
+
+ParkedLockRequest = tuple[Hashable, LockingRequest]
+"""A request with its handle. The table stores the pair for the leaseholder, and does not look into it."""
+
 _pack_token = struct.Struct(">QQQ").pack
 _order_of = attrgetter("order")
 
@@ -65,14 +71,30 @@ def _table_of(key: bytes) -> tuple[int, int] | None:
 
 
 class EntryState(enum.IntEnum):
-    """The state of an attempt at this range. Only ACTIVE entries can be wounded or dropped."""
+    """The state of an attempt at this range. The values are sent in lease transfers.
+
+    | From | To | When |
+    |---|---|---|
+    | ACTIVE | PROPOSED | A one-phase commit or a prepare is proposed. |
+    | PROPOSED | PREPARED | The prepare applies, or is rejected while earlier parts are prepared. |
+    | PROPOSED | COMMITTING | The one-phase commit applies. |
+    | PROPOSED | ACTIVE | The command is rejected, and nothing is prepared. |
+    | PREPARED | PROPOSED | Another part is proposed. |
+    | PREPARED | COMMITTING | The last part is resolved, which a decision or an abort may do too. |
+    | PREPARED | ACTIVE | A split leaves this half without any of the writes (R4). |
+    | ACTIVE | COMMITTING | Recovery records an abort. |
+    | COMMITTING | released | Commit wait is over. An abort does not wait. |
+    | ACTIVE | released | The attempt ends, is wounded, or has lost its gateway. |
+    """
 
     ACTIVE = 0
+    """The attempt may take more locks. Only in this state can it be wounded or dropped."""
     PROPOSED = 1
-    """A 1PC or prepare was proposed and has not applied (rule C3)."""
+    """A one-phase commit or a prepare was proposed and has not applied (rule C3)."""
     PREPARED = 2
+    """The writes are in a prepare record, and wait to be resolved."""
     COMMITTING = 3
-    """Its writes are applied, commit wait is not over (rule T3)."""
+    """The outcome is applied, but commit wait is not over (rule T3)."""
 
 
 class LockEntry:
@@ -83,12 +105,12 @@ class LockEntry:
         "asked_us",
         "attempt",
         "bound",
-        "decided",
+        "commit_ts",
         "downgrade_number",
         "heard_us",
         "no_wound",
         "points",
-        "resolved",
+        "resolved_until",
         "spans",
         "state",
         "successor",
@@ -107,13 +129,13 @@ class LockEntry:
         self.state = EntryState.ACTIVE
         self.bound = Timestamp(0)
         """b of a prepare or c of a 1PC: readers at s >= bound wait. Invariant: 0 while ACTIVE."""
-        self.decided = Timestamp(0)
+        self.commit_ts = Timestamp(0)
         """The commit timestamp c, once it is known here, while some parts are still prepared."""
         self.points: dict[bytes, int] = {}
         self.spans = HeldSpans()
         self.writes: dict[bytes, None] = {}
         """The keys that a proposed or prepared entry writes here. Not a set, which the garbage collector would scan."""
-        self.resolved = b""
+        self.resolved_until = b""
         """The keys below this one are resolved, and no longer count as writes."""
         self.asked_us = 0
         """Since when its gateway owes an answer on whether the attempt is alive (monotonic), or 0."""
@@ -143,6 +165,19 @@ class LockEntry:
             return True
         return self.spans.covers(start, end, SHARED) or self.spans.covers(start, end, EXCLUSIVE)
 
+    def protects(self, read: list[Span], written: list[bytes]) -> bool:
+        """Whether the entry covers everything that was read, and holds every written key exclusively (R3, K2)."""
+        points = self.points
+        for start, end in read:
+            if not (end is None and start in points) and not self.covers(start, end):
+                return False
+        return self.holds_all_exclusive(written)
+
+    def confirm_alive(self, now_us: int) -> None:
+        """Record that the gateway still runs this attempt."""
+        self.asked_us = 0
+        self.heard_us = now_us
+
     @property
     def has_many_points(self) -> bool:
         """Whether the entry has so many points that it should lock whole pages instead."""
@@ -166,24 +201,15 @@ class LockEntry:
         return True
 
 
-class Waiter:
-    """A parked lock request: its items, and the handle by which its driver knows it."""
+class LockRequest:
+    """The items that an entry wants to lock, in the form that the conflict checks take."""
 
-    __slots__ = ("_wanted", "due_us", "entry", "grace_us", "handle", "items", "order", "probe_us", "since_us")
+    __slots__ = ("_wanted", "entry", "items", "order")
 
-    def __init__(
-        self, entry: LockEntry, items: list[Item], handle: Any, due_us: int = 0, grace_us: int = 0
-    ) -> None:
+    def __init__(self, entry: LockEntry, items: list[Item]) -> None:
         self.entry = entry
         self.items = items
-        self.handle = handle
         self.order = entry.age
-        self.due_us = due_us
-        """When the driver ends the wait (monotonic); 0: never."""
-        self.grace_us = grace_us
-        """How long after `since_us` it begins to wound; 0 once it does (K9)."""
-        self.since_us = self.probe_us = 0
-        """When its grace began, and when it next looks for a deadlock (monotonic)."""
         self._wanted: ItemSet | None = None
 
     @property
@@ -192,6 +218,31 @@ class Waiter:
         if self._wanted is None:
             self._wanted = ItemSet(self.items)
         return self._wanted
+
+
+class Waiter(LockRequest):
+    """A lock request that can wait in the queue. All of its times are monotonic."""
+
+    __slots__ = ("due_us", "grace_us", "parked", "probe_us", "since_us")
+
+    def __init__(
+        self,
+        entry: LockEntry,
+        items: list[Item],
+        parked: ParkedLockRequest,
+        due_us: int = 0,
+        grace_us: int = 0,
+    ) -> None:
+        super().__init__(entry, items)
+        self.parked = parked
+        self.due_us = due_us
+        """When the wait times out, or 0 if it never does."""
+        self.grace_us = grace_us
+        """The length of the grace period, after which the request wounds younger holders. It is 0 afterwards (K9)."""
+        self.since_us = 0
+        """When the grace period began."""
+        self.probe_us = 0
+        """When the request is next checked for a deadlock."""
 
 
 class LockTable:
@@ -258,9 +309,14 @@ class LockTable:
     # -- acquiring -----------------------------------------------------------------------------------------
 
     def acquire(
-        self, entry: LockEntry, items: list[Item], handle: Any, due_us: int = 0, grace_us: int = 0
+        self,
+        entry: LockEntry,
+        items: list[Item],
+        parked: ParkedLockRequest,
+        due_us: int = 0,
+        grace_us: int = 0,
     ) -> bool:
-        """Lock `items` for an ACTIVE entry: True if granted now, False if queued under `handle`, where it stays until
+        """Lock `items` for an ACTIVE entry: True if granted now, False if queued with `parked`, where it stays until
         `end_overdue` finds it over.
 
         Raises `LimitError` when too many requests wait.
@@ -275,7 +331,7 @@ class LockTable:
         wounded_before = len(self.wounded)
         if len(self.queue) >= LOCK_WAITERS_MAX:  # checked first, so that a refused request wounds no entry
             raise LimitError(f"more than {LOCK_WAITERS_MAX} requests wait for locks of range {self.range_id}")
-        request = Waiter(entry, missing, handle, due_us, grace_us)
+        request = Waiter(entry, missing, parked, due_us, grace_us)
         blocked = self._wound_conflicting(request) or self._older_waits(request)
         if blocked:
             self._enqueue(request)
@@ -314,7 +370,7 @@ class LockTable:
         """Whether the entry can lock these keys EXCLUSIVE without waiting for another or wounding it."""
         if self.are_unwanted(keys, EXCLUSIVE):
             return True
-        request = Waiter(entry, self._missing(entry, [(key, None, EXCLUSIVE) for key in keys]), None)
+        request = LockRequest(entry, self._missing(entry, [(key, None, EXCLUSIVE) for key in keys]))
         return not self.holders(request) and not self._older_waits(request)
 
     def take(self, entry: LockEntry, keys: list[bytes], mode: int) -> None:
@@ -327,7 +383,7 @@ class LockTable:
             entry.points.update(fresh)
             self._points.add(entry, fresh, mode)
 
-    def ahead_of(self, request: Waiter) -> Iterator[Waiter]:
+    def ahead_of(self, request: LockRequest) -> Iterator[Waiter]:
         """Yield the older conflicting waiters that must go first (K3). A holder passes the first waiter in its grace
         that it blocks, and with it all later ones, which may be queued behind that one (K9)."""
         entry = request.entry
@@ -343,10 +399,10 @@ class LockTable:
                     passes_from = place + 1
                 yield waiter
 
-    def _older_waits(self, request: Waiter) -> bool:
+    def _older_waits(self, request: LockRequest) -> bool:
         return bool(self.queue) and next(self.ahead_of(request), None) is not None
 
-    def _waits_conflict(self, a: Waiter, b: Waiter) -> bool:
+    def _waits_conflict(self, a: Waiter, b: LockRequest) -> bool:
         return not (a.entry.no_wound and b.entry.no_wound) and a.wanted.conflicts(b.wanted)
 
     def _wound_conflicting(self, request: Waiter) -> bool:
@@ -363,7 +419,7 @@ class LockTable:
                 blocked = True
         return blocked
 
-    def holders(self, request: Waiter) -> dict[LockEntry, bytes]:
+    def holders(self, request: LockRequest) -> dict[LockEntry, bytes]:
         """Return the other entries whose locks conflict with the request, each with a contended key."""
         items = request.items
         exclusive = self._points.exclusive
@@ -374,7 +430,7 @@ class LockTable:
         found.pop(request.entry, None)
         return found
 
-    def _holders(self, request: Waiter) -> Iterator[tuple[LockEntry, bytes]]:
+    def _holders(self, request: LockRequest) -> Iterator[tuple[LockEntry, bytes]]:
         """Yield, in a stable order, the entries whose locks conflict with the request, each with the key. The requester
         itself may be among them."""
         for item in request.items:
@@ -448,7 +504,11 @@ class LockTable:
         if self.entries.get(entry.attempt) is not entry:
             return
         successor = None
-        if entry.successor is not None and not entry.resolved and entry.successor.attempt not in self.entries:
+        if (
+            entry.successor is not None
+            and not entry.resolved_until
+            and entry.successor.attempt not in self.entries
+        ):
             successor = LockEntry(entry.successor, entry.token)
             successor.points, successor.spans = entry.points, HeldSpans(entry.spans)
             successor.no_wound = entry.no_wound
@@ -544,7 +604,7 @@ class LockTable:
     def is_taken(self, entry: LockEntry, items: list[Item]) -> bool:
         """Whether a request would wait for a running transaction, or wound one. A transaction that is committing does
         not count: its client may already know that it has ended."""
-        request = Waiter(entry, self._missing(entry, items), None)
+        request = LockRequest(entry, self._missing(entry, items))
         running = any(holder.state is EntryState.ACTIVE for holder in self.holders(request))
         return running or self._older_waits(request)
 
@@ -552,7 +612,7 @@ class LockTable:
         """Whether no other entry has a lock in [start, end), and no request waits for any lock."""
         if self.queue:
             return False
-        request = Waiter(entry, [(start, end, EXCLUSIVE)], None)
+        request = LockRequest(entry, [(start, end, EXCLUSIVE)])
         return all(holder is entry for holder, _ in self._holders(request))
 
     def has_writer(self, entry: LockEntry, start: bytes, end: bytes, *, only_older: bool) -> bool:
@@ -561,7 +621,7 @@ class LockTable:
             holder is not entry
             and holder.state is EntryState.ACTIVE
             and (holder.age < entry.age or not only_older)
-            for holder, _ in self._holders(Waiter(entry, [(start, end, SHARED)], None))
+            for holder, _ in self._holders(LockRequest(entry, [(start, end, SHARED)]))
         )
 
     def blockers(self, waiter: Waiter) -> list[LockEntry]:
@@ -673,12 +733,12 @@ class LockTable:
         waiters = list(self.queue)
         self._dequeue(waiters)
         for entry in list(self.entries.values()):
-            writes = [key for key in sorted(entry.writes) if key >= entry.resolved]
+            writes = [key for key in sorted(entry.writes) if key >= entry.resolved_until]
             twin = LockEntry(entry.txn, entry.token)
             twin.state = entry.state
             twin.bound = entry.bound
             twin.heard_us = entry.heard_us
-            twin.decided = entry.decided
+            twin.commit_ts = entry.commit_ts
             twin.no_wound = entry.no_wound
             twin.successor = entry.successor
             left_items: list[Item] = [(k, None, m) for k, m in entry.points.items() if k < cut]
@@ -693,7 +753,7 @@ class LockTable:
             self._remove(entry)
             entry.writes = {k: None for k in writes if k < cut}
             waits = any(w.entry is entry for w in waiters)
-            twin.resolved = entry.resolved
+            twin.resolved_until = entry.resolved_until
             if (left_items or waits or not has_right) and self._outlives_split(entry):
                 self.entries[entry.attempt] = entry
                 self._grant(entry, left_items)
@@ -708,7 +768,7 @@ class LockTable:
         """Whether this half of an entry stays. Without a write it becomes a reader, or goes if it committed (R4)."""
         if half.state is EntryState.ACTIVE or half.writes:
             return True
-        if half.state is EntryState.COMMITTING or half.resolved:
+        if half.state is EntryState.COMMITTING or half.resolved_until:
             return False
         half.state, half.bound = EntryState.ACTIVE, Timestamp(0)
         return True

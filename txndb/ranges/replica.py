@@ -25,7 +25,7 @@ from txndb.limits import PAGE_CACHE_BYTES_MIN
 from txndb.raft import quorum
 from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
-from txndb.ranges import api
+from txndb.ranges import api, compat
 from txndb.ranges.command import (
     ClearCommand,
     Command,
@@ -37,7 +37,7 @@ from txndb.ranges.command import (
     PrepareCommand,
     encode_command,
 )
-from txndb.ranges.descriptor import make_replica_id, node_of
+from txndb.ranges.descriptor import node_of
 from txndb.ranges.handover import decode_handover
 from txndb.ranges.leaseholder import Handle, Handover, Leaseholder, Matcher
 from txndb.ranges.outputs import (
@@ -359,20 +359,15 @@ class Replica:
         return api.Ok()
 
     def _on_add_replica(self, leaseholder: Leaseholder, request: api.AddReplica) -> api.Response:
-        descriptor = leaseholder.state.descriptor
         if not leaseholder.serving:
             return api.NotLeaseholder(self.range_id, self.leader)
-        if not descriptor.contains(request.key):
-            return api.Moved([descriptor])
-        if descriptor.replica_on(request.node) is not None:
-            return api.Ok()
-        if descriptor.config != self.raft.config or descriptor.is_changing or not leaseholder.may_change():
-            # A change is in the log, and perhaps committed, but not applied here yet: the next one starts from there.
-            return api.Ok()
-        added = make_replica_id(NodeId(request.node), descriptor.next_sequence)
-        voters = tuple(sorted((*descriptor.replicas, added)))
-        self.reconfigure(Config(voters))
-        return api.Ok()
+        return compat.add_voter(
+            request,
+            leaseholder.state.descriptor,
+            self.raft.config,
+            self.reconfigure,
+            may_change=leaseholder.may_change(),
+        )
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""

@@ -17,7 +17,7 @@ It does not know locks, leases or time. Driven by `txndb.ranges.replica`.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from operator import itemgetter
 
@@ -290,7 +290,7 @@ class RangeState:
         """By key, outcomes in the batch that is being built; the engine does not show them yet."""
         self.decisions: dict[bytes, DecisionRecord] = {}
         self._load_records()
-        self._handlers = {
+        self._handlers: dict[type[Command], Callable[..., Effect]] = {
             OnePhaseCommand: self._on_one_phase,
             PrepareCommand: self._on_prepare,
             DecideCommand: self._on_decide,
@@ -394,7 +394,7 @@ class RangeState:
         if command.generation != self.descriptor.generation or frozen:
             return Effect(entry.index, entry.term, command, Verdict.OTHER_GENERATION)
         handler = self._handlers[type(command)]
-        return handler(batch, entry, command)  # type: ignore[operator,no-any-return]
+        return handler(batch, entry, command)
 
     def _settings(self) -> RangeSettings:
         return RangeSettings(

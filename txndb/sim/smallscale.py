@@ -12,7 +12,7 @@ from txndb.cluster.columnar import copies, copy
 from txndb.cluster.members import failure_detector
 from txndb.cluster.replicas import receiving, sending, snapshots
 from txndb.ranges import locks
-from txndb.ranges.leaseholder import core
+from txndb.ranges.leaseholder import locking_reads
 from txndb.sim.broken.variants import Variant
 from txndb.sim.overload import overloaded
 from txndb.sim.slowleases import SLOW_LEASES
@@ -25,7 +25,7 @@ from txndb.txn import commit
 SMALL: Final = (
     Variant(commit, "ENTRY_WRITES_MAX", 1),
     Variant(locks, "POINTS_MAX", 1),
-    Variant(core, "RUN_MIN", 2),
+    Variant(locking_reads, "RUN_MIN", 2),
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
     Variant(backfill, "CHUNK_ROWS", 1),
     Variant(garbage, "GARBAGE_CHUNK_KEYS", 2),

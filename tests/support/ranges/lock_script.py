@@ -72,9 +72,9 @@ class LockScript:
     def _drain(self) -> list[str]:
         lines = []
         for entry, waiters in self.table.wounded:
-            waited = "".join(f", request {w.handle} with it" for w in waiters)
+            waited = "".join(f", request {w.parked} with it" for w in waiters)
             lines.append(f"wounded {name_of(entry)}{waited}")
-        lines += [f"granted {name_of(w.entry)} request {w.handle}" for w in self.table.granted]
+        lines += [f"granted {name_of(w.entry)} request {w.parked}" for w in self.table.granted]
         self.table.wounded, self.table.granted = [], []
         return lines
 
@@ -167,5 +167,5 @@ class LockScript:
         lines = [self._format(entry) for entry in self.table.entries.values()]
         for waiter in self.table.waiters():
             items = " ".join(format_item(item) for item in waiter.items)
-            lines.append(f"waits: {name_of(waiter.entry)} request {waiter.handle} {items}")
+            lines.append(f"waits: {name_of(waiter.entry)} request {waiter.parked} {items}")
         return "\n".join(lines) or "empty"

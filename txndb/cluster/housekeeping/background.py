@@ -138,12 +138,12 @@ class BackgroundTasks:
 
     def _close_timestamp(self, replica: Replica, leaseholder: Leaseholder) -> None:
         if (
-            leaseholder.wants_closing()
+            leaseholder.closed_timestamps.should_advance()
             and self._node.version_in_use >= Since.FOLLOWER_READS
             and self._node.store.has_room
         ):
             with suppress(UnavailableError):
-                leaseholder.close_timestamp()
+                leaseholder.closed_timestamps.advance()
             self._node.store.process_outputs(replica)
 
     def _check_version(self, led_replicas: Iterable[Replica]) -> None:

@@ -19,15 +19,15 @@ EXISTS: Final = api.Declined(exists=True)
 
 
 def decline(
-    request: api.OnePhase | api.Prepare, entry: LockEntry, locks: LockTable, state: RangeState
+    request: api.CommitRequest, entry: LockEntry, locks: LockTable, state: RangeState
 ) -> api.Declined | None:
     """Return the refusal, or None if the request may be proposed in this step. Its bound will be above every version
     here, including the deletion of a key that it found absent (T5)."""
     if request.unlocked and not locks.can_take(entry, request.unlocked):
         return BUSY
     if request.absent:
-        found = mvcc.get_all(state.engine, request.absent, TIMESTAMP_MAX, 0)
-        if found is None or found[0].count(None) != len(request.absent):
+        stored = mvcc.get_all(state.engine, request.absent, TIMESTAMP_MAX, 0)
+        if stored is None or stored[0].count(None) != len(request.absent):
             return EXISTS
     if not request.token and type(request) is api.Prepare and _may_be_resolved(request, state):
         return BUSY

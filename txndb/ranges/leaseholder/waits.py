@@ -15,12 +15,16 @@ This module answers and dispatches nothing: the leaseholder handles the requests
 from __future__ import annotations
 
 import heapq
+from typing import Final
 
 from txndb.clock import TimeSource
 from txndb.ids import AttemptId
 from txndb.limits import PARKED_US
 from txndb.ranges import api
+from txndb.ranges.leaseholder.replies import DEFERRED, Deferred
 from txndb.ranges.outputs import Handle, Outbox, WakeIn
+
+LEASE_POLL_US: Final = 50_000
 
 Parked = tuple[Handle, api.Request]
 
@@ -34,69 +38,79 @@ class Waits:
     def __init__(self, time: TimeSource, out: Outbox) -> None:
         self._time = time
         self._out = out
-        self.at_lease: list[TimedWait] = []
-        """The requests that wait for the lease. Callers only read this and `at_end`."""
+        self.awaiting_lease: list[TimedWait] = []
+        """The requests that wait for the lease. Callers only read the public fields."""
         self._for_split: list[Parked] = []
-        self.at_end: dict[bytes, list[TimedWait]] = {}
+        self.by_attempt: dict[bytes, list[TimedWait]] = {}
         """For each attempt, the requests that wait for its end."""
         self._delayed: list[tuple[int, int, Parked]] = []
         self._delay_order = 0
-        self._sweep_us = 0
+        self.deadline_us = 0
         """The earliest deadline (monotonic), or 0 if there is none."""
 
-    # -- to wait -------------------------------------------------------------------------------------------
+    # -- parking -------------------------------------------------------------------------------------------
 
-    def for_lease(self, handle: Handle, request: api.Request) -> None:
+    def for_lease(self, handle: Handle, request: api.Request) -> Deferred:
         """Park a request until the leaseholder may answer."""
-        self.at_lease.append((self._due_us(), (handle, request)))
+        self.awaiting_lease.append((self._due_us(), (handle, request)))
+        return DEFERRED
 
-    def for_end_of(self, attempt: AttemptId, handle: Handle, request: api.Request) -> None:
-        """Park a request until an attempt has ended here."""
-        self.at_end.setdefault(attempt, []).append((self._due_us(), (handle, request)))
+    def for_lease_renewal(self, handle: Handle, request: api.Request) -> Deferred:
+        """Like `for_lease`, and poll for the lease even if no message arrives."""
+        self.for_lease(handle, request)
+        self._out.append(WakeIn(LEASE_POLL_US))
+        return DEFERRED
 
-    def for_split(self, handle: Handle, request: api.Request) -> None:
+    def for_attempt(self, attempt: AttemptId, handle: Handle, request: api.Request) -> Deferred:
+        """Park a request until an attempt has ended here, or its proposal has applied."""
+        self.by_attempt.setdefault(attempt, []).append((self._due_us(), (handle, request)))
+        return DEFERRED
+
+    def for_split(self, handle: Handle, request: api.Request) -> Deferred:
         """Park a request until the proposed split has applied, or failed."""
         self._for_split.append((handle, request))
+        return DEFERRED
 
-    def for_time(self, delay_us: int, handle: Handle, request: api.Request) -> None:
+    def for_time(self, delay_us: int, handle: Handle, request: api.Request) -> Deferred:
         """Park a request until the wall clock has advanced by `delay_us`."""
         self._delay_order += 1
         due_us = self._time.wall_us() + delay_us
         heapq.heappush(self._delayed, (due_us, self._delay_order, (handle, request)))
         self._out.append(WakeIn(delay_us))
+        return DEFERRED
 
     def _due_us(self) -> int:
         """Return the deadline of a wait that begins now, and set a timer for it."""
         due_us = self._time.monotonic_us() + PARKED_US
-        self.look_at(due_us)
+        self.add_deadline(due_us)
         return due_us
 
-    def look_at(self, due_us: int) -> None:
+    def add_deadline(self, due_us: int) -> None:
         """Schedule a check for overdue waits no later than `due_us` (monotonic)."""
-        if not self._sweep_us or due_us < self._sweep_us:
-            self._sweep_us = due_us
+        if not self.deadline_us or due_us < self.deadline_us:
+            self.deadline_us = due_us
             self._out.append(WakeIn(due_us - self._time.monotonic_us()))
 
     def reasons(self) -> dict[Handle, str]:
         """Describe what each request waits for."""
         return {
-            **{parked[0]: "lease wait" for _, parked in self.at_lease},
+            **{parked[0]: "lease wait" for _, parked in self.awaiting_lease},
             **{parked[0]: "split wait" for parked in self._for_split},
-            **{parked[0]: "writer wait" for waiting in self.at_end.values() for _, parked in waiting},
+            **{parked[0]: "writer wait" for waiting in self.by_attempt.values() for _, parked in waiting},
             **{parked[0]: "clock wait" for _, _, parked in self._delayed},
         }
 
-    # -- to go on ------------------------------------------------------------------------------------------
+    # -- resuming ------------------------------------------------------------------------------------------
 
     def take_for_lease(self) -> list[Parked]:
         """Remove and return the requests that wait for the lease."""
-        waiting = self.at_lease
-        self.at_lease = []
+        waiting = self.awaiting_lease
+        self.awaiting_lease = []
         return [parked for _, parked in waiting]
 
-    def take_for_end_of(self, attempt: AttemptId) -> list[Parked]:
+    def take_for_attempt(self, attempt: AttemptId) -> list[Parked]:
         """Remove and return the requests that wait for this attempt's end."""
-        waiting = self.at_end.pop(attempt, None)
+        waiting = self.by_attempt.pop(attempt, None)
         return [parked for _, parked in waiting] if waiting else []
 
     def take_for_split(self) -> list[Parked]:
@@ -115,57 +129,48 @@ class Waits:
             ready.append(heapq.heappop(self._delayed)[2])
         return ready
 
-    def wake_for_delays(self) -> None:
+    def set_delay_timer(self) -> None:
         """Set a timer for the next delay: a clock that runs slower than the timer's may not have arrived yet."""
         if self._delayed:
             self._out.append(WakeIn(self._delayed[0][0] - self._time.wall_us()))
 
-    # -- to give up ----------------------------------------------------------------------------------------
-
-    @property
-    def is_bounded(self) -> bool:
-        """Whether any wait has a deadline."""
-        return self._sweep_us > 0
-
-    def is_overdue(self, now_us: int) -> bool:
-        """Whether the earliest deadline has passed."""
-        return now_us >= self._sweep_us
+    # -- timing out ----------------------------------------------------------------------------------------
 
     def take_overdue(self, now_us: int, others_us: list[int]) -> list[Handle]:
         """Remove and return the requests that timed out. `others_us` holds the next deadlines of lock waits, or 0."""
         late: list[Handle] = []
-        self.at_lease, due_us = _split_overdue(self.at_lease, now_us, late)
+        self.awaiting_lease, due_us = _split_overdue(self.awaiting_lease, now_us, late)
         dues = [*others_us, due_us]
-        for attempt, waiting in list(self.at_end.items()):
-            self.at_end[attempt], due_us = _split_overdue(waiting, now_us, late)
+        for attempt, waiting in list(self.by_attempt.items()):
+            self.by_attempt[attempt], due_us = _split_overdue(waiting, now_us, late)
             dues.append(due_us)
-            if not self.at_end[attempt]:
-                del self.at_end[attempt]
-        self._sweep_us = min((due_us for due_us in dues if due_us), default=0)
+            if not self.by_attempt[attempt]:
+                del self.by_attempt[attempt]
+        self.deadline_us = min((due_us for due_us in dues if due_us), default=0)
         return late
 
-    def wake_for_bounds(self, now_us: int) -> None:
+    def set_deadline_timer(self, now_us: int) -> None:
         """Set a timer for the next deadline."""
-        if self._sweep_us:
-            self._out.append(WakeIn(self._sweep_us - now_us))
+        if self.deadline_us:
+            self._out.append(WakeIn(self.deadline_us - now_us))
 
-    def all_handles(self) -> list[Handle]:
+    def handles(self) -> list[Handle]:
         """Return the handles of all parked requests."""
-        found = self._for_split + [parked for _, _, parked in self._delayed]
-        for waiting in (self.at_lease, *self.at_end.values()):
-            found += [parked for _, parked in waiting]
-        return [handle for handle, _ in found]
+        requests = self._for_split + [parked for _, _, parked in self._delayed]
+        for waiting in (self.awaiting_lease, *self.by_attempt.values()):
+            requests += [parked for _, parked in waiting]
+        return [handle for handle, _ in requests]
 
     def clear(self) -> None:
         """Drop all requests, because the term is over."""
-        self.at_lease = []
+        self.awaiting_lease = []
         self._for_split = []
         self._delayed = []
-        self.at_end = {}
+        self.by_attempt = {}
 
 
 def _split_overdue(waiting: list[TimedWait], now_us: int, late: list[Handle]) -> tuple[list[TimedWait], int]:
     """Return the requests that may keep waiting, and their first deadline. The others' handles go to `late`."""
     late += [parked[0] for due_us, parked in waiting if due_us <= now_us]
-    left = [each for each in waiting if each[0] > now_us]
-    return left, min((due_us for due_us, _ in left), default=0)
+    remaining = [(due_us, parked) for due_us, parked in waiting if due_us > now_us]
+    return remaining, min((due_us for due_us, _ in remaining), default=0)

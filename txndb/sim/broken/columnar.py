@@ -8,7 +8,8 @@ from txndb.cluster.columnar.copy import Copy
 from txndb.cluster.columnar.reads import LocalReads
 from txndb.ids import RangeId
 from txndb.ranges import api
-from txndb.ranges.leaseholder import Handle, Leaseholder
+from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
+from txndb.ranges.outputs import Handle
 from txndb.sim.broken.variants import Variant
 from txndb.storage.engine import Op
 
@@ -22,10 +23,10 @@ def _record_once_built(self: Copy, op: Op) -> None:
         _record(self, op)
 
 
-def _read_index_at_once(self: Leaseholder, request: api.ReadIndex, handle: Handle) -> api.Response:
+def _read_index_at_once(self: SnapshotReads, request: api.ReadIndex, handle: Handle) -> api.Response:
     """V3: the leaseholder names its applied index without waiting for transactions that are committing."""
-    moved = self._moved_span(request.start, request.end)
-    return moved or api.AppliedIndex(self.state.range_id, self.state.applied_index)
+    moved = self._boundaries.check_span(request.start, request.end)
+    return moved or api.AppliedIndex(self._state.range_id, self._state.applied_index)
 
 
 def _any_index(self: LocalReads, range_id: RangeId, index: int) -> object:
@@ -35,6 +36,6 @@ def _any_index(self: LocalReads, range_id: RangeId, index: int) -> object:
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "V2": [Variant(Copy, "record", _record_once_built)],
-    "V3": [Variant(Leaseholder, "_on_read_index", _read_index_at_once)],
+    "V3": [Variant(SnapshotReads, "on_read_index", _read_index_at_once)],
     "V3-applied": [Variant(LocalReads, "_applied", _any_index)],
 }

@@ -7,56 +7,70 @@ from typing import Any, Final
 import msgspec
 
 from txndb.clock import Clock
-from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.ids import TIMESTAMP_MAX, ReplicaId, Timestamp
+from txndb.raft.types import Entry
 from txndb.ranges import api
-from txndb.ranges.leaseholder import Leaseholder
+from txndb.ranges.command import Command
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.leaseholder import Leaseholder, locking_reads, takeover
+from txndb.ranges.leaseholder.boundaries import Boundaries
+from txndb.ranges.leaseholder.commit_wait import CommitWait
+from txndb.ranges.leaseholder.commits import Commits
+from txndb.ranges.leaseholder.locking import Locking
+from txndb.ranges.leaseholder.locking_reads import LockingReads
+from txndb.ranges.leaseholder.outcomes import Outcomes
+from txndb.ranges.leaseholder.replies import Reply
+from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
+from txndb.ranges.leaseholder.timestamps import Timestamps
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item
 from txndb.ranges.locks import LockEntry, LockTable, Waiter
+from txndb.ranges.outputs import Handle
 from txndb.ranges.replica import Replica
-from txndb.ranges.state import RangeState
+from txndb.ranges.state import Effect, RangeState
 from txndb.sim.broken.variants import Variant
+from txndb.storage.engine import WriteBatch
 
-_before_snapshot = Leaseholder._before_snapshot
-_known_outcome = Leaseholder._known_outcome
-_on_prepare = Leaseholder._on_prepare
-_on_validate = Leaseholder._on_validate
-_propose_entry = Leaseholder._propose_entry
+_admit_snapshot = Timestamps.admit_snapshot
+_reply_if_decided = Outcomes.reply_if_decided
+_on_prepare = Commits.on_prepare
+_on_validate = LockingReads.on_validate
+_begin_commit = Locking.begin_commit
 _open = LockTable.open
 _wound_conflicting = LockTable._wound_conflicting
 _apply_command = RangeState._apply_command
 _put_right_half = RangeState._put_right_half
 
 
-def _snapshot_leaves_no_trace(self: Leaseholder, request: Any, handle: Any) -> Any:
+def _snapshot_leaves_no_trace(self: Timestamps, request: api.SnapshotRequest, handle: Handle) -> Reply | None:
     """S1: `read_ts` stays where it was."""
     before = self.read_ts
-    answer = _before_snapshot(self, request, handle)
+    answer = _admit_snapshot(self, request, handle)
     self.read_ts = before
     return answer
 
 
-def _shows_at_once(self: Leaseholder, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
+def _shows_at_once(self: SnapshotReads, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
     """M3: readers do not wait for a transaction that is prepared in parts, with or without a bound."""
-    prepared = self.state.prepares.get(entry.attempt)
+    prepared = self._state.prepares.get(entry.attempt)
     return start if prepared is None or not prepared.is_complete else None
 
 
-def _validate_without_looking(self: Leaseholder, request: api.Validate, handle: Any) -> Any:
+def _validate_without_looking(self: LockingReads, request: api.Validate, handle: Handle) -> Reply:
     """M4: lost read locks are ignored, and `read_ts` stays where it was."""
-    before = self.read_ts
+    before = self._timestamps.read_ts
     answer = _on_validate(self, request, handle)
-    self.read_ts = before
+    self._timestamps.read_ts = before
     return api.Ok() if isinstance(answer, api.Wounded) else answer
 
 
-def _prepare_at_any_time(self: Leaseholder, request: api.Prepare, handle: Any) -> Any:
+def _prepare_at_any_time(self: Commits, request: api.Prepare, handle: Handle) -> Reply:
     """M8: the prepare of a parallel commit may fix its bound after the end of the catalog lease."""
     return _on_prepare(self, msgspec.structs.replace(request, not_after=TIMESTAMP_MAX), handle)
 
 
 def _outcome_unseen(self: Any, call: Any, *arguments: Any) -> Any:
     """C2: whatever outcome is recorded, this call finds none."""
-    state: Any = self if isinstance(self, RangeState) else self.state
+    state: Any = self if isinstance(self, RangeState) else self._state
     state.outcome = lambda attempt, anchor: None
     try:
         return call(self, *arguments)
@@ -64,13 +78,11 @@ def _outcome_unseen(self: Any, call: Any, *arguments: Any) -> Any:
         del state.outcome
 
 
-def _still_wounded(
-    self: Leaseholder, command: Any, entry: LockEntry, bound: Timestamp, request: Any, handle: Any
-) -> None:
+def _still_wounded(self: Locking, entry: LockEntry, bound: Timestamp, request: api.CommitRequest) -> None:
     """C3: proposing a command for a lock entry does not mark it as prepared."""
     state = entry.state
     before = entry.bound
-    _propose_entry(self, command, entry, bound, request, handle)
+    _begin_commit(self, entry, bound, request)
     entry.state = state
     entry.bound = before
 
@@ -87,17 +99,18 @@ def _wound_at_first_only(self: LockTable, request: Waiter) -> bool:
     return any(holder is not request.entry for holder, _ in self._holders(request))
 
 
-def _apply_anything(self: RangeState, batch: Any, entry: Any, command: Any) -> Any:
+def _apply_anything(self: RangeState, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
     """C1: a command is applied whatever its term and generation."""
-    handlers: dict[type, Any] = dict(self._handlers.items())
-    return handlers[type(command)](batch, entry, command)
+    return self._handlers[type(command)](batch, entry, command)
 
 
-def _right_half_knows_nothing(self: RangeState, batch: Any, right: Any, mine: Any) -> None:
+def _right_half_knows_nothing(
+    self: RangeState, batch: WriteBatch, right: RangeDescriptor, replica_id: ReplicaId
+) -> None:
     """T4: the right half of a split begins without `max_applied_ts`."""
     known = self.max_applied_ts
     self.max_applied_ts = Timestamp(0)
-    _put_right_half(self, batch, right, mine)
+    _put_right_half(self, batch, right, replica_id)
     self.max_applied_ts = known
 
 
@@ -115,56 +128,56 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "T2": [Variant(Clock, "wait_us_until_allowed", lambda self, at: 0)],
     "T3": [
         Variant(
-            Leaseholder,
-            "_after_commit_wait",
+            CommitWait,
+            "finish_when_past",
             lambda self, at, entry, handles, response: self._finish(entry, handles, response),
         )
     ],
     "T4": [Variant(RangeState, "_put_right_half", _right_half_knows_nothing)],
     "T5": [
         Variant(
-            Leaseholder,
-            "_bound",
+            Timestamps,
+            "choose_bound",
             lambda self, candidate: max(candidate, Timestamp(self.read_ts + 1)),
         )
     ],
     "L1": [
         Variant(Leaseholder, "_serving_delay_us", lambda self: 0),
-        Variant(Leaseholder, "_highest_read", lambda self: Timestamp(0)),
+        Variant(Timestamps, "highest_earlier_read", lambda self: Timestamp(0)),
     ],
-    "L1-locks": [Variant(Leaseholder, "_adopt_records", lambda self, handed: None)],
+    "L1-locks": [Variant(takeover, "_lock_prepared_writes", lambda state, locks, skip: None)],
     "L2": [Variant(Leaseholder, "_may_answer", lambda self: True)],
     "L4": [Variant(Replica, "_handover_of", lambda self, term: self.handover)],
     "C1": [Variant(RangeState, "_apply_command", _apply_anything)],
     "C2": [
         Variant(
-            Leaseholder, "_known_outcome", lambda self, *rest: _outcome_unseen(self, _known_outcome, *rest)
+            Outcomes, "reply_if_decided", lambda self, *rest: _outcome_unseen(self, _reply_if_decided, *rest)
         ),
         Variant(
             RangeState, "_apply_command", lambda self, *rest: _outcome_unseen(self, _apply_command, *rest)
         ),
     ],
-    "C3": [Variant(Leaseholder, "_propose_entry", _still_wounded)],
+    "C3": [Variant(Locking, "begin_commit", _still_wounded)],
     "K1": [Variant(LockTable, "open", _open_ignoring_token)],
     "K2": [Variant(LockEntry, "holds_all_exclusive", lambda self, keys: True)],
     "K3": [
         Variant(LockTable, "_wound_conflicting", _wound_at_first_only),
         Variant(LockTable, "_waits_conflict", lambda self, a, b: False),
     ],
-    "M3": [Variant(Leaseholder, "_bound", lambda self, candidate: candidate)],
-    "M4": [Variant(Leaseholder, "_on_validate", _validate_without_looking)],
+    "M3": [Variant(Timestamps, "choose_bound", lambda self, candidate: candidate)],
+    "M4": [Variant(LockingReads, "on_validate", _validate_without_looking)],
     "M8": [Variant(RangeState, "undecided", lambda self, attempt: None)],
-    "M8-catalog": [Variant(Leaseholder, "_on_prepare", _prepare_at_any_time)],
+    "M8-catalog": [Variant(Commits, "on_prepare", _prepare_at_any_time)],
     "S1": [
-        Variant(Leaseholder, "_before_snapshot", _snapshot_leaves_no_trace),
+        Variant(Timestamps, "admit_snapshot", _snapshot_leaves_no_trace),
         Variant(LockTable, "committing", lambda self, start, end, at: []),
     ],
-    "R1": [Variant(Leaseholder, "_cut", lambda self: None)],
-    "R3": [Variant(Leaseholder, "_covered", lambda self, entry, locks, written: True)],
+    "R1": [Variant(Boundaries, "split_key", lambda self: None)],
+    "R3": [Variant(LockEntry, "protects", lambda self, read, written: True)],
     "R4": [Variant(LockTable, "_outlives_split", lambda self, half: True)],
-    "staged": [Variant(Leaseholder, "_pending", _shows_at_once)],
+    "staged": [Variant(SnapshotReads, "_first_pending_key", _shows_at_once)],
     "phantom": [
-        Variant(Leaseholder, "_items_of_page", staticmethod(_lock_rows_only)),
+        Variant(locking_reads, "_items_of_page", _lock_rows_only),
         Variant(LockEntry, "covers", _covers_spans_always),
     ],
 }

@@ -1,0 +1,62 @@
+"""Requests that are sent only in clusters of old versions. Nodes must serve them during a rolling upgrade."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from txndb.ids import Timestamp
+from txndb.raft.types import Config
+from txndb.ranges import api
+from txndb.ranges.command import IngestCommand
+from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
+from txndb.ranges.lockitems import EXCLUSIVE
+from txndb.ranges.lockitems import FREE_ONLY as FREE_ONLY
+from txndb.ranges.locks import EntryState, LockTable
+
+
+def lock_mode(request: api.Get) -> int:
+    """Return the mode in which a `Get` locks its keys: `FREE_ONLY` of cluster version 3 locks them exclusively."""
+    return min(request.mode, EXCLUSIVE)
+
+
+def ingest_lacks_locks(request: api.Ingest, locks: LockTable) -> bool:
+    """Whether this is an ingest of cluster version 2 whose keys are not locked exclusively.
+
+    Such an ingest has no timestamp, so the leaseholder chooses one. A late duplicate would then overwrite newer
+    versions, and is recognized only because its locks are gone.
+    """
+    if request.at:
+        return False
+    entry = locks.find(request.txn.attempt, request.token)
+    if entry is None or entry.state is not EntryState.ACTIVE:
+        return True
+    return not entry.holds_all_exclusive([key for key, _ in request.writes])
+
+
+def unencoded_ingest_command(
+    request: api.Ingest, term: int, generation: int, at: Timestamp
+) -> IngestCommand | None:
+    """Return the command for an ingest of cluster version 2, whose replicas encode the versions themselves. Return None
+    for any newer ingest."""
+    return None if request.at else IngestCommand(term, generation, at, request.writes)
+
+
+def add_voter(
+    request: api.AddReplica,
+    descriptor: RangeDescriptor,
+    raft_config: Config,
+    reconfigure: Callable[[Config], None],
+    *,
+    may_change: bool,
+) -> api.Response:
+    """Add a voter without making it a learner first, as clusters before version 3 do."""
+    if not descriptor.contains(request.key):
+        return api.Moved([descriptor])
+    if descriptor.replica_on(request.node) is not None:
+        return api.Ok()
+    if descriptor.config != raft_config or descriptor.is_changing or not may_change:
+        # A change is in the log, and perhaps committed, but not applied here yet. The next one must start from it.
+        return api.Ok()
+    added = make_replica_id(request.node, descriptor.next_sequence)
+    reconfigure(Config(tuple(sorted((*descriptor.replicas, added)))))
+    return api.Ok()

@@ -1,0 +1,35 @@
+"""Finds the lock entries whose gateways have died or have forgotten them (K5)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.ids import AttemptId
+from txndb.limits import HEARTBEAT_MISSED_US
+from txndb.ranges.locks import EntryState, LockEntry, LockTable
+
+ASK_AFTER_US: Final = 1_000_000
+"""A gateway that confirmed an attempt this recently is not asked again."""
+
+
+def gateways_to_ask(locks: LockTable, now_us: int, *, late: bool) -> tuple[list[LockEntry], list[AttemptId]]:
+    """Return the entries whose gateways must confirm them, and the attempts whose gateways have been silent too long.
+
+    This is called about once a second. `late` means that the call was delayed. Silence then proves nothing, because a
+    suspended node cannot receive answers.
+
+    Proposed entries end by themselves and are skipped. A large commit is hundreds of prepares in a row, so it is nearly
+    always proposed when this is called.
+    """
+    ask: list[LockEntry] = []
+    silent: list[AttemptId] = []
+    for entry in locks.entries.values():
+        if entry.state in (EntryState.PROPOSED, EntryState.COMMITTING):
+            entry.asked_us = 0
+        elif entry.asked_us and not late and now_us - entry.asked_us > HEARTBEAT_MISSED_US:
+            silent.append(entry.attempt)
+        elif entry.asked_us or now_us - entry.heard_us > ASK_AFTER_US:
+            if late or not entry.asked_us:
+                entry.asked_us = now_us
+            ask.append(entry)
+    return ask, silent

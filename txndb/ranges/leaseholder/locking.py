@@ -1,0 +1,209 @@
+"""Connects requests to the lock table, which itself knows neither time nor responses.
+
+A change of the table may grant waiting requests and wound transactions. The table only lists them, and `Locking.drain`
+then dispatches the granted requests again and notifies the wounded transactions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from txndb.clock import TimeSource
+from txndb.errors import SqlError
+from txndb.ids import AttemptId, Timestamp
+from txndb.ranges import api
+from txndb.ranges.deadlocks import Deadlocks
+from txndb.ranges.leaseholder.boundaries import Boundaries
+from txndb.ranges.leaseholder.replies import Reply
+from txndb.ranges.leaseholder.waits import Parked, Waits
+from txndb.ranges.lockitems import EXCLUSIVE, Item
+from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
+from txndb.ranges.outputs import Handle, NotifyWounded, Outbox, SendResponse
+from txndb.sqlstate import SqlState
+
+
+class Locking:
+    """Acquires and releases locks for requests, and answers the requests that wait for locks."""
+
+    def __init__(
+        self,
+        *,
+        locks: LockTable,
+        boundaries: Boundaries,
+        waits: Waits,
+        time: TimeSource,
+        out: Outbox,
+        redispatch: Callable[[Sequence[Parked]], None],
+    ) -> None:
+        self._locks = locks
+        self._boundaries = boundaries
+        self._waits = waits
+        self._time = time
+        self._out = out
+        self._redispatch = redispatch
+        self._deadlocks = Deadlocks(locks, out)
+
+    # -- acquiring -------------------------------------------------------------------------------------------
+
+    def open(self, txn: api.TxnMeta, token: bytes, *, no_wound: bool = False) -> LockEntry | None:
+        """Return the attempt's ACTIVE entry, which its first request creates, or None if it has none any more."""
+        entry = self._locks.open(txn, token)
+        if entry is None or entry.state is not EntryState.ACTIVE:
+            return None
+        if not entry.heard_us:
+            entry.heard_us = self._time.monotonic_us()
+            if entry.downgrade_number is not None:  # The entry is new, and was not handed over.
+                entry.no_wound = no_wound
+        if entry.no_wound and not no_wound:
+            # Age decides from now on, so an older waiter may wound this entry at once.
+            entry.no_wound = False
+            self._locks.pump()
+            return self._locks.find(entry.attempt, entry.token)
+        return entry
+
+    def acquire(
+        self, entry: LockEntry, items: list[Item], handle: Handle, request: api.LockingRequest
+    ) -> bool:
+        """Lock the items and return True, or park the request in the lock table and return False."""
+        if request.wait_policy == api.WaitPolicy.NOWAIT and self._locks.is_taken(entry, items):
+            raise SqlError(SqlState.LOCK_NOT_AVAILABLE, "could not obtain lock")
+        now_us = self._time.monotonic_us()
+        due_us = now_us + request.wait_us if request.wait_us else 0
+        if self._locks.acquire(entry, items, (handle, request), due_us, request.grace_us):
+            return True
+        for check_us in (self._deadlocks.on_wait(entry, now_us), due_us):
+            if check_us:
+                self._waits.add_deadline(check_us)
+        return False
+
+    def begin_commit(self, entry: LockEntry, bound: Timestamp, request: api.CommitRequest) -> None:
+        """Mark an entry whose writes were just proposed, and give it the locks that its commit takes.
+
+        The transaction may commit from now on, so it can no longer be wounded (C3).
+        """
+        entry.state = EntryState.PROPOSED
+        entry.bound = entry.bound or bound  # The first part's bound is the lowest.
+        entry.writes.update(dict.fromkeys(map(api.key_of, request.writes)))
+        if request.unlocked:
+            self._locks.take(entry, request.unlocked, EXCLUSIVE)
+            entry.heard_us = entry.heard_us or self._time.monotonic_us()
+        if entry.waited:  # A cancelled statement may still wait for a lock.
+            self.cancel_waits(entry, api.Wounded("its commit has begun"))
+
+    def explain_loss(self, attempt: bytes, key: bytes, reason: str = "its locks were lost") -> api.Wounded:
+        """Return the response for an attempt that lost its locks. It names the winner and the contended key if they are
+        known, and otherwise `reason` and `key`."""
+        cause = self._locks.causes.get(attempt)
+        if cause is not None:
+            return api.Wounded("an older transaction needed its locks", *cause)
+        return api.Wounded(reason, key)
+
+    # -- releasing -------------------------------------------------------------------------------------------
+
+    def end(self, entry: LockEntry) -> None:
+        """Release an entry's locks, and dispatch the requests that waited for it.
+
+        Its commit must be visible, have certainly failed, or not have begun (C3).
+        """
+        entry.state = EntryState.ACTIVE
+        entry.bound = Timestamp(0)
+        locks = self._locks
+        if entry.waited:
+            self._respond(locks.waiters_of(entry), api.Wounded("it has ended"))
+        locks.release(entry)
+        if locks.wounded or locks.granted:
+            self.drain()
+        if self._waits.by_attempt:
+            self.wake_waiters_for(entry.attempt)
+
+    def on_release(self, request: api.Release, handle: Handle) -> Reply:
+        attempt = request.txn.attempt
+        entry = (
+            self._locks.find(attempt, request.token) if request.token else self._locks.entries.get(attempt)
+        )
+        if entry is not None and entry.state is EntryState.ACTIVE:
+            self.end(entry)
+        return api.Ok()
+
+    def on_downgrade_locks(self, request: api.DowngradeLocks, handle: Handle) -> Reply:
+        """Downgrade or release some locks. Keys that a split has moved stay locked.
+
+        The response is never `Moved`, because the request's number must be recorded here.
+        """
+        entry = self._locks.find(request.txn.attempt, request.token)
+        if entry is not None:
+            self._locks.downgrade(entry, request)
+        return api.Ok()
+
+    def on_transfer_locks(self, request: api.TransferLocks, handle: Handle) -> Reply:
+        """Name an attempt's successor. An unknown token is accepted: the successor's own request then fails (K1)."""
+        if (moved := self._boundaries.check_span(request.start, request.end)) is not None:
+            return moved
+        entry = self._locks.find(request.attempt, request.token)
+        if entry is not None:
+            entry.successor = request.successor
+            entry.confirm_alive(self._time.monotonic_us())
+        return api.Ok()
+
+    # -- waiting requests ------------------------------------------------------------------------------------
+
+    def drain(self) -> None:
+        """Notify the transactions that were wounded, and dispatch the requests that were granted their locks."""
+        locks = self._locks
+        while locks.wounded or locks.granted:
+            wounded = locks.wounded
+            locks.wounded = []
+            granted = locks.granted
+            locks.granted = []
+            for entry, waiters in wounded:
+                response = self.explain_loss(entry.attempt, key=b"", reason="")
+                self._respond(waiters, response)
+                self._out.append(NotifyWounded(entry, response))
+            self._redispatch([waiter.parked for waiter in granted])
+
+    def wake_waiters_for(self, attempt: AttemptId) -> None:
+        """Dispatch the requests that waited for this attempt to end, or for its proposal to apply."""
+        if self._waits.by_attempt:
+            self._redispatch(self._waits.take_for_attempt(attempt))
+
+    def cancel_waits(self, entry: LockEntry, response: api.Response) -> None:
+        """Answer an entry's waiting requests with `response`. The entry keeps its locks."""
+        waiters = self._locks.waiters_of(entry)
+        if waiters:
+            self._locks.cancel_wait(entry)
+            self._respond(waiters, response)
+
+    def _respond(self, waiters: list[Waiter], response: api.Response) -> None:
+        for waiter in waiters:
+            handle, _ = waiter.parked
+            self._out.append(SendResponse(handle, response))
+
+    def handles(self) -> list[Handle]:
+        """Return the handles of the requests that wait for locks."""
+        return [waiter.parked[0] for waiter in self._locks.queue]
+
+    # -- deadlocks and timeouts ------------------------------------------------------------------------------
+
+    def on_probe(self, probe: api.Probe) -> None:
+        """Follow a deadlock probe through this range (K9)."""
+        self._deadlocks.on_probe(probe)
+        self.drain()
+
+    def check_deadlocks(self, now_us: int) -> int:
+        """End grace periods and send probes. Return when to check again, or 0. The caller must call `drain`."""
+        return self._deadlocks.on_time(now_us)
+
+    def fail_overdue(self, now_us: int) -> int:
+        """Fail the requests whose lock timeout is over. Return the next timeout, or 0. The caller must call `drain`."""
+        overdue, next_us = self._locks.end_overdue(now_us)
+        for waiter in overdue:
+            handle, request = waiter.parked
+            blockers = self._locks.blockers(waiter)
+            behind = f" behind transaction {blockers[0].attempt.hex()}" if blockers else ""
+            refusal = api.Refused(
+                SqlState.LOCK_NOT_AVAILABLE,
+                "canceling statement due to lock timeout",
+                f"It waited for {request.wait_us // 1000} ms{behind}.",
+            )
+            self._out.append(SendResponse(handle, refusal))
+        return next_us

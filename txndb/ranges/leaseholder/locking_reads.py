@@ -1,0 +1,166 @@
+"""The reads of read-write transactions, which lock keys and return their newest versions.
+
+Locks can be lost, so a transaction validates at its commit timestamp that it still holds them (M4).
+"""
+
+from __future__ import annotations
+
+from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.ranges import api, compat
+from txndb.ranges.leaseholder.boundaries import Boundaries
+from txndb.ranges.leaseholder.locking import Locking
+from txndb.ranges.leaseholder.replies import DEFERRED, Reply
+from txndb.ranges.leaseholder.timestamps import Timestamps
+from txndb.ranges.lockitems import (
+    EXCLUSIVE,
+    RUN_MIN,
+    SHARED,
+    Item,
+    are_ascending,
+    group_with_existence_keys,
+    items_of_keys,
+)
+from txndb.ranges.locks import LockEntry, LockTable
+from txndb.ranges.outputs import Handle
+from txndb.ranges.reading import ReplicaReader
+from txndb.ranges.state import RangeState
+
+
+class LockingReads:
+    """Handles `Get`, `Scan`, `LockSpan` and `Validate`."""
+
+    def __init__(
+        self,
+        *,
+        state: RangeState,
+        reader: ReplicaReader,
+        locks: LockTable,
+        locking: Locking,
+        boundaries: Boundaries,
+        timestamps: Timestamps,
+    ) -> None:
+        self._state = state
+        self._reader = reader
+        self._locks = locks
+        self._locking = locking
+        self._boundaries = boundaries
+        self._timestamps = timestamps
+
+    def on_get(self, request: api.Get, handle: Handle) -> Reply:
+        keys = request.keys
+        mode = request.mode
+        if (moved := self._boundaries.check_keys(keys)) is not None:
+            return moved
+        entry = self._locking.open(request.txn, request.token, no_wound=request.no_wound)
+        if entry is None:
+            return self._locking.explain_loss(request.txn.attempt, keys[0])
+        if mode == compat.FREE_ONLY:
+            return self._get_skip_locked(request, entry, handle)
+        gather = self._reader.gather
+        if len(keys) < RUN_MIN and self._locks.are_unwanted(keys, mode):
+            self._locks.take(entry, keys, mode)
+        elif request.wait_policy == api.WaitPolicy.SKIP_LOCKED:
+            return self._get_skip_locked(request, entry, handle)
+        else:
+            items = items_of_keys(keys, mode)
+            if items[0][1] is not None:  # The keys are consecutive, and became one span.
+                gather = self._reader.gather_run
+            if len(items) >= RUN_MIN and mode == EXCLUSIVE and are_ascending(keys) and entry.has_many_points:
+                items = self._locks.covering_span(entry, keys) or items
+            if not self._locking.acquire(entry, items, handle, request):
+                return DEFERRED
+        if not request.want_values:
+            # The locks are for writes, whose bound will be above all versions here anyway (M3, T4).
+            return api.Values(entry.token, [], Timestamp(0), waited=entry.waited)
+        gathered = gather(keys, TIMESTAMP_MAX)
+        if gathered is None:
+            return api.ANSWER_TOO_LARGE
+        values, newest = gathered
+        return api.Values(entry.token, values, newest, waited=entry.waited)
+
+    def _get_skip_locked(self, request: api.Get, entry: LockEntry, handle: Handle) -> Reply:
+        """Lock and read those keys that no running transaction has locked in a conflicting mode."""
+        mode = compat.lock_mode(request)
+        locks = self._locks
+        free: list[bytes] = []
+        skipped: list[bytes] = []
+        for keys in group_with_existence_keys(request.keys):
+            if not locks.are_unwanted(keys, mode) and locks.is_taken(entry, items_of_keys(keys, mode)):
+                skipped += keys
+            else:
+                free += keys
+        if locks.are_unwanted(free, mode):
+            locks.take(entry, free, mode)
+        elif not self._locking.acquire(entry, [(key, None, mode) for key in free], handle, request):
+            return DEFERRED
+        gathered = self._reader.gather(free, TIMESTAMP_MAX)
+        if gathered is None:
+            return api.ANSWER_TOO_LARGE
+        values, newest = gathered
+        by_key = dict(zip(free, values, strict=True))
+        return api.Values(entry.token, [by_key.get(key) for key in request.keys], newest, tuple(skipped))
+
+    def on_scan(self, request: api.Scan, handle: Handle) -> Reply:
+        """Read a page, and then lock only the span that it covers.
+
+        The page is still current if the locks are granted in this step. After a wait, it is read again.
+        """
+        if (moved := self._boundaries.check_span(*api.bounding_span(request))) is not None:
+            return moved
+        entry = self._locking.open(request.txn, request.token, no_wound=request.no_wound)
+        if entry is None:
+            return self._locking.explain_loss(request.txn.attempt, request.start)
+        page = self._reader.page(request, TIMESTAMP_MAX)
+        start, end = page.covered(request.start, request.end, request.reverse)
+        items = _items_of_page(start, end, page, request.mode)
+        if len(items) > RUN_MIN and entry.has_many_points and self._locks.is_free(entry, start, end):
+            items = [(start, end, EXCLUSIVE)]
+        is_optimistic = request.allow_optimistic and self._should_skip_span_lock(request, entry, start, end)
+        if is_optimistic:
+            items = [item for item in items if item[1] is None]
+        for span, next_page in zip(request.more, page.more, strict=False):
+            items += _items_of_page(*next_page.covered(*span, request.reverse), next_page, request.mode)
+        if not self._locking.acquire(entry, items, handle, request):
+            return DEFERRED
+        return api.Rows(
+            entry.token, page.rows, page.newest, page.resume, is_optimistic=is_optimistic, more=page.more
+        )
+
+    def _should_skip_span_lock(self, request: api.Scan, entry: LockEntry, start: bytes, end: bytes) -> bool:
+        """Whether a running writer would block a lock on [start, end), and the scan can safely read past it."""
+        may_wound = request.wait_policy == api.WaitPolicy.BLOCK
+        if not self._locks.has_writer(entry, start, end, only_older=may_wound):
+            return False
+        # Never skip a prepared write: its client may already know that it committed.
+        return all(prepared.part_of(start, end) is None for prepared in self._state.prepares.values())
+
+    def on_lock_span(self, request: api.LockSpan, handle: Handle) -> Reply:
+        if (moved := self._boundaries.check_span(request.start, request.end)) is not None:
+            return moved
+        entry = self._locking.open(request.txn, request.token)
+        if entry is None:
+            return self._locking.explain_loss(request.txn.attempt, request.start)
+        if not self._locking.acquire(entry, [(request.start, request.end, EXCLUSIVE)], handle, request):
+            return DEFERRED
+        return api.Values(entry.token, [], Timestamp(0))
+
+    def on_validate(self, request: api.Validate, handle: Handle) -> Reply:
+        starts = list(map(api.key_of, request.locks))
+        moved = self._boundaries.check_keys(starts) or self._boundaries.check_locked_spans(request.locks)
+        if moved is not None:
+            return moved
+        entry = self._locks.find(request.txn.attempt, request.token)
+        if entry is None or not entry.protects(request.locks, written=[]):
+            return self._locking.explain_loss(request.txn.attempt, starts[0], "its read locks were lost")
+        if self._timestamps.park_if_future(request.at, handle, request):
+            return DEFERRED
+        self._timestamps.record_read(request.at)
+        return api.Ok()
+
+
+def _items_of_page(start: bytes, end: bytes, page: api.Rows, mode: int) -> list[Item]:
+    """Return the locks of a scanned page: its span, which prevents phantoms, and any rows to be written (K2)."""
+    items: list[Item] = [(start, end, SHARED)]
+    if mode == EXCLUSIVE:
+        items += [(key, None, EXCLUSIVE) for key, _ in page.rows]
+    return items

@@ -1,0 +1,109 @@
+"""The commands that a leaseholder has proposed to Raft and that have not applied yet.
+
+Every command that a request waits for goes through `Proposals.propose`, and becomes one log entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+import msgspec
+
+from txndb.errors import InternalError
+from txndb.ids import AttemptId, ReplicaId
+from txndb.ranges import api
+from txndb.ranges.command import Command
+from txndb.ranges.locks import LockEntry
+from txndb.ranges.outputs import Handle, Outbox, SendResponse
+from txndb.ranges.state import Effect, Verdict
+
+
+class Leadership(Protocol):
+    """The synchronous calls that a leaseholder makes to its range's Raft group."""
+
+    def propose(self, command: Command) -> int:
+        """Append to the log and return the entry's index. Raises a `TxndbError` if this replica is not the leader."""
+
+    def lease_valid(self) -> bool:
+        """Whether the leader lease holds, by a fresh reading of the clock (L2)."""
+
+    def clock_trusted(self) -> bool:
+        """Whether the clock is known to be within its error bound. Nothing is served otherwise (T1)."""
+
+    def leader_hint(self) -> ReplicaId:
+        """Return the leader, or 0 if it is unknown or is this replica."""
+
+
+class Proposal(msgspec.Struct, eq=False):
+    """The command proposed at one log index, and the requests that wait for it."""
+
+    command: Command
+    handles: list[Handle]
+    complete: Callable[[Proposal, Effect], None]
+    """Called when the command has applied, unless it was rejected because the descriptor had changed."""
+    attempts: tuple[AttemptId, ...]
+    """The attempts that may have no other command proposed until this one has applied."""
+    entry: LockEntry | None
+    """The lock entry that the attempt had when the command was proposed, if the command affects it."""
+
+
+class Proposals:
+    """The proposals in flight. Callers only read `by_index` and `by_attempt`."""
+
+    def __init__(self, leadership: Leadership, term: int, out: Outbox) -> None:
+        self.term = term
+        self.by_index: dict[int, Proposal] = {}
+        self.by_attempt: dict[bytes, Proposal] = {}
+        self._leadership = leadership
+        self._out = out
+
+    def propose(
+        self,
+        command: Command,
+        handle: Handle,
+        complete: Callable[[Proposal, Effect], None] | None = None,
+        *,
+        attempts: tuple[AttemptId, ...] = (),
+        entry: LockEntry | None = None,
+    ) -> Proposal:
+        """Append a command to the log. Without `complete`, the request is answered `Ok` when it has applied.
+
+        Raises a `TxndbError`, and records nothing, if the replica cannot propose now.
+        """
+        index = self._leadership.propose(command)
+        handles = [] if handle is None else [handle]
+        proposal = Proposal(command, handles, complete or self._acknowledge, attempts, entry)
+        self.by_index[index] = proposal
+        for attempt in attempts:
+            self.by_attempt[attempt] = proposal
+        return proposal
+
+    def _acknowledge(self, proposal: Proposal, effect: Effect) -> None:
+        self.respond(proposal, api.Ok())
+
+    def respond(self, proposal: Proposal, response: api.Response) -> None:
+        """Answer all requests that wait for a proposal."""
+        for handle in proposal.handles:
+            self._out.append(SendResponse(handle, response))
+
+    def take_applied(self, effect: Effect) -> Proposal | None:
+        """Remove and return the proposal of an applied log entry, or None if the entry was not proposed here."""
+        proposal = self.by_index.pop(effect.index, None)
+        if proposal is None:
+            return None
+        for attempt in proposal.attempts:
+            if self.by_attempt.get(attempt) is proposal:
+                del self.by_attempt[attempt]
+        if effect.term != self.term or effect.verdict is Verdict.OTHER_TERM:
+            raise InternalError("a proposal of this term was replaced while the leader still leads")
+        return proposal
+
+    def handles(self) -> list[Handle]:
+        """Return the handles of the requests that wait for a proposal."""
+        return [handle for proposal in self.by_index.values() for handle in proposal.handles]
+
+    def clear(self) -> None:
+        """Forget all proposals, because the term is over."""
+        self.by_index = {}
+        self.by_attempt = {}

@@ -1,0 +1,128 @@
+"""Reads at a timestamp, which take no locks (S1).
+
+A snapshot read first raises `read_ts`, so that later commits go above it. It then waits for the transactions that are
+already committing on its keys, if their bound allows a commit at or below its timestamp.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from txndb.ids import Timestamp
+from txndb.ranges import api
+from txndb.ranges.leaseholder.boundaries import Boundaries
+from txndb.ranges.leaseholder.replies import Deferred, Reply
+from txndb.ranges.leaseholder.resolution import Resolution
+from txndb.ranges.leaseholder.timestamps import Timestamps
+from txndb.ranges.leaseholder.waits import Waits
+from txndb.ranges.locks import LockEntry, LockTable
+from txndb.ranges.outputs import Handle
+from txndb.ranges.reading import ReplicaReader
+from txndb.ranges.state import RangeState
+
+
+class SnapshotReads:
+    """Handles `SnapshotGet`, `SnapshotScan` and `ReadIndex`."""
+
+    def __init__(
+        self,
+        *,
+        state: RangeState,
+        reader: ReplicaReader,
+        locks: LockTable,
+        boundaries: Boundaries,
+        timestamps: Timestamps,
+        waits: Waits,
+        resolution: Resolution,
+    ) -> None:
+        self._state = state
+        self._reader = reader
+        self._locks = locks
+        self._boundaries = boundaries
+        self._timestamps = timestamps
+        self._waits = waits
+        self._resolution = resolution
+
+    def on_get(self, request: api.SnapshotGet, handle: Handle) -> Reply:
+        if (moved := self._boundaries.check_keys(request.keys)) is not None:
+            return moved
+        if (reply := self._timestamps.admit_snapshot(request, handle)) is not None:
+            return reply
+        locks = self._locks
+        if locks.entries:
+            for key in locks.written_among(request.keys):
+                for entry in locks.committing(key, None, request.at):
+                    if self._first_pending_key(entry, key, key + b"\0") is not None:
+                        return self._wait_for_writer(entry, key, handle, request)
+        gathered = self._reader.gather(request.keys, request.at)
+        if gathered is None:
+            return api.ANSWER_TOO_LARGE
+        values, _ = gathered
+        return api.Values(b"", values, Timestamp(0))
+
+    def on_scan(self, request: api.SnapshotScan, handle: Handle) -> Reply:
+        """Return a page. A forward scan ends its page before a pending write instead of waiting, where it can."""
+        if (moved := self._boundaries.check_span(*api.bounding_span(request))) is not None:
+            return moved
+        if (reply := self._timestamps.admit_snapshot(request, handle)) is not None:
+            return reply
+        readable_end = request.end
+        for entry in self._locks.committing(request.start, request.end, request.at):
+            pending_key = self._first_pending_key(entry, request.start, request.end)
+            if pending_key is None or entry.attempt == request.committing_attempt:
+                continue
+            if pending_key <= request.start or request.reverse:
+                return self._wait_for_writer(entry, max(pending_key, request.start), handle, request)
+            readable_end = min(readable_end, pending_key)
+        if request.period is not None:
+            return self._reader.history(request, request.period, readable_end)
+        if request.more and self._locks.entries:
+            request = self._drop_blocked_spans(request)
+        if readable_end == request.end:
+            return self._reader.page(request, request.at)
+        page = self._reader.page(replace(request, end=readable_end), request.at)
+        return page if page.resume else replace(page, resume=readable_end)
+
+    def _drop_blocked_spans(self, request: api.SnapshotScan) -> api.SnapshotScan:
+        """Cut `request.more` before the first span that would wait. The gateway asks for that span again."""
+        for count, (start, end) in enumerate(request.more):
+            if self._locks.committing(start, end, request.at):
+                return replace(request, more=request.more[:count])
+        return request
+
+    def on_read_index(self, request: api.ReadIndex, handle: Handle) -> Reply:
+        if (moved := self._boundaries.check_span(request.start, request.end)) is not None:
+            return moved
+        if (reply := self._timestamps.admit_snapshot(request, handle)) is not None:
+            return reply
+        for entry in self._locks.committing(request.start, request.end, request.at):
+            if (pending_key := self._first_pending_key(entry, request.start, request.end)) is not None:
+                return self._wait_for_writer(entry, pending_key, handle, request)
+        return api.AppliedIndex(self._state.range_id, self._state.applied_index)
+
+    def _first_pending_key(self, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
+        """Return the lowest key in [start, end) at which a committing entry may have an invisible write, if any.
+
+        Each part of a large transaction is visible once it is resolved, and its locks may cover more than it writes.
+        """
+        prepared = self._state.prepares.get(entry.attempt)
+        if prepared is None or not prepared.is_complete:
+            return start
+        if entry.commit_ts and self._timestamps.wait_us_until_past(entry.commit_ts):
+            return start  # Nothing is visible before commit wait is over on this node too (T3).
+        number = prepared.part_of(start, end)
+        return None if number is None else max(start, prepared.parts[number][0][0])
+
+    def _wait_for_writer(
+        self, entry: LockEntry, key: bytes, handle: Handle, request: api.Request
+    ) -> Deferred:
+        """Park a read. If the writer is a large transaction that has committed, resolve the part with `key` next."""
+        prepared = self._state.prepares.get(entry.attempt)
+        if entry.commit_ts and prepared is not None and prepared.is_complete:
+            wait_us = self._timestamps.wait_us_until_past(entry.commit_ts)
+            if wait_us > 0:
+                return self._waits.for_time(wait_us, handle, request)
+            if self._boundaries.pending_split is not None:
+                return self._waits.for_split(handle, request)
+            self._resolution.resolve_part(entry, key)
+        return self._waits.for_attempt(entry.attempt, handle, request)

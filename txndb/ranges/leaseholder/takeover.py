@@ -1,0 +1,56 @@
+"""Fills the lock table of a new leaseholder.
+
+The writes of prepared transactions are always locked again, from their replicated records (L1). All other locks survive
+only in a handover, which comes from a lease transfer (L4) or from a split on the same node (R1).
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from txndb.ids import AttemptId
+from txndb.ranges import api
+from txndb.ranges.leaseholder.commit_wait import CommitWait
+from txndb.ranges.locks import EntryState, LockEntry, LockTable
+from txndb.ranges.state import RangeState
+
+
+def restore_locks(
+    state: RangeState, locks: LockTable, commit_wait: CommitWait, handed: list[LockEntry]
+) -> None:
+    """Fill an empty lock table from the prepare records, and from the entries that were handed over."""
+    _lock_prepared_writes(state, locks, skip={entry.attempt for entry in handed})
+    for entry in handed:
+        _adopt(state, locks, commit_wait, entry)
+
+
+def _lock_prepared_writes(state: RangeState, locks: LockTable, skip: set[AttemptId]) -> None:
+    records = sorted(state.prepares.values(), key=lambda record: len(record.parts))
+    for number, record in enumerate(records, 1):
+        if record.txn.attempt in skip:
+            continue
+
+        def is_awaited(start: bytes, end: bytes, number: int = number) -> bool:
+            return any(later.part_of(start, end) is not None for later in islice(records, number, None))
+
+        parts = sorted(record.parts.values(), key=lambda writes: writes[0][0])
+        keys = [[key for key, _ in part] for part in parts]
+        locks.adopt_prepared(record.txn, record.bound, keys, is_awaited)
+
+
+def _adopt(state: RangeState, locks: LockTable, commit_wait: CommitWait, entry: LockEntry) -> None:
+    """Adopt an entry under its old token. The log may have advanced since the handover, and takes precedence."""
+    record = state.prepares.get(entry.attempt)
+    if record is not None:
+        entry.state = EntryState.PREPARED
+        entry.bound = record.bound
+        entry.writes = dict.fromkeys(key for key, _ in record.writes)
+    elif entry.state in (EntryState.PREPARED, EntryState.PROPOSED):
+        # The attempt has an outcome by now, or its proposal was lost. Only a successor still needs its locks.
+        if entry.successor is not None:
+            locks.adopt(entry)
+            locks.release(entry)
+        return
+    locks.adopt(entry)
+    if entry.state is EntryState.COMMITTING:
+        commit_wait.finish_when_past(entry.bound, entry, [], api.Ok())

@@ -1,0 +1,34 @@
+"""Delays writes, so that they outrun neither a snapshot that is being sent (G8) nor the engine's compactions."""
+
+from __future__ import annotations
+
+from txndb.clock import TimeSource
+from txndb.encoding.keys import CLUSTER, META
+from txndb.ranges import api
+from txndb.ranges.leaseholder.waits import Waits
+from txndb.ranges.outputs import Handle
+
+
+class WriteThrottle:
+    """Parks writes until a time that the replica or its store sets."""
+
+    def __init__(self, time: TimeSource, waits: Waits) -> None:
+        self.until_us = 0
+        """The end of the pause (monotonic), or 0 if there is none."""
+        self._time = time
+        self._waits = waits
+
+    def park_if_paused(self, handle: Handle, request: api.CommitRequest | api.Ingest) -> bool:
+        """Park a write during a pause, and return whether it was parked.
+
+        Commits of system rows are exempt, because every read needs a catalog lease.
+        """
+        is_commit = not isinstance(request, api.Ingest)
+        if is_commit and all(key.startswith((META, CLUSTER)) for key, _ in request.writes):
+            return False
+        wait_us = self.until_us - self._time.monotonic_us()
+        if wait_us > 0:
+            self._waits.for_time(wait_us, handle, request)
+        else:
+            self.until_us = 0
+        return wait_us > 0

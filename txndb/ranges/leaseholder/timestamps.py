@@ -1,0 +1,97 @@
+"""The timestamps of a leaseholder, and every comparison between a timestamp and the clock.
+
+Three rules keep transactions in order:
+1. A write goes above every timestamp at which the range was read, and above every stored version (M3, T5).
+2. A timestamp is not used while it is above the latest time that the clock considers possible (T2). A new leader can
+   therefore tell from its own clock how high earlier leaders may have read (L1).
+3. A commit is not visible until its timestamp is certainly in the past (T3).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from txndb.clock import Clock
+from txndb.ids import Timestamp, make_timestamp
+from txndb.limits import FUTURE_US_MAX
+from txndb.ranges import api
+from txndb.ranges.leaseholder.replies import Reply
+from txndb.ranges.leaseholder.waits import Waits
+from txndb.ranges.outputs import Handle
+from txndb.ranges.state import RangeState
+
+CLOCK_POLL_US: Final = 50_000
+"""How often a clock that may be outside its error bound is checked again."""
+
+
+class Timestamps:
+    """Owns `read_ts`, chooses the timestamps of writes, and tells how long to wait for the clock."""
+
+    def __init__(self, clock: Clock, state: RangeState, waits: Waits) -> None:
+        self.read_ts = Timestamp(0)
+        """The highest timestamp at which a read may have been served here. It never decreases."""
+        self._clock = clock
+        self._state = state
+        self._waits = waits
+
+    # -- reads -----------------------------------------------------------------------------------------------
+
+    def highest_earlier_read(self) -> Timestamp:
+        """Return a timestamp above which no earlier leader can have served a read (L1)."""
+        return Timestamp(self._clock.latest() + make_timestamp(2 * self._clock.error_bound_us))
+
+    def record_read(self, at: Timestamp) -> None:
+        """Keep all later writes above `at`."""
+        if at > self.read_ts:
+            self.read_ts = at
+
+    def admit_snapshot(self, request: api.SnapshotRequest, handle: Handle) -> Reply | None:
+        """Record a snapshot read (S1) and return None. If its timestamp is too old or in the future (T2), refuse or
+        park the read instead."""
+        at = request.at
+        wait_us = self._clock.wait_us_until_allowed(at)
+        if wait_us > FUTURE_US_MAX:
+            return api.CLOCKS_APART
+        if wait_us > 0:
+            return self._waits.for_time(wait_us, handle, request)
+        if at < self._state.gc_threshold:
+            return api.TOO_OLD
+        if at > self.read_ts:
+            self.read_ts = at
+        return None
+
+    # -- writes ----------------------------------------------------------------------------------------------
+
+    def choose_bound(self, candidate: Timestamp) -> Timestamp:
+        """Return the lowest timestamp from `candidate` on that is above every read and version here (M3, T5)."""
+        return Timestamp(max(candidate, self.read_ts + 1, self._state.max_applied_ts + 1))
+
+    def highest_allowed(self) -> Timestamp:
+        """Return the highest timestamp that may be used now (T2)."""
+        return self._clock.latest()
+
+    def park_if_future(self, at: Timestamp, handle: Handle, request: api.Request) -> bool:
+        """Park a request if the clock does not allow its timestamp yet (T2). Return whether it was parked."""
+        wait_us = self._clock.wait_us_until_allowed(at)
+        if wait_us > 0:
+            self._waits.for_time(wait_us, handle, request)
+        return wait_us > 0
+
+    # -- visibility ------------------------------------------------------------------------------------------
+
+    def highest_past(self) -> Timestamp:
+        """Return the highest timestamp that is certainly in the past."""
+        return Timestamp(self._clock.earliest() - 1)
+
+    def wait_us_until_past(self, at: Timestamp) -> int:
+        """Return how long it takes until `at` is certainly past. The caller must know that the clock is trusted."""
+        return self._clock.wait_us_until_past(at)
+
+    def commit_wait_us(self, commit_ts: Timestamp) -> int:
+        """Return 0 if a commit may be visible (T3), and otherwise how long to wait before checking again.
+
+        A clock that may be outside its error bound cannot tell (T1). An abort has timestamp 0, and never waits.
+        """
+        if commit_ts and not self._clock.within_bound():
+            return CLOCK_POLL_US
+        return self._clock.wait_us_until_past(commit_ts)
