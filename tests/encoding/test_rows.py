@@ -70,5 +70,5 @@ def test_wrong_number_of_columns_is_rejected() -> None:
     longer, _ = row_codec(["int", "int"])
     with pytest.raises(CorruptionError):
         decode(longer((1, 2)))
-    with pytest.raises(ValueError, match="missing"):
+    with pytest.raises(ValueError, match="2 default values"):
         row_codec(["int"], [1, 2])

@@ -1,4 +1,4 @@
-"""Decodes single columns of a page of rows, and makes rows of the columns in a response.
+"""Decodes single columns of a page of rows, and converts columnar responses back to rows.
 
 Decoding costs several times as much as evaluating a filter, so the columns of a cached page are cached with it. Equal
 strings and numerics of a page share one object, which saves both memory and the parsing of numerics.
@@ -18,11 +18,13 @@ import msgspec
 from txndb.encoding.rows import part_decoder
 
 OBJECT_BYTES: Final = 40
-"""The approximate memory of a number, with the pointer to it. A string takes twice as much besides its characters."""
+"""The approximate memory size of a number and its pointer. A string takes twice this, plus its characters."""
 
 
 class ColumnSpec(NamedTuple):
-    """A column of a row. `missing` is its value in rows that are shorter. With the kind "str", a numeric stays text."""
+    """A column to decode. `missing` is its value in rows written before the column was added. A numeric that is
+    requested with the kind "str" is left as text.
+    """
 
     slot: int
     kind: str
@@ -43,8 +45,8 @@ ColumnReader = Callable[[bytes, DecodedColumns], list[tuple[Any, ...]]]
 
 
 def column_reader(specs: Sequence[ColumnSpec], kinds: Sequence[str]) -> ColumnReader:
-    """Return a function that gives these columns of a page of rows of `kinds`. It decodes each only once."""
-    names = list(map(repr, specs))  # this tells 1.0 from 1.00
+    """Return a function that extracts the columns `specs` from a page of rows of `kinds`, and caches them."""
+    names = list(map(repr, specs))  # unlike equality, repr distinguishes 1.0 from 1.00
     width = max([spec.slot + 1 for spec in specs], default=0)
     defaults: list[Any] = [None] * width
     for spec in specs:
@@ -87,8 +89,10 @@ def _column(values: tuple[Any, ...], kind: str, page_bytes: int) -> tuple[tuple[
 def columns_decoder(
     kinds: tuple[str, ...], slots: tuple[int, ...]
 ) -> Callable[[bytes], list[tuple[Any, ...]]]:
-    """Return a decoder of an array that holds a number of rows and then their columns at `slots`. It makes rows of
-    `kinds`, with None in the other columns."""
+    """Return a function that converts a columnar response to rows of `kinds`.
+
+    The response is an array of the row count followed by the columns at `slots`. All other columns are set to None.
+    """
     types = (int, *(list[Decimal | None] if kinds[slot] == "decimal" else Any for slot in slots))
     unpack = msgspec.msgpack.Decoder(tuple[types]).decode  # type: ignore[valid-type]
     nulls: list[Any] = [repeat(None)] * len(kinds)

@@ -1,8 +1,8 @@
-"""Functions made from source text.
+"""Compiles generated Python source into functions, and caches the compiled code.
 
-Encoders, decoders and expressions are written out for the types at hand, as text. Much of it is the same text again:
-for each node of a process, each session, each table with the same sorts of columns. To compile it takes as long as to
-run it a thousand times, so each text is compiled once a process; what differs comes from the scope.
+Encoders, decoders and expressions are generated for specific column types. Nodes, sessions and tables with the same
+types generate the same source. Compiling it takes as long as running it a thousand times, so each source is compiled
+once per process. Values that differ between uses are passed in through the function's globals.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from typing import Any, Final
 
 TEXTS_MAX: Final = 1024
 TEXT_CHARS_MAX: Final = 8192
-"""Longer ones, such as a list of thousands of values, are compiled each time and not kept."""
+"""The longest source that is cached. Longer source, such as a list of thousands of values, is compiled each time."""
 
 
 def define(source: str, scope: dict[str, Any], name: str) -> Any:
-    """The function `name` that `source` defines, with the names of `scope`.
+    """Execute `source` with `scope` as its globals, and return the function `name` that it defines.
 
-    Raises `SyntaxError`, `MemoryError` and `RecursionError` for what is nested too deeply.
+    Source that is nested too deeply raises `SyntaxError`, `MemoryError` or `RecursionError`.
     """
     exec(_compiled(source) if len(source) <= TEXT_CHARS_MAX else _compile(source), scope)
     return scope[name]

@@ -1,4 +1,4 @@
-"""Order-preserving keys: tuples of SQL values as bytes whose order is the tuples' order, and the map of the key space.
+"""Encodes tuples of SQL values as keys that sort like the tuples, and defines the layout of the key space.
 
 The idea is FoundationDB's tuple layer ("Developer Guide: Data Modeling", tuples) with typed columns: a column has one
 kind, an element is a tag byte and a body, and no element is a proper prefix of another, so elements are concatenated.
@@ -27,10 +27,11 @@ The engine's key space, by first byte:
                                            interleave whatever the keys are (one may be a prefix of another)
 User keys, by first byte: 05 meta, 08 system, 10 tables (`index_prefix`); `KEY_MIN` <= user key < `KEY_MAX`.
 
-A hash-sharded index has an int element, the bucket, before its columns: `bucket_of` the bytes of their elements. Equal
-values have equal bytes, and so one bucket.
+A hash-sharded index has an int element, the bucket, before its columns. It is `bucket_of` the encoded columns, so
+equal values get the same bucket.
 
-What it does not do: collations other than "C"; scale of a Decimal (1.0 and 1.00 are one key; the row keeps it).
+Only the "C" collation is supported. Keys drop a Decimal's scale: 1.0 and 1.00 have one key, and the row keeps the
+scale.
 """
 
 from __future__ import annotations
@@ -52,17 +53,17 @@ ANCHORED: Final = b"\x03"
 DATA: Final = b"\x04"
 
 META: Final = b"\x05"
-"""The index of ranges; all of it lies in range 1, where everybody looks for it."""
+"""The prefix of the range index. The whole index is in range 1, so that every node can find it."""
 META_END: Final = bytes((META[0] + 1,))
 SYSTEM: Final = b"\x08"
 CLUSTER: Final = SYSTEM + b"cluster\0"
-"""The cluster's own rows: members, counters, catalog leases."""
+"""The prefix of cluster metadata: members, counters and catalog leases."""
 STATISTICS: Final = SYSTEM + b"sql\0\x0e"
-"""The statistics of tables. They lie among the rows of the SQL catalog."""
+"""The prefix of table statistics, which are stored within the SQL catalog's key span."""
 TABLES: Final = b"\x10"
 KEY_MIN: Final = b""
 KEY_MAX: Final = b"\xff"
-"""Above every user key: the end of the last range."""
+"""A key above every user key. The last range ends here."""
 
 NULL_BYTE: Final = 0xF0
 NULL: Final = b"\xf0"
@@ -81,13 +82,13 @@ _NAN_KEY: Final = b"\x38" + b"\xff" * 8
 _SMALL_MAX: Final = 1024
 _TWO: Final = struct.Struct(">BH").pack
 _THREE: Final = struct.Struct(">I").pack
-"""The tag lies above the number."""
+"""These pack a whole element at once, with the tag in the most significant byte."""
 _FOUR: Final = struct.Struct(">BI").pack
 
 Encoder = Callable[[Sequence[Any]], bytes]
 Decoder = Callable[[bytes, int], tuple[Any, ...]]
 Form = Callable[[Any], Any]
-"""From a value to what stands in a key for it, of a kind that has an order."""
+"""A function that converts a value to the sortable representation that is stored in keys."""
 
 
 class Sharding(NamedTuple):
@@ -101,7 +102,7 @@ class Sharding(NamedTuple):
 
 
 def encode_int(value: int) -> bytes:
-    """A 64-bit int element; `OverflowError` outside."""
+    """Encode an integer as a key element. Raises `OverflowError` if it does not fit in 64 bits."""
     if value >= 0:
         if value > INT_MAX:
             raise OverflowError(f"key integer {value} does not fit in 64 bits")
@@ -146,7 +147,7 @@ def encode_decimal(value: Decimal) -> bytes:
         pairs = text + b"\x00"
     else:
         pairs = text
-    # 0.d1d2d3... * 10**point: the point orders numbers of one sign before their digits do
+    # The value is 0.d1d2d3... * 10**point. Numbers of the same sign sort by `point` first, and then by digits.
     body = encode_int(exponent + len(digits)) + bytes(
         10 * high + low + 1 for high, low in zip(pairs[::2], pairs[1::2], strict=True)
     )
@@ -165,7 +166,7 @@ def encode_bytes(value: bytes) -> bytes:
 
 def encode_uuid(value: bytes) -> bytes:
     if len(value) != 16:
-        raise ValueError("a uuid has 16 bytes")
+        raise ValueError(f"a uuid must be 16 bytes long, got {len(value)}")
     return b"\x58" + value
 
 
@@ -205,12 +206,14 @@ def key_encoder(
     forms: Sequence[Form | None] = (),
     sharding: Sharding | None = None,
 ) -> Encoder:
-    """An encoder of tuples whose elements have `kinds` (of `KINDS`), generated once per index: the result is
-    `prefix` and the elements. `descending` may be empty (all ascending). Encoders for a shorter list of kinds yield
-    prefixes of the longer ones' keys. Raises `OverflowError`, `ValueError` for values a kind cannot hold.
+    """Generate a function that encodes a tuple of `kinds` (see `KINDS`) as a key that starts with `prefix`.
 
-    With `positions` it takes the elements out of a row; those that are `padded` lose the blanks at their end, and of
-    those that have a form the key holds what that function gives."""
+    An empty `descending` means all ascending. Encoding only the first few kinds gives a prefix of the full key. The
+    encoder raises `OverflowError` or `ValueError` for a value that its kind cannot hold.
+
+    With `positions`, the encoder takes a row and picks the elements from it. Trailing spaces are stripped from
+    `padded` elements, and an element with an entry in `forms` is converted by that function first.
+    """
     lines = _tuple_source(kinds, descending, positions, padded, forms)
     text = ["def encode(values):", *lines, f"    return {_joined(kinds, sharding)}"]
     encode: Encoder = define("\n".join(text), _scope(prefix, forms, sharding), "encode")
@@ -227,7 +230,7 @@ def keys_encoder(
     forms: Sequence[Form | None] = (),
     sharding: Sharding | None = None,
 ) -> Callable[[Sequence[Sequence[Any]]], list[bytes]]:
-    """As `key_encoder`, of many rows by one call."""
+    """Like `key_encoder`, but the generated function encodes many rows in one call."""
     lines = _tuple_source(kinds, descending, positions, padded, forms)
     text = ["def encode(rows):", "  keys = []", "  add = keys.append", "  for values in rows:"]
     text += [*lines, f"    add({_joined(kinds, sharding)})", "  return keys"]
@@ -238,7 +241,7 @@ def keys_encoder(
 
 
 def _scope(prefix: bytes, forms: Sequence[Form | None], sharding: Sharding | None) -> dict[str, Any]:
-    """The names that generated encoders use."""
+    """Return the globals for a generated encoder."""
     scope: dict[str, Any] = {f"encode_{kind}": encoder for kind, encoder in _ENCODERS.items()}
     scope.update(prefix=prefix, NULL=NULL, NULL_DESC=NULL_DESC, SMALL=_SMALL, INVERT=_INVERT)
     scope.update(TWO=_TWO, THREE=_THREE, FOUR=_FOUR)
@@ -254,7 +257,7 @@ def _joined(kinds: Sequence[str], sharding: Sharding | None) -> str:
         return " + ".join(["prefix", *names])
     buckets, count = sharding
     if len(kinds) < count:
-        raise ValueError("the bucket depends on all columns of the index")
+        raise ValueError(f"a hash-sharded key needs {count} columns to compute its bucket, got {len(kinds)}")
     bucket = f"prefixes[bucket_of(hashed := {' + '.join(names[:count])}, {buckets})]"
     return " + ".join([bucket, "hashed", *names[count:]])
 
@@ -266,10 +269,10 @@ def _tuple_source(
     padded: Sequence[bool],
     forms: Sequence[Form | None],
 ) -> list[str]:
-    """The generated lines that make the elements v0, v1 … of `values`."""
+    """Generate the source lines that encode `values` into the local variables v0, v1 and so on."""
     flags = tuple(descending) or (False,) * len(kinds)
     if len(flags) != len(kinds):
-        raise ValueError("one direction per kind")
+        raise ValueError(f"got {len(flags)} sort directions for {len(kinds)} key columns")
     names = [f"v{i}" for i in range(len(kinds))]
     lines = []
     if positions:
@@ -286,7 +289,7 @@ def _tuple_source(
 
 
 def _element_source(name: str, kind: str, desc: bool) -> list[str]:
-    """The generated lines that replace the local `name` by its element."""
+    """Generate the source lines that replace the local variable `name` by its encoded element."""
     if kind not in _ENCODERS:
         raise ValueError(f"unknown key kind {kind!r}")
     invert = ".translate(INVERT)" if desc else ""
@@ -303,7 +306,7 @@ def _element_source(name: str, kind: str, desc: bool) -> list[str]:
 
 
 def encode_key(kinds: Sequence[str], values: Sequence[Any], descending: Sequence[bool] = ()) -> bytes:
-    """One tuple's key, interpreted (tests, tools, rare keys); hot paths keep a `key_encoder`."""
+    """Encode one tuple as a key, without generating code. Hot paths should use a `key_encoder` instead."""
     flags = tuple(descending) or (False,) * len(kinds)
     parts = []
     for kind, value, desc in zip(kinds, values, flags, strict=True):
@@ -313,7 +316,7 @@ def encode_key(kinds: Sequence[str], values: Sequence[Any], descending: Sequence
 
 
 def key_decoder(descending: Sequence[bool]) -> Decoder:
-    """A decoder `(key, offset) -> values` of as many elements as there are directions."""
+    """Return a function `(key, offset) -> values` that decodes one element for each entry of `descending`."""
     flags = tuple(descending)
 
     def decode(key: bytes, offset: int = 0) -> tuple[Any, ...]:
@@ -327,14 +330,16 @@ def key_decoder(descending: Sequence[bool]) -> Decoder:
 
 
 def decode_key(key: bytes, descending: Sequence[bool], offset: int = 0) -> tuple[Any, ...]:
-    """The values of a key's elements from `offset` on; bool, int, float, Decimal, str, bytes (a uuid too) or None."""
+    """Decode a key's elements from `offset` on. Each is a bool, int, float, Decimal, str, bytes (also for a uuid) or
+    None.
+    """
     return key_decoder(descending)(key, offset)
 
 
 def decode_element(key: bytes, offset: int, desc: bool = False) -> tuple[Any, int]:
-    """One element at `offset`: its value and where it ends. `ValueError` when there is none."""
+    """Decode the element at `offset`, and return its value and end offset. Raises `ValueError` if it is invalid."""
     if offset >= len(key):
-        raise ValueError("the key ends before its element")
+        raise ValueError(f"the key has no element at offset {offset}")
     flip = 0xFF if desc else 0
     tag = key[offset] ^ flip
     offset += 1
@@ -411,17 +416,17 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def index_prefix(table_id: int, index_id: int) -> bytes:
-    """Where the entries of a table's index live: user keys `TABLES table index columns…`."""
+    """Return the key prefix of an index. Its entries have the user keys `TABLES table index columns…`."""
     return TABLES + encode_int(table_id) + encode_int(index_id)
 
 
 def table_prefix(table_id: int) -> bytes:
-    """Where all of a table lives."""
+    """Return the key prefix that all indexes of a table share."""
     return TABLES + encode_int(table_id)
 
 
 def decode_table_prefix(key: bytes) -> tuple[int, int, int] | None:
-    """(table id, index id, offset of the first column) of a user key under `TABLES`, None for any other key."""
+    """Return (table id, index id, offset of the first column) for a key under `TABLES`, and None for other keys."""
     if key[:1] != TABLES:
         return None
     try:
@@ -433,17 +438,17 @@ def decode_table_prefix(key: bytes) -> tuple[int, int, int] | None:
 
 
 def store_key(name: bytes) -> bytes:
-    """An engine key of the store itself."""
+    """Return the engine key for a store-local value."""
     return STORE_LOCAL + name
 
 
 def range_key(range_id: int, name: bytes) -> bytes:
-    """An engine key of a range's own state."""
+    """Return the engine key for a range-local value."""
     return RANGE_LOCAL + range_id.to_bytes(8, "big") + name
 
 
 def range_span(range_id: int) -> tuple[bytes, bytes]:
-    """The engine span of all of a range's own state."""
+    """Return the engine span that holds all range-local values of a range."""
     start = RANGE_LOCAL + range_id.to_bytes(8, "big")
     return start, prefix_end(start)
 
@@ -459,7 +464,7 @@ def anchored_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
 
 
 def decode_anchored_key(key: bytes) -> tuple[bytes, bytes]:
-    """(user key, suffix) of an anchored engine key."""
+    """Split an anchored engine key into (user key, suffix)."""
     end = key.index(b"\x00\x01", 1)
     return key[1:end].replace(b"\x00\xff", b"\x00"), key[end + 2 :]
 
@@ -480,5 +485,5 @@ def data_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
 
 
 def decode_data_key(key: bytes) -> tuple[bytes, int]:
-    """(user key, timestamp) of a versioned engine key."""
+    """Split a versioned engine key into (user key, timestamp)."""
     return key[1:-10].replace(b"\x00\xff", b"\x00"), TIMESTAMP_MAX - int.from_bytes(key[-8:], "big")

@@ -24,7 +24,7 @@ from txndb.encoding.values import BoundedArray, Interval, with_bounds
 from txndb.errors import CorruptionError
 
 SKIPPED_MIN: Final = 16
-"""So many small columns cost as much to make as a row does to be narrowed."""
+"""Partial decoding pays off from this many skipped small columns."""
 ROW_KINDS: Final = (
     "bool",
     "int",
@@ -37,32 +37,37 @@ ROW_KINDS: Final = (
     "record",
     "dropped",
 )
-"""An array's kind is that of its elements and `[]`. A record is bytes here: a row of its own, which SQL decodes."""
+"""The column kinds. An array's kind is its element kind plus `[]`. A record is stored as an encoded row, which the
+SQL layer decodes.
+"""
 
 RowEncoder = Callable[[Sequence[Any]], bytes]
 RowDecoder = Callable[[bytes], tuple[Any, ...]]
 
 
 def row_codec(kinds: Sequence[str], defaults: Sequence[Any] = ()) -> tuple[RowEncoder, RowDecoder]:
-    """(encode, decode) for rows of `kinds`; `defaults[i]` is column i's missing-value (None when not given)."""
+    """Return (encode, decode) for rows of `kinds`. `defaults[i]` is the value of column i in rows that were written
+    before the column was added, and is None if not given.
+    """
     for kind in kinds:
         if kind.removesuffix("[]") not in ROW_KINDS:
             raise ValueError(f"unknown row kind {kind!r}")
     missing = tuple(defaults) + (None,) * (len(kinds) - len(defaults))
     if len(missing) != len(kinds):
-        raise ValueError("more missing-values than columns")
+        raise ValueError(f"got {len(defaults)} default values for {len(kinds)} columns")
     return _make_encoder(kinds), _make_decoder(kinds, missing)
 
 
 pack_row: Final[RowEncoder] = msgspec.msgpack.Encoder(decimal_format="string").encode
-"""The encoder of a row without dropped columns whose length is right."""
+"""Encodes a row without checks. The row must have the right length and no dropped columns."""
 
 
-# ---- values that msgpack has no form of ----------------------------------------------------------------------------
+# ---- values without a native msgpack type
+# ---------------------------------------------------------------------------
 
 
 def is_plain(kind: str) -> bool:
-    """Whether values come out of msgpack as they went in, but for Decimals."""
+    """Return whether values of this kind need no conversion after msgpack decodes them, other than text to Decimal."""
     return kind not in ("interval", "record") and not kind.endswith("[]")
 
 
@@ -98,22 +103,22 @@ def _array_reader(kind: str) -> Callable[[Any], Any]:
 
 
 def _is_inner(item: Any, kind: str) -> bool:
-    """Whether an array's item is an array too: an interval is written as one of three numbers."""
+    """Return whether an array item is a nested array, as opposed to an interval (a list of three numbers)."""
     return type(item) is list and not (kind == "interval" and type(item[0]) is int)
 
 
 def written(value: Any) -> Any:
-    """A value as msgpack takes it."""
+    """Convert a value to a form that msgpack can encode."""
     return {"lower": value.lower, "items": list(value)} if type(value) is BoundedArray else value
 
 
 def join_rows(rows: Sequence[bytes]) -> bytes:
-    """Encoded rows as one array, which is read several times as fast as they are one by one."""
+    """Join encoded rows into a page: one msgpack array, which decodes several times faster than separate rows."""
     return b"\xdd" + len(rows).to_bytes(4, "big") + b"".join(rows)
 
 
 def join_pages(pages: Sequence[bytes]) -> bytes:
-    """Several of such arrays as one."""
+    """Concatenate pages made by `join_rows` into one page."""
     if len(pages) == 1:
         return pages[0]
     count = sum(map(count_rows, pages))
@@ -121,16 +126,16 @@ def join_pages(pages: Sequence[bytes]) -> bytes:
 
 
 def count_rows(page: bytes) -> int:
-    """How many rows were joined."""
+    """Return the number of rows in a page."""
     return int.from_bytes(page[1:5], "big")
 
 
 rows_apart: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
-"""The rows that were joined, as they were encoded."""
+"""Splits a page into its rows, without decoding them."""
 
 
 def page_decoder(kinds: Sequence[str], decode: RowDecoder) -> Callable[[bytes], list[tuple[Any, ...]]]:
-    """A decoder of what `join_rows` joined; `decode` is that of a single row."""
+    """Return a decoder for pages made by `join_rows`. `decode` is the decoder for a single row."""
     types = tuple(map(_page_type, kinds))
     whole = msgspec.msgpack.Decoder(list[tuple[types]]).decode  # type: ignore[valid-type]
 
@@ -140,9 +145,7 @@ def page_decoder(kinds: Sequence[str], decode: RowDecoder) -> Callable[[bytes], 
     def decode_page(page: bytes) -> list[tuple[Any, ...]]:
         try:
             rows: list[tuple[Any, ...]] = whole(page)
-        except (
-            msgspec.ValidationError
-        ):  # some were written before a column was added, or hold a rare kind of array
+        except msgspec.ValidationError:  # some rows predate an added column, or hold an unusual array
             rows = decode_single(page)
         return rows
 
@@ -150,14 +153,16 @@ def page_decoder(kinds: Sequence[str], decode: RowDecoder) -> Callable[[bytes], 
 
 
 def _page_type(kind: str) -> Any:
-    """What msgspec reads at once; of arrays that are those of one dimension whose subscripts begin at 1."""
+    """Return the msgspec type for decoding a column directly. For arrays, it accepts only one dimension with lower
+    bound 1.
+    """
     if kind.endswith("[]"):
         return list[_page_type(kind.removesuffix("[]"))] | None  # type: ignore[misc]
     return {"decimal": Decimal | None, "interval": Interval | None}.get(kind, Any)
 
 
 def pays_to_skip(kinds: Sequence[str], wanted: Collection[int]) -> bool:
-    """Whether a `narrow_decoder` beats making all columns: where a few small values are not wanted it does not."""
+    """Return whether `narrow_decoder` is faster than decoding all columns. Skipping a few small values is not."""
     if not all(map(is_plain, kinds)):
         return False
     skipped = [kind for slot, kind in enumerate(kinds) if slot not in wanted]
@@ -168,7 +173,7 @@ def pays_to_skip(kinds: Sequence[str], wanted: Collection[int]) -> bool:
 def narrow_decoder(
     kinds: tuple[str, ...], defaults: tuple[Any, ...], wanted: frozenset[int]
 ) -> Callable[[bytes], list[tuple[Any, ...]]]:
-    """As `page_decoder`, with None in place of the columns that nobody wants."""
+    """Like `page_decoder`, but columns that are not in `wanted` are decoded as None."""
     cells = [f"r.c{slot}" if slot in wanted else "None" for slot in range(len(kinds))]
     source = f"def decode(page): return [({', '.join(cells)},) for r in parts(page)]"
     scope: dict[str, Any] = {"parts": part_decoder(kinds, defaults, wanted)}
@@ -179,21 +184,21 @@ def narrow_decoder(
 def part_decoder(
     kinds: Sequence[str], defaults: Sequence[Any], wanted: Collection[int]
 ) -> Callable[[bytes], list[Any]]:
-    """A decoder of what `join_rows` joined that makes only the wanted columns: c0, c1 … of each object."""
+    """Return a page decoder that decodes only the wanted columns, into objects with the attributes c0, c1 and so on."""
     row = part_type(kinds, defaults, wanted)
     decode: Callable[[bytes], list[Any]] = msgspec.msgpack.Decoder(list[row]).decode  # type: ignore[valid-type]
     return decode
 
 
 def part_type(kinds: Sequence[str], defaults: Sequence[Any], wanted: Collection[int]) -> type:
-    """Return the type as which msgspec decodes only the wanted columns of a row."""
+    """Return a msgspec struct type that decodes only the wanted columns of a row."""
     fields: list[tuple[str, Any, Any]] = []
     for slot, kind in enumerate(kinds[: max(wanted, default=-1) + 1]):
         type_: Any = Decimal | None if kind == "decimal" else Any
         default = defaults[slot] if slot < len(defaults) else None
-        if type(default) is list:  # that it is not NULL is all that is asked of one
+        if type(default) is list:  # for an array, callers only test whether it is NULL
             default = ()
-        cheap = kind in ("int", "bool", "float")  # cheaper to make than to leave out
+        cheap = kind in ("int", "bool", "float")  # cheaper to decode than to skip
         fields.append((f"c{slot}", type_ if cheap or slot in wanted else msgspec.Raw, default))
     return msgspec.defstruct("Part", fields, array_like=True, gc=False)
 
@@ -205,7 +210,7 @@ def _make_encoder(kinds: Sequence[str]) -> RowEncoder:
 
     def encode(row: Sequence[Any]) -> bytes:
         if len(row) != count:
-            raise ValueError(f"a row of {len(row)} columns for a table of {count}")
+            raise ValueError(f"row has {len(row)} columns, but the table has {count}")
         return pack_row(row)
 
     if not dropped and not arrays:
@@ -218,7 +223,9 @@ def _make_encoder(kinds: Sequence[str]) -> RowEncoder:
 
 
 def _make_decoder(kinds: Sequence[str], missing: tuple[Any, ...]) -> RowDecoder:
-    """Typed decoding would build the values twice; a plain decode and the few Decimals by hand are faster."""
+    """Generate a row decoder. It decodes untyped and then converts the few Decimals, which is faster than typed
+    decoding, where the values would be built twice.
+    """
     unpack = msgspec.msgpack.Decoder().decode
     count = len(kinds)
     lines = [
@@ -232,7 +239,7 @@ def _make_decoder(kinds: Sequence[str], missing: tuple[Any, ...]) -> RowDecoder:
 
     def decode_short(row: list[Any]) -> tuple[Any, ...]:
         if len(row) > count:
-            raise CorruptionError(f"a row of {len(row)} columns in a table of {count}")
+            raise CorruptionError(f"stored row has {len(row)} columns, but the table has only {count}")
         filled: list[Any] = row + list(missing[len(row) :])
         for i, kind in enumerate(kinds):
             if kind == "dropped":

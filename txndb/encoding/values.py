@@ -1,4 +1,4 @@
-"""Values of SQL types that Python has no class for, as rows hold them."""
+"""Classes for the SQL values that have no built-in Python equivalent."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 
 
 class Interval(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A span of time. Its parts are independent: compare by a key, not field by field."""
+    """A SQL interval. Equal intervals can have different fields, so compare their sort keys instead."""
 
     months: int = 0
     days: int = 0
@@ -17,18 +17,18 @@ class Interval(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class BoundedArray(list[Any]):
-    """An array whose subscripts do not all begin at 1: `lower` has the first of each dimension."""
+    """An array with a lower bound other than 1. `lower` holds the first subscript of each dimension."""
 
     __slots__ = ("lower",)
     lower: tuple[int, ...]
 
     def __repr__(self) -> str:
-        """Constants and the memo of a subquery tell values apart by this."""
+        """Include the bounds, because constants and subquery caches distinguish values by their repr."""
         return f"with_bounds({list(self)!r}, {self.lower})"
 
 
 def with_bounds(items: list[Any], lower: Sequence[int]) -> list[Any]:
-    """An array with these lower bounds; a plain list if they are 1, as nearly always."""
+    """Return an array with these lower bounds. It is a plain list in the usual case that all of them are 1."""
     if not items or all(bound == 1 for bound in lower):
         return items
     made = BoundedArray(items)
