@@ -65,7 +65,7 @@ def test_invalid_history_exits_1_and_prints_a_counterexample() -> None:
     assert result.output.splitlines() == [
         "register: INVALID",
         "nonlinearizable: no order explains read = 5 by process 1 (index 3 to 4)",
-        "    what had returned by then leaves only: 1",
+        "    possible states after the calls that had returned: 1",
     ]
 
 
@@ -105,11 +105,11 @@ def test_plot_format_follows_the_file_suffix(tmp_path: Path) -> None:
     assert _check(_SKEW, "--model", "append", "--plot", str(dot)).exit_code == 1
     assert dot.read_text().startswith("digraph")
     result = _check(_SKEW, "--model", "append", "--plot", str(tmp_path / "cycle.png"))
-    assert (result.exit_code, "a file that ends in .svg" in result.stderr) == (64, True)
+    assert (result.exit_code, "must end in one of .svg" in result.stderr) == (64, True)
     result = _check(_LINES, "--model", "register", "--plot", str(svg))
     assert (result.exit_code, result.stderr) == (
         0,
-        "nothing was found that can be drawn: the plot is empty\n",
+        "no anomaly to draw was found: the plot is empty\n",
     )
     result = _check(_STALE, "--model", "register", "--plot", str(dot))
     assert (result.exit_code, result.stderr) == (1, "no cycle was found: the plot is empty\n")
@@ -157,15 +157,18 @@ def test_usage_error_exits_64(args: tuple[str, ...]) -> None:
         ("", "the input is empty"),
         ("{", "line 1: not JSON"),
         ("\n[1", "not a JSON array"),
-        ("5", "line 1: not an operation"),
-        ('{"type": "ok"}', "line 1: an operation without 'process'"),
-        ('{"process": 0}', "line 1: an operation without 'type'"),
-        ('{"process": 0, "type": "okay"}', "line 1: type 'okay' is none of"),
-        ('{"process": 0, "type": "ok", "f": 5}', "line 1: f is 5"),
-        ('{"process": 0, "type": "ok", "f": "read", "index": "x"}', "line 1: index is 'x'"),
+        ("5", "line 1: an operation must be a JSON object"),
+        ('{"type": "ok"}', "line 1: the operation has no 'process'"),
+        ('{"process": 0}', "line 1: the operation has no 'type'"),
+        ('{"process": 0, "type": "okay"}', "line 1: type 'okay' is not one of"),
+        ('{"process": 0, "type": "ok", "f": 5}', "line 1: f must be a string, got 5"),
+        (
+            '{"process": 0, "type": "ok", "f": "read", "index": "x"}',
+            "line 1: index must be an integer, got 'x'",
+        ),
         (
             '{"process": 0, "type": "invoke", "f": "read", "index": 4}\n{"process": 0, "type": "ok", "index": 3}',
-            "line 2: index 3 is not above",
+            "line 2: index 3 is not greater",
         ),
         (json.dumps(_SKEW), "item 1"),
         ("[" * 100_000, "not a JSON array"),
@@ -175,7 +178,7 @@ def test_usage_error_exits_64(args: tuple[str, ...]) -> None:
 def test_malformed_history_exits_65_with_a_one_line_error(text: str, message: str) -> None:
     result = _check(text, "--model", "register")
     if message == "item 1":  # The array parses, but its operations belong to another model.
-        message = "operation 0: no operation 'txn'"
+        message = "operation 0: unknown function 'txn'"
     assert result.exit_code == 65
     assert message in result.stderr
     assert result.stderr.count("\n") == 1

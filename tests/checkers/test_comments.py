@@ -81,9 +81,9 @@ def test_history_without_reads_has_an_unknown_verdict() -> None:
     ("lines", "message"),
     [
         ([*write(0, 1), *write(1, 1)], "the id 1 is written twice"),
-        ([(0, "ok", "write", 1)], "completes what it did not invoke"),
-        ([(0, "invoke", "transfer", 1)], "comments know no 'transfer'"),
-        ([*read(0, 5)], "a read of 5 instead of a list"),
+        ([(0, "ok", "write", 1)], "has a completion without an invocation"),
+        ([(0, "invoke", "transfer", 1)], "unknown function 'transfer'"),
+        ([*read(0, 5)], "read returned 5, expected a list"),
     ],
 )
 def test_malformed_history_raises_a_descriptive_error(

@@ -238,14 +238,14 @@ def test_alternating_reads_of_two_values_give_a_cyclic_version_order() -> None:
     ops = [*writes, *(Op(4 + op.index, op.process, op.type, op.f, op.value) for op in reads)]
     verdict = check_rw(ops)
     assert kinds(verdict) == {"cyclic-versions-process"} and verdict.weakest_level == "serializable"
-    assert "T5 met 1, then T7 2; T7 met 2, then T9 1" in verdict.anomalies[0].text
+    assert "T5 saw 1, then T7 saw 2; T7 saw 2, then T9 saw 1" in verdict.anomalies[0].text
 
 
 def test_malformed_history_has_an_unknown_verdict() -> None:
     twice = check_append(concurrent("ax1", "ax1", "rx1"))
     assert (twice.valid, kinds(twice)) == (None, {"duplicate-appends"}) and "twice" in twice.note
     unwritten = check_append(concurrent("ax2", "rx12"))
-    assert unwritten.valid is None and "nobody" in unwritten.note
+    assert unwritten.valid is None and "that no transaction" in unwritten.note
     mixed = check_append([*concurrent("ax1", "rx1"), Op(9, 9, "ok", "txn", [["w", "x", 3]])])
     assert mixed.valid is None and "overwritten" in mixed.note
     proven = check_append(concurrent("ax1", "ax1", "ay1 az1", "ry1 rz"))
@@ -269,7 +269,7 @@ def test_colon_prefixes_composite_keys_and_foreign_operations_are_tolerated() ->
         Op(0, 4, "ok", "txn", [["increment", "x", 1]]),
     ]
     verdict = check_append(ops)
-    assert verdict.valid is True and "2 operations are no transactions" in verdict.note
+    assert verdict.valid is True and "2 operations are not transactions" in verdict.note
     assert (
         check_append(
             [Op(0, 0, "ok", "txn", [["append", 1, 1]]), Op(1, 0, "ok", "txn", [["r", "1", [1]]])]

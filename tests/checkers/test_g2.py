@@ -52,5 +52,7 @@ def test_key_may_be_a_list_or_come_from_the_key_field() -> None:
 
 @pytest.mark.parametrize("value", [7, [7], [7, 8], [7, [1, 2]], [7, [None, None]], None, "ab"])
 def test_malformed_insert_raises_a_descriptive_error(value: Any) -> None:
-    with pytest.raises(HistoryError, match=r"operation 4: an insert of .* instead of \[key, \[a, b\]\]"):
+    with pytest.raises(
+        HistoryError, match=r"operation 4: insert has the value .*, expected \[key, \[a, b\]\]"
+    ):
         g2.check([Op(4, 0, "ok", "insert", value)])

@@ -22,7 +22,7 @@ def test_reads_that_see_writes_in_opposite_orders_are_a_long_fork() -> None:
     assert verdict.valid is False
     (fork,) = verdict.anomalies
     assert fork.kind == "long-fork" and fork.ops == (6, 7)
-    assert fork.text == "T6 saw the write of key x and not that of y; T7 saw that of y and not that of x"
+    assert fork.text == "T6 saw the write to key x but not to y; T7 saw the write to y but not to x"
 
 
 def test_reads_that_see_writes_in_one_order_are_valid() -> None:

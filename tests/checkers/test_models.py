@@ -94,8 +94,8 @@ def test_counterexample_lists_the_read_possible_values_and_concurrent_calls() ->
     (found,) = judge(script(text), "register").anomalies
     assert found.text.splitlines() == [
         "no order explains read = 3 by process 2 (index 3 to 4)",
-        "what had returned by then leaves only: 1",
-        "what overlaps it, or may still have taken effect:",
+        "possible states after the calls that had returned: 1",
+        "calls that are concurrent with it or have an unknown outcome:",
         "  write(7) = 7 by process 0 (index 0 to 5)",
     ]
     assert found.ops == (0, 3, 4, 5)
@@ -121,7 +121,7 @@ def test_note_about_many_keys_is_truncated() -> None:
     text = "".join(f"{n} invoke add key={n} 1; {n} ok add key={n} 1;" for n in range(9))
     note = _unknown_verdict_note("counter", text)
     assert note.startswith("key 0: the counter was never read; key 1:")
-    assert note.endswith("and so of 6 more keys")
+    assert note.endswith("and similar notes for 6 more keys")
 
 
 # other linearizable objects
@@ -412,7 +412,9 @@ def test_schema_model_detects_each_kind_of_anomaly(look: str, kinds: list[str]) 
         "0 invoke index; 0 ok index; 1 invoke look; 1 ok look "
     )
     assert _anomalies("schema", text + look) == kinds
-    assert "nobody looked" in _unknown_verdict_note("schema", text.partition("; 1 invoke look")[0])
+    assert "no completed look operation" in _unknown_verdict_note(
+        "schema", text.partition("; 1 invoke look")[0]
+    )
 
 
 def test_queue_must_deliver_each_element_exactly_once() -> None:
@@ -433,28 +435,28 @@ def test_queue_must_deliver_each_element_exactly_once() -> None:
 @pytest.mark.parametrize(
     ("model", "text", "message"),
     [
-        ("register", "0 invoke swap 1", "operation 0: no operation 'swap'"),
-        ("register", "0 invoke cas 1", "instead of \\[old, new\\]"),
-        ("register", "0 ok read 1", "process 0 completes what it did not invoke"),
-        ("kv", "0 invoke put 5", "instead of a string"),
-        ("counter", '0 invoke add "x"', "instead of a number"),
-        ("multi-register", "0 invoke txn 5", "instead of a list"),
-        ("multi-register", '0 invoke txn [["x", 1, 2]]', "instead of a list"),
-        ("set", "0 invoke read; 0 ok read 5", "gave no list"),
-        ("monotonic", "0 invoke read; 0 ok read 5", "gave no list"),
+        ("register", "0 invoke swap 1", "operation 0: unknown function 'swap'"),
+        ("register", "0 invoke cas 1", "expected \\[old, new\\]"),
+        ("register", "0 ok read 1", "process 0 has a completion without an invocation"),
+        ("kv", "0 invoke put 5", "expected a string"),
+        ("counter", '0 invoke add "x"', "expected a number"),
+        ("multi-register", "0 invoke txn 5", "is not a list"),
+        ("multi-register", '0 invoke txn [["x", 1, 2]]', "is not a list"),
+        ("set", "0 invoke read; 0 ok read 5", "did not return a list"),
+        ("monotonic", "0 invoke read; 0 ok read 5", "did not return a list"),
         ("monotonic", '0 invoke read; 0 ok read ["x"]', "neither a number nor a row"),
         ("monotonic", '0 invoke read; 0 ok read [[1, "x"]]', "timestamp"),
-        ("sequential", "0 invoke read; 0 ok read 5", "instead of \\[key"),
-        ("cycle", "0 invoke read; 0 ok read 5", "instead of \\[\\[key"),
-        ("bank", "0 invoke read; 0 ok read 5", "instead of accounts"),
-        ("bank", '0 invoke read; 0 ok read {"0": "x"}', "is no number"),
+        ("sequential", "0 invoke read; 0 ok read 5", "expected \\[key"),
+        ("cycle", "0 invoke read; 0 ok read 5", "expected \\[\\[key"),
+        ("bank", "0 invoke read; 0 ok read 5", "expected accounts"),
+        ("bank", '0 invoke read; 0 ok read {"0": "x"}', "is not a number"),
         (
             "bank",
             "0 invoke transfer; 0 ok transfer 5; 0 invoke read; 0 ok read [[0, 1, 1]]",
-            "instead of two rows",
+            "expected two rows",
         ),
-        ("schema", "0 invoke look; 0 ok look 5", "without its four parts"),
-        ("total-queue", "0 invoke drain; 0 ok drain 5", "gave no list"),
+        ("schema", "0 invoke look; 0 ok look 5", "must have four parts"),
+        ("total-queue", "0 invoke drain; 0 ok drain 5", "did not return a list"),
     ],
 )
 def test_malformed_history_raises_a_descriptive_error(model: str, text: str, message: str) -> None:

@@ -128,7 +128,7 @@ def test_ring_must_be_one_cycle_through_all_keys() -> None:
     assert "length 2" in check_ring({0: 2, 2: 0, 1: 1}, 3)
     assert "missing [1]" in check_ring({0: 2, 2: 0}, 3)
     assert "length 4" in check_ring({0: 1, 1: 2, 2: 1}, 3)
-    assert "leaves" in check_ring({0: 1, 1: 2, 2: 9}, 3)
+    assert "unknown key 9" in check_ring({0: 1, 1: 2, 2: 9}, 3)
 
 
 def _bank(*calls: tuple[str, Any, int, int | None]) -> list[str]:

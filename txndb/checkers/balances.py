@@ -1,13 +1,15 @@
-"""Bank as Jepsen records it: every read of all accounts sums to one total.
+"""Checks Jepsen's bank workload: every read of all accounts must sum to the same total.
 
-A `read`'s result is an object account -> balance, or a list of `[account, balance]`. `transfer` moves money; of its
-value only `from` and `to` are looked at. Histories whose reads are rows `[account, balance, version]` say more and are
-judged by `txndb.checkers.bank`.
+A `read` returns an object that maps accounts to balances, or a list of `[account, balance]`. A `transfer` moves
+money; only its `from` and `to` fields are used. Histories that read `[account, balance, version]` allow stronger
+checks, and are passed to `txndb.checkers.bank`.
 
-What must hold of each answered read, as reported: `unexpected-account` (one that is not among the accounts given, or
-neither in the first read nor named by a transfer), `missing-account` (only where the accounts were given: a test may
-delete empty ones), `null-balance`, `wrong-total`, `negative-balance` (unless they are allowed). The total is the first
-read's, unless it is given.
+Each successful read is checked for these anomalies:
+- `unexpected-account`: an account is not among the given ones. By default, those are the accounts of the first read
+  and of all transfers.
+- `missing-account`: checked only if the accounts were given, because a test may delete empty ones.
+- `null-balance`, and `negative-balance` unless that is allowed.
+- `wrong-total`: the sum differs from the given total, or by default from the first read's.
 """
 
 from __future__ import annotations
@@ -39,10 +41,10 @@ def check(
     accounts: Sequence[Any] | None = None,
     negative_allowed: bool = False,
 ) -> Verdict:
-    """The verdict; unknown if there is no answered read.
+    """Check a bank history. The verdict is unknown if no read succeeded.
 
-    Args: `total` of all balances, found from the first read if None; `accounts` that there are, found likewise;
-    `negative_allowed` says whether balances may be below zero. Raises `HistoryError` for reads of another form.
+    `total` (the sum of all balances) and `accounts` are taken from the first read if they are None.
+    `negative_allowed` permits balances below zero. Raises `HistoryError` for a malformed read.
     """
     known_only(ops, ("read", "transfer"))
     reads = [op for op in ops if op.f == "read" and op.type == "ok" and op.value is not None]
@@ -69,29 +71,31 @@ def _named(ops: Sequence[Op]) -> set[str]:
 
 
 def _balances(op: Op) -> dict[str, Any]:
-    """Account (as text, as JSON's objects have it) -> balance."""
+    """Return a read's balances by account. Accounts are strings, like the keys of a JSON object."""
     value = op.value
     rows = list(value.items()) if isinstance(value, dict) else value
     if not isinstance(rows, list | tuple) or not all(
         isinstance(r, list | tuple) and len(r) == 2 for r in rows
     ):
-        raise HistoryError(f"operation {op.index}: a read of {short(value)} instead of accounts and balances")
+        raise HistoryError(
+            f"operation {op.index}: read returned {short(value)}, expected accounts and balances"
+        )
     for _, balance in rows:
         if balance is not None and (isinstance(balance, bool) or not isinstance(balance, int | float)):
-            raise HistoryError(f"operation {op.index}: balance {short(balance)} is no number")
+            raise HistoryError(f"operation {op.index}: balance {short(balance)} is not a number")
     return {str(account): balance for account, balance in rows}
 
 
 def _wrong(
     balances: dict[str, Any], total: int, expected: set[str], *, whole: bool, negative: bool
 ) -> tuple[str, str] | None:
-    """Kind and text of what is wrong with one read, if anything is."""
+    """Return the kind and description of a read's anomaly, or None if it has none."""
     if strange := sorted(set(balances) - expected):
-        return "unexpected-account", f"has accounts {', '.join(strange)}, which are none"
+        return "unexpected-account", f"has unknown accounts {', '.join(strange)}"
     if whole and (missing := sorted(expected - set(balances))):
         return "missing-account", f"lacks accounts {', '.join(missing)}"
     if nulls := sorted(account for account, balance in balances.items() if balance is None):
-        return "null-balance", f"has no balance of accounts {', '.join(nulls)}"
+        return "null-balance", f"has a null balance for accounts {', '.join(nulls)}"
     if (seen := sum(balances.values())) != total:
         return "wrong-total", f"sums to {seen} instead of {total}: {short(balances)}"
     below = {account: balance for account, balance in balances.items() if balance < 0}
@@ -117,12 +121,12 @@ def _check_versions(ops: Sequence[Op], reads: Sequence[Op], total: int | None) -
     for op in ops:
         rows = op.value
         if op.f == "transfer" and op.type == "ok" and rows and not _is_transfer(rows, len(first)):
-            raise HistoryError(f"operation {op.index}: a transfer gave {short(rows)} instead of two rows")
+            raise HistoryError(f"operation {op.index}: transfer returned {short(rows)}, expected two rows")
     answered = [op for op in ops if op.f != "read" or op.type != "ok" or op.value is not None]
     sums = sum(row[1] for row in first) if total is None else total
     problems = check_bank(frozen_calls(pair(answered)), len(first), sums)
     anomalies = tuple(Anomaly(_KINDS[text[0]], text[3:]) for text in problems)
-    return Verdict(not anomalies, "bank", anomalies, note="judged by versions")
+    return Verdict(not anomalies, "bank", anomalies, note="checked using account versions")
 
 
 def _is_transfer(rows: Any, accounts: int) -> bool:

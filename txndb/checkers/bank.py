@@ -1,14 +1,14 @@
-"""The bank: money is neither made nor lost, and every read is one moment of one real-time order.
+"""Checks the bank workload with versioned accounts: the total is constant, and transactions are strictly serializable.
 
 Each account has a balance and a version that counts its updates. A transfer's result is what it wrote: two `(account,
 balance, version)`; a read's result is all accounts as `(account, balance, version)`.
 
-What must hold of the history (numbered as reported):
+Reported problems start with the number of the violated condition:
 1. every read sees all accounts, the same total, and no negative balance;
 2. each version of an account is written by one transfer only (else an update was lost), with one balance;
 3. a read sees both sides of a transfer or neither (else a commit was torn);
-4. reads are totally ordered: of any two, one saw no version older than the other's (else a snapshot was of no moment);
-5. what returned before another operation was invoked is seen by it (strict serializability): versions do not go back;
+4. reads are totally ordered: of any two, one saw no version older than the other's (else a snapshot was inconsistent);
+5. an operation sees all operations that returned before it was invoked (strict serializability);
 6. no read sees a version that is above all that were or may have been written.
 
 These are necessary conditions that a write skew, a lost update, a torn commit or a stale read breaks.
@@ -84,7 +84,7 @@ def _check_atomic(reads: Sequence[Call], transfers: Sequence[Call]) -> list[str]
         seen = [version for _, _, version in _rows(read)]
         for a, a_version, b, b_version in sides:
             if (seen[a] >= a_version) != (seen[b] >= b_version):
-                side = f"version {a_version} of {a}, {b_version} of {b}"
+                side = f"version {a_version} of account {a} and version {b_version} of account {b}"
                 problems.append(f"3: read at {read.invoked} saw half of the transfer that wrote {side}")
                 break
     return problems
@@ -95,12 +95,15 @@ def _check_order(reads: Sequence[Call]) -> list[str]:
     problems = []
     for first, second in itertools.pairwise(ordered):
         if any(a[2] > b[2] for a, b in zip(_rows(first), _rows(second), strict=True)):
-            problems.append(f"4: reads at {first.invoked} and {second.invoked} fit in no order")
+            problems.append(
+                f"4: reads at {first.invoked} and {second.invoked} cannot be ordered: each saw an update that the "
+                "other missed"
+            )
     return problems
 
 
 def _check_real_time(reads: Sequence[Call], transfers: Sequence[Call], accounts: int) -> list[str]:
-    """Sweep over real time, keeping the highest version of each account that a finished operation knows of."""
+    """Check condition 5 in one pass over real time, tracking each account's highest version in completed operations."""
     moments: list[tuple[int, bool, Call]] = []
     for call in (*reads, *transfers):
         assert call.returned is not None
@@ -119,15 +122,15 @@ def _check_real_time(reads: Sequence[Call], transfers: Sequence[Call], accounts:
         for account, _, version in _rows(call):
             if version < below[account] + writes:
                 problems.append(
-                    f"5: {call.f} at {call.invoked} used version {version} of account {account} "
-                    f"although {below[account]} was known before"
+                    f"5: {call.f} at {call.invoked} used version {version} of account {account} although an earlier "
+                    f"operation had seen version {below[account]}"
                 )
             known[account] = max(known[account], version)
     return problems
 
 
 def _check_not_invented(reads: Sequence[Call], transfers: Sequence[Call], unknown: int) -> list[str]:
-    """A read's versions count the transfers it saw: two each, and it saw no more than there can have been."""
+    """Check condition 6. Each transfer raises two versions by one, which bounds the sum of a read's versions."""
     updates_max = 2 * (len(transfers) + unknown)
     problems = []
     for read in reads:

@@ -1,7 +1,7 @@
 """Preparation of a history for checkers: hashable values, splitting by key, and pairing of calls with results.
 
-A history that cannot be read as its model wants raises `HistoryError`, with the index of the operation at fault: that
-is a broken file or the wrong model, not an anomaly.
+A history that does not have the format that its model expects raises `HistoryError`, with the index of the operation
+at fault: that is a broken file or the wrong model, not an anomaly.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _NOTES_SHOWN: Final = 3
 
 
 class HistoryError(Exception):
-    """The history is not one of this model; the text says where and why."""
+    """The history does not have the format that the model expects. The message says where and why."""
 
 
 def frozen(value: Any) -> Any:
@@ -41,7 +41,9 @@ def frozen_calls(calls: Iterable[Call]) -> list[Call]:
 
 
 def pair_strictly(ops: Sequence[Op]) -> list[Call]:
-    """Calls whose positions are places in `ops`; a completion without its invocation raises `HistoryError`."""
+    """Pair invocations with completions. The calls' positions are indexes into `ops`. Raises `HistoryError` for a
+    completion without an invocation.
+    """
     open_processes: set[int] = set()
     for op in ops:
         if op.type == "invoke":
@@ -49,12 +51,14 @@ def pair_strictly(ops: Sequence[Op]) -> list[Call]:
         elif op.process in open_processes:
             open_processes.discard(op.process)
         else:
-            raise HistoryError(f"operation {op.index}: process {op.process} completes what it did not invoke")
+            raise HistoryError(
+                f"operation {op.index}: process {op.process} has a completion without an invocation"
+            )
     return frozen_calls(pair(list(ops)))
 
 
 def by_key(ops: Sequence[Op]) -> dict[Any, list[Op]]:
-    """The operations of each key, in order; a completion without a key has its invocation's."""
+    """Group the operations by key, in order. A completion without a key takes the key of its invocation."""
     keys: dict[Any, list[Op]] = {}
     invoked: dict[int, Any] = {}
     for op in ops:
@@ -113,9 +117,10 @@ def judge_each_key(
     judge: Callable[[list[Op]], Verdict],
     *harder: Callable[[list[Op]], Verdict],
 ) -> Verdict:
-    """One verdict from the verdicts on each key's operations: an object is right if each of its keys is.
+    """Check each key's operations separately and combine the verdicts. The history is valid if every key is.
 
-    Undecided keys go to the `harder` judges in turn, but only while no key is proven wrong."""
+    Undecided keys are retried with each of the `harder` checkers, unless some key is already invalid.
+    """
     parts = by_key(ops)
     verdicts = {key: judge(part) for key, part in parts.items()}
     wrong = any(verdict.valid is False for verdict in verdicts.values())
@@ -135,5 +140,5 @@ def judge_each_key(
         if verdict.valid is False or (verdict.valid is None and valid):
             valid = verdict.valid
     if len(notes) > _NOTES_SHOWN:
-        notes[_NOTES_SHOWN:] = [f"and so of {len(notes) - _NOTES_SHOWN} more keys"]
+        notes[_NOTES_SHOWN:] = [f"and similar notes for {len(notes) - _NOTES_SHOWN} more keys"]
     return Verdict(valid, model, tuple(anomalies), note="; ".join(notes))

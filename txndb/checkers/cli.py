@@ -1,7 +1,8 @@
-"""`txndb check`: judge a recorded history from the command line.
+"""`txndb check`: checks a recorded history from the command line.
 
-Exit status: 0 the history is valid, 1 it is not, 2 unknown; 64 the command line is wrong, 65 the history cannot be read
-or is not one of the model. (click's own 2 for wrong usage would say "unknown" to a script.)
+Exit status: 0 the history is valid, 1 it is not, 2 unknown; 64 the command line is wrong, 65 the history cannot be
+read or does not match the model. Click's usual status 2 for a usage error is not used, because a script would take it
+for "unknown".
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class _Command(click.Command):
             formatter.write_dl([(name, model.summary) for name, model in MODELS.items()])
         with formatter.section("Exit status"):
             formatter.write_text(
-                f"0 valid, 1 invalid, 2 unknown, {EXIT_USAGE} wrong usage, {EXIT_DATA} not a history of the model."
+                f"0 valid, 1 invalid, 2 unknown, {EXIT_USAGE} wrong usage, {EXIT_DATA} malformed history."
             )
 
 
@@ -64,11 +65,13 @@ def _json(context: click.Context, parameter: click.Parameter, value: str | None)
     try:
         return msgspec.json.decode(value)
     except msgspec.DecodeError as error:
-        raise click.BadParameter("a JSON value: null, 0, '\"text\"', '{\"x\": 1}'") from error
+        raise click.BadParameter(
+            "expected a JSON value, such as null, 0, '\"text\"', '{\"x\": 1}'"
+        ) from error
 
 
 def _names(context: click.Context, parameter: click.Parameter, value: str | None) -> tuple[str, ...] | None:
-    """Account names; a number N means 0 to N-1."""
+    """Parse a comma-separated list of account names. A single number N means the accounts 0 to N-1."""
     del context, parameter
     if value is None:
         return None
@@ -88,7 +91,7 @@ def _level(context: click.Context, parameter: click.Parameter, value: str) -> st
 def _plot(context: click.Context, parameter: click.Parameter, value: Path | None) -> Path | None:
     del context, parameter
     if value is not None and value.suffix not in _PLOTS:
-        raise click.BadParameter(f"a file that ends in {', '.join(_PLOTS)}")
+        raise click.BadParameter(f"the file name must end in one of {', '.join(_PLOTS)}")
     return value
 
 
@@ -108,7 +111,7 @@ def _plot(context: click.Context, parameter: click.Parameter, value: Path | None
     "plot_to",
     type=click.Path(dir_okay=False, path_type=Path),
     callback=_plot,
-    help="Draw what was found: cycles as SVG or DOT, by the file's suffix; operations in time as SVG.",
+    help="Plot the anomalies: cycles as SVG or DOT (by the file's suffix), and timelines as SVG.",
 )
 @click.option(
     "--level", default="serializable", callback=_level, help="append, rw: the isolation level to check."
@@ -205,7 +208,7 @@ def _options(given: dict[str, Any]) -> Options:
 def _write_plot(to: Path, verdict: Verdict, ops: list[Op]) -> None:
     drawn = [a for a in verdict.anomalies if a.cycle or (a.ops and to.suffix == ".svg")]
     if not drawn:
-        what = "nothing was found that can be drawn" if to.suffix == ".svg" else "no cycle was found"
+        what = "no anomaly to draw was found" if to.suffix == ".svg" else "no cycle was found"
         click.echo(f"{what}: the plot is empty", err=True)
     draw = plot.svg if to.suffix == ".svg" else plot.dot
     try:
@@ -215,7 +218,7 @@ def _write_plot(to: Path, verdict: Verdict, ops: list[Op]) -> None:
 
 
 def describe(verdict: Verdict) -> str:
-    """The verdict in lines for people."""
+    """Format a verdict as human-readable text."""
     lines = [f"{verdict.model}: {_WORDS[verdict.valid]}"]
     if verdict.weakest_level:
         lines[0] += f", strongest level that still holds: {verdict.weakest_level}"

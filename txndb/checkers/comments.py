@@ -1,19 +1,19 @@
-"""Causal reverse (Jepsen's `comments`): a later write is seen, an earlier one, long completed, is not.
+"""Checks for causal reverse (Jepsen's `comments`): a read sees a later write but misses an earlier, completed one.
 
-Clients insert ids, each in a transaction of its own, into several tables; readers read all of them in one transaction.
-When the insert of w1 completed before that of w2 was invoked, real time puts w1 first, and a read that sees w2 must see
-w1. A database can be serializable and break this: it is free to order transactions against real time. Strict
-serializability, and the commit timestamps this database waits for, forbid it. On a page of comments it is the answer
-without the question.
+Clients insert ids, each in a transaction of its own, into several tables; readers read all of them in one
+transaction. When the insert of w1 completed before that of w2 was invoked, real time puts w1 first, and a read that
+sees w2 must see w1. A database can be serializable and break this: it is free to order transactions against real
+time. Strict serializability, and the commit timestamps this database waits for, forbid it. On a page of comments it
+would show a reply without the comment that it answers.
 
     {"process": 0, "type": "ok", "f": "write", "value": 3}
     {"process": 1, "type": "ok", "f": "read", "value": [1, 3]}
 
-An id whose insert failed must not be seen (`G1a`), nor one that nobody inserted (`unwritten-read`). What has an unknown
-outcome may be seen or not, but counts as completed never. Operations with keys are judged key by key.
+An id whose insert failed must not be seen (`G1a`), nor one that was never inserted (`unwritten-read`). An insert with
+an unknown outcome may or may not be seen, and never counts as completed. Operations with keys are judged key by key.
 
-How it is decided: a read that saw the ids S must contain every id whose insert completed before the latest invocation
-among S; with ids in order of completion these are a prefix, so a read costs as much as it has ids.
+A read that saw the ids S must contain every id whose insert completed before the latest invocation
+among S; with ids in order of completion these are a prefix, so checking a read takes time linear in its size.
 """
 
 from __future__ import annotations
@@ -38,17 +38,16 @@ class Insert(msgspec.Struct):
 
     id: Hashable
     index: int
-    """The history index it is known by."""
+    """The history index that identifies the insert in reports."""
     invoked: int
     completed: int | None = None
     failed: bool = False
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    """The verdict; unknown when nothing was read.
+    """Check a comments history. The verdict is unknown if no read succeeded.
 
-    Raises:
-        HistoryError: An operation that is neither read nor write, a read of no list, an id written twice.
+    Raises `HistoryError` for an unknown operation, a read that did not return a list, or an id that is written twice.
     """
     inserts = _inserts(ops)
     done: dict[Hashable, list[Insert]] = {}
@@ -61,7 +60,7 @@ def check(ops: Sequence[Op]) -> Verdict:
     anomalies = [a for key, read in reads for a in _judge(key, read, inserts, done.get(key, []))]
     if anomalies:
         shown = _some(anomalies)
-        note = f"{len(anomalies)} in all" if len(anomalies) > len(shown) else ""
+        note = f"{len(anomalies)} anomalies in total" if len(anomalies) > len(shown) else ""
         return Verdict(False, "comments", tuple(shown), note=note)
     return Verdict(True if reads else None, "comments", note="" if reads else "nothing was read")
 
@@ -75,7 +74,7 @@ def _some(anomalies: list[Anomaly]) -> list[Anomaly]:
 
 
 def _reads(ops: Sequence[Op]) -> list[tuple[Hashable, Op]]:
-    """Answered reads with their keys; a completion without a key has its invocation's."""
+    """Return the successful reads with their keys. A completion without a key takes the key of its invocation."""
     asked: dict[int, Hashable] = {}
     reads = []
     for op in ops:
@@ -92,7 +91,7 @@ def _inserts(ops: Sequence[Op]) -> dict[tuple[Hashable, Hashable], Insert]:
     running: dict[int, Insert] = {}
     for position, op in enumerate(ops):
         if op.f not in (*_WRITES, "read"):
-            raise HistoryError(f"operation {op.index}: comments know no {op.f!r}, only read and write")
+            raise HistoryError(f"operation {op.index}: unknown function {op.f!r}, expected read or write")
         if op.f == "read":
             continue
         if op.type == "invoke":
@@ -103,7 +102,9 @@ def _inserts(ops: Sequence[Op]) -> dict[tuple[Hashable, Hashable], Insert]:
             continue
         insert = running.pop(op.process, None)
         if insert is None:
-            raise HistoryError(f"operation {op.index}: process {op.process} completes what it did not invoke")
+            raise HistoryError(
+                f"operation {op.index}: process {op.process} has a completion without an invocation"
+            )
         insert.index = op.index
         insert.completed = position if op.type == "ok" else None
         insert.failed = op.type == "fail"
@@ -114,14 +115,14 @@ def _judge(
     key: Hashable, read: Op, inserts: dict[tuple[Hashable, Hashable], Insert], completed: list[Insert]
 ) -> list[Anomaly]:
     if not isinstance(read.value, list | tuple):
-        raise HistoryError(f"operation {read.index}: a read of {read.value!r} instead of a list of ids")
+        raise HistoryError(f"operation {read.index}: read returned {read.value!r}, expected a list of ids")
     ids = [freeze(one) for one in read.value]
     anomalies: list[Anomaly] = []
     latest: Insert | None = None
     for one in ids:
         insert = inserts.get((key, one))
         if insert is None:
-            text = f"the read at {read.index} saw {show(one)}, which nobody wrote"
+            text = f"the read at {read.index} saw {show(one)}, which was never written"
             anomalies.append(Anomaly("unwritten-read", text, (read.index,)))
             continue
         if insert.failed:

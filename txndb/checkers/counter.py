@@ -1,13 +1,11 @@
-"""Counter: a number that is added to and read.
+"""Checks a counter. Its operations are `add` (value: a positive or negative number) and `read` (result: the sum).
 
-Operations: `add` (value: the number, negative ones too) and `read` (result: the sum).
-
-What must hold, cheapest first:
-1. bounds (Jepsen's counter): a read lies between the least and the greatest sum that the adds allow – those that
-   returned before it was invoked count, those under way beside it or of unknown outcome may count, from their
-   invocation on for ever; failed ones never do. Anomaly `out-of-bounds`;
-2. the counter is linearizable: all reads together fit one order of the adds. Reads that go back and forth although each
-   is within bounds break this. Anomaly `nonlinearizable`.
+There are two checks, the cheaper one first:
+- Bounds (Jepsen's counter; anomaly `out-of-bounds`): a read lies between the smallest and largest possible sum. Adds
+  that returned before the read was invoked must count. Concurrent adds, and earlier ones with an unknown outcome, may
+  count. Failed adds never count.
+- Linearizability (anomaly `nonlinearizable`): all reads are consistent with one order of the adds. This catches reads
+  that go back and forth although each is within bounds.
 """
 
 from __future__ import annotations
@@ -25,7 +23,7 @@ from txndb.checkers.verdict import Anomaly, Verdict
 def check(
     ops: Sequence[Op], initial: float = 0, *, bounds_only: bool = False, steps_max: int = STEPS_MAX
 ) -> Verdict:
-    """The verdict on one counter. `bounds_only` leaves out 2: for counters that promise no more."""
+    """Check one counter's history. `bounds_only` skips the linearizability check."""
     calls = COUNTER.prepare(ops)
     reads = [call for call in calls if call.f == "read"]
     anomalies = check_bounds(ops, calls, initial)
@@ -34,12 +32,12 @@ def check(
     if not reads:
         return Verdict(None, "counter", note="the counter was never read")
     if bounds_only:
-        return Verdict(True, "counter", note="bounds only")
+        return Verdict(True, "counter", note="only the bounds were checked")
     return judge_calls(ops, calls, COUNTER, initial, steps_max)
 
 
 def check_bounds(ops: Sequence[Op], calls: Sequence[Call], initial: float) -> list[Anomaly]:
-    """Finding 1, in one sweep over real time."""
+    """Return the `out-of-bounds` anomalies, found in one pass over real time."""
     moments: list[tuple[int, bool, Call]] = []
     for call in calls:
         moments.append((call.invoked, False, call))
@@ -86,7 +84,7 @@ def _prepare(ops: Sequence[Op]) -> list[Call]:
         told = op.type == "ok" and op.f == "read"
         number = isinstance(op.value, int | float) and not isinstance(op.value, bool)
         if (asked or (told and op.value is not None)) and not number:
-            raise HistoryError(f"operation {op.index}: {op.f} with {op.value!r} instead of a number")
+            raise HistoryError(f"operation {op.index}: {op.f} has the value {op.value!r}, expected a number")
     return [call for call in answered(ops, ("read",)) if call.f != "read" or call.result is not None]
 
 

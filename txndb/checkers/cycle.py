@@ -1,9 +1,9 @@
 """The ring invariant (FoundationDB's Cycle workload): the keys form one ring that visits each of them once.
 
-Every transaction swaps two neighbours, which keeps the ring; any lost update, dirty read or torn commit breaks it into
-several rings or a tail. A read of all keys in one transaction must see one ring.
+Every transaction swaps two neighbours, which keeps the ring; any lost update, dirty read or torn commit breaks it
+into several rings or a tail. A read of all keys in one transaction must see one ring.
 
-In a recorded history a `read`'s result is a list of `[key, next]`, or an object; `swap` is not looked at.
+In a recorded history a `read`'s result is a list of `[key, next]`, or an object; `swap` operations are ignored.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ from txndb.checkers.verdict import Anomaly, Verdict
 
 
 def check(ops: Sequence[Op], keys: int | None = None) -> Verdict:
-    """The verdict on all reads; anomalies are `broken-ring`. Unknown if the ring was never read.
+    """Report a `broken-ring` anomaly for each bad read. The verdict is unknown if the ring was never read.
 
-    `keys` says how many there are; if None, all that any read saw. Raises `HistoryError` for reads of another form.
+    `keys` is the size of the ring, by default the number of distinct keys read. Raises `HistoryError` for a malformed
+    read.
     """
     known_only(ops, ("read", "swap"))
     reads = [(op, _pairs(op)) for op in ops if op.f == "read" and op.type == "ok" and op.value is not None]
@@ -35,7 +36,7 @@ def check(ops: Sequence[Op], keys: int | None = None) -> Verdict:
         numbered = {number[key]: number.get(after, -1) for key, after in pairs}
         problem = check_ring(numbered, keys or len(names))
         if not problem and len(pairs) > len(numbered):
-            problem = "a key is there twice"
+            problem = "a key appears twice"
         if problem:
             text = f"the read at index {op.index}: {problem} ({short(pairs)})"
             anomalies.append(Anomaly("broken-ring", text, (op.index,)))
@@ -43,12 +44,14 @@ def check(ops: Sequence[Op], keys: int | None = None) -> Verdict:
 
 
 def _pairs(op: Op) -> list[tuple[str, str]]:
-    """(key, successor), both as text."""
+    """Return a read's (key, successor) pairs, as strings."""
     pairs: Any = list(op.value.items()) if isinstance(op.value, dict) else op.value
     if not isinstance(pairs, list | tuple) or not all(
         isinstance(p, list | tuple) and len(p) == 2 for p in pairs
     ):
-        raise HistoryError(f"operation {op.index}: a read of {short(op.value)} instead of [[key, next], …]")
+        raise HistoryError(
+            f"operation {op.index}: read returned {short(op.value)}, expected [[key, next], …]"
+        )
     return [(str(frozen(key)), str(frozen(after))) for key, after in pairs]
 
 
@@ -63,7 +66,7 @@ def check_ring(successor: Mapping[int, int], keys: int) -> str:
     length = 1
     while at != 0 and length <= keys:
         if at not in successor:
-            return f"ring leaves the keys at {at}"
+            return f"ring points to the unknown key {at}"
         at = successor[at]
         length += 1
     if length != keys or at != 0:

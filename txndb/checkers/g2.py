@@ -1,4 +1,4 @@
-"""Predicate anti-dependencies (Jepsen's `adya` workload, G2): of two inserts that rule each other out one may succeed.
+"""Checks predicate anti-dependencies (Jepsen's `adya` workload, G2): at most one of two conflicting inserts succeeds.
 
 For each key two transactions run. Each reads, by a predicate over two tables, whether there is a row of that key, and
 only if there is none inserts its own: one into the first table (`[key, [a_id, null]]`), the other into the second
@@ -25,10 +25,9 @@ from txndb.limits import ELLE_EXAMPLES_MAX
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    """The verdict; unknown when no insert succeeded.
+    """Check a G2 history. The verdict is unknown if no insert succeeded.
 
-    Raises:
-        HistoryError: A successful insert whose value is no `[key, [a, b]]`.
+    Raises `HistoryError` if the value of a successful insert is not `[key, [a, b]]`.
     """
     inserted: dict[Hashable, list[int]] = {}
     for op in ops:
@@ -38,7 +37,7 @@ def check(ops: Sequence[Op]) -> Verdict:
         return Verdict(None, "g2", note="no insert succeeded")
     doubles = [(key, indexes) for key, indexes in inserted.items() if len(indexes) > 1]
     anomalies = tuple(_anomaly(key, indexes) for key, indexes in doubles[:ELLE_EXAMPLES_MAX])
-    note = f"{len(doubles)} of {len(inserted)} keys" if doubles else ""
+    note = f"{len(doubles)} of {len(inserted)} keys were inserted more than once" if doubles else ""
     return Verdict(not doubles, "g2", anomalies, note=note)
 
 
@@ -48,11 +47,11 @@ def _key(op: Op) -> Hashable:
         return freeze(op.key)
     if isinstance(value, list | tuple) and len(value) == 2 and _is_ids(value[1]):
         return freeze(value[0])
-    raise HistoryError(f"operation {op.index}: an insert of {value!r} instead of [key, [a, b]]")
+    raise HistoryError(f"operation {op.index}: insert has the value {value!r}, expected [key, [a, b]]")
 
 
 def _is_ids(value: object) -> bool:
-    """A pair of which one is an id and the other nil."""
+    """Return whether `value` is a pair of one id and one null, in either order."""
     return isinstance(value, list | tuple) and len(value) == 2 and (value[0] is None) != (value[1] is None)
 
 

@@ -1,8 +1,9 @@
 """The history of a run: the clients' requests and their results, in order of virtual time.
 
 Operations come in pairs, in the form Jepsen made common (and `docs/development/workloads-and-checkers.md` explains):
-`invoke`, then `ok` (it happened, with its result), `fail` (it certainly did not happen) or `info` (nobody knows). After
-an `info` the process number is never used again, for the operation may still take effect at any later time.
+`invoke`, then `ok` (it happened, with its result), `fail` (it certainly did not happen) or `info` (the outcome is
+unknown). After an `info` the process number is never used again, because the operation may still take effect at any
+later time.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class Call(msgspec.Struct, frozen=True):
     result: Any
     invoked: int
     returned: int | None
-    """Positions in the history: smaller means earlier in real time."""
+    """`invoked` and `returned` are positions in the history, which is in real-time order."""
 
 
 class History:
@@ -59,7 +60,7 @@ class History:
 
 
 def load(lines: Iterable[bytes]) -> list[Op]:
-    """Read a history from JSON lines; lines of other than numbered processes (a nemesis) are left out."""
+    """Read a history from JSON lines, skipping non-numeric processes such as a nemesis."""
     ops: list[Op] = []
     for line in lines:
         raw: dict[str, Any] = msgspec.json.decode(line)

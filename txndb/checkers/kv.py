@@ -1,8 +1,8 @@
-"""Key-value store of strings, linearizable key by key: `get` (result: the string), `put` (value: the new string) and
-`append` (value: what is put at the end). A key that nobody wrote holds the empty string, and null means that too.
+"""Checks that each key of a string key-value store is linearizable (Porcupine's `kv` model).
 
-The history is of one key; `calls.judge_each_key` takes the keys apart. Reads of a key that is only appended to fix the
-order of all that came before, which is what makes this object so sharp (porcupine's `kv` model).
+The operations are `get` (result: the string), `put` (value: the new string) and `append` (value: the suffix). An
+unwritten key holds the empty string, which may be recorded as null. A read reveals the order of all earlier appends,
+which makes this model sensitive. `calls.judge_each_key` splits the history by key.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from txndb.checkers.verdict import Verdict
 
 
 def check(ops: Sequence[Op], initial: str = "", steps_max: int = STEPS_MAX) -> Verdict:
-    """The verdict on one key."""
+    """Check the history of one key."""
     return judge(ops, KV, initial, steps_max)
 
 
@@ -27,7 +27,7 @@ def _prepare(ops: Sequence[Op]) -> list[Call]:
     for op in ops:
         text = op.type == "invoke" and op.f != "get"
         if (text or op.value is not None) and not isinstance(op.value, str):
-            raise HistoryError(f"operation {op.index}: {op.f} with {op.value!r} instead of a string")
+            raise HistoryError(f"operation {op.index}: {op.f} has the value {op.value!r}, expected a string")
     return answered(ops, ("get",))
 
 

@@ -4,7 +4,7 @@ A history is linearizable (Herlihy & Wing 1990) if every call can be given one i
 return so that the calls, in the order of their instants, are explained by the model. A call with an unknown outcome
 has no return: its instant lies anywhere after its invocation, or nowhere.
 
-Two searches decide it, for they are slow on different histories:
+Two searches decide it, because they are slow on different histories:
 - the *sweep* (Lowe, "Testing for linearizability", 2017, §4, just-in-time linearization) walks the returns in order
   with the set of all configurations that explain the past: a state, the pending calls that took effect, the unknown
   ones that did. At a return, calls take effect only as far as this return needs it. Its memory is the width of the
@@ -14,11 +14,11 @@ Two searches decide it, for they are slow on different histories:
 
 They take turns, each turn with more steps.
 
-What both may leave out, each by exchanging two calls in an explanation (invariants of the pruning):
+Both prune by these invariants, each justified by swapping two calls in a valid order:
 1. A pending call that changes no state whatever (a read, a refused compare-and-set: `pure`) takes effect as soon as it
    fits, with no alternative tried. (A write of the value that is there already is not such a call: it may be needed
    later.)
-2. An unknown call that would not change the state is not tried: never is as good.
+2. An unknown call that would not change the state is not tried: omitting it is equivalent.
 3. Of two calls alike (same operation, argument and result) the one that was invoked and returned earlier, or is as
    unknown, takes effect first.
 4. (sweep) Of two configurations alike but for their unknown calls, the one that used fewer of them explains all that
@@ -43,7 +43,7 @@ Step = Callable[[Any, Call], tuple[bool, Hashable]]
 """(state, call) -> (whether the call's result fits, next state). For an unknown outcome `call.returned` is None."""
 
 Pure = Callable[[Call], bool]
-"""Whether a call leaves every state in which it fits as it is."""
+"""A function that returns whether a call is read-only in every state."""
 
 Blur = Callable[[Sequence[Call]], list[Call]]
 """A function that merges the values that no result distinguishes, so that more calls are alike (invariant 3)."""
@@ -51,7 +51,7 @@ Blur = Callable[[Sequence[Call]], list[Call]]
 STEPS_MAX: Final = 5_000_000
 MEMORY_BYTES_MAX: Final = 1 << 30
 _ENTRY_BYTES: Final = 300
-"""A remembered configuration without its bits: tuple, set entry, small state."""
+"""The approximate memory per stored configuration (tuple, set entry and a small state), excluding its bit masks."""
 _STEPS_FIRST: Final = 20_000
 _STEPS_GROWTH: Final = 8
 _STATES_SHOWN: Final = 8
@@ -82,8 +82,8 @@ def check(
 ) -> Judgement:
     """Whether some order of the calls, consistent with real time, explains every result.
 
-    Args: `initial` is the model's first state; `step` its behaviour; `steps_max` how many steps either search may take
-    in its last turn; `pure` names the calls that never change a state; `blur` makes values alike.
+    `initial` is the model's first state and `step` its transition function. `steps_max` limits each search in its
+    last turn. `pure` identifies read-only calls, and `blur` merges values that no result distinguishes.
     """
     known = frozen_calls(calls)
     calls = blur(known)
@@ -99,7 +99,7 @@ def check(
 
 
 def budgets(steps_max: int) -> list[int]:
-    """The steps of each turn."""
+    """Return the growing step limits for successive turns of the two searches."""
     turns = [min(steps_max, _STEPS_FIRST)]
     while turns[-1] < steps_max:
         turns.append(min(steps_max, _STEPS_GROWTH * turns[-1]))
@@ -109,12 +109,12 @@ def budgets(steps_max: int) -> list[int]:
 def sweep(
     calls: Sequence[Call], initial: Hashable, step: Step, steps_max: int, pure: Pure = lambda call: False
 ) -> Judgement:
-    """The sweep over returns alone."""
+    """Check linearizability using only the sweep (just-in-time linearization)."""
     return _Sweep(calls, step, pure).run(initial, steps_max)
 
 
 def _twins(calls: Sequence[Call]) -> list[int]:
-    """For each call one alike that has to take effect before it (invariant 3), or -1."""
+    """For each call, return the index of an identical call that must take effect first (invariant 3), or -1."""
     last: dict[tuple[Hashable, ...], list[int]] = {}
     twins = [-1] * len(calls)
     for i in sorted(range(len(calls)), key=lambda i: calls[i].invoked):
@@ -131,7 +131,9 @@ def _twins(calls: Sequence[Call]) -> list[int]:
 
 
 class _Configurations:
-    """States with the pending calls done (bits), each with the smallest sets of unknown calls used (invariant 4)."""
+    """A set of search configurations. For each state and bit mask of applied pending calls, it stores only the
+    minimal sets of applied calls with unknown outcomes (invariant 4).
+    """
 
     def __init__(self) -> None:
         self.used: dict[tuple[Hashable, int], list[int]] = {}
@@ -160,9 +162,9 @@ class _Sweep:
         self.step = step
         self.steps_left = 0
         self.pending: dict[int, int] = {}
-        """Known calls that have not returned -> their bit."""
+        """The bit assigned to each call with a known outcome that has not returned yet."""
         self.unknown: dict[int, int] = {}
-        """Unknown calls that were invoked -> their bit."""
+        """The bit assigned to each invoked call with an unknown outcome."""
         self._free: list[int] = []
         self._bits = 0
 
@@ -204,7 +206,7 @@ class _Sweep:
             self.pending[i] = self._free.pop()
 
     def _return(self, current: _Configurations, i: int) -> _Configurations | None:
-        """The configurations in which call i took effect; None when the bounds are reached."""
+        """Return the configurations in which call `i` has taken effect, or None at the step or memory limit."""
         bit = self.pending[i]
         following = _Configurations()
         visited = _Configurations()
@@ -237,7 +239,7 @@ class _Sweep:
         visited: _Configurations,
         following: _Configurations,
     ) -> None:
-        """Let i take effect from here if it fits, and push where any other pending call leads."""
+        """Try to apply call `i` in this configuration, and push the configurations that other pending calls lead to."""
         calls = self.calls
         step = self.step
         moves = []
@@ -314,7 +316,7 @@ class _Entries:
 
 
 class _Search:
-    """One depth-first search. Where it stands, the pending calls are tried in order, then the unknown ones."""
+    """A depth-first search. At each step it tries the pending calls in order, then the calls with unknown outcomes."""
 
     def __init__(self, calls: Sequence[Call], step: Step, pure: Pure) -> None:
         self.calls = calls
@@ -410,5 +412,5 @@ class _Search:
 def search(
     calls: Sequence[Call], initial: Hashable, step: Step, steps_max: int, pure: Pure = lambda call: False
 ) -> Judgement:
-    """The depth-first search alone."""
+    """Check linearizability using only the depth-first search."""
     return _Search(calls, step, pure).run(initial, steps_max)

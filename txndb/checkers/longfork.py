@@ -1,4 +1,4 @@
-"""Long fork (Jepsen's `long-fork`): do all readers see writes to different keys appear in one order?
+"""Checks for long forks (Jepsen's `long-fork`): all readers must see writes to different keys in the same order.
 
 Every key is written at most once, each write a transaction of its own; a read reads several keys in one transaction.
 Under snapshot isolation the states of a database follow one another, so of two reads one sees all that the other sees.
@@ -8,9 +8,10 @@ history: that is what parallel snapshot isolation allows and snapshot isolation 
     {"process": 0, "type": "ok", "f": "write", "value": [["w", 10, 1]]}
     {"process": 1, "type": "ok", "f": "read", "value": [["r", 10, 1], ["r", 11, null]]}
 
-Only committed reads say anything; a write of unknown outcome may or may not appear. Reads need not be of the same keys:
-they are compared in those they share. To see what failed is `G1a`, to see what nobody wrote `unwritten-read`. The
-verdict is unknown when a key is written twice, for then "seen" and "not seen" no longer tell states apart.
+Only committed reads are checked; a write of unknown outcome may or may not appear. Reads need not be of the same
+keys: they are compared in those they share. Reading a failed write is `G1a`, and reading a value that was never
+written is `unwritten-read`. The verdict is unknown when a key is written twice, for then "seen" and "not seen" no
+longer tell states apart.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from txndb.limits import ELLE_EXAMPLES_MAX, LONG_FORK_PAIRS_MAX
 
 
 class Read(msgspec.Struct, frozen=True):
-    """What one transaction read, keys as bits."""
+    """One read transaction. `keys` is a bit mask of the keys that it read, and `seen` of those that had a value."""
 
     index: int
     keys: int
@@ -36,7 +37,7 @@ class Read(msgspec.Struct, frozen=True):
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    """The verdict on a history of writes and reads of groups of keys; unknown when fewer than two reads committed."""
+    """Check a long-fork history. The verdict is unknown if fewer than two reads committed."""
     txns = transactions(ops).all
     bits: dict[Hashable, int] = {}
     for txn in txns:
@@ -49,7 +50,7 @@ def check(ops: Sequence[Op]) -> Verdict:
     anomalies += [_fork(a, b, names) for a, b in forks]
     note = ""
     if twice:
-        note = f"key {show(twice[0])} is written more than once: forks of it cannot be told"
+        note = f"key {show(twice[0])} is written more than once, so its forks cannot be detected"
     elif not all_compared:
         note = f"not all reads of different keys were compared: more than {LONG_FORK_PAIRS_MAX} pairs"
     elif len(reads) < 2:
@@ -60,7 +61,7 @@ def check(ops: Sequence[Op]) -> Verdict:
 
 
 def _writes(txns: Sequence[Txn]) -> tuple[list[Hashable], list[Anomaly]]:
-    """Keys written twice, and reads of what was not written."""
+    """Return the keys that were written twice, and anomalies for reads of failed or nonexistent writes."""
     wrote: dict[Hashable, dict[Hashable, Txn]] = {}
     twice: dict[Hashable, None] = {}
     for txn in txns:
@@ -80,7 +81,7 @@ def _writes(txns: Sequence[Txn]) -> tuple[list[Hashable], list[Anomaly]]:
             read = f"T{txn.index} read {show(value)} from key {show(mop.key)}"
             if writer is None:
                 anomalies[mop.key, value] = Anomaly(
-                    "unwritten-read", f"{read}, which nobody wrote", (txn.index,)
+                    "unwritten-read", f"{read}, which was never written", (txn.index,)
                 )
             elif writer.status == "fail":
                 anomalies[mop.key, value] = Anomaly(
@@ -102,13 +103,13 @@ def _read(txn: Txn, bits: dict[Hashable, int]) -> Read | None:
 
 
 def _forks(reads: Sequence[Read]) -> tuple[list[tuple[Read, Read]], bool]:
-    """Some pairs of reads that contradict each other, and whether all pairs were looked at."""
+    """Return examples of contradictory pairs of reads, and whether all pairs were compared."""
     groups: dict[int, dict[int, Read]] = {}
     for read in reads:
         groups.setdefault(read.keys, {}).setdefault(read.seen, read)
     found: list[tuple[Read, Read]] = []
     for group in groups.values():
-        # Sorted by size, states that follow one another each contain the one before.
+        # Without a fork, each read contains the previous one when they are sorted by size.
         chain = sorted(group.values(), key=lambda read: (read.seen.bit_count(), read.index))
         found += [(a, b) for a, b in itertools.pairwise(chain) if a.seen & ~b.seen]
     distinct = [read for group in groups.values() for read in group.values()]
@@ -129,5 +130,7 @@ def _fork(a: Read, b: Read, names: dict[int, Hashable]) -> Anomaly:
     only_a = a.seen & b.keys & ~b.seen
     only_b = b.seen & a.keys & ~a.seen
     x, y = (show(names[mask & -mask]) for mask in (only_a, only_b))
-    text = f"T{a.index} saw the write of key {x} and not that of {y}; T{b.index} saw that of {y} and not that of {x}"
+    text = (
+        f"T{a.index} saw the write to key {x} but not to {y}; T{b.index} saw the write to {y} but not to {x}"
+    )
     return Anomaly("long-fork", text, (a.index, b.index))

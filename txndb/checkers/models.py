@@ -41,10 +41,11 @@ class Options(msgspec.Struct, frozen=True):
     """The options of a check. None means the model's default, or detection from the history."""
 
     initial: Any = msgspec.UNSET
-    """First value of a register (null; 0 for `cas-register`), of all registers or by key, of a counter (0), of a kv
-    ("")."""
+    """The initial value. It defaults to null for registers, 0 for `cas-register` and counters, and "" for `kv`. For
+    multiple registers it is one value for all, or a value per key.
+    """
     level: str = "serializable"
-    """Isolation level that `valid` is about, for `append` and `rw`."""
+    """The isolation level to check, for `append` and `rw`."""
     sequential_keys: bool = False
     linearizable_keys: bool = False
     """For `rw`: the guarantees that each key by itself is assumed to give."""
@@ -54,12 +55,12 @@ class Options(msgspec.Struct, frozen=True):
     keys: int | None = None
     """The number of keys in the ring, for histories whose reads show fewer."""
     null_unknown: bool | None = None
-    """Whether a read of null says nothing (yes for `cas-register`) or that there was no value."""
+    """Whether a read of null has an unknown result (the default for `cas-register`) rather than an empty one."""
     allow_stale: bool = False
     bounds_only: bool = False
     gapless: bool = False
     keyed: bool | None = None
-    """Whether values are `[key, value]`; found out if None."""
+    """Whether values are `[key, value]` pairs. None detects this from the history."""
     steps_max: int = STEPS_MAX
 
     def first(self, default: Any) -> Any:
@@ -68,22 +69,24 @@ class Options(msgspec.Struct, frozen=True):
 
 
 class Model(msgspec.Struct, frozen=True):
-    """One kind of history."""
+    """A consistency model, with its description and checker."""
 
     summary: str
     check: Callable[[Sequence[Op], Options], Verdict]
     options: tuple[str, ...] = ()
-    """Names of the fields of `Options` that it looks at."""
+    """The names of the `Options` fields that the model uses."""
     reads: frozenset[str] = frozenset()
-    """Where not empty, the history is judged key by key; these operations tell whether values carry the key."""
+    """The model's read operations, used to detect `[key, value]` pairs. If there are any, each key is checked
+    separately.
+    """
     whole: Callable[[Sequence[Op]], list[Op]] = list
     """A preprocessing step on the whole history, before it is split by key."""
 
 
 def judge(ops: Sequence[Op], name: str, options: Options | None = None) -> Verdict:
-    """The verdict on a history under the model of that name.
+    """Check a history against the model `name`.
 
-    Raises: `KeyError` for a name that is none, `HistoryError` for a history that is not of this model.
+    Raises `KeyError` for an unknown model, and `HistoryError` if the history does not have the model's format.
     """
     name = ALIASES.get(name, name)
     model = MODELS[name]
@@ -126,14 +129,14 @@ def _multi_register(ops: Sequence[Op], options: Options) -> Verdict:
 def _kv(ops: Sequence[Op], options: Options) -> Verdict:
     initial = options.first("")
     if not isinstance(initial, str):
-        raise HistoryError(f"the initial value of a kv is a string, not {initial!r}")
+        raise HistoryError(f"the initial value of a kv must be a string, not {initial!r}")
     return kv.check(ops, initial, options.steps_max)
 
 
 def _counter(ops: Sequence[Op], options: Options) -> Verdict:
     initial = options.first(0)
     if isinstance(initial, bool) or not isinstance(initial, int | float):
-        raise HistoryError(f"the initial value of a counter is a number, not {initial!r}")
+        raise HistoryError(f"the initial value of a counter must be a number, not {initial!r}")
     return counter.check(ops, initial, bounds_only=options.bounds_only, steps_max=options.steps_max)
 
 
@@ -152,7 +155,7 @@ MODELS: Final[dict[str, Model]] = {
         ("level",),
     ),
     "rw": Model(
-        "transactions that write and read registers, every value once (Elle)",
+        "transactions that read registers and write unique values to them (Elle)",
         lambda ops, options: elle.check_rw(
             ops,
             level=options.level,
@@ -162,89 +165,93 @@ MODELS: Final[dict[str, Model]] = {
         ("level", "sequential_keys", "linearizable_keys"),
     ),
     "register": Model(
-        "a linearizable register; null is a value, a failed cas an answer",
+        "a linearizable register; null is a real value, and a failed cas means that the value differed",
         _register,
         ("initial", "null_unknown", "keyed", "steps_max"),
         _READ,
         register.settle,
     ),
     "cas-register": Model(
-        "a linearizable register that is 0 at first; a read of null is no answer, a failure did not happen",
+        "a linearizable register that starts at 0; reads of null and failed operations are ignored",
         _cas_register,
         ("initial", "null_unknown", "keyed", "steps_max"),
         _READ,
     ),
     "multi-register": Model(
-        "transactions over several registers, linearizable together",
+        "linearizable transactions over several registers",
         _multi_register,
         ("initial", "null_unknown", "steps_max"),
     ),
     "kv": Model(
-        "linearizable strings by key: get, put, append",
+        "a linearizable key-value store of strings, with get, put and append",
         _kv,
         ("initial", "keyed", "steps_max"),
         frozenset({"get"}),
     ),
     "mutex": Model(
-        "a lock: acquire, release",
+        "a lock that has at most one holder, with acquire and release",
         lambda ops, options: mutex.check(ops, bool(options.first(False)), options.steps_max),
         ("initial", "steps_max"),
         frozenset({"none"}),
     ),
-    "bank": Model("transfers keep the total", _bank, ("total", "accounts", "negative_allowed")),
+    "bank": Model(
+        "transfers between accounts preserve the total balance",
+        _bank,
+        ("total", "accounts", "negative_allowed"),
+    ),
     "set": Model(
-        "elements added are in the last read",
+        "every added element appears in the last read",
         lambda ops, options: sets.check_set(ops),
         ("keyed",),
         _READ,
     ),
     "set-full": Model(
-        "elements added are in every later read; linearizable",
+        "a linearizable set: every added element appears in all later reads",
         lambda ops, options: sets.check_set_full(ops, allow_stale=options.allow_stale),
         ("allow_stale", "keyed"),
         _READ,
     ),
     "counter": Model(
-        "additions and reads of a sum",
+        "a counter whose reads match the sum of its additions",
         _counter,
         ("initial", "bounds_only", "keyed", "steps_max"),
         _READ,
     ),
     "monotonic": Model(
-        "numbers that grow with the order of commits",
+        "inserted numbers increase in commit order",
         lambda ops, options: monotonic.check(ops, gapless=options.gapless),
         ("gapless", "keyed"),
         _READ,
     ),
     "sequential": Model(
-        "what one client wrote in order is seen in order",
+        "readers see each client's writes in the order in which they were made",
         lambda ops, options: sequential.check(ops),
     ),
     "cycle": Model(
-        "transactions swap neighbours of one ring",
+        "keys remain a single ring while transactions swap neighbors",
         lambda ops, options: cycle.check(ops, options.keys),
         ("keys",),
     ),
     "schema": Model(
-        "a table that changes its shape is read whole, and in order",
+        "schema changes are atomic and strictly serializable with reads and writes",
         lambda ops, options: schema.check(ops),
     ),
     "unique-ids": Model(
-        "no id is given twice", lambda ops, options: uniqueids.check(ops), (), frozenset({"none"})
+        "no id is generated twice", lambda ops, options: uniqueids.check(ops), (), frozenset({"none"})
     ),
     "total-queue": Model(
-        "what is enqueued is dequeued, once",
+        "every enqueued element is dequeued exactly once",
         lambda ops, options: queues.check(ops),
         (),
         frozenset({"none"}),
     ),
     "long-fork": Model("readers agree on the order of two writes", lambda ops, options: longfork.check(ops)),
     "comments": Model(
-        "no write is seen without those that ended before it began (causal reverse)",
+        "a read that sees a write also sees all writes that completed before that write began (causal reverse)",
         lambda ops, options: comments.check(ops),
     ),
     "g2": Model(
-        "of two transactions that insert where they see nothing, one succeeds (predicates)",
+        "of two transactions that each insert only if the other has not, at most one commits",
         lambda ops, options: g2.check(ops),
     ),
 }
@@ -257,4 +264,4 @@ ALIASES: Final[dict[str, str]] = {
     "ring": "cycle",
     "ddl": "schema",
 }
-"""Other names that histories of these kinds go by."""
+"""Alternative names for the models."""

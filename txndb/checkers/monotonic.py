@@ -1,21 +1,20 @@
-"""Monotonic: numbers that grow with the order of commits (Jepsen's `monotonic` tests of CockroachDB).
+"""Checks that inserted numbers increase in commit order (Jepsen's `monotonic` test of CockroachDB).
 
-Each `add` is a transaction that reads the largest number there is and inserts a larger one; a `read` gives all numbers.
-A number comes as itself, or in a row that also has the database's timestamp: an object with `val` and `sts`, or a list
-that begins with them. Rows are in the order of their timestamps, as the read asked for them.
+Each `add` is a transaction that reads the largest number and inserts a larger one. A `read` returns all numbers in
+timestamp order. A number is recorded alone, or with the database's timestamp as a row: an object with `val` and
+`sts`, or a list that begins with them. An add may return its own row or, as in CockroachDB's test, the largest
+earlier row.
 
-What must hold (the anomalies' names):
-1. `out-of-order`: within a read, numbers rise strictly and timestamps do not fall;
-2. `duplicate`: no number twice in a read, none given to two additions;
-3. `lost`, `stale`: what was acknowledged, or seen by a read, is in every read that begins later;
-4. `revived`: no row of a failed addition is read (known where the failure carries the row);
-5. `not-monotonic`: an addition that began after another had ended, or after a read of a number had, gets a larger
-   number and no smaller timestamp (not asked of numbers that the client chose: those that were invoked with);
-6. `unexpected`: a read has no more numbers of unknown origin than additions had unknown outcomes – numbers below all
-   that were added were there at first; none whose addition began after the read had ended;
-7. `gap` (where asked for: every addition is one more than the largest): a read has no holes.
-
-An addition may answer with its own row or, as CockroachDB's test does, with the largest row before its own. Both rise.
+The anomalies are:
+- `out-of-order`: within a read, a number or timestamp decreases.
+- `duplicate`: a number appears twice in a read, or two adds return the same number.
+- `lost`, `stale`: a number that was acknowledged or read is missing from a read that begins later.
+- `revived`: the row of a failed add is read. This is detected only if the failure records the row.
+- `not-monotonic`: an add does not get a larger number, or gets a smaller timestamp, than an add or read that ended
+  before it began. Numbers that the client chose at invocation are exempt.
+- `unexpected`: a read has more unexplained numbers than there are adds with unknown outcomes, or a number whose add
+  began after the read ended. Numbers below all added ones count as initial data.
+- `gap` (optional, if every add inserts the maximum plus one): a read skips a number.
 """
 
 from __future__ import annotations
@@ -51,10 +50,10 @@ class _Moment(msgspec.Struct, frozen=True):
 
 
 def check(ops: Sequence[Op], *, real_time: bool = True, gapless: bool = False) -> Verdict:
-    """The verdict on one sequence of numbers; unknown if it was never read.
+    """Check one sequence of numbers. The verdict is unknown if it was never read.
 
-    Without `real_time` (clocks that broke their bound) 5 is not asked for, and 3 of the last read only. `gapless` asks
-    for 7. Raises `HistoryError` if it is no history of this kind.
+    Turn `real_time` off if clocks exceeded their error bound: this skips `not-monotonic`, and looks for missing
+    numbers only in the last read. `gapless` enables the `gap` check. Raises `HistoryError` for a malformed history.
     """
     known_only(ops, ("add", "read"))
     calls = pair_strictly(ops)
@@ -93,7 +92,7 @@ def _row(op: Op, value: Any) -> _Row:
     try:
         return _Row(val, None if sts is None else Decimal(str(sts)))
     except InvalidOperation as error:
-        raise HistoryError(f"operation {op.index}: timestamp {sts!r} is no number") from error
+        raise HistoryError(f"operation {op.index}: timestamp {sts!r} is not a number") from error
 
 
 def _is_object(value: Any) -> bool:
@@ -114,7 +113,7 @@ def _added(ops: Sequence[Op], call: Call) -> _Row | None:
 def _rows(ops: Sequence[Op], call: Call) -> list[_Row]:
     assert call.returned is not None
     if not isinstance(call.result, tuple):
-        raise HistoryError(f"operation {ops[call.returned].index}: a read gave no list")
+        raise HistoryError(f"operation {ops[call.returned].index}: read did not return a list")
     return [_row(ops[call.returned], value) for value in call.result]
 
 
@@ -140,7 +139,7 @@ def _ordered(ops: Sequence[Op], call: Call, rows: Sequence[_Row], *, gapless: bo
     for before, after in itertools.pairwise(rows):
         where = f"in the read at index {places[1]}"
         if before.val == after.val:
-            return [Anomaly("duplicate", f"{before.val} is twice {where}", places)]
+            return [Anomaly("duplicate", f"{before.val} appears twice {where}", places)]
         if after.val < before.val:
             return [Anomaly("out-of-order", f"{after.val} comes after {before.val} {where}", places)]
         if before.sts is not None and after.sts is not None and after.sts < before.sts:
@@ -171,7 +170,9 @@ def _missing(
 
 
 def _revived(ops: Sequence[Op], reads: Sequence[tuple[Call, Sequence[_Row]]]) -> list[Anomaly]:
-    """Failures whose value is a row name what must not be there; a mere number may be the client's own counter."""
+    """Report reads of rows whose add failed. A failure with a bare number is ignored, because that may be the
+    client's own counter.
+    """
     failed = {}
     for op in ops:
         if op.f == "add" and op.type == "fail" and isinstance(op.value, dict | list | tuple):
@@ -189,7 +190,7 @@ def _revived(ops: Sequence[Op], reads: Sequence[tuple[Call, Sequence[_Row]]]) ->
 def _rising(
     ops: Sequence[Op], adds: Sequence[tuple[Call, _Row]], reads: Sequence[tuple[Call, Sequence[_Row]]]
 ) -> list[Anomaly]:
-    """Sweep over real time with the largest row that a finished call knows of."""
+    """Report `not-monotonic` anomalies in one pass over real time, tracking the largest row of any completed call."""
     known = [
         _Moment(call.invoked, call.returned or 0, row, True) for call, row in adds if call.argument != row.val
     ]
@@ -218,7 +219,9 @@ def _rising(
 
 
 def _falls(before: _Moment, add: _Moment) -> bool:
-    """Whether the addition did not rise above what was known. Where it has a row, that may be the largest before it."""
+    """Return whether `add` failed to exceed the earlier `before`. An add that returns a timestamped row may return
+    the previous largest row, so it may equal an earlier read.
+    """
     if add.row.sts is not None and before.row.sts is not None and add.row.sts < before.row.sts:
         return True
     if add.row.sts is not None and not before.is_add:
@@ -236,7 +239,7 @@ def _unexpected(
     adds: Sequence[tuple[Call, _Row]],
     reads: Sequence[tuple[Call, Sequence[_Row]]],
 ) -> list[Anomaly]:
-    """Finding 6, where additions answer with mere numbers, which are their own."""
+    """Report `unexpected` anomalies. This applies only if each add returns the bare number that it inserted."""
     if any(row.sts is not None for _, row in adds) or not adds:
         return []
     begun = {row.val: call.invoked for call, row in adds}
@@ -253,8 +256,8 @@ def _unexpected(
             anomalies.append(Anomaly("unexpected", text, places))
         if len(strange) > unknown:
             text = (
-                f"up to the read at index {places[1]} {len(strange)} numbers were read that no addition is known to "
-                f"have got, but only {unknown} additions had an unknown outcome: {short(sorted(strange))}"
+                f"reads up to index {places[1]} saw {len(strange)} numbers that no addition returned, but only "
+                f"{unknown} additions had an unknown outcome: {short(sorted(strange))}"
             )
             return [*anomalies, Anomaly("unexpected", text, places)]
     return anomalies

@@ -1,10 +1,10 @@
 """Multi-register: transactions that read and write several registers at once, linearizable as one object.
 
 An operation's value is `[["r", key, value], ["w", key, value], …]`; a read's value is null when it is invoked. Its
-steps take effect in order and together. What Elle infers from dependencies is here searched for: one order of the
-transactions, in real time, that explains every read.
+steps take effect in order and together. Unlike Elle, this checker searches for an order of the transactions, in real
+time, that explains every read.
 
-Keys that no transaction connects are objects apart, so the search is by groups of connected keys. Keep them small.
+Keys that no transaction connects are independent, so the search is by groups of connected keys. Keep them small.
 """
 
 from __future__ import annotations
@@ -25,14 +25,15 @@ _WRITES: Final = ("w", "write")
 
 
 def _prepare(ops: Sequence[Op], *, null_unknown: bool) -> list[Call]:
-    """Calls whose argument and result are `((f, key, value), ...)`, f being `r` or `w`; a result's reads that say
-    nothing are left out."""
+    """Return calls whose argument and result are `((f, key, value), ...)`, where f is `r` or `w`. Reads with unknown
+    values are dropped from the result.
+    """
     for op in ops:
         if op.value is None and op.type != "invoke":
             continue
         if not isinstance(op.value, list | tuple) or not all(_is_step(part) for part in op.value):
             where = f"operation {op.index}: {op.value!r}"
-            raise HistoryError(f'{where} instead of a list of ["r", key, value] and ["w", key, value]')
+            raise HistoryError(f'{where} is not a list of ["r", key, value] and ["w", key, value]')
     calls = []
     for call in pair_strictly(ops):
         writes = tuple(("w", k, v) for f, k, v in call.argument if f in _WRITES)
@@ -55,7 +56,9 @@ def _is_step(part: Any) -> bool:
 def check(
     ops: Sequence[Op], initial: Any = None, *, null_unknown: bool = False, steps_max: int = STEPS_MAX
 ) -> Verdict:
-    """`initial` is every register's first value, or an object that names each key's (others begin as null)."""
+    """Check a multi-register history. `initial` is the first value of all registers, or an object with a value per
+    key, in which case other keys start as null.
+    """
     valid: bool | None = True
     anomalies: list[Anomaly] = []
     notes: list[str] = []
@@ -81,7 +84,7 @@ def _touched(call: Call) -> list[Any]:
 
 
 def _connected(calls: Sequence[Call]) -> list[tuple[list[Any], list[Call]]]:
-    """The calls in groups that share no key, each with its keys."""
+    """Split the calls into groups that share no key, and return each group's keys and calls."""
     leader: dict[Any, Any] = {}
 
     def find(key: Any) -> Any:
@@ -104,7 +107,7 @@ def _connected(calls: Sequence[Call]) -> list[tuple[list[Any], list[Call]]]:
 
 
 def register_group(keys: Sequence[Any]) -> Object:
-    """The object that registers of these keys are together; its state has their values in that order."""
+    """Return a model of these registers as one object. Its state is a tuple of their values, in the order of `keys`."""
     places = {key: place for place, key in enumerate(keys)}
 
     def step(state: Any, call: Call) -> tuple[bool, Hashable]:

@@ -1,4 +1,4 @@
-"""Mutex: a lock that one at a time may hold. Operations: `acquire` and `release`, without values.
+"""Checks that a lock has at most one holder at a time. Operations: `acquire` and `release`, without values.
 
 Acquiring is possible when the lock is free, releasing when it is held (Knossos' model). A client that did not get the
 lock, or did not hold it, records `fail`, which has no effect. An acquisition of unknown outcome may hold the lock
@@ -18,7 +18,7 @@ from txndb.checkers.verdict import Verdict
 
 
 def check(ops: Sequence[Op], held: bool = False, steps_max: int = STEPS_MAX) -> Verdict:
-    """The verdict on one lock; `held` says whether it was held at first."""
+    """Check the history of one lock. `held` is its initial state."""
     return judge(ops, MUTEX, held, steps_max)
 
 

@@ -1,7 +1,7 @@
-"""Objects whose histories must be linearizable: how one is described to the search, and a verdict in words.
+"""Checks an object's history for linearizability, and explains violations.
 
-A call that failed did not happen. A call of unknown outcome may take effect at any time after its invocation, or never.
-A read that was not answered says nothing. What each object does is in a module of its name.
+A failed call had no effect. A call with an unknown outcome may take effect at any time after its invocation, or
+never. Unanswered reads are ignored. Each kind of object is defined in its own module.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ _VALUE_SHOWN: Final = 120
 
 
 class Object(msgspec.Struct, frozen=True):
-    """One kind of object."""
+    """The sequential specification of a kind of object, such as a register or a lock."""
 
     model: str
     step: Step
     pure: Pure
     prepare: Callable[[Sequence[Op]], list[Call]]
-    """The calls that say something; raises `HistoryError` for what the object does not know."""
+    """Converts operations to the calls to check. Raises `HistoryError` for an unsupported operation."""
     show: Callable[[Any], str] = lambda state: short(state)
-    """A state in words."""
+    """Formats a state for a report."""
     blur: Blur = list
 
 
 def judge(ops: Sequence[Op], kind: Object, initial: Hashable, steps_max: int = STEPS_MAX) -> Verdict:
-    """The verdict on one object's operations; anomalies are `nonlinearizable`."""
+    """Check one object's operations, and report a violation as a `nonlinearizable` anomaly."""
     return judge_calls(ops, kind.prepare(ops), kind, initial, steps_max)
 
 
@@ -64,9 +64,9 @@ def _anomaly(ops: Sequence[Op], calls: Sequence[Call], kind: Object, found: Judg
     lines = [f"no order explains {_describe(ops, stuck)}"]
     if found.states:
         states = sorted(kind.show(state) for state in found.states)
-        lines.append(f"what had returned by then leaves only: {'; '.join(states)}")
+        lines.append(f"possible states after the calls that had returned: {'; '.join(states)}")
     if overlapping:
-        lines.append("what overlaps it, or may still have taken effect:")
+        lines.append("calls that are concurrent with it or have an unknown outcome:")
         lines += [f"  {_describe(ops, call)}" for call in overlapping[-_OVERLAPPING_SHOWN:]]
     shown = [stuck, *overlapping[-_OVERLAPPING_SHOWN:]]
     places = {place for call in shown for place in (call.invoked, call.returned) if place is not None}
@@ -82,7 +82,7 @@ def _describe(ops: Sequence[Op], call: Call) -> str:
 
 
 def short(value: Any) -> str:
-    """The value as Python writes it, cut when it is long."""
+    """Return the repr of a value, truncated if it is long."""
     text = repr(value)
     return text if len(text) <= _VALUE_SHOWN else f"{text[:_VALUE_SHOWN]}…"
 
@@ -91,7 +91,9 @@ def known_only(ops: Sequence[Op], operations: Iterable[str]) -> None:
     """Raise `HistoryError` for an operation that the object does not have."""
     for op in ops:
         if op.f not in operations:
-            raise HistoryError(f"operation {op.index}: no operation {op.f!r}, only {', '.join(operations)}")
+            raise HistoryError(
+                f"operation {op.index}: unknown function {op.f!r}, expected one of {', '.join(operations)}"
+            )
 
 
 def answered(ops: Sequence[Op], reads: Sequence[str]) -> list[Call]:

@@ -1,10 +1,11 @@
-"""Total queue (Jepsen's): what goes in comes out, in whatever order.
+"""Checks that every enqueued element is dequeued, in any order (Jepsen's total queue).
 
-Operations: `enqueue` (value: the element), `dequeue` (result: the element) and `drain` (result: a list), which is many
-dequeues in one. Every element whose enqueue was acknowledged is dequeued, nothing is dequeued that nobody enqueued
-(`unexpected`, or `revived` if every attempt failed), and nothing more often than it was enqueued (`duplicate`). The
-history must end with the queue drained. A dequeue of unknown outcome may have taken one element away, a drain any
-number: an element is `lost` only if more are missing than that explains, otherwise the verdict is unknown.
+Operations: `enqueue` (value: the element), `dequeue` (result: the element) and `drain` (result: a list), which is
+many dequeues in one. Every element whose enqueue was acknowledged is dequeued, nothing is dequeued that was never
+enqueued (`unexpected`, or `revived` if every attempt failed), and nothing more often than it was enqueued
+(`duplicate`). The history must end with the queue drained. A dequeue of unknown outcome may have taken one element
+away, a drain any number: an element is `lost` only if more are missing than that explains, otherwise the verdict is
+unknown.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from txndb.checkers.verdict import Anomaly, Verdict
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    """The verdict on a queue from which everything was taken at the end."""
+    """Check the history of a queue that was drained at the end."""
     known_only(ops, ("enqueue", "dequeue", "drain"))
     calls = pair_strictly(ops)
     enqueues = [call for call in calls if call.f == "enqueue"]
@@ -45,7 +46,7 @@ def check(ops: Sequence[Op]) -> Verdict:
         text = f"enqueued and never dequeued: {short(missing)}"
         anomalies.append(Anomaly("lost", text))
     elif missing and not anomalies:
-        note = f"{short(missing)} never came out, and dequeues of unknown outcome may have taken them"
+        note = f"{short(missing)} were never dequeued, but dequeues of unknown outcome may have taken them"
         return Verdict(None, "total-queue", note=note)
     return Verdict(not anomalies, "total-queue", tuple(anomalies))
 
@@ -56,5 +57,5 @@ def _taken(op: Op) -> list[Any]:
     if op.f == "dequeue":
         return [frozen(op.value)]
     if not isinstance(op.value, list | tuple):
-        raise HistoryError(f"operation {op.index}: a drain gave no list")
+        raise HistoryError(f"operation {op.index}: drain did not return a list")
     return [frozen(value) for value in op.value]

@@ -1,9 +1,9 @@
 """Reads a recorded history: JSON lines, one operation each, or one JSON array of them.
 
-An operation is an object with `process`, `type` (`invoke`, `ok`, `fail`, `info`), `f`, `value`, and at will `key`,
+An operation is an object with `process`, `type` (`invoke`, `ok`, `fail`, `info`), `f`, `value`, and optionally `key`,
 `index`, `time` and `error`. Lines are in order of real time; where `index` is given it counts upwards. Operations of
-processes that are not numbered (a nemesis) are left out. An input without a single line is an error: it is the end of
-a broken pipe, not a history. What else an operation carries is not looked at.
+processes that are not numbered (a nemesis) are left out. Empty input is an error, because it usually comes from a
+broken pipe. Other fields are ignored.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _BROKEN: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 
 
 def read_history(text: bytes) -> list[Op]:
-    """The operations of numbered processes, in order; raises `HistoryError` with the line at fault."""
+    """Parse a history, skipping non-numeric processes. Raises `HistoryError` with the number of a malformed line."""
     ops: list[Op] = []
     last = -1
     for where, raw in _objects(_as_utf8(text)):
@@ -34,12 +34,12 @@ def read_history(text: bytes) -> list[Op]:
 
 
 def _as_utf8(text: bytes) -> bytes:
-    """Without a byte-order mark; PowerShell's `>` writes UTF-16."""
+    """Convert the input to UTF-8 without a byte-order mark. PowerShell's `>` writes UTF-16."""
     encoding = json.detect_encoding(text)
     try:
         return text if encoding == "utf-8" else text.decode(encoding).encode()
     except UnicodeError as error:
-        raise HistoryError(f"not text: {error}") from error
+        raise HistoryError(f"the input is not valid text: {error}") from error
 
 
 def _objects(text: bytes) -> list[tuple[str, Any]]:
@@ -63,19 +63,19 @@ def _objects(text: bytes) -> list[tuple[str, Any]]:
 
 def _operation(where: str, raw: Any, index_min: int) -> Op | None:
     if not isinstance(raw, dict):
-        raise HistoryError(f"{where}: not an operation, which is a JSON object")
+        raise HistoryError(f"{where}: an operation must be a JSON object")
     for field in ("process", "type"):
         if field not in raw:
-            raise HistoryError(f"{where}: an operation without {field!r}")
+            raise HistoryError(f"{where}: the operation has no {field!r} field")
     process = raw["process"]
     kind = _name(raw["type"])
     if kind not in _TYPES:
-        raise HistoryError(f"{where}: type {kind!r} is none of {', '.join(_TYPES)}")
+        raise HistoryError(f"{where}: type {kind!r} is not one of {', '.join(_TYPES)}")
     if not isinstance(process, int) or isinstance(process, bool):
         return None
     f = _name(raw.get("f")) or _ANY_F
     if not isinstance(f, str):
-        raise HistoryError(f"{where}: f is {f!r} instead of a name")
+        raise HistoryError(f"{where}: f must be a string, got {f!r}")
     index = _index(where, raw, index_min)
     return Op(index, process, kind, f, raw.get("value"), raw.get("key"), error=raw.get("error"))
 
@@ -88,9 +88,9 @@ def _name(value: Any) -> Any:
 def _index(where: str, raw: dict[str, Any], index_min: int) -> int:
     index = raw.get("index", index_min)
     if not isinstance(index, int) or isinstance(index, bool):
-        raise HistoryError(f"{where}: index is {index!r} instead of a number")
+        raise HistoryError(f"{where}: index must be an integer, got {index!r}")
     if index < index_min:
         raise HistoryError(
-            f"{where}: index {index} is not above the one before: lines are in order of real time"
+            f"{where}: index {index} is not greater than the previous one; operations must be in real-time order"
         )
     return index

@@ -2,11 +2,11 @@
 
 Operations: `read` (result: the value, None if there is none), `write` (argument: the value), `cas` (argument: [old,
 new]; result False = refused) and `is` (argument: a value; result: whether the register held it – a lookup through an
-index). A `read` or `is` without a known result says nothing and is left out.
+index). A `read` or `is` without a known result is ignored.
 
 Recorded histories come in two dialects. In `register` (etcd's histories, and ours) null is a value, and a failed
-compare-and-set is an answer: the value differed. In `cas-register` (Knossos') a read of null was no answer, and every
-failure says "did not happen".
+compare-and-set is an answer: the value differed. In `cas-register` (Knossos') a read of null has an unknown result,
+and failed operations are ignored.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from txndb.checkers.verdict import Verdict
 
 
 def step(state: Any, call: Call) -> tuple[bool, Hashable]:
-    """The register's sequential behaviour."""
+    """Apply a call to a register, and return whether its result is possible and the next state."""
     if call.f == "read":
         return state == call.result, state
     if call.f == "write":
@@ -48,10 +48,10 @@ def pure(call: Call) -> bool:
 
 
 class _Unseen:
-    """Every value that no answer depends on."""
+    """A placeholder for all values that no result depends on."""
 
     def __repr__(self) -> str:
-        return "a value that nobody asked about"
+        return "a value that was never observed"
 
 
 _UNSEEN: Final = _Unseen()
@@ -60,8 +60,8 @@ _UNSEEN: Final = _Unseen()
 def blur(calls: Sequence[Call]) -> list[Call]:
     """Merge the values of unknown calls that no result depends on, so that many of those calls become alike.
 
-    An answer depends on what was read, looked up or compared with; and, where an unknown compare-and-set may have put
-    such a value there, on what that was compared with.
+    A result depends on the values that were read, looked up or compared against. If a compare-and-set with an unknown
+    outcome may have written such a value, its expected value counts too.
     """
     seen = {call.result for call in calls if call.f == "read"}
     seen |= {call.argument for call in calls if call.f == "is"}
@@ -83,7 +83,7 @@ def blur(calls: Sequence[Call]) -> list[Call]:
 
 
 def by_key(calls: Sequence[Call]) -> dict[Any, list[Call]]:
-    """The calls that say something, per key."""
+    """Group the calls by key, dropping unanswered reads."""
     keys: dict[Any, list[Call]] = {}
     for call in calls:
         if call.returned is None and call.f in ("read", "is"):
@@ -93,17 +93,19 @@ def by_key(calls: Sequence[Call]) -> dict[Any, list[Call]]:
 
 
 def check_key(calls: Sequence[Call], initial: Hashable = None, steps_max: int = STEPS_MAX) -> Judgement:
-    """The verdict on one key's calls."""
+    """Check one key's calls for linearizability."""
     return check(calls, initial, step, steps_max, pure, blur)
 
 
 def check_registers(calls: Sequence[Call], initial: Hashable = None) -> list[str]:
-    """One line per key that is not linearizable."""
+    """Return a description of each key that is not linearizable or could not be decided."""
     problems = []
     for key, part in by_key(calls).items():
         verdict = check_key(part, initial)
         if verdict.valid is None:
-            problems.append(f"register {key}: undecided after the step bound, {len(part)} calls")
+            problems.append(
+                f"register {key}: undecided, the search of {len(part)} calls reached its step limit"
+            )
         elif not verdict.valid:
             problems.append(
                 f"register {key} is not linearizable: no order explains {_describe(verdict.stuck)}"
@@ -122,9 +124,9 @@ def _describe(call: Call | None) -> str:
 def settle(ops: Sequence[Op]) -> list[Op]:
     """Interpret failed compare-and-sets according to the whole history, across all keys.
 
-    A failure means that the value differed: it becomes an `ok` with False. It says nothing if it carries an `error`, or
-    where some `cas` of the history was answered `ok` with true or false: then that is the answer, and a failure did not
-    happen; it gets an error.
+    Normally a failure means that the value differed, so it becomes an `ok` with the result False. A failure with an
+    `error` is left as it is. If any `cas` in the history reports its result as a boolean, then failures mean that the
+    operation did not happen, and are given an `error`.
     """
     answers = any(op.f == "cas" and op.type == "ok" and isinstance(op.value, bool) for op in ops)
     settled = []
@@ -138,11 +140,11 @@ def settle(ops: Sequence[Op]) -> list[Op]:
 
 
 def prepare(ops: Sequence[Op], *, null_unknown: bool) -> list[Call]:
-    """The calls that say something; a failure did not happen. `null_unknown`: a read of null was no answer."""
+    """Return the calls to check, without failures and unanswered reads. `null_unknown` also drops reads of null."""
     known_only(ops, ("read", "write", "cas", "is"))
     for op in ops:
         if op.f == "cas" and op.type == "invoke" and not _is_pair(op.value):
-            raise HistoryError(f"operation {op.index}: cas of {op.value!r} instead of [old, new]")
+            raise HistoryError(f"operation {op.index}: cas has the value {op.value!r}, expected [old, new]")
     calls = answered(ops, ("read", "is"))
     return [call for call in calls if call.f != "read" or call.result is not None or not null_unknown]
 
@@ -155,9 +157,9 @@ def check_history(
     null_unknown: bool | None = None,
     steps_max: int = STEPS_MAX,
 ) -> Verdict:
-    """The verdict on one register in the dialect `model` names; `null_unknown` None is the dialect's own.
+    """Check one register in the dialect `model`. If `null_unknown` is None, the dialect's default applies.
 
-    The part of one key is to be settled with the history it is from.
+    For a history with several keys, call `settle` on the whole history before splitting it.
     """
     knossos = model == "cas-register"
     reads = partial(prepare, null_unknown=knossos if null_unknown is None else null_unknown)

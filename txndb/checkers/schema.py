@@ -5,7 +5,7 @@ default, which all rows have), `truncate` (argument: the epoch that begins), `si
 recreated table), `look` (result: all rows; the same by value; single look-ups by value; the rows of `side` – the latter
 three None or empty in a read of one statement).
 
-What must hold (numbered as reported):
+Reported problems include the number of the violated condition:
 1. a look is whole: row -1 is there, all rows have four columns, the epoch of row -1, and one value in the last column;
 2. primary key and indexes agree within a transaction;
 3. `side` has its two rows, with one number;
@@ -34,19 +34,21 @@ _KINDS: Final = {"1": "half-altered", "2": "index-differs", "3": "side-differs",
 def check(ops: Sequence[Op]) -> Verdict:
     """Check a recorded history. The verdict is unknown if it has no `look`.
 
-    The keys are those that were put. Other operations, DDL that leaves no trace in the rows, are not looked at.
+    The keys are taken from the `put` operations. DDL that does not affect the rows is ignored.
     """
     calls = pair_strictly(ops)
     looks = [call for call in calls if call.f == "look" and call.returned is not None]
     if not looks:
-        return Verdict(None, "schema", note="nobody looked")
+        return Verdict(None, "schema", note="the history has no completed look operation")
     for look in looks:
         if not _is_look(look.result):
-            raise HistoryError(f"operation {ops[look.returned or 0].index}: a look without its four parts")
+            raise HistoryError(
+                f"operation {ops[look.returned or 0].index}: the result of look must have four parts"
+            )
     puts = [call for call in calls if call.f == "put"]
     for put in puts:
         if not isinstance(put.key, int) or not 0 <= put.key < KEYS_MAX:
-            raise HistoryError(f"operation {ops[put.invoked].index}: a put whose key is {put.key!r}")
+            raise HistoryError(f"operation {ops[put.invoked].index}: put has the invalid key {put.key!r}")
     keys = 1 + max((put.key for put in puts), default=-1)
     anomalies = []
     for text in check_schema(calls, keys):
@@ -89,21 +91,21 @@ def check_look(result: Any) -> str:
     if not rows or rows[0][0] != -1:
         return f"1: row -1 is missing in {rows}"
     if any(len(row) != WIDTH for row in rows):
-        return f"1: a table half altered: {rows}"
+        return f"1: the table is partially altered: {rows}"
     if any(row[2] != rows[0][1] or row[3] != rows[0][3] for row in rows):
-        return f"1: rows of several epochs or columns: {rows}"
+        return f"1: rows differ in their epoch or last column: {rows}"
     by_key = sorted(((row[0], row[1]) for row in rows), key=repr)
     if by_value is not None and sorted(by_value, key=repr) != by_key:
-        return f"2: by value {by_value}, by key {rows}"
+        return f"2: the scan by value returned {by_value}, but the scan by key returned {rows}"
     if any(list(found) != [key] for key, found in probes):
         return f"2: look-ups by value found {probes} in {rows}"
     if side is not None and ([row[0] for row in side] != [1, 2] or side[0][1] != side[1][1]):
-        return f"3: side is {side}"
+        return f"3: table side should have rows 1 and 2 with equal values, but has {side}"
     return ""
 
 
 def _registers(calls: Sequence[Call], keys: int) -> list[tuple[str, Any, list[Call]]]:
-    """The registers, each with its first value and the calls on it."""
+    """Model the history as registers, and return the name, initial value and calls of each."""
     rows: list[list[Call]] = [[] for _ in range(keys)]
     epoch: list[Call] = []
     column: list[Call] = []

@@ -1,11 +1,11 @@
 """Sequential consistency of one writer's order (Jepsen's `sequential` tests of CockroachDB, TiDB and Dgraph).
 
 A `write` inserts the subkeys of a key one after another, each in a transaction of its own. A `read` asks for them in
-reverse order, each in a transaction of its own; its result is `[key, [answers in the order asked]]`, null for a subkey
-that was not there – or the list alone, where operations have keys. A read that saw a later subkey must then see all
-earlier ones: a null after a non-null answer is the anomaly (`out-of-order`).
+reverse order, each in a transaction of its own; its result is `[key, [answers in the order asked]]`, null for a
+subkey that was not there – or the list alone, where operations have keys. A read that saw a later subkey must then
+see all earlier ones: a null after a non-null answer is the anomaly (`out-of-order`).
 
-It does not ask that reads be recent: that is what linearizability is for.
+Unlike linearizability, this model allows stale reads.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from txndb.checkers.verdict import Anomaly, Verdict
 
 
 def check(ops: Sequence[Op]) -> Verdict:
-    """The verdict; unknown if nothing was read. Raises `HistoryError` for a read of another form."""
+    """Check a history. The verdict is unknown if nothing was read. Raises `HistoryError` for a malformed read."""
     known_only(ops, ("read", "write", "add"))
     reads = [op for op in ops if op.f == "read" and op.type == "ok" and op.value is not None]
     if not reads:
@@ -34,8 +34,8 @@ def check(ops: Sequence[Op]) -> Verdict:
         ]
         if missing:
             text = (
-                f"the read of key {short(key)} at index {read.index} saw {short(answers[seen[0]])} and then not what "
-                f"had been written before: {short(answers)}"
+                f"the read of key {short(key)} at index {read.index} saw {short(answers[seen[0]])} but missed an "
+                f"earlier write: {short(answers)}"
             )
             anomalies.append(Anomaly("out-of-order", text, (read.index,)))
     return Verdict(not anomalies, "sequential", tuple(anomalies))
@@ -47,4 +47,4 @@ def _answers(read: Op) -> tuple[Any, list[Any]]:
         return value[0], list(value[1])
     if read.key is not None and isinstance(value, list | tuple):
         return read.key, list(value)
-    raise HistoryError(f"operation {read.index}: a read of {short(value)} instead of [key, [answers]]")
+    raise HistoryError(f"operation {read.index}: read returned {short(value)}, expected [key, [answers]]")

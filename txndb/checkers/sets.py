@@ -1,16 +1,16 @@
-"""Sets: elements are added, reads give all of them. Operations: `add` (value: the element) and `read` (result: a list).
+"""Checks grow-only sets. Operations: `add` (value: the element) and `read` (result: a list).
 
 `set` looks at the last read only (Jepsen's set): every element whose addition returned before that read was invoked is
-there, and no element is there that nobody can have added.
+there, and no element is there that cannot have been added.
 
 `set-full` looks at all reads, and decides whether the set is linearizable – exactly, without a search: reads that fit
 an order are ordered by inclusion, and an addition takes effect between the last read without the element and the first
 with it. So every call has a level, and the set is linearizable if and only if no call of a higher level returned before
-one of a lower level was invoked. What is wrong is named as in Jepsen's set-full, per element:
+one of a lower level was invoked. Anomalies are named as in Jepsen's set-full, per element:
 - `lost`: known to be in (its addition returned, or a read with it did), missing in a read that began later, and in no
   read that began after that one;
 - `stale`: missing in such a read too, but seen again later;
-- `unexpected`: read, although nobody had begun to add it; `revived`: although all its additions failed;
+- `unexpected`: read, although no add of it had begun; `revived`: although all its additions failed;
 - `duplicate`: twice in one read;
 - `incomparable-reads`: of two reads each has an element that the other lacks (a long fork);
 - `causal-reverse`: read without another one whose addition had ended before its own began.
@@ -39,7 +39,7 @@ class Element(msgspec.Struct):
     """The history positions of one element's additions. A missing position is `_FOREVER`."""
 
     begun: int = _FOREVER
-    """The first attempt's invocation, of those that did not fail."""
+    """The invocation of the first attempt that did not fail."""
     added: int = _FOREVER
     """The first acknowledgement."""
     failed: int = _FOREVER
@@ -47,7 +47,7 @@ class Element(msgspec.Struct):
 
 
 class Read(msgspec.Struct):
-    """One answered read; `call.result` is the list as it came."""
+    """One successful read. `call.result` is the list as recorded."""
 
     call: Call
     returned: int
@@ -55,7 +55,9 @@ class Read(msgspec.Struct):
 
 
 def check_set(ops: Sequence[Op]) -> Verdict:
-    """The verdict by the last read; unknown if there is none. Raises `HistoryError` if it is no history of a set."""
+    """Check a set by its last read. The verdict is unknown without one. Raises `HistoryError` for a malformed
+    history.
+    """
     elements, reads = _observe(ops)
     if not reads:
         return Verdict(None, "set", note="the set was never read")
@@ -67,15 +69,15 @@ def check_set(ops: Sequence[Op]) -> Verdict:
         if known.added < last.call.invoked and value not in last.elements
     ]
     if lost:
-        anomalies.append(_named(ops, "lost", "missing in the last read, although added before", lost, last))
+        anomalies.append(_named(ops, "lost", "added earlier, but missing in the last read", lost, last))
     return Verdict(not anomalies, "set", tuple(anomalies))
 
 
 def check_set_full(ops: Sequence[Op], *, allow_stale: bool = False) -> Verdict:
-    """The verdict by all reads; unknown if there is none.
+    """Check a set by all of its reads. The verdict is unknown if there are none.
 
-    `allow_stale` accepts what only comes late (`stale`, `incomparable-reads`, `causal-reverse`), as Jepsen does by
-    default: for sets that promise no more than that nothing is lost in the end.
+    `allow_stale` permits elements to appear late (`stale`, `incomparable-reads`, `causal-reverse`), as Jepsen does by
+    default. Use it for eventually consistent sets.
     """
     elements, reads = _observe(ops)
     if not reads:
@@ -106,7 +108,7 @@ def _observe(ops: Sequence[Op]) -> tuple[dict[Hashable, Element], list[Read]]:
         if call.f == "read":
             if call.returned is not None and call.result is not None:
                 if not isinstance(call.result, tuple):
-                    raise HistoryError(f"operation {ops[call.returned].index}: a read gave no list")
+                    raise HistoryError(f"operation {ops[call.returned].index}: read did not return a list")
                 reads.append(Read(call, call.returned, frozenset(call.result)))
             continue
         known = elements.setdefault(call.argument, Element())
@@ -128,7 +130,7 @@ def _not_added(ops: Sequence[Op], elements: dict[Hashable, Element], reads: Sequ
             what = "read, although every attempt to add them failed"
             anomalies.append(_named(ops, "revived", what, revived, read))
         if unexpected:
-            what = "read, although nobody had begun to add them"
+            what = "read before any attempt to add them"
             anomalies.append(_named(ops, "unexpected", what, unexpected, read))
     return anomalies
 
@@ -145,7 +147,7 @@ def _duplicates(ops: Sequence[Op], reads: Sequence[Read]) -> list[Anomaly]:
 def missing(
     ops: Sequence[Op], elements: dict[Hashable, Element], reads: Sequence[Read]
 ) -> tuple[list[Anomaly], list[Anomaly]]:
-    """Anomalies for lost and for stale elements, each by the last read that should have seen it."""
+    """Return the anomalies for lost and for stale elements. Each cites the last read that missed the element."""
     known_since = {value: known.added for value, known in elements.items()}
     last_seen: dict[Hashable, int] = {}
     for read in reads:
@@ -164,8 +166,8 @@ def missing(
                 gone = last_seen.get(value, -1) < read.call.invoked
                 (lost if gone else stale).setdefault(i, []).append(value)
                 break
-    late = "missing in a read that began when they were known to be in, and seen later"
-    never = "missing in a read that began when they were known to be in, and never seen again"
+    late = "missing in a read that began after they were added, but seen later"
+    never = "missing in a read that began after they were added, and never seen again"
     return (
         [_named(ops, "lost", never, values, reads[i]) for i, values in sorted(lost.items())],
         [_named(ops, "stale", late, values, reads[i]) for i, values in sorted(stale.items())],
@@ -173,15 +175,15 @@ def missing(
 
 
 def _order(ops: Sequence[Op], elements: dict[Hashable, Element], reads: Sequence[Read]) -> list[Anomaly]:
-    """Whether levels and real time agree; at most one anomaly, for one is proof enough."""
+    """Check that the order implied by the reads agrees with real time. Return at most one anomaly."""
     ordered = sorted(reads, key=lambda read: len(read.elements))
     for before, after in itertools.pairwise(ordered):
         if not before.elements <= after.elements:
             first = min(before.elements - after.elements, key=repr)
             second = after.elements - before.elements
             text = (
-                f"the reads at index {ops[before.call.invoked].index} and {ops[after.call.invoked].index} fit in no "
-                f"order: only the first has {short(first)}"
+                f"the reads at index {ops[before.call.invoked].index} and {ops[after.call.invoked].index} cannot be "
+                f"ordered: only the first has {short(first)}"
             )
             if second:
                 text += f", only the second has {short(min(second, key=repr))}"
@@ -213,7 +215,7 @@ def _levels(ops: Sequence[Op], elements: dict[Hashable, Element], ordered: Seque
             latest = max([*waiting, *([latest] if latest else [])], key=lambda other: other[1])
             waiting = []
         if latest is not None and call[2] < latest[1]:
-            text = f"{call[3]} ended before {latest[3]} began, but what was read puts it after"
+            text = f"{call[3]} ended before {latest[3]} began, but the reads imply the opposite order"
             return [Anomaly("causal-reverse", text, (ops[call[2]].index, ops[latest[1]].index))]
         waiting.append(call)
     return []

@@ -1,8 +1,8 @@
 """A timeline picture for an anomaly without a cycle: its operations and those that overlap them.
 
-A row for each process, a bar for each operation from its invocation to its completion, by their order in the history –
-which is all that real time says. Operations the anomaly names are red; one whose outcome is unknown has no end. Only
-what overlaps them is drawn, on the same key, and no more than fits on a page.
+Each process has a row, and each operation a bar from its invocation to its completion, placed by history order.
+Operations the anomaly names are red; one whose outcome is unknown has no end. Other operations are drawn only if they
+overlap those, use the same key and fit on the page.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from txndb.checkers.objects import short
 from txndb.checkers.verdict import Anomaly
 
 OPERATIONS_MAX = 40
-"""The operations that the anomaly names are preferred, then those that end last."""
+"""The most operations to draw. The anomaly's own operations come first, then those that end last."""
 _COLUMN_PX = 64
 _ROW_PX = 34
 _BAR_PX = 24
@@ -30,7 +30,9 @@ Span = tuple[Op, Op | None]
 
 
 def panel(anomaly: Anomaly, ops: Sequence[Op]) -> tuple[str, float, float]:
-    """The drawing of one anomaly, its width and its height in pixels; empty when it names no operation of `ops`."""
+    """Draw one anomaly, and return its SVG, width and height in pixels. The SVG is empty if none of the anomaly's
+    operations is in `ops`.
+    """
     spans = _spans_to_draw(anomaly, ops)
     if not spans:
         return "", 0.0, 0.0

@@ -18,7 +18,7 @@ def check(ops: Sequence[Op]) -> Verdict:
         if op.type == "ok":
             given.setdefault(frozen(op.value), []).append(op.index)
     anomalies = [
-        Anomaly("duplicate", f"id {short(value)} was given {len(places)} times", tuple(places))
+        Anomaly("duplicate", f"id {short(value)} was generated {len(places)} times", tuple(places))
         for value, places in given.items()
         if len(places) > 1
     ]

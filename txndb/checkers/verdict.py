@@ -17,26 +17,30 @@ class Anomaly(msgspec.Struct, frozen=True):
     """One proof that a history breaks its model."""
 
     kind: str
-    """Its name in the literature where it has one: `G0`, `G-single-item`, `lost-update`, `nonlinearizable`, …"""
+    """The anomaly's name, from the literature if it has one there: `G0`, `G-single-item`, `lost-update`,
+    `nonlinearizable`, …
+    """
     text: str
     """A small counter-example in words; may hold several lines."""
     ops: tuple[int, ...] = ()
     """The history indexes of the operations that prove it."""
     cycle: tuple[tuple[int, str, int], ...] = ()
-    """For a cycle of dependencies its edges (from index, `ww`|`wr`|`rw`|`process`|`realtime`, to index), in order; the
-    last ends where the first starts."""
+    """The edges of a dependency cycle in order, each as (source index, kind, target index). The kind is `ww`, `wr`,
+    `rw`, `process` or `realtime`.
+    """
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The judgement of one history under one model."""
+    """The result of checking one history against one model."""
 
     valid: bool | None
-    """None is "unknown"."""
+    """Whether the history satisfies the model, or None if that is unknown."""
     model: str
     anomalies: tuple[Anomaly, ...] = ()
     weakest_level: str = ""
-    """For transactional models the strongest isolation level (see `elle.levels`) that the history does not
-    contradict: the level a reader may still believe in. Empty where levels mean nothing."""
+    """For transactional models, the strongest isolation level (see `elle.levels`) that the history does not
+    contradict. It is empty for other models.
+    """
     levels: dict[str, bool] = {}
     """For transactional models, every level with whether it still holds."""
     note: str = ""

@@ -1,4 +1,4 @@
-"""Elle: which isolation level do the results of transactions contradict?
+"""The Elle checker, which finds the isolation levels that a history of transactions violates.
 
 Source: Kingsbury, Alvaro: "Elle: Inferring Isolation Anomalies from Experimental Observations" (VLDB 2020), on the
 definitions of Adya, "Weak Consistency" (1999).
@@ -11,12 +11,12 @@ definitions of Adya, "Weak Consistency" (1999).
     cycles     cycles in it, and their names: G0, G1c, G-single, G-nonadjacent, G2, with -process and -realtime
     levels     the lattice of isolation levels and what each anomaly rules out
     explain    an anomaly in words
-    judge      all of it: `check_append`, `check_rw`
+    judge      the entry points: `check_append`, `check_rw`
     plot       cycles as DOT and SVG
 
-What is inferred is proven: an anomaly means that *no* execution at the levels it rules out can have led to the
-history. The converse does not hold for every history – registers hide their order, and what nobody read leaves no
-trace – so `valid` means "not contradicted".
+The checker is sound: an anomaly means that *no* execution at the levels it rules out can have led to the history. The
+converse does not hold for every history – registers hide their order, and writes that are never read leave no trace –
+so `valid` means "not contradicted".
 """
 
 from txndb.checkers.elle.judge import check_append, check_rw

@@ -1,7 +1,7 @@
 """Cycles of dependencies and their names. Sources: Adya §3–4, Elle §4.1 and its Jepsen implementation's names.
 
-A cycle of dependencies means that no order of the transactions explains the history. What it rules out hangs on its
-edges:
+A cycle of dependencies means that no order of the transactions explains the history. Its edges determine the kind of
+anomaly:
 
     G0               ww alone
     G1c              ww and wr, at least one wr
@@ -45,13 +45,13 @@ from txndb.checkers.elle.graph import (
 from txndb.limits import ELLE_EXAMPLES_MAX, ELLE_SEARCHES_MAX
 
 Edge = tuple[int, int, int]
-"""From, kind, to."""
+"""An edge, as (source, kind, target)."""
 
 _PREFERENCE = (WW, WR, PROCESS, REALTIME, RW)
 
 
 class Cycle(msgspec.Struct, frozen=True):
-    """A cycle, through transactions only."""
+    """A dependency cycle. Its nodes are all transactions, never hubs."""
 
     kind: str
     edges: tuple[Edge, ...]
@@ -59,7 +59,7 @@ class Cycle(msgspec.Struct, frozen=True):
     """The reason for each edge."""
 
     def suffixed(self, suffix: str) -> Cycle:
-        """The same cycle in a graph whose edges were inferred on the premise that `suffix` names."""
+        """Return the cycle with `suffix` ("-process" or "-realtime") on its kind, to show which order was assumed."""
         bare = self.kind.removesuffix("-process").removesuffix("-realtime")
         return msgspec.structs.replace(self, kind=bare + suffix) if suffix else self
 
@@ -69,7 +69,7 @@ CyclesByKind = dict[str, list[Cycle]]
 
 
 def classify(edges: Iterable[Edge]) -> str:
-    """The name of a cycle with these edges."""
+    """Return the anomaly name, such as G1c, for a cycle with these edges."""
     kinds = [kind for _, kind, _ in edges]
     anti = kinds.count(RW)
     suffix = "-realtime" if REALTIME in kinds else "-process" if PROCESS in kinds else ""
@@ -82,11 +82,10 @@ def classify(edges: Iterable[Edge]) -> str:
 
 
 def search(graph: Graph, extra: int, *, anti: bool) -> list[Cycle]:
-    """Short cycles, of each kind there is at least one.
+    """Return short cycles, at least one of each kind that the graph contains.
 
-    Args:
-        extra: `PROCESS` and `REALTIME` edges to allow besides dependencies.
-        anti: Also those of kind G2, which take the most time to look for.
+    `extra` is a mask of the `PROCESS` and `REALTIME` edges to follow besides dependencies. With `anti`, G2 cycles are
+    included, which are the slowest to find.
     """
     found: CyclesByKind = {}
     everything = graph.step(WW | WR | RW | extra)
@@ -104,7 +103,7 @@ def search(graph: Graph, extra: int, *, anti: bool) -> list[Cycle]:
 
 
 def _within(successors: Successors, inside: dict[int, int]) -> Successors:
-    """The same graph without edges between components."""
+    """Restrict a graph to the edges that stay inside one component."""
     return lambda node: [t for t in successors(node) if inside.get(t) == inside[node]]
 
 
@@ -113,7 +112,7 @@ def _rw_inside(graph: Graph, inside: dict[int, int]) -> list[tuple[int, int]]:
 
 
 def _through(graph: Graph, inside: dict[int, int], needed: int, mask: int, found: CyclesByKind) -> None:
-    """Cycles of edges of `mask` with at least one of kind `needed`."""
+    """Add to `found` cycles that use only edges in `mask`, including at least one of kind `needed`."""
     successors = _within(graph.step(mask), inside)
     parts = [part for part in components(inside, successors) if len(part) > 1]
     part_of = {node: number for number, part in enumerate(parts) for node in part}
@@ -137,7 +136,7 @@ def _close_cycles(
     inside: dict[int, int],
     found: CyclesByKind,
 ) -> None:
-    """Close some of `edges`, each with the shortest way back by edges of `mask`."""
+    """Complete a sample of `edges` into cycles, each by the shortest path back over edges in `mask`."""
     successors = _within(graph.step(mask), inside)
     for a, b in _some(edges):
         path = shortest_path(b, a, successors)
@@ -158,7 +157,7 @@ def _label(graph: Graph, a: int, b: int, mask: int) -> int:
 
 
 def _nonadjacent(graph: Graph, inside: dict[int, int], mask: int, found: CyclesByKind) -> None:
-    """Nodes of the product: twice the node, plus the bit."""
+    """Search the product graph for G-nonadjacent cycles. Its nodes are 2 * node, plus 1 if the last edge was rw."""
 
     def successors(state: int) -> list[int]:
         node = state >> 1
@@ -210,7 +209,7 @@ Reasons = list[tuple[object, ...]]
 
 
 def _through_hubs(graph: Graph, walk: list[Edge]) -> tuple[list[Edge], Reasons]:
-    """The walk through transactions alone: an edge into a hub ends where the hub leads."""
+    """Remove the hubs from a walk, by merging each edge into a hub with the edge that leaves it."""
     first = next(place for place, (a, _, _) in enumerate(walk) if not graph.is_hub(a))
     edges: list[Edge] = []
     reasons: Reasons = []

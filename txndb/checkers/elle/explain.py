@@ -1,4 +1,4 @@
-"""Anomalies in words: a cycle as a sentence for each edge, a transaction as its steps."""
+"""Formats anomalies as text, with a sentence for each edge of a cycle and the steps of each transaction."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ ELEMENTS_MAX = 8
 
 
 def anomaly(cycle: Cycle, txns: list[Txn]) -> Anomaly:
-    """A cycle as an anomaly: the round trip, a reason for each edge, the transactions' steps."""
+    """Describe a cycle as an anomaly, with its path, the reason for each edge, and the steps of its transactions."""
     names = {a: f"T{txns[a].index}" for a, _, _ in cycle.edges}
     trip = names[cycle.edges[0][0]] + "".join(f" -{NAMES[kind]}-> {names[b]}" for _, kind, b in cycle.edges)
     lines = [trip]
     if cycle.kind.endswith(("-process", "-realtime")) and any(
         r and r[0] == "register" for r in cycle.reasons
     ):
-        lines.append("  (versions of a key are taken in the order in which its clients met them)")
+        lines.append("  (versions of a key are assumed to be in the order in which clients observed them)")
     for (a, kind, b), reason in zip(cycle.edges, cycle.reasons, strict=True):
         lines.append(f"  {names[a]} before {names[b]}: {_because(kind, names[a], names[b], reason, txns[a])}")
     for a, _, _ in cycle.edges:

@@ -1,8 +1,8 @@
 """An index of a history's writes: which transaction wrote each value, and which keys hold lists.
 
-Everything Elle infers hangs on *recoverability*: a value read leads to the one transaction that wrote it. Where two
-transactions wrote the same value to a key, or one did twice, the history is malformed there: such a value is named
-and leads nowhere, which makes the verdict at best unknown, never wrong.
+Everything Elle infers depends on *recoverability*: a value read leads to the one transaction that wrote it. Where two
+transactions wrote the same value to a key, or one did twice, the history is malformed there: such a value is reported
+and yields no dependencies, so the verdict may be unknown but is never wrong.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from txndb.checkers.elle.txns import Mop, Txn, Txns, thaw
 
 
 class Found(msgspec.Struct):
-    """An anomaly as the inference finds it: transactions by node."""
+    """An anomaly found during inference. It identifies transactions by their graph nodes."""
 
     kind: str
     text: str
@@ -31,18 +31,19 @@ class Writer(msgspec.Struct, frozen=True):
 
 
 class Facts:
-    """The writes of a history, and what is collected on the way to a verdict."""
+    """An index of a history's writes, with the anomalies and format problems found so far."""
 
     def __init__(self, txns: Txns, model: str) -> None:
         self.txns: Sequence[Txn] = txns.all
         self.writers: dict[Hashable, dict[Hashable, Writer]] = {}
         self.ambiguous: dict[Hashable, set[Hashable]] = {}
         self.lists: dict[Hashable, None] = {}
-        """Keys that hold lists, in order of appearance; all others, less the mixed, hold one value."""
+        """The keys that hold lists, in order of appearance. Other keys are registers, unless they are used both ways.
+        """
         self.registers: dict[Hashable, None] = {}
         self.found: list[Found] = []
         self.malformed: list[str] = []
-        """Why the history cannot be judged in full."""
+        """The reasons why parts of the history cannot be checked."""
         self.seen: set[int] = set()
         """The transactions whose writes a committed transaction read."""
         self._sort_keys(model)
@@ -55,7 +56,9 @@ class Facts:
                 kinds.setdefault(mop.key, set()).add(mop.f)
         for key, kind in kinds.items():
             if {"append", "w"} <= kind:
-                self.malformed.append(f"key {show(key)} is appended to and overwritten: not judged")
+                self.malformed.append(
+                    f"key {show(key)} is both appended to and overwritten, so it was not checked"
+                )
             elif "append" in kind or ("w" not in kind and model == "append"):
                 self.lists[key] = None
             else:
@@ -83,7 +86,7 @@ class Facts:
     def _written_twice(self, mop: Mop, a: int, b: int) -> None:
         kind, verb = ("appends", "appended to") if mop.f == "append" else ("writes", "written to")
         text = f"{show(mop.value)} is {verb} key {show(mop.key)} twice, by {self.name(a)} and {self.name(b)}"
-        self.found.append(Found("duplicate-" + kind, text + ": nobody can tell whose it is", (a, b)))
+        self.found.append(Found("duplicate-" + kind, text + ", so its writer is ambiguous", (a, b)))
 
     def writer(self, key: Hashable, value: Hashable) -> Writer | None:
         return self.writers.get(key, {}).get(value)
@@ -92,7 +95,9 @@ class Facts:
         return value in self.ambiguous.get(key, ())
 
     def committed(self, node: int) -> bool:
-        """Whether a transaction took effect, for all a client can know; of an unknown outcome, once it was seen."""
+        """Return whether a transaction is known to have committed: it succeeded, or its outcome is unknown but one of
+        its writes was read.
+        """
         status = self.txns[node].status
         return status == "ok" or (status == "info" and node in self.seen)
 
@@ -105,6 +110,6 @@ class Facts:
 
 
 def show(value: Hashable) -> str:
-    """A key or value as texts print it."""
+    """Format a key or value for a report."""
     plain = thaw(value)
     return "nil" if plain is None else str(plain)

@@ -1,13 +1,13 @@
-"""The dependency graph: transactions as numbers, kinds of edges as bits, each edge with the reason it is there.
+"""The dependency graph. Nodes are transaction numbers, edge kinds are bits, and each edge records its reason.
 
-Six kinds of edges. `WW`, `WR` and `RW` are Adya's dependencies, `PROCESS` and `REALTIME` the orders a client can see,
-and `VIA` leads out of a hub: where each of m readers comes before each of n writers, m + n edges through a hub
-stand for m * n. A path passes through a hub as if it were not there: the edge into it (an `RW`) is the edge between the
-transactions at its ends.
+There are six kinds of edges. `WW`, `WR` and `RW` are Adya's dependencies, `PROCESS` and `REALTIME` the orders a
+client can see, and `VIA` leads out of a hub: where each of m readers comes before each of n writers, m + n edges
+through a hub stand for m * n. A path passes through a hub as if it were not there: the edge into it (an `RW`) is the
+edge between the transactions at its ends.
 
-Everything is iterated in order of insertion or of numbers, so equal histories give equal answers. Strong components are
-Tarjan's, without recursion; a graph is a function from a node to its successors, so that the same code serves the graph
-itself and the product `cycles` builds from it.
+Everything is iterated in order of insertion or of numbers, so equal histories give equal answers. Strong components
+are Tarjan's, without recursion; a graph is a function from a node to its successors, so that the same code serves the
+graph itself and the product `cycles` builds from it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ REALTIME = 16
 VIA = 32
 NAMES = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime"}
 REACH_BLOCK = 8192
-"""Nodes whose reachability is computed at once: bounds memory at this many bits a node."""
+"""The number of nodes whose reachability is computed in one pass. It limits memory to this many bits per node."""
 
 Successors = Callable[[int], Iterable[int]]
 
@@ -39,10 +39,10 @@ class Graph:
         self.txns = txns
         self.succ: list[dict[int, int]] = [{} for _ in txns]
         self.reasons: dict[tuple[int, int, int], tuple[Any, ...]] = {}
-        """Why an edge is there; the first reason found stays."""
+        """The first reason that was found for each edge."""
 
     def add(self, a: int, b: int, kind: int, reason: tuple[Any, ...] = ()) -> None:
-        """An edge; from a transaction to itself there is none."""
+        """Add an edge from `a` to `b`. Self-loops are ignored."""
         if a == b:
             return
         edges = self.succ[a]
@@ -53,16 +53,15 @@ class Graph:
                 self.reasons[a, b, kind] = reason
 
     def reason(self, a: int, b: int, kind: int) -> tuple[Any, ...]:
-        """Why there is this edge; process and real time need no reason."""
+        """Return the reason for an edge. It is empty for process and real-time edges."""
         return self.reasons.get((a, b, kind), ())
 
     def add_all(
         self, sources: Iterable[int], targets: dict[int, Any], kind: int, reason: tuple[Any, ...]
     ) -> None:
-        """An edge from every source to every target but itself.
+        """Add an edge from every source to every target, without self-loops.
 
-        Args:
-            targets: With what completes `reason` for each, where there is a reason.
+        `targets` maps each target to a value that is appended to `reason`, unless `reason` is empty.
         """
         reasons = {b: (*reason, last) if reason else () for b, last in targets.items()}
         outside: dict[int, None] = {}
@@ -93,18 +92,18 @@ class Graph:
                     yield a, b
 
     def step(self, mask: int) -> Successors:
-        """The successors by edges of `mask`; what enters a hub leaves it."""
+        """Return a successor function that follows the edges in `mask` and all edges out of hubs."""
         succ = self.succ
         mask = mask | VIA
         return lambda node: [b for b, bits in succ[node].items() if bits & mask]
 
     def count(self) -> dict[str, int]:
-        """Edges by kind, for reports."""
+        """Count the edges of each kind, for reports."""
         return {name: sum(1 for _ in self.edges(bit)) for bit, name in NAMES.items()}
 
 
 def components(nodes: Iterable[int], successors: Successors) -> list[list[int]]:
-    """All strong components, each after those it leads to (Tarjan 1972)."""
+    """Return the strongly connected components in reverse topological order (Tarjan 1972)."""
     order: dict[int, int] = {}
     low: dict[int, int] = {}
     on_stack: set[int] = set()
@@ -149,7 +148,7 @@ def _pop(stack: list[int], on_stack: set[int], root: int) -> list[int]:
 
 
 def shortest_path(start: int, goal: int, successors: Successors) -> list[int]:
-    """The nodes from `start` to `goal`, both included, breadth first; empty when there is no way."""
+    """Return a shortest path from `start` to `goal`, including both, or an empty list if there is none."""
     before: dict[int, int] = {start: start}
     queue = deque([start])
     while queue:
@@ -172,11 +171,8 @@ def reaching(
 ) -> set[tuple[int, int]]:
     """Return the `pairs` (a, b) for which b is reachable from a.
 
-    Args:
-        pairs: Questions; nodes outside `parts` reach nothing.
-        parts: The strong components under `successors`, each after those it leads to.
-
-    One pass over the edges for each `REACH_BLOCK` components asked for, a set of reachable ones being one integer.
+    `parts` holds the strongly connected components in reverse topological order; nodes outside them reach nothing.
+    Reachable sets are bit masks, computed in one pass over the edges per `REACH_BLOCK` target components.
     """
     part_of = {node: number for number, part in enumerate(parts) for node in part}
     below = [

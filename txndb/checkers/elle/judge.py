@@ -3,18 +3,19 @@
     check_append    transactions that append to lists and read them
     check_rw        transactions that write and read registers, every value written once
 
-Both judge every key by what is done to it, so a history that holds both is judged by either; they differ in what they
-take a key for that is only ever read.
+Both infer whether a key is a list or a register from its writes, so either can check a mixed history. They differ
+only for keys that are never written.
 
-`valid` says whether the level asked for still holds; serializability, when none is named. Anomalies that break only
-stronger levels are reported all the same, and `weakest_level` tells how far the history can be believed. An unknown
+`valid` says whether the level asked for still holds (serializability by default). Anomalies that break only
+stronger levels are reported all the same, and `weakest_level` names the strongest level that holds. An unknown
 verdict means that nothing contradicts the level asked for, but the history is malformed, has no committed transaction,
-or lacks what that level speaks of (invocations, for real time).
+or lacks the information for that level (invocations, for real time).
 
-Order of work: transactions; what reads prove by themselves; the dependency graph; its cycles; then, as long as a level
-above still stands, cycles with process order, and with real time. For these the graph of registers is rebuilt, with the
-versions of each key in the order the level in question promises (`registers`, rule 3): so a stale read is found though
-nothing but time tells which of two blind writes came first.
+The checker parses the transactions, reports anomalies that need no graph, builds the dependency graph, and searches
+it for cycles. While a stronger level still holds, it searches again with process order and then with real-time order.
+For these searches the graph of registers is rebuilt, with the versions of each key in the order the level in question
+promises (`registers`, rule 3): so a stale read is found though nothing but time tells which of two blind writes came
+first.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from txndb.limits import ELLE_SHOWN_MAX
 
 
 def check_append(ops: Sequence[Op], *, level: str = levels.SERIALIZABLE) -> Verdict:
-    """Judge a history of transactions over lists: `[["append", k, v], ["r", k, [v, …]], …]`.
+    """Check a history of transactions over lists: `[["append", k, v], ["r", k, [v, …]], …]`.
 
     Args:
         ops: The history in real-time order.
@@ -55,13 +56,13 @@ def check_rw(
     sequential_keys: bool = False,
     linearizable_keys: bool = False,
 ) -> Verdict:
-    """Judge a history of transactions over registers: `[["w", k, v], ["r", k, v], …]`.
+    """Check a history of transactions over registers: `[["w", k, v], ["r", k, v], …]`.
 
     Args:
         ops: The history in real-time order.
         level: The isolation level that `valid` is about; see `levels`.
-        sequential_keys: Take it that each process sees each key move forward only.
-        linearizable_keys: Take it that each key by itself is linearizable.
+        sequential_keys: Assume that each process sees each key move forward only.
+        linearizable_keys: Assume that each key by itself is linearizable.
 
     Raises:
         ValueError: There is no such level.
@@ -71,7 +72,7 @@ def check_rw(
 
 
 def build(ops: Sequence[Op], model: str, assume: tuple[str, ...] = ()) -> tuple[Txns, Facts, Graph]:
-    """The transactions, what their reads prove by themselves, and the dependency graph with all orders."""
+    """Return a history's transactions, the facts inferred from their reads, and the full dependency graph."""
     txns = transactions(ops)
     facts = Facts(txns, model)
     graph = Graph(txns.all)
@@ -87,7 +88,7 @@ def build(ops: Sequence[Op], model: str, assume: tuple[str, ...] = ()) -> tuple[
 
 
 class _Stage(msgspec.Struct, frozen=True):
-    """A search for cycles, and the levels it can refute: those below serializability's kind, and serializability's."""
+    """One round of cycle search, with the variants of snapshot isolation and serializability that it can refute."""
 
     extra: int
     assume: tuple[str, ...]
@@ -129,7 +130,7 @@ def _judge(ops: Sequence[Op], model: str, level: str, assume: tuple[str, ...]) -
                 dead.update(ruled_out)
         holds = levels.holding(dead)
         for found in version_cycles:
-            # A cycle of transactions that proves the same is the clearer report.
+            # Prefer a cycle of transactions that refutes the same levels, because it is easier to read.
             if found.kind == "cyclic-versions" + stage.suffix and any(
                 holds[o] for o in RULES_OUT[found.kind]
             ):
@@ -146,7 +147,7 @@ def _ruled_out(cycle: Cycle) -> tuple[str, ...]:
 
 
 def _direct_anomalies(txns: Txns, facts: Facts) -> tuple[list[Anomaly], list[str]]:
-    """The first anomalies of each kind that need no graph, and notes of how many there are."""
+    """Return the first few anomalies of each kind that need no graph, and notes with the total counts."""
     kinds: dict[str, list[Found]] = {}
     for found in facts.found:
         kinds.setdefault(found.kind, []).append(found)
@@ -155,7 +156,9 @@ def _direct_anomalies(txns: Txns, facts: Facts) -> tuple[list[Anomaly], list[str
         for same in kinds.values()
         for found in same[:ELLE_SHOWN_MAX]
     ]
-    more = [f"{len(same)} of {kind}" for kind, same in kinds.items() if len(same) > ELLE_SHOWN_MAX]
+    more = [
+        f"{len(same)} anomalies of kind {kind}" for kind, same in kinds.items() if len(same) > ELLE_SHOWN_MAX
+    ]
     return anomalies, more
 
 
@@ -172,13 +175,13 @@ def _verdict(
         notes.append(f"and {len(set(facts.malformed)) - 3} more")
     notes += more
     if committed == 0:
-        notes.append("no transaction committed: nothing to judge")
+        notes.append("no transaction committed, so there is nothing to check")
     if not txns.timed:
-        notes.append("no invocations: real-time order is not judged")
+        notes.append("the history has no invocations, so real-time order was not checked")
     if txns.skipped:
-        notes.append(f"{txns.skipped} operations are no transactions and were left out")
+        notes.append(f"{txns.skipped} operations are not transactions and were ignored")
     if holds[level] and dead:
-        notes.append(f"judged as {level}: what is reported rules out stronger levels only")
+        notes.append(f"checked against {level}: the reported anomalies rule out stronger levels only")
     if facts.malformed or not committed or (level == levels.STRICT and not txns.timed):
         valid = None if holds[level] else False
     else:

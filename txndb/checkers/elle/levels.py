@@ -86,8 +86,9 @@ RULES_OUT: dict[str, tuple[str, ...]] = {
     "duplicate-appends": (),
     "duplicate-writes": (),
 }
-"""The weakest levels that each anomaly rules out. A contradiction between reads (incompatible-order) leaves read
-uncommitted, where one of them may be of what was never committed; elements twice are explained by no level."""
+"""The weakest levels that each anomaly rules out. Contradictory reads (incompatible-order) are allowed under read
+uncommitted, where one of them may be a dirty read. No level allows duplicate elements.
+"""
 
 for _kind in ("cyclic-versions", "G0", "G1c", "G-single-item", "G-nonadjacent-item"):
     RULES_OUT[_kind + "-process"] = (SESSION_SNAPSHOT, SESSION_SERIALIZABLE)
@@ -97,12 +98,12 @@ RULES_OUT["G2-item-realtime"] = (STRICT,)
 
 
 def severity(kind: str) -> int:
-    """How weak a level an anomaly rules out: the greater the worse; -1 for one that rules out none."""
+    """Rank an anomaly: the weaker the level that it rules out, the higher the rank. Return -1 if it rules out none."""
     return max((list(BELOW).index(level) for level in RULES_OUT[kind]), default=-1)
 
 
 def canonical(level: str) -> str:
-    """The name used here for a level as people write it (`Strict-Serializable`, `strong-serializable`, …).
+    """Return the canonical name for any spelling of a level (`Strict-Serializable`, `strong-serializable`, …).
 
     Raises:
         ValueError: There is no such level.
@@ -110,12 +111,12 @@ def canonical(level: str) -> str:
     name = level.strip().lower().replace("-", "_").replace(" ", "_")
     name = _ALIASES.get(name, name)
     if name not in BELOW:
-        raise ValueError(f"unknown isolation level {level!r}; known are {', '.join(BELOW)}")
+        raise ValueError(f"unknown isolation level {level!r}; expected one of {', '.join(BELOW)}")
     return name
 
 
 def holding(ruled_out: Iterable[str]) -> dict[str, bool]:
-    """Every level with whether it still holds when these do not."""
+    """Return whether each level still holds, given that `ruled_out` and all levels above them do not."""
     dead = set(ruled_out)
     for level in reversed(BELOW):
         if dead.intersection(BELOW[level]):
@@ -124,7 +125,7 @@ def holding(ruled_out: Iterable[str]) -> dict[str, bool]:
 
 
 def weakest(holds: dict[str, bool], *, sessions: bool, real_time: bool) -> str:
-    """The name for "this still holds" (see the head of the module).
+    """Return the strongest level that holds and that the history could have refuted, or "none".
 
     Args:
         sessions: Some process ran more than one transaction.

@@ -1,4 +1,4 @@
-"""Lists: a read shows the order of all writes before it. Source: Elle §4 ("traceability") and §6.
+"""Infers dependencies from lists, where a read shows the order of all appends. Source: Elle §4 ("traceability") and §6.
 
 Appends keep what is there, so of two correct reads of a key one is a prefix of the other, and the longest read *is* the
 version order of the key. From it follow:
@@ -7,19 +7,19 @@ version order of the key. From it follow:
 2. wr: from the writer of the last element of a read to the reader – when it is the last append of its writer; to read
    an earlier one is G1b.
 3. rw: from a reader to the writer of the element after the last it saw.
-4. What committed and was never read comes after all that was: rw from readers of the longest version to each such
-   append, ww from the last seen writer to it. Of a transaction of unknown outcome that somebody has seen, all appends
+4. Unread committed appends follow all read ones: rw from readers of the longest version to each such
+   append, ww from the last seen writer to it. If a transaction of unknown outcome was seen, all appends
    count, for it committed as a whole; but only as rw, since a dirty read would show it too and then a claim of G0
    would be false.
 5. A transaction that reads after its own append knows what lay below it: it read that version.
 
-And, without any graph: reads no order explains (incompatible-order), elements twice in a list (duplicate-elements),
-reads of aborted (G1a) or intermediate (G1b) appends, committed appends on top of aborted ones (dirty-update), a
-transaction that contradicts itself (internal) or sees its own append before it is made (future-read), two that read
-one version and both appended (lost-update).
+These anomalies need no graph: reads no order explains (incompatible-order), elements twice in a list
+(duplicate-elements), reads of aborted (G1a) or intermediate (G1b) appends, committed appends on top of aborted ones
+(dirty-update), a transaction that contradicts itself (internal) or sees its own append before it is made
+(future-read), two that read one version and both appended (lost-update).
 
-Where reads contradict each other only the prefix they share is taken for the order. Elements nobody appended make the
-verdict unknown: the history may be a part of a longer one.
+Where reads contradict each other only the prefix they share is taken for the order. Elements that no transaction
+appended make the verdict unknown: the history may be a part of a longer one.
 """
 
 from __future__ import annotations
@@ -41,10 +41,11 @@ class Read(msgspec.Struct, frozen=True):
     node: int
     value: list[Any]
     below: int
-    """Length of the version it read: all but the reader's own appends. -1: it or an earlier one contradicts the
-    transaction's steps."""
+    """The length of the list without the reader's own appends, or -1 if this read or an earlier one contradicts the
+    transaction's own steps.
+    """
     then_wrote: bool
-    """The transaction read before it appended, and did append."""
+    """Whether the transaction made its first append to the key after this read."""
 
 
 class ListKey:
@@ -57,7 +58,7 @@ class ListKey:
         self.longest = longest
         raw: list[Any] = longest.value if longest else []
         self.agreed = len(raw)
-        """How much of `order` no read contradicts."""
+        """The length of the prefix of `order` that no read contradicts."""
         self.divergent: list[tuple[Read, int]] = []
         """The reads that are not a prefix of the longest, each with the length of the common prefix."""
         for read in reads:
@@ -85,7 +86,9 @@ def _shared(a: list[Any], b: list[Any]) -> int:
 
 
 def observe(facts: Facts) -> list[ListKey]:
-    """Collect the reads of all keys that hold lists; report what needs no order; note whose writes were seen."""
+    """Collect the reads of all list keys, report anomalies that need no version order, and record which transactions'
+    writes were read.
+    """
     reads: dict[Hashable, list[Read]] = {key: [] for key in facts.lists}
     for txn in facts.txns:
         if txn.status == "ok":
@@ -132,8 +135,8 @@ def _reads_of(facts: Facts, txn: Txn, reads: dict[Hashable, list[Read]]) -> None
             facts.found.append(
                 Found(
                     "internal",
-                    f"{facts.name(txn.node)} read {_list(value)} from key {show(mop.key)}, "
-                    f"but by its own steps before it should see {_list(expected)}",
+                    f"{facts.name(txn.node)} read {_list(value)} from key {show(mop.key)}, but its own earlier steps "
+                    f"imply {_list(expected)}",
                     (txn.node,),
                 )
             )
@@ -145,7 +148,7 @@ def _reads_of(facts: Facts, txn: Txn, reads: dict[Hashable, list[Read]]) -> None
 
 
 def _list(value: list[Any]) -> str:
-    """A list as texts print it: its end, where the interesting part is."""
+    """Format a list for a report, showing only its last elements."""
     shown = [str(element) for element in value[-8:]]
     return "[" + ("… " if len(value) > 8 else "") + " ".join(shown) + "]"
 
@@ -168,7 +171,7 @@ def _duplicates(facts: Facts, at: ListKey) -> None:
 
 
 def infer(facts: Facts, graph: Graph, at: ListKey) -> None:
-    """Report what the reads of a key prove by themselves, and put the dependencies they show into the graph."""
+    """Report the anomalies that a key's reads show directly, and add their dependencies to the graph."""
     for element in at.order[: at.agreed]:
         writer = facts.writer(at.key, element)
         at.writers.append(writer if writer is not None and facts.committed(writer.node) else None)
@@ -183,7 +186,7 @@ def infer(facts: Facts, graph: Graph, at: ListKey) -> None:
     ]
     if unwritten:
         examples = ", ".join(sorted(show(e) for e in unwritten)[:3])
-        facts.malformed.append(f"key {show(at.key)} held what nobody in the history appended ({examples})")
+        facts.malformed.append(f"key {show(at.key)} held elements that no transaction appended ({examples})")
     _order_edges(graph, at)
     _read_edges(facts, graph, at)
     if at.whole:
@@ -196,14 +199,14 @@ def _incompatible(facts: Facts, at: ListKey) -> None:
         a = facts.name(read.node)
         b = facts.name(at.longest.node)
         text = (
-            f"{a} read key {show(at.key)} as {_list(read.value)}, {b} as {_list(at.longest.value)}: "
-            "neither is a prefix of the other, so one of them saw what never was"
+            f"{a} read key {show(at.key)} as {_list(read.value)}, {b} as {_list(at.longest.value)}: neither is a "
+            "prefix of the other, so one of them saw a state that never existed"
         )
         facts.found.append(Found("incompatible-order", text, (read.node, at.longest.node)))
 
 
 def _out_of_order(facts: Facts, at: ListKey) -> None:
-    """Elements of one transaction stand in the list as it appended them."""
+    """Report transactions whose elements are not in the order in which they appended them."""
     steps: dict[int, list[Hashable]] = {}
     for element, writer in zip(at.order, at.writers, strict=False):
         if writer is not None:
@@ -212,12 +215,12 @@ def _out_of_order(facts: Facts, at: ListKey) -> None:
         if len(elements) > 1:
             made = [mop.value for mop in facts.txns[node].mops if mop.f == "append" and mop.key == at.key]
             if [element for element in made if element in set(elements)] != elements:
-                text = f"key {show(at.key)} holds the appends of {facts.name(node)} in another order than it made them"
+                text = f"key {show(at.key)} holds the appends of {facts.name(node)} out of order"
                 facts.found.append(Found("incompatible-order", text, (node,)))
 
 
 def _aborted(facts: Facts, at: ListKey) -> None:
-    """G1a: a committed transaction saw an aborted append; dirty-update: it lives on below a committed one."""
+    """Report aborted appends that a committed transaction read (G1a) or appended after (dirty-update)."""
     reported = 0
     for n, element in enumerate(at.order):
         writer = facts.writer(at.key, element)
@@ -229,8 +232,8 @@ def _aborted(facts: Facts, at: ListKey) -> None:
         above = next((w for w in at.writers[n + 1 :] if w is not None), None)
         if above is not None:
             text = (
-                f"{facts.name(writer.node)} failed, but its append of {show(element)} to key {show(at.key)} "
-                f"lies below that of {facts.name(above.node)}, which committed"
+                f"{facts.name(writer.node)} failed, but its append of {show(element)} to key {show(at.key)} is "
+                f"followed by an append of {facts.name(above.node)}, which committed"
             )
             facts.found.append(Found("dirty-update", text, (writer.node, above.node)))
     for read, shared in at.divergent:
@@ -271,7 +274,8 @@ def _intermediate(facts: Facts, at: ListKey) -> None:
             Found(
                 "G1b",
                 f"{facts.name(read.node)} read key {show(at.key)} up to {show(element)}: {_list(read.value)}, but "
-                f"{facts.name(writer.node)}, which appended that, appended more: the read is of its middle",
+                f"{facts.name(writer.node)}, which appended that element, appended more later, so the read saw an "
+                "intermediate state",
                 (writer.node, read.node),
             )
         )

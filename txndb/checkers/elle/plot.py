@@ -1,4 +1,4 @@
-"""Anomalies as pictures: DOT text of cycles, and an SVG that needs no other program.
+"""Plots anomalies as DOT text or as SVG, without an external program.
 
 The SVG stacks one panel for each anomaly: operations in time (`txndb.checkers.timeline`), or a cycle. A cycle's
 transactions stand on an ellipse in its order, clockwise from the top, each a box with its steps; an arrow for each
@@ -19,18 +19,14 @@ from txndb.checkers.history import Op
 from txndb.checkers.verdict import Anomaly, Verdict
 
 COLOURS = {"ww": "#8a4b08", "wr": "#0b6e4f", "rw": "#a61e1e", "process": "#5b4b8a", "realtime": "#1f5f99"}
-"""Dark enough to be read on white, and apart for those who see no red or green."""
+"""The edge colors. They are readable on white and distinguishable with red-green color blindness."""
 _CHAR_PX = 7
 _LINE_PX = 16
 _PAD_PX = 8
 
 
 def dot(verdict: Verdict, ops: Sequence[Op]) -> str:
-    """The cycles of a verdict as one DOT graph, a cluster for each.
-
-    Args:
-        ops: The history the verdict is of.
-    """
+    """Return a DOT graph with a cluster for each cycle of a verdict. `ops` is the checked history."""
     by_index = {txn.index: txn for txn in transactions(ops).all}
     lines = ["digraph cycles {", "  rankdir=LR;", '  node [shape=box, fontname="monospace", fontsize=10];']
     for number, anomaly in enumerate(_cyclic(verdict)):
@@ -64,10 +60,8 @@ def _label(index: int, by_index: dict[int, Txn]) -> list[str]:
 
 
 def svg(verdict: Verdict, ops: Sequence[Op]) -> str:
-    """The cycles of a verdict, and its other anomalies in time, as one SVG document.
-
-    Args:
-        ops: The history the verdict is of.
+    """Return an SVG document with a verdict's cycles, and timelines of its other anomalies. `ops` is the checked
+    history.
     """
     by_index = {txn.index: txn for txn in transactions(ops).all}
     panels: list[str] = []
@@ -104,7 +98,7 @@ def _arrowheads() -> str:
 
 
 def _panel(anomaly: Anomaly, by_index: dict[int, Txn]) -> tuple[str, float, float]:
-    """One cycle: its drawing, width and height."""
+    """Draw one cycle, and return its SVG, width and height."""
     labels = [_label(a, by_index) for a, _, _ in anomaly.cycle]
     box_w = max(len(line) for lines in labels for line in lines) * _CHAR_PX + 2 * _PAD_PX
     box_h = max(len(lines) for lines in labels) * _LINE_PX + 2 * _PAD_PX
@@ -149,7 +143,7 @@ def _arrow(start: tuple[float, float], end: tuple[float, float], box: tuple[floa
 def _border(
     centre: tuple[float, float], towards: tuple[float, float], box: tuple[float, float]
 ) -> tuple[float, float]:
-    """Where the line from the centre of a box leaves it."""
+    """Return the point where a line from the center of a box crosses its border."""
     dx = towards[0] - centre[0]
     dy = towards[1] - centre[1]
     scale = min(

@@ -1,4 +1,4 @@
-"""Registers: a write hides what was there, so the order of versions has to be pieced together. Source: Elle §5.
+"""Infers dependencies from registers, where writes overwrite and the version order must be deduced. Source: Elle §5.
 
 Every value is written once, so a read leads to its writer; the order of a key's versions is known in part:
 
@@ -16,9 +16,9 @@ Then u before v gives ww from u's writer to v's, and rw from u's readers to v's 
 versions need not be neighbours: what lies between adds more ww. A cycle of versions (cyclic-versions) is reported and
 its edges are not used.
 
-Without any graph: reads of aborted (G1a) and of intermediate writes (G1b), a transaction that contradicts itself
-(internal) or sees its own write before it is made (future-read),
-two that read one version and both wrote (lost-update).
+These anomalies need no graph: reads of aborted (G1a) and of intermediate writes (G1b), a transaction that contradicts
+itself (internal) or sees its own write before it is made (future-read), two that read one version and both wrote
+(lost-update).
 """
 
 from __future__ import annotations
@@ -39,16 +39,16 @@ class Touch(msgspec.Struct, frozen=True):
 
     node: int
     read: bool
-    """It read the key before any write of its own."""
+    """Whether the transaction read the key before writing it."""
     seen: Hashable
-    """The value of that read."""
+    """The value that the transaction read before writing."""
     wrote: bool
     value: Hashable
-    """The last value it wrote."""
+    """The last value that the transaction wrote."""
 
 
 class RegisterKey:
-    """All that committed transactions did to one key."""
+    """All reads and writes of one key by committed transactions."""
 
     def __init__(self, key: Hashable) -> None:
         self.key = key
@@ -57,7 +57,7 @@ class RegisterKey:
         """Every read, as (node, value), also those after a write."""
         self.initial: Hashable = None
         self.has_initial = True
-        """False when nothing can be said of the initial value."""
+        """Whether the initial value is known."""
         self.installed: dict[Hashable, int] = {}
         """Versions of committed transactions, with their writers."""
         self.readers: dict[Hashable, list[int]] = {}
@@ -65,7 +65,7 @@ class RegisterKey:
 
 
 def observe(facts: Facts) -> list[RegisterKey]:
-    """Collect reads and writes of all keys that hold one value; note whose writes were seen."""
+    """Collect the reads and writes of all register keys, and record which transactions' writes were read."""
     keys = {key: RegisterKey(key) for key in facts.registers}
     for txn in facts.txns:
         if txn.status == "ok":
@@ -99,8 +99,8 @@ def _reads_of(facts: Facts, txn: Txn, keys: dict[Hashable, RegisterKey]) -> None
             facts.found.append(
                 Found(
                     "internal",
-                    f"{facts.name(txn.node)} read {show(value)} from key {show(mop.key)}, "
-                    f"but by its own steps before it should see {show(holds[mop.key])}",
+                    f"{facts.name(txn.node)} read {show(value)} from key {show(mop.key)}, but its own earlier steps "
+                    f"imply {show(holds[mop.key])}",
                     (txn.node,),
                 )
             )
@@ -112,10 +112,9 @@ def _reads_of(facts: Facts, txn: Txn, keys: dict[Hashable, RegisterKey]) -> None
 
 
 def infer(facts: Facts, graph: Graph, at: RegisterKey, assume: tuple[str, ...]) -> None:
-    """Report what the reads of a key prove by themselves, and put the dependencies they show into the graph.
+    """Report the anomalies that a key's reads show directly, and add their dependencies to the graph.
 
-    Args:
-        assume: Which orders its versions are known to follow: `process`, `realtime`.
+    `assume` lists the orders that the key's versions are assumed to follow: `process`, `realtime`.
     """
     for value, writer in facts.writers.get(at.key, {}).items():
         if writer.final and facts.committed(writer.node):
@@ -136,7 +135,7 @@ def infer(facts: Facts, graph: Graph, at: RegisterKey, assume: tuple[str, ...]) 
 
 
 def _initial(facts: Facts, at: RegisterKey) -> None:
-    """Rule 1; and what was read but is neither initial nor written makes the verdict unknown."""
+    """Determine a key's initial value. Any other value that was read but never written makes the verdict unknown."""
     values = dict.fromkeys(value for _, value in at.reads)
     unwritten = [
         v
@@ -149,7 +148,7 @@ def _initial(facts: Facts, at: RegisterKey) -> None:
         return
     if unwritten:
         examples = ", ".join(sorted(show(v) for v in unwritten)[:3])
-        facts.malformed.append(f"key {show(at.key)} held what nobody in the history wrote ({examples})")
+        facts.malformed.append(f"key {show(at.key)} held values that no transaction wrote ({examples})")
     at.has_initial = not nil_written
 
 
@@ -188,7 +187,7 @@ def _lost_updates(facts: Facts, at: RegisterKey) -> None:
 
 Versions = dict[Hashable, dict[Hashable, None]]
 Pair = tuple[Hashable, Hashable, int, int]
-"""Two versions in order, and the transactions that met them in that order."""
+"""Two versions in order, and the transactions that observed them in that order."""
 
 
 def _versions(facts: Facts, at: RegisterKey, assume: tuple[str, ...]) -> Versions:
@@ -197,7 +196,7 @@ def _versions(facts: Facts, at: RegisterKey, assume: tuple[str, ...]) -> Version
     _extend(facts, at, known, _follows_reads(at), "")
     for order, pairs in (("process", _process_pairs), ("realtime", _realtime_pairs)):
         if order in assume:
-            # First what writes alone tell, so that a stale read is seen as one, not as a contradiction of versions.
+            # Order by writes alone first, so that a stale read is reported as such and not as a cycle of versions.
             blind = [msgspec.structs.replace(touch, read=False) for touch in at.touches if touch.wrote]
             _extend(facts, at, known, pairs(facts, blind), "-" + order)
             _extend(facts, at, known, pairs(facts, at.touches), "-" + order)
@@ -205,7 +204,7 @@ def _versions(facts: Facts, at: RegisterKey, assume: tuple[str, ...]) -> Version
 
 
 def _extend(facts: Facts, at: RegisterKey, known: Versions, pairs: list[Pair], suffix: str) -> None:
-    """Add pairs to what is known, but for those that close a cycle."""
+    """Add `pairs` to the known version order, except for pairs that would form a cycle."""
     trial: Versions = {u: dict(later) for u, later in known.items()}
     why: dict[tuple[Hashable, Hashable], tuple[int, int]] = {}
     versions = set(at.installed) | ({at.initial} if at.has_initial else set())
@@ -240,7 +239,7 @@ def _cyclic(
     why: dict[tuple[Hashable, Hashable], tuple[int, int]],
     suffix: str,
 ) -> None:
-    """Report a cycle of versions, by the transactions that show it."""
+    """Report a cycle in a key's version order, with the transactions that prove it."""
     u, v = next(pair for pair in why if pair[0] in later and pair[1] in later)
     numbers = {value: n for n, value in enumerate(later)}
     values = list(later)
@@ -255,17 +254,17 @@ def _cyclic(
         a, b = why[x, y]
         nodes.update({a: None, b: None})
         met = (
-            f"met {show(x)} and wrote {show(y)}"
+            f"saw {show(x)} and wrote {show(y)}"
             if a == b
-            else f"met {show(x)}, then {facts.name(b)} {show(y)}"
+            else f"saw {show(x)}, then {facts.name(b)} saw {show(y)}"
         )
         links.append(f"{facts.name(a)} {met}")
-    text = f"the versions of key {show(at.key)} go in a circle: " + "; ".join(links)
+    text = f"the versions of key {show(at.key)} form a cycle: " + "; ".join(links)
     facts.found.append(Found("cyclic-versions" + suffix, text, tuple(nodes)))
 
 
 def _thin_initial(at: RegisterKey, known: Versions) -> None:
-    """The initial value needs to lead only to versions that nothing else leads to."""
+    """Remove redundant edges from the initial value to versions that have another predecessor."""
     if not at.has_initial or at.initial not in known:
         return
     led_to = {v for u, later in known.items() if u != at.initial for v in later}
@@ -277,7 +276,7 @@ def _follows_reads(at: RegisterKey) -> list[Pair]:
 
 
 def _ends(touch: Touch) -> tuple[Hashable, Hashable]:
-    """The first and the last version a transaction met."""
+    """Return the first and the last version that a transaction read or wrote."""
     return (touch.seen if touch.read else touch.value), (touch.value if touch.wrote else touch.seen)
 
 
@@ -293,7 +292,7 @@ def _process_pairs(facts: Facts, touches: list[Touch]) -> list[Pair]:
 
 
 def _realtime_pairs(facts: Facts, touches: list[Touch]) -> list[Pair]:
-    """As `orders.realtime_edges`, among the transactions that touched the key."""
+    """Order a key's versions by the real-time order of their transactions, like `orders.realtime_edges`."""
     events: list[tuple[int, bool, Touch]] = []
     for touch in touches:
         txn = facts.txns[touch.node]

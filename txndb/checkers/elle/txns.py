@@ -1,9 +1,8 @@
-"""Transactions out of a history: invocations joined with completions, micro-operations in one form.
+"""Extracts transactions from a history, by pairing invocations with completions and normalizing their steps.
 
-Takes what real recorders write: histories with completions only, processes that are no numbers (a nemesis, left out),
-operations whose value is no transaction (left out and counted), EDN's colons before names, keys and values of any JSON
-type. An operation that was invoked and never completed is `info`. A transaction that certainly failed keeps its writes,
-for somebody may have seen them.
+The parser accepts histories without invocations, EDN's colons before names, and keys and values of any JSON type. It
+skips non-numeric processes (a nemesis), and skips and counts operations that are not transactions. An operation that
+never completed has the status `info`. A failed transaction keeps its writes, so that reads of them can be detected.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ _NAMES = {"r": "r", "read": "r", "append": "append", "w": "w", "write": "w"}
 
 
 class Mop(msgspec.Struct, frozen=True):
-    """One step of a transaction. `value` of a read is as it was recorded, of a write it is frozen."""
+    """One step (micro-operation) of a transaction. `value` is hashable for a write, and as recorded for a read."""
 
     f: str
     """`r`, `append` or `w`."""
@@ -31,17 +30,17 @@ class Txn(msgspec.Struct):
     """One transaction, as far as the clients know."""
 
     node: int
-    """Its number in the graph: transactions are numbered in order of completion."""
+    """The transaction's node in the graph. Transactions are numbered in order of completion."""
     index: int
-    """The history index it is known by: of its completion, else of its invocation."""
+    """The history index that identifies the transaction: its completion if it has one, otherwise its invocation."""
     process: int
     status: str
     """`ok`, `fail` or `info`."""
     mops: tuple[Mop, ...]
     invoked: int | None
-    """Position in the history; None when the history has no invocation of it."""
+    """The position of the invocation in the history, or None if it was not recorded."""
     returned: int | None
-    """Position of an `ok` or `fail`; None when the outcome is unknown, for then it may yet take effect."""
+    """The position of the completion, or None if the outcome is unknown and the transaction may still take effect."""
 
 
 class Txns(msgspec.Struct):
@@ -49,7 +48,7 @@ class Txns(msgspec.Struct):
 
     all: list[Txn]
     skipped: int
-    """Operations that are no transactions."""
+    """The number of operations that are not transactions."""
 
     @property
     def timed(self) -> bool:
@@ -58,7 +57,7 @@ class Txns(msgspec.Struct):
 
 
 def freeze(value: Any) -> Hashable:
-    """`value` as something hashable, keeping `True` and `1` apart (Python takes them for equal, JSON does not)."""
+    """Return a hashable form of `value` in which `True` and `1` differ, as they do in JSON."""
     if isinstance(value, bool):
         return ("bool", value)
     if isinstance(value, list | tuple):
@@ -70,7 +69,7 @@ def freeze(value: Any) -> Hashable:
 
 
 def thaw(value: Hashable) -> Any:
-    """What to print for a frozen value."""
+    """Convert the result of `freeze` back to a printable value."""
     if isinstance(value, tuple):
         if len(value) == 2 and value[0] == "bool":
             return value[1]
@@ -129,7 +128,7 @@ def _txn(ops: Sequence[Op], invoked: int | None, completed: int | None) -> Txn |
 
 
 def _mops(value: Any) -> tuple[Mop, ...] | None:
-    """The steps of a transaction, or None when `value` is no transaction."""
+    """The steps of a transaction, or None when `value` is not a transaction."""
     if not isinstance(value, list | tuple):
         return None
     mops: list[Mop] = []
