@@ -49,7 +49,7 @@ Invariants; `validate` asserts what can be seen from one replica:
 3. A message of another term is acted upon only as figure 2's "rules for all servers" say.
 4. A replica votes once per term, and the vote is durable before it is sent. A candidate's own vote is durable before it
    requests others. Pre-vote changes neither term nor vote.
-5. A replica grants no vote while it is "loyal" (leader stickiness): within a minimum election timeout of the leader's
+5. A replica grants no vote (leader stickiness) within a minimum election timeout of the leader's
    last message or of a restart (L3). The exception is a forced candidate, which the leader itself chose after giving up
    its lease (L4).
 6. A leader counts itself only up to `stable`, the index that an advanced Ready has made durable (P1). It commits by
@@ -114,7 +114,7 @@ from txndb.raft.types import (
 )
 
 MESSAGES_MAX = 4096
-"""The most queued replies. Further ones are dropped, as a network might drop them."""
+"""The maximum number of queued replies. Further ones are dropped, as a network might drop them."""
 CAUGHT_UP_ENTRIES = 64
 """A peer that lags by at most this many entries may become a voter (G4) or the leader."""
 BULK_ENTRIES_MAX = CAUGHT_UP_ENTRIES // 2
@@ -124,7 +124,7 @@ GATHER_BYTES_MAX = 64 * 1024
 
 
 class Raft:
-    """One replica of one group."""
+    """The Raft state machine of one replica."""
 
     def __init__(
         self,
@@ -160,7 +160,7 @@ class Raft:
         self.leader = NO_REPLICA
         self._quiesced = False
         self._malformed_count = 0
-        # Timers are values: the instants at which something is due.
+        # Timers are stored as the times at which they expire.
         self._election_timeout_us = 0
         self._election_us = 0
         self._reset_election_timer()
@@ -173,8 +173,8 @@ class Raft:
         self._init_leadership()
         self._init_outputs()
         if self.config.electorate == (self.id,) and len(self._configs) == 1:
-            # The only voter leads at once. Not on an uncommitted configuration: the leader that removed itself by it
-            # may still hold a lease on this replica's acknowledgements (L3).
+            # A sole voter becomes leader at once, but only if its configuration is committed. Otherwise the leader
+            # that removed itself may still hold a lease based on this replica's acknowledgements (L3).
             self._campaign()
 
     def _init_log(self, hard_state: HardState, applied: int) -> None:
@@ -185,8 +185,8 @@ class Raft:
         self.commit = max(hard_state.commit, applied)
         if not log.first_index() - 1 <= applied <= self.commit <= last:
             raise CorruptionError(
-                f"replica {self.id}: truncated {log.first_index() - 1} <= applied {applied} <= commit {self.commit} "
-                f"<= last {last} does not hold"
+                f"replica {self.id}: inconsistent log indexes: expected truncated {log.first_index() - 1} <= applied "
+                f"{applied} <= commit {self.commit} <= last {last}"
             )
         self.applied = applied
         self._handed = applied
@@ -230,18 +230,22 @@ class Raft:
         self._commits_quickly = False
         """Whether the last commit took a round trip shorter than `gather_us`."""
         self._next_bulk_us = 0
-        """From then on, appends go to the spare peers too."""
+        """The time from which appends are sent to the spare peers too."""
         self._bulk_index = 0
-        """The last index when they last did. A peer that was not sent this much is catching up, and never waits."""
+        """The last log index when spare peers were last sent entries. A peer that was sent less than this is catching
+        up, so its entries are never withheld.
+        """
         self.bulk_due_us = NEVER_US
-        """`_next_bulk_us` while entries are withheld from a spare peer. Commits may be waiting for a tick then."""
+        """When withheld entries are due for the spare peers, or NEVER_US if none are withheld. Commits may depend on
+        a tick at that time.
+        """
         self._transfer_to = NO_REPLICA
         self._transfer_payload: Callable[[], bytes] = bytes
         self._transfer_us = NEVER_US
         self._lease_lost = False
         """Whether TimeoutNow was sent in this term (L4)."""
         self._lease_floor_us = self._now_us
-        """Acknowledgements of earlier sends do not count for the lease."""
+        """Acknowledgements of messages sent before this time do not count for the lease."""
         self._lease_us: int | None = None
         """The cached send time that a quorum has acknowledged."""
 
@@ -262,7 +266,7 @@ class Raft:
     # -- messages and time -------------------------------------------------------------------------------------------
 
     def step(self, message: Message, now_us: int) -> None:
-        """Take one message from a peer."""
+        """Process one message from a peer."""
         if now_us > self._now_us:
             self._now_us = now_us
         if message.to != self.id or message.sender == self.id:
@@ -305,7 +309,7 @@ class Raft:
         self._malformed_count += 1
 
     def tick(self, now_us: int) -> None:
-        """Let time pass; needed at `deadline_us`, harmless at any other instant."""
+        """Run the timers that are due. This must be called at `deadline_us`, and is harmless at any other time."""
         self._advance_now(now_us)
         now_us = self._now_us
         if self._quiesced:
@@ -340,7 +344,9 @@ class Raft:
         return min(self._heartbeat_us, self._commit_notice_us, self._transfer_us, self.bulk_due_us)
 
     def send_withheld(self, now_us: int) -> None:
-        """Send the spare peers their entries, if that is due. Unlike `tick`, this judges nobody's silence."""
+        """Send the spare peers their entries, if that is due. Unlike `tick`, this does not check election or quorum
+        timeouts.
+        """
         self._advance_now(now_us)
         if now_us >= self.bulk_due_us:
             self._sends_due = True
@@ -570,13 +576,13 @@ class Raft:
     # -- the leader: proposals ---------------------------------------------------------------------------------------
 
     def propose(self, data: bytes, now_us: int) -> int:
-        """Append one entry to the leader's log and return its index; it may still be replaced under another term."""
+        """Append one entry to the leader's log and return its index. A later leader may still overwrite it."""
         if now_us > self._now_us:
             self._now_us = now_us
         self._must_accept_proposals()
         size = self._uncommitted_bytes + len(data)
         if size > self.options.uncommitted_bytes_max and self._uncommitted_bytes:
-            raise ProposalDropped("too many bytes wait to be committed")
+            raise ProposalDropped("too many bytes of proposals are waiting to be committed")
         self._uncommitted_bytes = size
         index = self.last_index + 1
         self._unstable.append(Entry(index, self.term, KIND_NORMAL, data))
@@ -658,7 +664,7 @@ class Raft:
         return True
 
     def _entries_from(self, first: int) -> list[Entry]:
-        """The entries to send from `first` on; those just buffered are shared, not read again."""
+        """Return the entries to send from index `first` on. Buffered entries are reused, not read from the log."""
         if first > self.last_index:
             return []
         options = self.options
@@ -712,10 +718,10 @@ class Raft:
     def _on_rejection(self, peer: Progress, message: AppendResponse) -> None:
         rejected = message.index
         if peer.state is State.SNAPSHOT or rejected <= peer.match:
-            return  # answers an older append
+            return  # a stale reply to an older append
         if peer.state is State.PROBE and rejected != peer.next - 1:
             return
-        # Skip whole terms: the highest own entry whose term is at most the follower's there (Raft paper §5.3, end).
+        # Skip whole terms: find the leader's last entry whose term is at most the hinted term (Raft paper §5.3).
         candidate = self._find_match(min(message.hint_index, rejected - 1), message.hint_term)
         peer.probe(candidate + 1)
         self._sends_due = True
@@ -737,14 +743,14 @@ class Raft:
             peer.probe_sent = False
             self._sends_due = True
         elif peer.state is State.REPLICATE:
-            # An append sent before this heartbeat and still not answered is lost (or slow: then a resend does no harm).
+            # An unanswered append that was sent before this heartbeat is presumed lost. Resending it is harmless.
             if peer.inflight and peer.inflight[0][1] < message.sent_us:
                 peer.probe(peer.match + 1)
             if peer.next <= self.last_index:
                 self._sends_due = True
 
     def _maybe_commit(self) -> None:
-        """Advance the commit index to what a majority holds durably."""
+        """Advance the commit index to the highest index that is durable on a majority."""
         index = quorum.reached(self.config, self._durable_indexes())
         if index <= self.commit or not self._may_commit(index):
             return
@@ -763,20 +769,22 @@ class Raft:
                 )  # the leader removed itself (dissertation §4.2.2)
 
     def _durable_indexes(self) -> dict[ReplicaId, int]:
-        """How far each member holds the leader's log durably."""
+        """Return each member's highest durable index that matches the leader's log."""
         values = {peer.replica: peer.match for peer in self._peers}
         values[self.id] = self.stable
         return values
 
     def _may_commit(self, index: int) -> bool:
-        """An entry of an earlier term is committed only through a later one of this term (Raft paper §5.4.2)."""
+        """Return whether `index` is from this term. Older entries commit only along with such an entry (Raft paper
+        §5.4.2).
+        """
         return index >= self._term_start
 
     # -- the leader: its lease ---------------------------------------------------------------------------------------
 
     @property
     def lease_until_us(self) -> int:
-        """Until when this leader may serve reads alone, by its own clock; 0 when it may not."""
+        """The time, on this leader's clock, until which it may serve reads without a quorum round. 0 means no lease."""
         if self.role is not Role.LEADER or self.commit < self._term_start or self._quiesced:
             return 0
         if self._lease_lost:
@@ -808,7 +816,9 @@ class Raft:
                 peer.round_trip_us = now_us - sent_us
 
     def is_quorum_within(self, round_trip_us: int) -> bool:
-        """On the leader, whether a majority has answered within this time at least once, or not at all yet."""
+        """Return whether a majority of voters has a best round-trip time within `round_trip_us`. Peers that have not
+        answered yet count as within it.
+        """
         far = [peer.replica for peer in self._peers if peer.round_trip_us > round_trip_us]
         return quorum.holds(self.config, lambda voter: voter not in far)
 
@@ -821,7 +831,7 @@ class Raft:
     # -- the leader: handing over ------------------------------------------------------------------------------------
 
     def transfer(self, target: ReplicaId, now_us: int, payload: Callable[[], bytes] = bytes) -> None:
-        """Hand leadership over: no proposals from now on, TimeoutNow as soon as `target` holds the whole log.
+        """Transfer leadership: refuse further proposals, and send TimeoutNow as soon as `target` holds the whole log.
 
         `payload` is called in the step that gives up the lease. TimeoutNow carries its result to the target (L4).
         """
@@ -834,7 +844,7 @@ class Raft:
         if peer is None or target not in self.config.voters:
             raise ConfigRefused(f"replica {target} is not a voter")
         if self._transfer_to:
-            raise ProposalDropped("another transfer is under way")
+            raise ProposalDropped("another leadership transfer is in progress")
         if self._quiesced:
             self._wake()
         self._transfer_to = target
@@ -845,7 +855,7 @@ class Raft:
 
     def _maybe_hand_over(self, peer: Progress) -> None:
         if peer.match == self.last_index and not self._lease_lost:
-            self._lease_lost = True  # before anything else can be served (L4)
+            self._lease_lost = True  # give up the lease before serving anything else (L4)
             self._messages.append(TimeoutNow(peer.replica, self.id, self.term, self._transfer_payload()))
 
     def _end_transfer(self) -> None:
@@ -914,11 +924,13 @@ class Raft:
             self._ack = (message.sender, ack[1], max(ack[2], message.sent_us))
 
     def _holds(self, index: int, term: int) -> bool:
-        """Whether the log has the entry that the leader's new ones follow (Raft paper §5.3)."""
+        """Return whether the log has an entry with this index and term (the consistency check of Raft paper §5.3)."""
         return index <= self.last_index and self._term_at(index) == term
 
     def _merge(self, entries: Sequence[Entry]) -> None:
-        """Skip what is held already; replace the log from the first entry that differs (figure 2, steps 3 and 4)."""
+        """Skip entries that the log has, and replace the log from the first entry that differs (figure 2, steps 3 and
+        4).
+        """
         for position, entry in enumerate(entries):
             if entry.index > self.last_index:
                 self._extend(entries[position:])
@@ -942,7 +954,7 @@ class Raft:
         if not self._follow(message.sender):
             return
         if message.commit > self.commit and self._restoring is None:
-            # The leader knows that this log matches up to there; a log that is shorter has lost what it acknowledged.
+            # The leader sends a commit index that this replica has acknowledged, so a shorter log has lost entries.
             if message.commit > self.last_index:
                 self._malformed()
             else:
@@ -976,8 +988,10 @@ class Raft:
         self._snapshots_wanted.append(peer.replica)
 
     def _probe_log_start(self, peer: Progress) -> None:
-        """Ask whether a peer can follow the log without its snapshot, which may wait long for its turn. It can if it
-        has applied the split that creates its range, or if only the report of the snapshot was lost."""
+        """Test whether a peer that waits for a snapshot can catch up from the log instead, since the snapshot may be
+        queued for long. It can if it has applied the split that creates its range, or if it got the snapshot and only
+        the report was lost.
+        """
         prev = self.log.first_index() - 1
         self._messages.append(
             Append(peer.replica, self.id, self.term, prev, self._term_at(prev), [], self.commit, self._now_us)
@@ -994,7 +1008,7 @@ class Raft:
         self._become_follower(self.term, self.leader if self.role is Role.FOLLOWER else NO_REPLICA)
 
     def needs(self, message: SnapshotMessage) -> bool:
-        """Whether this snapshot would be installed, if all of it were here now."""
+        """Return whether this replica would install the snapshot if its data arrived now."""
         if message.term < self.term or self._restoring is not None:
             return False
         if self.uninitialized:
@@ -1007,7 +1021,7 @@ class Raft:
         return peer is not None and peer.state is State.SNAPSHOT
 
     def report_snapshot(self, replica: ReplicaId, ok: bool, index: int) -> None:
-        """The snapshot asked for in `snapshots_wanted` was installed up to `index`, or failed."""
+        """Record that a snapshot requested in `snapshots_wanted` was installed up to `index`, or that it failed."""
         peer = self._progress.get(replica) if self.role is Role.LEADER else None
         if peer is None or peer.state is not State.SNAPSHOT:
             return
@@ -1113,7 +1127,7 @@ class Raft:
         if self.commit < self._term_start:
             raise ProposalDropped("the leader has not committed an entry of its own term yet")
         if not self.is_settled() or self.config.outgoing:
-            raise ProposalDropped("another configuration change is not over yet")
+            raise ProposalDropped("another configuration change is in progress")
         self._must_follow(config)
         return self._append_own(KIND_CONFIG, config.encode())
 
@@ -1125,16 +1139,20 @@ class Raft:
         """Raise unless every quorum of `config` intersects every quorum of the current configuration."""
         now = self.config
         if not config.is_well_formed() or not config.voters:
-            raise ConfigRefused(f"not a membership: {config.voters}")
+            raise ConfigRefused(f"invalid Raft configuration with voters {config.voters}")
         if not config.outgoing:
             if config == now or len(set(config.voters) ^ set(now.voters)) > 1:
-                raise ConfigRefused(f"{now.voters} to {config.voters} is not a change by one voter")
+                raise ConfigRefused(
+                    f"changing the voters from {now.voters} to {config.voters} must add or remove a single voter"
+                )
             return
         if config.outgoing != now.voters:
-            raise ConfigRefused(f"the outgoing voters are {now.voters}, not {config.outgoing}")
+            raise ConfigRefused(f"the outgoing voters must be {now.voters}, not {config.outgoing}")
         for voter in config.voters:
             if voter not in now.voters and not self.may_promote(voter):
-                raise ProposalDropped(f"replica {voter} is no learner that has caught up")
+                raise ProposalDropped(
+                    f"cannot promote replica {voter}: it is not a learner that has caught up"
+                )
 
     def may_promote(self, learner: ReplicaId) -> bool:
         """Return whether a learner may be promoted. A voter without the data would only delay commits (G4)."""
@@ -1165,7 +1183,7 @@ class Raft:
                 self._configs.append((entry.index, Config.decode(entry.data)))
 
     def _on_config_changed(self) -> None:
-        """The last configuration in the log is in force (dissertation §4.1); a leader adapts its peers."""
+        """Adopt the last configuration in the log (dissertation §4.1). A leader also updates its list of peers."""
         self.config = self._configs[-1][1]
         if self.role is Role.LEADER:
             self._adapt_peers()
@@ -1250,7 +1268,7 @@ class Raft:
     # -- Ready -------------------------------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Whether `ready()` may be called and would hold something."""
+        """Return whether `ready()` may be called and has work for the driver."""
         if self._outstanding:
             return False
         return bool(
@@ -1272,7 +1290,7 @@ class Raft:
         return self.commit < self._unstable[0].index - 1 and self._uncommitted_bytes <= GATHER_BYTES_MAX
 
     def ready(self) -> Ready:
-        """What the driver is to do next, in the order of the fields; it ends with `advance`."""
+        """Return the driver's next batch of work. The driver handles its fields in order, and then calls `advance`."""
         if self._outstanding:
             raise InternalError(f"Ready {self._ready_number} is still outstanding")
         self._outstanding = True
@@ -1312,7 +1330,7 @@ class Raft:
             soft_state,
             snapshots_wanted,
             must_persist,
-            # A new term or vote comes with a change of roles, so without one they are durable.
+            # Term and vote change only together with the soft state, so they are already durable if it is unchanged.
             sends_early=self.role is Role.LEADER and soft_state is None,
         )
 
@@ -1355,7 +1373,9 @@ class Raft:
     def advance(self, number: int) -> None:
         """Finish the Ready with this number: it is durable and sent, and its committed entries were taken."""
         if not self._outstanding or number != self._ready_number:
-            raise InternalError(f"advance({number}), but Ready {self._ready_number} is the last one")
+            raise InternalError(
+                f"cannot advance Ready {number}: it is not outstanding (the latest is {self._ready_number})"
+            )
         self._outstanding = self._applies_later = False
         if self._restore_handed:
             self._restore_handed = False
@@ -1368,7 +1388,7 @@ class Raft:
         self.applied_to(self._handed)
 
     def applied_to(self, index: int) -> None:
-        """The driver has applied everything up to `index`."""
+        """Record that the driver has applied all entries up to `index`."""
         if self.applied < index <= self._handed:
             self.applied = index
         if self.config.outgoing:
@@ -1377,7 +1397,7 @@ class Raft:
     # -- status and checking  ----------------------------------------------------------------------------------------
 
     def status(self) -> Status:
-        """A copy of the state."""
+        """Return a copy of this replica's state, for monitoring and tests."""
         return Status(
             replica=self.id,
             term=self.term,
@@ -1410,44 +1430,48 @@ class Raft:
     def _validate_log(self) -> None:
         if self._restoring is None and not self.uninitialized:
             assert self.log.first_index() - 1 <= self._handed, (
-                "the log is truncated only below what was handed out"
+                "the log was truncated beyond the entries handed out for applying"
             )
         assert self.applied <= self._handed <= self.commit <= self.last_index
         assert self.stable <= self.last_index and self._persisting_index <= self.last_index
-        assert self._last_term <= self.term, "no entry is of a later term than the replica's"
-        assert self.term >= self._persisted[0], "the term never falls"
+        assert self._last_term <= self.term, "the last entry has a later term than the replica"
+        assert self.term >= self._persisted[0], "the term is below the persisted term"
         unstable = self._unstable
         if unstable:
-            assert unstable[-1].index == self.last_index, "the buffer ends the log"
-            assert len(unstable) == self.last_index - unstable[0].index + 1, "and is contiguous"
+            assert unstable[-1].index == self.last_index, "the unstable entries do not end at the last index"
+            assert len(unstable) == self.last_index - unstable[0].index + 1, (
+                "the unstable entries are not contiguous"
+            )
             terms = [entry.term for entry in unstable]
-            assert terms == sorted(terms), "with ascending terms"
+            assert terms == sorted(terms), "the terms of the unstable entries decrease"
 
     def _validate_configs(self) -> None:
         configs = self._configs
-        assert configs[-1][0] <= self.last_index, "configurations are in the log"
+        assert configs[-1][0] <= self.last_index, "a configuration lies beyond the end of the log"
         if len(configs) > 1:
             indexes = [index for index, _ in configs]
-            assert indexes == sorted(set(indexes)), "configurations ascend"
-            assert indexes[1] > self.commit, "all but the first are uncommitted"
-        assert self.config is configs[-1][1], "the last configuration in the log is in force"
+            assert indexes == sorted(set(indexes)), "configuration indexes are out of order"
+            assert indexes[1] > self.commit, "a superseded configuration was not pruned"
+        assert self.config is configs[-1][1], "the active configuration is not the last one in the log"
 
     def _validate_role(self) -> None:
         if self.role in (Role.CANDIDATE, Role.LEADER):
-            assert self.vote == self.id, "a candidate has voted for itself"
+            assert self.vote == self.id, "a candidate or leader has not voted for itself"
         if self.role in (Role.CANDIDATE, Role.PRE_CANDIDATE):
             assert self.leader == NO_REPLICA
             assert self._votes.get(self.id) is True
         if self.role is not Role.LEADER:
-            assert not self._progress and not self._sends_due, "only a leader replicates"
+            assert not self._progress and not self._sends_due, "a non-leader has replication state"
             assert self._transfer_us == NEVER_US
             return
         assert self._term_start <= self.last_index and self._last_term == self.term, (
-            "a leader's log ends in its term"
+            "the leader's log does not end in its own term"
         )
         assert self.leader == self.id
         uncommitted = sum(index > self.commit for index, _ in self._configs)
-        assert uncommitted <= 1 or self.commit < self._term_start, "one configuration change at a time"
+        assert uncommitted <= 1 or self.commit < self._term_start, (
+            "several configuration changes are uncommitted"
+        )
         assert list(self._progress) == [member for member in self.config.members if member != self.id]
         for peer in self._peers:
             peer.validate(self.last_index)
@@ -1455,11 +1479,11 @@ class Raft:
 
     def _validate_lease(self) -> None:
         if self.role is not Role.LEADER:
-            assert self.lease_until_us == 0, "only a leader has a lease"
+            assert self.lease_until_us == 0, "a non-leader has a lease"
         elif self._lease_lost:
-            assert self.lease_until_us == 0, "after TimeoutNow the lease of the term is gone"
+            assert self.lease_until_us == 0, "the leader kept its lease after sending TimeoutNow"
         for peer in self._peers:
-            assert peer.acked_us <= self._now_us, "nobody acknowledges the future"
+            assert peer.acked_us <= self._now_us, "a peer acknowledged a send time in the future"
 
 
 _HANDLERS: dict[type[Message], Callable[[Raft, Any], None]] = {

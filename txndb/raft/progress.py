@@ -1,4 +1,4 @@
-"""A leader's view of one peer: what it holds, what was sent to it, and how much more may be.
+"""A leader's view of one peer: its matched log position, the appends in flight, and flow control.
 
 Reference: Ongaro's dissertation §3.5 (nextIndex, matchIndex), §10.2.1 (pipelining).
 
@@ -30,7 +30,7 @@ class State(IntEnum):
 
 
 class Progress:
-    """One peer of a leader."""
+    """The leader's replication state for one peer."""
 
     __slots__ = (
         "acked_us",
@@ -117,9 +117,11 @@ class Progress:
         assert self.match < self.next <= last_index + 1, "invariant 1: match < next <= last + 1"
         assert self.match <= last_index
         if not self.inflight:
-            assert self.inflight_bytes == 0, "invariant 2: the bytes"
+            assert self.inflight_bytes == 0, "inflight_bytes is not zero with no append in flight"
             return
         assert self.state is State.REPLICATE, "invariant 2"
         indexes = [index for index, _, _ in self.inflight]
-        assert indexes == sorted(indexes), "invariant 2: in order"
-        assert self.inflight_bytes == sum(size for _, _, size in self.inflight), "invariant 2: the bytes"
+        assert indexes == sorted(indexes), "the appends in flight are out of order"
+        assert self.inflight_bytes == sum(size for _, _, size in self.inflight), (
+            "inflight_bytes is not the size of the appends in flight"
+        )

@@ -17,7 +17,9 @@ def majority_value(values: list[int]) -> int:
 
 
 def reached(config: Config, values: Mapping[ReplicaId, int]) -> int:
-    """The highest value that a majority of each half of the voters reaches. Learners do not count."""
+    """Return the highest value that a majority of the voters has reached. A joint configuration needs a majority of
+    both the old and the new voters. Learners do not count.
+    """
     value = majority_value([values[voter] for voter in config.voters])
     if config.outgoing:
         return min(value, majority_value([values[voter] for voter in config.outgoing]))
@@ -25,5 +27,5 @@ def reached(config: Config, values: Mapping[ReplicaId, int]) -> int:
 
 
 def holds(config: Config, is_so: Callable[[ReplicaId], bool]) -> bool:
-    """Whether something is true of a quorum."""
+    """Return whether `is_so` is true for a quorum of the voters."""
     return reached(config, {voter: is_so(voter) for voter in config.electorate}) > 0

@@ -19,11 +19,11 @@ from txndb.sqlstate import SqlState
 
 NO_REPLICA = ReplicaId(0)
 NEVER_US = 1 << 62
-"""The deadline of a machine that needs no tick."""
+"""A deadline that is never reached, used when no tick is needed."""
 
 NATURAL = msgspec.Meta(ge=0, le=1 << 62)
 Natural = Annotated[int, NATURAL]
-"""A number that a peer's bytes can make neither negative nor too large for the log's format."""
+"""An integer that is validated on decoding: it is not negative, and fits the log's format."""
 
 KIND_NORMAL = 0
 """A state machine entry. Empty data is the no-op that opens a term, which the driver skips."""
@@ -44,11 +44,11 @@ class ProposalDropped(UnavailableError):
 
 
 class ConfigRefused(TxndbError, sqlstate=SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE):
-    """The proposed membership is not one that may follow the present one."""
+    """The proposed configuration is not a valid successor of the current one."""
 
 
 class Role(IntEnum):
-    """What a replica is in its term."""
+    """A replica's role in its current term."""
 
     FOLLOWER = 0
     PRE_CANDIDATE = 1
@@ -75,7 +75,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Config(msgspec.Struct, frozen=True, array_like=True):
-    """A group's membership. Invariant: each part ascends and is positive, and no learner is a voter."""
+    """A group's membership. Invariant: each tuple holds positive ids in ascending order, and no learner is a voter."""
 
     voters: tuple[ReplicaId, ...] = ()
     outgoing: tuple[ReplicaId, ...] = ()
@@ -84,7 +84,7 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def electorate(self) -> tuple[ReplicaId, ...]:
-        """The voters of both halves."""
+        """All voters, including the outgoing voters of a joint configuration."""
         return tuple(sorted({*self.voters, *self.outgoing})) if self.outgoing else self.voters
 
     @property
@@ -93,22 +93,22 @@ class Config(msgspec.Struct, frozen=True, array_like=True):
         return self.electorate + self.learners
 
     def encode(self) -> bytes:
-        """The bytes of a configuration entry."""
+        """Encode the configuration as the data of a log entry."""
         return _ENCODER.encode(self)
 
     @staticmethod
     def decode(data: bytes) -> Config:
-        """The configuration in an entry's bytes; raises `CorruptionError` when they hold none."""
+        """Decode a configuration from a log entry's data. Raises `CorruptionError` if it is invalid."""
         try:
             config = _CONFIG_DECODER.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise CorruptionError(f"not a configuration: {error}") from error
+            raise CorruptionError(f"cannot decode a Raft configuration: {error}") from error
         if not config.is_well_formed():
-            raise CorruptionError(f"voters do not ascend: {config.voters}")
+            raise CorruptionError(f"malformed Raft configuration with voters {config.voters}")
         return config
 
     def is_well_formed(self) -> bool:
-        """Whether the invariant holds."""
+        """Return whether all ids are positive and sorted, and no learner is a voter."""
         parts = (self.voters, self.outgoing, self.learners)
         ascend = all(a < b for part in parts for a, b in zip((0, *part), part, strict=False))
         return ascend and set(self.learners).isdisjoint(self.electorate)
@@ -193,7 +193,9 @@ class HeartbeatResponse(Message, frozen=True, tag=8, gc=False):
 
 
 class SnapshotMessage(Message, frozen=True, tag=9, gc=False):
-    """A snapshot of everything up to (`index`, `index_term`) has arrived out of band; `config` is in force there."""
+    """Reports that a snapshot of everything up to (`index`, `index_term`) has arrived out of band; `config` is in
+    force there.
+    """
 
     index: Natural
     index_term: Natural
@@ -201,7 +203,7 @@ class SnapshotMessage(Message, frozen=True, tag=9, gc=False):
 
 
 class TimeoutNow(Message, frozen=True, tag=10, gc=False):
-    """Start an election at once. `payload` is what the old leader's driver hands over (L4), not read here."""
+    """Tells the receiver to start an election at once. `payload` is opaque data from the old leader's driver (L4)."""
 
     payload: bytes = b""
 
@@ -218,7 +220,7 @@ AnyMessage = (
     | SnapshotMessage
     | TimeoutNow
 )
-"""The union to name in other structs that carry messages."""
+"""The union of all message types, for annotating fields of other structs."""
 
 _ENCODER = msgspec.msgpack.Encoder()
 _CONFIG_DECODER = msgspec.msgpack.Decoder(Config)
@@ -226,26 +228,28 @@ _MESSAGE_DECODER: msgspec.msgpack.Decoder[AnyMessage] = msgspec.msgpack.Decoder(
 
 
 def encode_message(message: Message) -> bytes:
-    """A message's bytes."""
+    """Encode a message for the network."""
     return _ENCODER.encode(message)
 
 
 def decode_message(data: bytes) -> AnyMessage:
-    """The message in a peer's bytes; raises `ProtocolError` when they hold none."""
+    """Decode a message from a peer. Raises `ProtocolError` if it is invalid."""
     try:
         return _MESSAGE_DECODER.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"not a Raft message: {error}") from error
+        raise ProtocolError(f"cannot decode a Raft message: {error}") from error
 
 
 class Snapshot(msgspec.Struct, frozen=True, gc=False):
-    """Install the received snapshot that ends at (`index`, `term`) and reset the log to it (rule P4)."""
+    """Tells the driver to install the received snapshot that ends at (`index`, `term`) and reset the log to it (rule
+    P4).
+    """
 
     index: int
     term: int
     config: Config
     keeps_log: bool = False
-    """Whether the log holds that entry, so that the later entries stay."""
+    """Whether the log contains the snapshot's last entry, in which case later entries are kept."""
 
 
 class SoftState(msgspec.Struct, frozen=True, gc=False):
@@ -257,23 +261,23 @@ class SoftState(msgspec.Struct, frozen=True, gc=False):
 
 
 class Ready(msgspec.Struct):
-    """What the driver must do, in the order of the fields. One is outstanding at a time; `advance(number)` ends it."""
+    """A batch of work for the driver, to be done in field order. Only one is outstanding, until `advance(number)`."""
 
     number: int
     hard_state: HardState | None
-    """1. persist (present whenever `must_persist`, so each flush carries the commit index)"""
+    """Step 1: persist this. It is always set with `must_persist`, so that each flush records the commit index."""
     entries: Sequence[Entry]
-    """1. persist; they are already in the `LogView`, which has replaced a conflicting suffix"""
+    """Step 1: persist these entries. The `LogView` already has them, in place of any conflicting suffix."""
     snapshot: Snapshot | None
-    """1. install, reset the log; then fsync all of the above when `must_persist`"""
+    """Step 1: install this snapshot and reset the log. Then, if `must_persist`, sync all writes of step 1."""
     messages: list[Message]
-    """2. send, only when 1 is durable unless `sends_early`"""
+    """Step 2: send these messages, but only after step 1 is durable unless `sends_early` is set."""
     committed: Sequence[Entry]
-    """3. apply, in order, each exactly once"""
+    """Step 3: apply these entries in order, each exactly once."""
     soft_state: SoftState | None
-    """4. present when it changed since the last Ready"""
+    """Step 4: react to the new term, role or leader. This is None if they have not changed since the last Ready."""
     snapshots_wanted: list[ReplicaId]
-    """5. send these a snapshot if the machine still `awaits_snapshot`, then call `report_snapshot`"""
+    """Step 5: send a snapshot to each of these peers that still `awaits_snapshot`, then call `report_snapshot`."""
     must_persist: bool
     """Whether step 1 has anything to persist."""
     sends_early: bool = False
@@ -314,9 +318,9 @@ class Options(msgspec.Struct, frozen=True):
     lease_drift_percent: int = limits.LEASE_DRIFT_PERCENT
     commit_notice_us: int = limits.COMMIT_NOTICE_US
     gather_us: int = 0
-    """Proposals gather behind an append in flight if round trips are shorter than this."""
+    """If round trips are shorter than this, new proposals are batched until the append in flight is acknowledged."""
     bulk_us: int = 0
-    """How often spare peers are sent entries; 0 is at once."""
+    """The interval for sending entries to peers that the last commit did not need. 0 sends them immediately."""
     append_bytes_max: int = limits.APPEND_BYTES_MAX
     apply_bytes_max: int = limits.APPLY_BYTES_MAX
     inflight_appends_max: int = limits.INFLIGHT_APPENDS_MAX
@@ -325,7 +329,7 @@ class Options(msgspec.Struct, frozen=True):
 
 
 class PeerStatus(msgspec.Struct, frozen=True, gc=False):
-    """What a leader knows of one peer."""
+    """A leader's view of one peer, for monitoring and tests."""
 
     replica: ReplicaId
     match: int
@@ -333,11 +337,11 @@ class PeerStatus(msgspec.Struct, frozen=True, gc=False):
     state: str
     inflight_count: int
     active_us: int
-    """When anything was last heard from it (monotonic)."""
+    """The monotonic time when the peer was last known to be alive."""
 
 
 class Status(msgspec.Struct, frozen=True):
-    """A replica's state for people and tests."""
+    """A replica's state for monitoring and tests."""
 
     replica: ReplicaId
     term: int

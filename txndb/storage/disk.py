@@ -22,14 +22,14 @@ class File(Protocol):
         """The file's length in bytes."""
 
     def fdatasync(self) -> None:
-        """Return only when every byte written before is on the medium."""
+        """Block until all earlier writes are durable."""
 
     def close(self) -> None:
         """Release the descriptor."""
 
 
 class Disk(Protocol):
-    """One directory's files."""
+    """File operations within one directory."""
 
     def create(self, name: str) -> File:
         """Create a new file; `FileExistsError` if there is one."""
@@ -50,4 +50,4 @@ class Disk(Protocol):
         """Make creations, removals and renames durable."""
 
     def free_bytes(self) -> int:
-        """Room left, in bytes."""
+        """Return the free disk space in bytes."""

@@ -31,12 +31,16 @@ OPTIMIZER_PASSES: Final = frozenset(
         "unused_columns",
     )
 )
-"""Each of these pays, as `docs/performance.md` shows, and is tested by `tests/fuzz/test_duckdb_passes.py`."""
+"""The allowed optimizer passes. Each speeds up queries, as `docs/performance.md` shows, and is tested by
+`tests/fuzz/test_duckdb_passes.py`.
+"""
 Statement = tuple[str, Mapping[str, Any]]
 
 
 class DuckDatabase:
-    """A database in `directory`. With `in_memory` only what exceeds `memory_bytes` goes there, if there is one."""
+    """A DuckDB database in `directory`. With `in_memory`, the directory is optional, and is used only to spill data
+    beyond `memory_bytes`.
+    """
 
     def __init__(
         self, directory: Path | None, memory_bytes: int, spill_bytes: int, *, in_memory: bool
@@ -74,7 +78,7 @@ class DuckDatabase:
         execute("PRAGMA disable_checkpoint_on_shutdown")
 
     def _allow_passes(self, allowed: frozenset[str]) -> None:
-        """Disable all other passes that this version of DuckDB has."""
+        """Disable every optimizer pass of this DuckDB version that is not in `allowed`."""
         passes = self._connection.execute("SELECT name FROM duckdb_optimizers()").fetchall()
         disabled = ",".join(name for (name,) in passes if name not in allowed)
         self._connection.execute(f"SET disabled_optimizers = '{disabled}'")
@@ -97,7 +101,7 @@ class DuckDatabase:
 
 
 class DuckConnection:
-    """Runs one call, and is closed by it. `inputs` are Arrow tables that the statements read by name."""
+    """A single-use connection, which closes after one call. `inputs` are Arrow tables that statements read by name."""
 
     def __init__(self, cursor: duckdb.DuckDBPyConnection) -> None:
         self._cursor = cursor
@@ -144,7 +148,7 @@ class DuckConnection:
             raise ColumnarError(f"DuckDB has stopped with {type(error).__name__}") from error
 
     def _register(self, inputs: Mapping[str, Any]) -> None:
-        """Arrow has no 128-bit integers, so they travel as decimals."""
+        """Expose `inputs` as views. Decimal columns are cast to HUGEINT, because Arrow has no 128-bit integers."""
         for name, table in inputs.items():
             columns = (
                 f"CAST({one.name} AS HUGEINT) AS {one.name}" if pa.types.is_decimal(one.type) else one.name

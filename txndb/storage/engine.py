@@ -63,12 +63,12 @@ class Engine(Reader, Protocol):
     """If set, this is called after each batch."""
 
     def cursor(self, end: bytes) -> Reader:
-        """Return a reader that makes many short iterations below `end` cheaper, above all in ascending order. It is for
-        use between two writes, and each iteration ends the one before."""
+        """Return a reader that makes many short iterations below `end` cheaper, above all in ascending order. It is
+        valid only until the next write, and starting an iteration invalidates the previous one.
+        """
 
     def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
-        """Yield the first pair in each of one or more spans, or None for an empty one. It is for use between two
-        writes."""
+        """Yield the first pair in each of one or more spans, or None for an empty one. Do not write while iterating."""
 
     def write(self, batch: WriteBatch) -> None:
         """Apply a batch atomically; durable after the next `sync()`."""
@@ -92,4 +92,4 @@ class Engine(Reader, Protocol):
         """Roughly how many bytes the keys in [start, end) take."""
 
     def close(self) -> None:
-        """Release files and memory; nothing unsynced is promised."""
+        """Release files and memory. Unsynced writes may be lost."""

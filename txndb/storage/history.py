@@ -1,4 +1,4 @@
-"""All versions of a span between two timestamps, deletions included: what a backup copies."""
+"""Reads all versions of a span between two timestamps, including deletions, for backups."""
 
 from __future__ import annotations
 

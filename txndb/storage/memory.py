@@ -5,7 +5,7 @@ Invariants
 2. An iterator pins its view: writes made while it is open do not show in it. The first
    write while iterators are open makes each of them copy its remaining span first (rare: scans do not await).
 
-What it does not do: survive the process. `sync` has nothing to do; `image` and `from_image` copy the contents.
+The data is lost when the process exits. `sync` has nothing to do; `image` and `from_image` copy the contents.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _IMAGE_NAME = "image.msgpack"
 
 
 class MemoryEngine:
-    """An `Engine` that lives in this process."""
+    """An `Engine` that keeps its data in memory."""
 
     def __init__(self) -> None:
         self._map: SortedDict[bytes, bytes] = SortedDict()
@@ -76,10 +76,10 @@ class MemoryEngine:
             self.on_write(batch)
 
     def sync(self) -> None:
-        """Nothing to do."""
+        """Do nothing, because this engine is not durable."""
 
     def flush_memtables(self) -> None:
-        """Nothing to do."""
+        """Do nothing, because this engine has no memtables."""
 
     def needs_flush(self) -> bool:
         return False
@@ -94,7 +94,7 @@ class MemoryEngine:
 
     @classmethod
     def open_checkpoint(cls, path: str) -> MemoryEngine:
-        """The engine a `checkpoint` wrote."""
+        """Load an engine from a directory that `checkpoint` wrote."""
         with open(os.path.join(path, _IMAGE_NAME), "rb") as file:
             pairs = msgspec.msgpack.decode(file.read(), type=list[tuple[bytes, bytes]])
         return cls.from_image(pairs)
@@ -128,7 +128,7 @@ class MemoryEngine:
 
 
 class _Scan:
-    """An iterator over a span that survives writes by copying what is left of it just before the first one."""
+    """An iterator over a span. Just before the engine's next write, it copies its remaining pairs."""
 
     __slots__ = ("__weakref__", "_items", "_keys", "_map")
 

@@ -5,15 +5,17 @@ before it when it is empty or begins with 00 (rows never do), so that most value
 
 Invariants
 1. `get(key, ts)` and `scan(…, ts)` see, of each key, the newest version with timestamp <= ts, and no tombstone.
-2. `max_version_ts` of a page is the highest timestamp of the versions it decided on, tombstones and rows that the
+2. `max_version_ts` of a page is the highest timestamp of the versions that it selected, tombstones and rows that the
    predicate refused included (rule T5: a commit goes above every version its transaction saw).
 3. GC removes only versions that no read at or above the threshold can see, and a tombstone only together with every
    version below it.
 
 Keys with many versions cost a seek, not a walk: after `WALK_MAX` versions of one key a new iterator is created. Calls
-do not await, so the view is one view on one thread; a reader in a worker uses timestamps at which nothing is written.
+do not await, so a call on the event loop sees a consistent state; a reader in a worker uses timestamps at which
+nothing is written.
 
-What it does not do: conflicts, locks, intents (prepared writes are the lock table's records); timestamps are given.
+This module does not handle conflicts, locks or intents (prepared writes are in the lock table). Callers choose the
+timestamps.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from txndb.limits import SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX
 from txndb.storage.engine import PUT, Engine, Op, Reader, WriteBatch
 
 WALK_MAX: Final = 8
-"""Versions of one key that are walked over before the iterator seeks (a seek costs about as much as ten steps)."""
+"""The number of a key's versions to step over before the iterator seeks (a seek costs about as much as ten steps)."""
 SCAN_EXAMINED_MAX: Final = 65_536
 """The most pairs that one page examines, so that a selective predicate does not block the event loop."""
 LOOK_EVERY: Final = 16
@@ -43,7 +45,7 @@ TOMBSTONE: Final = b""
 _ESCAPE: Final = b"\x00"
 _LATEST: Final = b"\x00" * 8
 _AFTER_VERSIONS: Final = b"\x02"
-"""In place of the key terminator's last byte (01): above all versions of the key, below every other later key."""
+"""Replaces the last byte (01) of a key's terminator, to sort after all its versions and before the next key."""
 
 PAGE_ROWS_MAX: Final = 256
 """The most pairs that `page` examines, which takes a fraction of a millisecond."""
@@ -51,8 +53,10 @@ PAGE_ROWS_MAX: Final = 256
 Predicate = Callable[[bytes, bytes], bool]
 
 Take = Callable[[bytes, DecodedColumns], int]
-"""Consumes the values of visible rows in key order, joined into one array (`txndb.encoding.rows.join_rows`), with
-what was decoded of them before. Returns an upper bound on the size of the result so far."""
+"""A function that consumes the values of visible rows in key order, joined into one array
+(`txndb.encoding.rows.join_rows`), along with that page's cache of decoded columns. It returns an upper bound on the
+size of the result so far.
+"""
 
 
 class ScanReducer(msgspec.Struct, frozen=True):
@@ -74,7 +78,7 @@ class ScanPage(msgspec.Struct, gc=False):
 
 
 class GcPage(msgspec.Struct, gc=False):
-    """What one call of `gc` put into its batch, and where the next one goes on (None: the span is done)."""
+    """The result of one `gc` call: the number of versions removed, and the key to resume at (None when done)."""
 
     removed: int
     resume_key: bytes | None
@@ -84,7 +88,7 @@ class GcPage(msgspec.Struct, gc=False):
 
 
 def encode_value(value: bytes) -> bytes:
-    """A value as stored, never equal to `TOMBSTONE`."""
+    """Encode a value for storage, escaping it so that it never equals `TOMBSTONE`."""
     if value and value[0]:
         return value
     return _ESCAPE + value
@@ -133,7 +137,9 @@ def cursor(engine: Engine, end: bytes) -> Reader:
 
 
 def get(reader: Reader, key: bytes, ts: int = TIMESTAMP_MAX) -> tuple[bytes | None, int]:
-    """(value, version timestamp) of the newest version at or below `ts`; (None, ts of the tombstone) or (None, 0)."""
+    """Return (value, timestamp) of the newest version at or below `ts`. The value is None for a tombstone, and the
+    result is (None, 0) if there is no version.
+    """
     raw = DATA + key.replace(b"\x00", b"\x00\xff") + b"\x00\x01"
     start = raw + (TIMESTAMP_MAX - ts).to_bytes(8, "big")
     for engine_key, stored in reader.iterate(start, raw[:-1] + _AFTER_VERSIONS):
@@ -186,16 +192,19 @@ def scan(
     examined_max: int = SCAN_EXAMINED_MAX,
     is_over: Callable[[], bool] = lambda: False,
 ) -> ScanPage:
-    """A page of the rows visible at `ts` with start <= key < end, in key order or descending with `reverse`. It ends
-    after `limit` rows, at `bytes_max` of keys and values (at least one row is returned), after `examined_max` pairs, or
-    when `is_over` says so, which is asked after every few pairs.
-    `predicate(key, value)` refuses rows; they count as examined only."""
+    """Return a page of the rows visible at `ts` with start <= key < end, in key order or descending with `reverse`.
+    It ends after `limit` rows, at `bytes_max` of keys and values (at least one row is returned), after `examined_max`
+    pairs, or when `is_over` says so, which is asked after every few pairs. `predicate(key, value)` filters the rows;
+    rejected ones count as examined only.
+    """
     scan_page = _scan_reverse if reverse else _scan_forward
     return scan_page(reader, start, end, ts, predicate, (limit, bytes_max, examined_max, is_over))
 
 
 class JoinedPage(msgspec.Struct, gc=False):
-    """The values of the rows visible in a span up to `end`, joined, and the newest version decided on."""
+    """A page of visible rows up to the key `end`, joined into one array. `newest` is the highest timestamp among the
+    visible versions, including tombstones.
+    """
 
     rows: bytes
     end: bytes
@@ -369,7 +378,7 @@ def _scan_reverse(
 
 
 def _newest_at(reader: Reader, raw: bytes, stamp: bytes) -> tuple[bytes | None, bytes]:
-    """(inverted timestamp, stored value) of the newest version not newer than `stamp`."""
+    """Return (inverted timestamp, stored value) of the newest version not newer than `stamp`."""
     for engine_key, stored in reader.iterate(raw + stamp, raw[:-1] + _AFTER_VERSIONS):
         return engine_key[-8:], stored
     return None, TOMBSTONE
@@ -409,9 +418,11 @@ def gc(
     rows_max: int,
     examined_max: int = SCAN_EXAMINED_MAX,
 ) -> GcPage:
-    """Put into `batch` the deletion of versions in [start, end) that no read at or above `threshold_ts` sees, at most
-    about `rows_max` of them, having looked at about `examined_max`; apply the batch before the next call. A pure
-    function of the span's data and the arguments, so every replica that runs it at one log index removes the same."""
+    """Add deletions to `batch` for the versions in [start, end) that no read at or above `threshold_ts` can see.
+
+    One call removes about `rows_max` versions and examines about `examined_max` at most. Apply the batch before the
+    next call. The result is deterministic, so all replicas remove the same versions at the same log index.
+    """
     if rows_max < 2:
         raise ValueError("rows_max must be at least 2")
     low, high = data_span(start, end)
@@ -419,7 +430,7 @@ def gc(
     removed = examined = walked = stepped = 0
     decided = b""
     tombstone = (
-        b""  # the engine key of the decided key's tombstone while everything below it is being removed
+        b""  # the engine key of the current key's tombstone, while its older versions are being removed
     )
     skipped_to = b""
     iterator = reader.iterate(low, high)
@@ -462,5 +473,5 @@ def gc(
 def user_key(raw: bytes) -> bytes:
     """Return the user key of an engine key whose timestamp was removed."""
     if len(raw) < 3 or raw[-2:] != b"\x00\x01":
-        raise CorruptionError(f"an engine key without a terminator: {raw.hex()}")
+        raise CorruptionError(f"engine key {raw.hex()} has no terminator")
     return raw[1:-2].replace(b"\x00\xff", b"\x00")

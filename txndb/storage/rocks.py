@@ -54,7 +54,7 @@ FLUSH_BYTES: Final = 16 * 1024 * 1024
 WRITE_BUFFER_BYTES: Final = 4 * FLUSH_BYTES
 FORCED_FLUSH_BYTES: Final = 5 * FLUSH_BYTES // 2
 OP_OVERHEAD_BYTES: Final = 48
-"""What a memtable entry takes beside key and value (skip list node, sequence number), roughly."""
+"""The approximate overhead of a memtable entry (skip list node and sequence number)."""
 APPROXIMATE_PAIRS_MAX: Final = 10_000
 LOG_TOTAL_BYTES_MAX: Final = 1 << 40
 """This is out of reach on purpose, because RocksDB would switch memtables itself above this total log size."""
@@ -63,12 +63,14 @@ BACKLOG_MAX: Final = {
     "rocksdb.num-files-at-level0": 24,
     "rocksdb.estimate-pending-compaction-bytes": 64 << 30,
 }
-"""The engine is behind with this much unfinished background work. RocksDB's own defaults are much the same."""
+"""The amounts of pending background work at which `is_behind` becomes true. They are close to RocksDB's defaults."""
 LEVEL0_FILES: Final = 4
 LEVEL0_FILES_IN_BULK: Final = 16
-"""Level 0 is compacted at this many files. Each compaction rewrites all of the next level, so a bulk load has fewer."""
+"""The number of level 0 files that triggers a compaction. It is higher in a bulk load, because each compaction
+rewrites all of the next level.
+"""
 BULK_S: Final = 4.0
-"""Memtables that fill this quickly are taken for a bulk load."""
+"""A memtable that fills within this many seconds indicates a bulk load."""
 STEPS_BEFORE_SEEK: Final = 6
 _END: Final = itemgetter(1)
 _OUT_OF_REACH: Final = 1 << 20
@@ -211,8 +213,9 @@ class RocksEngine:
         self._synced_writes = max(self._synced_writes, writes)
 
     def flush_memtables(self) -> None:
-        """Switch the memtable; RocksDB writes it out in the background. Holds writes off for the (small) rest of the
-        sync, so the caller calls `sync()` just before."""
+        """Switch the memtable; RocksDB writes it out in the background. Writes are blocked during a final sync, so
+        call `sync()` just before to keep that short.
+        """
         with self._lock:
             self._switch_memtable()
 
@@ -237,8 +240,10 @@ class RocksEngine:
                 self._db.set_options({"level0_file_num_compaction_trigger": str(files)})
 
     def is_behind(self) -> bool:
-        """Only a new memtable adds to the backlog, so RocksDB is not asked again once it has worked all of it off. The
-        compaction that a bulk load has put off starts here."""
+        """Return whether RocksDB's backlog is too large, and start any compaction that a bulk load has postponed.
+
+        Only a new memtable adds to the backlog, so once it is cleared RocksDB is not polled until the next one.
+        """
         if self._monotonic_s() >= self._bulk_until_s:
             self._compact_at(LEVEL0_FILES)
         if not self._may_be_behind or self._closed:
@@ -252,7 +257,7 @@ class RocksEngine:
         return self._unflushed_bytes >= FLUSH_BYTES
 
     def checkpoint(self, path: str) -> None:
-        """RocksDB switches the memtable to make a checkpoint, so writes are held off from its sync to its end."""
+        """Write a checkpoint to `path`. Writes are blocked meanwhile, because RocksDB switches the memtable for it."""
         with self._lock:
             self.sync()
             try:
@@ -262,8 +267,11 @@ class RocksEngine:
             self._unflushed_bytes = 0
 
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
-        """Exact for a small span. For others the binding has no GetApproximateSizes: each table file counts by the
-        share of its key interval inside the span (keys read as fractions), the memtable by the same total share."""
+        """Return a span's size, which is exact for a small span.
+
+        Larger spans are estimated, because the binding has no GetApproximateSizes. Each table file counts by the
+        share of its key interval inside the span (keys read as fractions), the memtable by the same total share.
+        """
         total = 0
         for count, (key, value) in enumerate(self.iterate(start, end)):
             if count >= APPROXIMATE_PAIRS_MAX:
@@ -286,7 +294,7 @@ class RocksEngine:
         return int(inside + share * self._unflushed_bytes)
 
     def close(self) -> None:
-        """Sync what can be synced and release the directory's lock."""
+        """Sync the engine unless it has failed, and release the directory's lock."""
         self._closed = True
         if not self._failed:
             self.sync()
@@ -302,7 +310,8 @@ class RocksEngine:
 
 class _Cursor:
     """A `Reader` that reuses one iterator, because making one costs more than a seek. A seek in turn costs as much as
-    eight steps, so it steps to the next start for as long as that has lain close by."""
+    eight steps, so it steps to the next start instead of seeking while recent starts have been close together.
+    """
 
     def __init__(self, engine: RocksEngine, at: RdictIter, options: ReadOptions) -> None:
         self.get = engine.get
@@ -344,7 +353,9 @@ class _Cursor:
 
 
 def _overlap_share(first: bytes, last: bytes, start: bytes, end: bytes) -> float:
-    """Which share of [first, last] lies in [start, end), the keys read as numbers after their common prefix."""
+    """Return the fraction of [first, last] that is in [start, end), treating keys as numbers after their common
+    prefix.
+    """
     skip = 0
     while skip < len(first) and skip < len(last) and first[skip] == last[skip]:
         skip += 1
@@ -382,7 +393,7 @@ def _words(error: Exception) -> str:
 
 
 def _unreadable(path: str, error: Exception) -> TxndbError:
-    """The error for what RocksDB could not read."""
+    """Convert a RocksDB read error to a `CorruptionError` or `StoreError`."""
     text = _words(error)
     if text.startswith("Corruption"):
         return CorruptionError(

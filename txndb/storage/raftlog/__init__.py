@@ -1,4 +1,6 @@
-"""The Raft log files of a store (rules P1-P7): `RaftLog`, a `ReplicaLog` per range, `reconcile` with the engine."""
+"""A store's Raft log files. `RaftLog` manages them, `ReplicaLog` is one range's log, and `reconcile` repairs
+differences from the engine after a crash.
+"""
 
 from txndb.storage.raftlog.log import Options, PendingFlush, RaftLog
 from txndb.storage.raftlog.reconcile import (

@@ -1,4 +1,4 @@
-"""The bytes of the Raft log files (format version 1): segment header, flush header, records; pure functions.
+"""The encoding of the Raft log files (format version 1): segment header, flush header, records; pure functions.
 
 A segment `%016x.log` is a 64-byte header and flushes; a flush is a 64-byte header and a body of records and is the
 atomic unit. All integers are big-endian.
@@ -87,7 +87,7 @@ class FlushHeader(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def end(self) -> int:
-        """Where the next flush begins."""
+        """The offset at which the next flush begins."""
         return self.offset + FLUSH_HEADER_BYTES + self.body_bytes
 
 
@@ -118,7 +118,7 @@ def pack_segment_header(
 
 
 def unpack_segment_header(data: bytes) -> SegmentHeader | None:
-    """The header at the start of `data`, None when it is torn or not one."""
+    """Decode the segment header at the start of `data`. Return None if it is torn or invalid."""
     if len(data) < SEGMENT_HEADER_BYTES:
         return None
     (crc,) = _CRC.unpack_from(data, SEGMENT_HEADER_BYTES - 4)
@@ -144,7 +144,7 @@ def pack_flush(
     number: int,
     previous_crc: int,
 ) -> tuple[bytes, int]:
-    """(header, body CRC); the body CRC is the chain's next value."""
+    """Return a flush's encoded header and its body CRC, which seeds the next flush's CRC."""
     head = _FLUSH.pack(
         magic, at.segment, at.offset, len(body), count, attested.segment, attested.offset, floor, number
     )
@@ -178,7 +178,7 @@ def unpack_flush_header(data: bytes, offset: int) -> FlushHeader | None:
 
 
 def body_matches(header: FlushHeader, head: bytes, body: bytes) -> bool:
-    """Whether `body` is what was written under `header`, whose bytes `head` begins with."""
+    """Return whether `body` has the length and CRC in `header`. `head` starts with the encoded header."""
     return (
         len(body) == header.body_bytes
         and crc32(body, crc32(head[: _FLUSH.size], header.previous_crc)) == header.body_crc
@@ -186,7 +186,7 @@ def body_matches(header: FlushHeader, head: bytes, body: bytes) -> bool:
 
 
 def read_flush(data: bytes, at: Position, magic: bytes, chain: int) -> FlushHeader | None:
-    """The whole, valid flush that continues `chain` at `at.offset` of a segment's bytes, None when there is none."""
+    """Return the header of the flush at `at.offset` if it is intact and continues the CRC `chain`, else None."""
     header = unpack_flush_header(data, at.offset)
     if header is None or header.magic != magic or header.segment != at.segment or header.offset != at.offset:
         return None
@@ -199,10 +199,11 @@ def read_flush(data: bytes, at: Position, magic: bytes, chain: int) -> FlushHead
 
 
 def find_headers(data: bytes, segment: int, magic: bytes | None, start: int) -> Iterator[FlushHeader]:
-    """Every self-consistent flush header at or after `start`, whatever lies between them. Without a `magic` (the
-    segment header is lost) headers of any magic count: at worst a sound store is reported as corrupt, never the
-    reverse."""
-    needle = struct.pack(">II", segment, 0)  # the segment and the high half of the own offset
+    """Yield every self-consistent flush header at or after `start`, whatever lies between them. Without a `magic`
+    (the segment header is lost) headers of any magic count: at worst a sound store is reported as corrupt, never the
+    reverse.
+    """
+    needle = struct.pack(">II", segment, 0)  # the header's segment number and the high half of its offset
     at = data.find(needle, start + FLUSH_MAGIC_BYTES)
     while at >= 0:
         header = unpack_flush_header(data, at - FLUSH_MAGIC_BYTES)
@@ -212,7 +213,7 @@ def find_headers(data: bytes, segment: int, magic: bytes | None, start: int) -> 
 
 
 def records(body: bytes, count: int) -> Iterator[tuple[int, int, int, int, int, int, int]]:
-    """(position, payload length, type, range, replica, index, term) of each record of a verified body."""
+    """Yield (position, payload length, type, range, replica, index, term) of each record of a verified body."""
     position = 0
     size = len(body)
     for _ in range(count):

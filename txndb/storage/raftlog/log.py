@@ -1,7 +1,7 @@
 """The Raft log of a store: append-only segment files shared by all ranges of a node, with group commit.
 
-Replicas queue records (`ReplicaLog`); a flush writes everything queued with one write and one fdatasync. The rules are
-P1, P2 and P6 to P8 of the storage chapter; `format` has the bytes, `recovery` the opening.
+Replicas queue records (`ReplicaLog`); a flush writes everything queued with one write and one fdatasync. The storage
+chapter states the rules cited here. `format` defines the file format, and `recovery` opens a log.
 
     loop thread   log.begin_flush() ─► pending           … queues go on filling …        log.end_flush(pending)
     worker                              pending.run(): write, fdatasync, sync the directory, unlink
@@ -14,7 +14,7 @@ Invariants
    durable flush, and a later durable flush carried the raised floor (P2).
 4. After a failed write or sync nothing more is written: the process must end, the restart rewrites the tail (P1).
 
-What it does not do: decide when to flush, attest or truncate; start threads. Driven by the node's store.
+This module starts no threads. The node's store decides when to flush, attest and truncate.
 """
 
 from __future__ import annotations
@@ -58,13 +58,17 @@ RESERVE_NAME: Final = "reserve"
 FLOOR_CHECK_FLUSHES: Final = 64
 """After truncations, the floor is checked again at most once in this many flushes."""
 DROP_FLUSHES_MAX: Final = 3
-"""One flush finishes an earlier drop, the next rewrites state records, and the last raises the floor (P2)."""
+"""The most flushes needed to drop segments. One finishes an earlier drop, the next rewrites state records, and the
+last raises the floor (P2).
+"""
 FILLS_PER_SEGMENT: Final = 64
-"""A segment grows in this many steps, by zeros that small flushes overwrite. Their syncs then write no metadata."""
+"""A segment is preallocated with zeros in this many steps. Small flushes overwrite the zeros, so their syncs need not
+write file metadata.
+"""
 
 
 class Options:
-    """Sizes, replaced by tests and the simulator."""
+    """The log's size limits. Tests and the simulator override them."""
 
     def __init__(
         self,
@@ -85,7 +89,7 @@ class Options:
 
 
 class Segment:
-    """An open or openable segment file."""
+    """A segment file, which is opened on demand."""
 
     __slots__ = ("chain", "end", "file", "filled", "magic", "moved_bytes", "number")
 
@@ -93,7 +97,7 @@ class Segment:
         self.number = number
         self.magic = magic
         self.chain = chain
-        """The body CRC of the last flush, or the header's CRC: the seed of the next."""
+        """The seed for the next flush's CRC: the last flush's body CRC, or at first the segment header's CRC."""
         self.end = SEGMENT_HEADER_BYTES
         self.filled = 0
         """The length of the file. Beyond `end`, a segment that this process has written holds zeros."""
@@ -162,9 +166,11 @@ class RaftLog:
         self.durable = 0
         """The number of the last durable flush."""
         self.floor = 1
-        """Segments below it may be missing."""
+        """The oldest segment that is still needed. Older segments may have been deleted."""
         self.on_read_failure: Callable[[Exception], None] | None = None
-        """A callback that ends the process, because entries are read in the middle of steps that cannot be undone."""
+        """A callback for a failed read. It must end the process, because entries are read in the middle of steps that
+        cannot be undone.
+        """
         self._rand_bytes = rand_bytes
         self._options = options
         self._failure = ""
@@ -172,10 +178,10 @@ class RaftLog:
         self._replicas: dict[int, ReplicaLog] = {}
         self._tombstones: dict[int, int] = {}
         self._tombstone_segments: dict[int, int] = {}
-        """Range -> the segment of its tombstone's latest record."""
+        """For each range, the segment that holds its latest tombstone record."""
         self._tombstones_queued: list[int] = []
         self._segments: dict[int, Segment] = {}
-        """By number, ascending; the last one is written to."""
+        """The segments by number, in ascending order. Writes go to the last one."""
         self._attested = Position(0, 0)
         """The position before which everything is known to be synced."""
         self._in_flight: PendingFlush | None = None
@@ -191,7 +197,7 @@ class RaftLog:
         self._cached: deque[tuple[ReplicaLog, int, int]] = deque()
         self._cached_bytes = 0
         self._verified: tuple[int, bytes] = (0, b"")
-        """The place and body of the flush that was read last: old entries are read in runs."""
+        """The position and body of the last flush read. It is cached because old entries are read sequentially."""
         self._has_reserve = False
 
     @classmethod
@@ -208,7 +214,7 @@ class RaftLog:
         return. Raises `StoreError` if the log is missing, foreign, of another version or already there, and
         `CorruptionError` if it is corrupt."""
         if len(store_id) != STORE_ID_BYTES:
-            raise ValueError(f"a store id has {STORE_ID_BYTES} bytes")
+            raise ValueError(f"a store id must be {STORE_ID_BYTES} bytes long")
         log = cls(disk, store_id, rand_bytes, options or Options())
         replay = recovery.Replay(log._make_replica)
         try:
@@ -260,23 +266,27 @@ class RaftLog:
     # ---- replicas
 
     def replica(self, range_id: int, replica_id: int) -> ReplicaLog:
-        """The log of a replica of this store; a new one becomes known with its first record."""
+        """Return a replica's log, creating it if needed. A new log is not persisted until its first record."""
         replica = self._replicas.get(range_id)
         if replica is not None and replica.replica_id == replica_id:
             return replica
         if replica_id <= self._tombstones.get(range_id, 0):
-            raise InternalError(f"range {range_id}: replica {replica_id} has a tombstone")
+            raise InternalError(
+                f"range {range_id}: cannot open the log of replica {replica_id}, which was removed (it has a "
+                "tombstone)"
+            )
         if replica is not None and replica.exists:
             raise InternalError(
-                f"range {range_id}: replica {replica.replica_id} must be buried before {replica_id}"
+                f"range {range_id}: replica {replica.replica_id} needs a tombstone before replica {replica_id} can be "
+                "created"
             )
         if replica is not None:
-            replica.dead = True  # it never recorded anything, and a stale handle must not start to
+            replica.dead = True  # it has no records; stop stale handles from adding any
         replica = self._replicas[range_id] = self._make_replica(range_id, replica_id)
         return replica
 
     def replicas(self) -> list[tuple[int, int]]:
-        """(range id, replica id) of every replica with a record, by range id."""
+        """Return the sorted (range id, replica id) of all replicas that have a record."""
         return sorted((r.range_id, r.replica_id) for r in self._replicas.values() if r.exists)
 
     def tombstones(self) -> dict[int, int]:
@@ -284,7 +294,7 @@ class RaftLog:
         return dict(sorted(self._tombstones.items()))
 
     def tombstone_of(self, range_id: int) -> int:
-        """The range's highest dead replica id, 0 = none."""
+        """Return the highest removed replica id of a range, or 0 if there is none."""
         return self._tombstones.get(range_id, 0)
 
     def add_tombstone(self, range_id: int, replica_id: int) -> None:
@@ -311,16 +321,19 @@ class RaftLog:
         return bool(self._queue.count or self._queue.dirty or self._is_drop_requested)
 
     def barrier(self) -> int:
-        """The flush after whose completion everything queued so far is durable (compare with `durable`)."""
+        """Return the number of the flush that makes all records queued so far durable. Compare it with `durable`."""
         return self.durable + (self._in_flight is not None) + self.has_queued()
 
     def needs_attest(self) -> bool:
-        """Whether the log is idle and its last records are not attested: begin an attesting flush soon (P6)."""
+        """Return whether the log is idle and no later flush attests that its last records were synced. The caller
+        should then begin an attesting flush soon (P6).
+        """
         return self._unattested_records and self._in_flight is None and not self.has_queued()
 
     def begin_flush(self, *, attest: bool = False) -> PendingFlush | None:
-        """Take all that is queued. None while a flush is in flight, or when nothing is queued; with `attest` an empty
-        flush then attests the last one, if that is needed."""
+        """Start a flush of all queued records. Return None if a flush is in flight or nothing is queued. With
+        `attest`, an empty flush is started if one is needed to attest that the previous flush was synced.
+        """
         if self._failure:
             raise StoreError(self._failure)
         if self._in_flight is not None or not (self.has_queued() or (attest and self._unattested_records)):
@@ -349,7 +362,9 @@ class RaftLog:
         return pending
 
     def _writable_segment(self) -> tuple[Segment, bytes]:
-        """(segment, bytes to write before the flush): the last one, or a new one when it is full."""
+        """Return the segment to write to, and the bytes to write before the flush. A full segment is followed by a
+        new one.
+        """
         segment = self._segments[next(reversed(self._segments))]
         if segment.end + self._queue.bytes <= self._options.segment_bytes:
             return segment, b""
@@ -385,7 +400,7 @@ class RaftLog:
     def end_flush(self, pending: PendingFlush) -> None:
         """Record that a flush has succeeded and is durable."""
         if pending is not self._in_flight or not pending.done:
-            raise InternalError("end_flush of a flush that is not in flight or not done")
+            raise InternalError("end_flush was called for a flush that is not in flight or has not finished")
         segment = pending.segment
         segment.chain = pending.chain
         segment.end = pending.end
@@ -419,8 +434,10 @@ class RaftLog:
     # ---- dropping segments (P2, P8)
 
     def oldest_segment_within(self, size: int) -> int:
-        """Return where the newest segments that fit into `size` bytes begin. The last segment is always among them.
-        Moved entries do not count, or else moving them would be a reason to move them again."""
+        """Take the newest segments that together fit into `size` bytes, and return the number of the oldest. The last
+        segment is always among them. Moved entries do not count, or else moving them would be a reason to move them
+        again.
+        """
         oldest = next(reversed(self._segments))
         for segment in reversed(self._segments.values()):
             size -= segment.filled - segment.moved_bytes
@@ -430,7 +447,7 @@ class RaftLog:
         return oldest
 
     def logs_with_entries_before(self, segment: int) -> list[ReplicaLog]:
-        """Return the logs that pin an older segment."""
+        """Return the logs that have entries in segments older than `segment`."""
         return [replica for replica in self._replicas.values() if replica.has_entries_before(segment)]
 
     def move_entries(self, replica: ReplicaLog) -> None:
@@ -534,7 +551,7 @@ class RaftLog:
     # ---- space (P1)
 
     def has_room(self) -> bool:
-        """Whether proposals may be taken: the reserve is whole and enough is free."""
+        """Return whether there is space for proposals: the reserve file exists, and enough of the disk is free."""
         return self._has_reserve and self.disk.free_bytes() >= self._options.room_bytes_min
 
     def can_grow(self) -> bool:
@@ -542,8 +559,9 @@ class RaftLog:
         return self.disk.free_bytes() >= self._options.room_bytes_min // 2
 
     def make_room(self, size: int) -> int:
-        """Give up the reserve when `size` more bytes would not fit, and return how many zeros to write after them (in a
-        worker)."""
+        """Delete the reserve file if `size` more bytes might not fit, and return how many zeros to preallocate after
+        them. This runs in a worker.
+        """
         if not self._has_reserve:
             return 0
         free = self.disk.free_bytes()
@@ -556,7 +574,7 @@ class RaftLog:
         return fill if 8 * size < fill < free - options.room_bytes_min else 0
 
     def refill_reserve(self) -> None:
-        """Set the reserve aside again when there is room (in a worker)."""
+        """Recreate the reserve file if there is enough free space. This runs in a worker."""
         options = self._options
         if self._has_reserve or self.disk.free_bytes() < options.room_bytes_min + options.reserve_bytes:
             return
@@ -585,7 +603,9 @@ class RaftLog:
         return StoreError(self._failure)
 
     def close(self) -> None:
-        """Flush and attest what is left (blocks) unless the log failed or a flush is in flight; release the files."""
+        """Flush and attest the remaining records, and close the files. This blocks. Nothing is flushed if the log has
+        failed or a flush is in flight.
+        """
         if not self._failure and self._in_flight is None:
             for _ in range(2):
                 pending = self.begin_flush(attest=True)
@@ -599,10 +619,10 @@ class RaftLog:
         self._failure = self._failure or "the raft log is closed"
 
     def validate(self) -> None:
-        """Check the invariants of the log and every replica's."""
+        """Check the invariants of this log and of each replica's log."""
         numbers = list(self._segments)
         if numbers != sorted(numbers):
-            raise CorruptionError("segments are out of order")
+            raise CorruptionError("raft log segments are out of order")
         for replica in self._replicas.values():
             replica.validate()
             pinned = replica.pinned_segment()

@@ -7,7 +7,7 @@ part.
     engine replica <= tombstone, or below the log's replica    its data is a leftover: DeleteData           (P5)
     truncation <= applied <= last index, same term             sound; commit = max(commit, applied)       (P3, P1)
     applied equals the snapshot intent                         the reset was interrupted: CompleteReset     (P4)
-    the log has no truncation point and no entry               a split or creation was: SetTruncation       (P5)
+    the log has no truncation point and no entry               interrupted split or creation: SetTruncation       (P5)
     anything else                                              CorruptionError: the node stops            (P3, P4)
 
 Driven by the node's store: engine.sync(), reconcile, apply_actions, a flush, then serve.
@@ -33,7 +33,9 @@ class AppliedState(msgspec.Struct, frozen=True):
 
 
 class CompleteReset(msgspec.Struct, frozen=True, tag=True):
-    """A received snapshot is in the engine, the log was not reset yet; `keep_suffix`: the log holds (index, term)."""
+    """Finish resetting the log for a snapshot that is already in the engine. `keep_suffix` is set if the log has the
+    entry (index, term), so that later entries are kept.
+    """
 
     range_id: int
     replica_id: int
@@ -43,8 +45,9 @@ class CompleteReset(msgspec.Struct, frozen=True, tag=True):
 
 
 class SetTruncation(msgspec.Struct, frozen=True, tag=True):
-    """The engine created the replica, the log does not know where its log begins. `tombstone_id` is a lower replica id
-    of the range that the log still knows, 0 = none."""
+    """Record the start of the log for a replica that so far exists only in the engine. `tombstone_id` is an older
+    replica of the range that the log still has, or 0.
+    """
 
     range_id: int
     replica_id: int
@@ -62,7 +65,7 @@ class RaiseCommit(msgspec.Struct, frozen=True, tag=True):
 
 
 class DeleteData(msgspec.Struct, frozen=True, tag=True):
-    """The engine's data of this range belongs to a dead replica: the owner deletes and syncs it before it serves."""
+    """Delete a removed replica's data from the engine. The store must do so, and sync, before it serves requests."""
 
     range_id: int
     replica_id: int
@@ -93,7 +96,8 @@ def reconcile(
         replica = log.replica(range_id, replica_id)
         if replica.truncation[0] > 0 and range_id not in uninitialized:
             raise CorruptionError(
-                f"range {range_id}: the raft log begins after {replica.truncation[0]}, but the store has no data of it"
+                f"range {range_id}: the raft log begins after {replica.truncation[0]}, but the store has no data for "
+                "the range"
             )
     return actions
 
@@ -115,14 +119,14 @@ def _reconcile_replica(replica: ReplicaLog, state: AppliedState) -> list[Action]
     if not replica.truncation_known and replica.last_index() == 0:
         return [SetTruncation(range_id, replica_id, state.index, state.term, 0)]
     raise CorruptionError(
-        f"range {range_id}: the store applied entry {state.index} of term {state.term}, the raft log holds "
-        f"{replica.first_index()} to {replica.last_index()} after {replica.truncation}",
+        f"range {range_id}: the store applied entry {state.index} of term {state.term}, but the raft log holds "
+        f"entries {replica.first_index()} to {replica.last_index()} after the truncation point {replica.truncation}",
         hint="Replace this node by a new one; its ranges have other replicas.",
     )
 
 
 def apply_actions(log: RaftLog, actions: list[Action]) -> None:
-    """Queue what the log has to record; the caller flushes, and does `DeleteData` itself."""
+    """Queue the log records for `actions`. The caller must flush them, and must carry out `DeleteData` itself."""
     for action in actions:
         if isinstance(action, CompleteReset):
             replica = log.replica(action.range_id, action.replica_id)

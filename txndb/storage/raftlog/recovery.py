@@ -10,7 +10,7 @@ Invariants
 1. Everything up to the attested position was known synced when a later header was written: it must be intact.
 2. The first bad flush of the head ends the log – unless any header beyond it, in the head or in an ignored segment,
    attests past it: then synced bytes are corrupt, and `CorruptionError` stops the node with nothing touched.
-3. What follows the attested position was perhaps only in the page cache. It is returned as the tail, to be written
+3. Data after the attested position was perhaps only in the page cache. It is returned as the tail, to be written
    again into a new segment and synced before it is acted on.
 
 Recovery cannot detect corruption in the one unattested flush at the end, which looks like a torn write.
@@ -127,7 +127,7 @@ class _Loaded:
         self.chain = header.crc
 
     def parse(self, end_max: int) -> None:
-        """Take valid flushes up to `end_max` or the first bad one."""
+        """Parse flushes up to the offset `end_max`, stopping at the first invalid one."""
         while self.end < end_max:
             flush = read_flush(
                 self.data,
@@ -146,7 +146,7 @@ class _Loaded:
 
 
 def segment_numbers(disk: Disk) -> list[int]:
-    """The numbers of the segment files there are, ascending."""
+    """Return the numbers of the existing segment files, in ascending order."""
     return sorted(number for name in disk.list() if (number := segment_number(name)) is not None)
 
 
@@ -162,7 +162,7 @@ def read(disk: Disk, store_id: bytes | None, replay: Replay) -> Recovered | None
     attested = max(flush.attested for flush in head.flushes)
     if attested.segment != head.number and attested != head.header.previous:
         raise CorruptionError(
-            f"the raft log's file {segment_name(head.number)} does not attest what it follows"
+            f"the raft log's file {segment_name(head.number)} does not attest that the preceding segment was synced"
         )
     result = Recovered({}, attested, head.header.previous_chain, b"", 0, floor, head.flushes[-1].number, 0)
     tail: list[bytes] = []
@@ -199,13 +199,15 @@ def _check_header(header: SegmentHeader, store_id: bytes | None, number: int) ->
             f"the raft log has format version {header.version}, this program reads version {VERSION}"
         )
     if store_id is not None and header.store_id != store_id:
-        raise StoreError("the raft log belongs to another store than the data beside it")
+        raise StoreError("the raft log belongs to another store than the rest of the data directory")
     if header.segment != number:
         raise CorruptionError(f"the raft log's file {segment_name(number)} holds segment {header.segment}")
 
 
 def _find_head(disk: Disk, store_id: bytes | None, numbers: list[int]) -> _Loaded | None:
-    """The newest segment that was begun, verified against everything that lies beyond its end."""
+    """Return the newest segment with a valid first flush, after checking that no later header attests data beyond its
+    end.
+    """
     ignored: list[tuple[int, bytes, SegmentHeader | None]] = []
     for number in reversed(numbers):
         data = _load(disk, number)
@@ -248,7 +250,7 @@ def _check_ignored(number: int, data: bytes, header: SegmentHeader | None, end: 
 
 
 def _walk_back(disk: Disk, head: _Loaded, numbers: list[int], floor: int) -> list[tuple[int, int, int]]:
-    """(number, end, chain value there) of the segments from the floor to the head, oldest first."""
+    """Return (number, end offset, final CRC) for each segment from the floor to the head, oldest first."""
     chain = [(head.number, head.end, head.chain)]
     present = frozenset(numbers)
     previous = head.header.previous
@@ -273,7 +275,7 @@ def _walk_back(disk: Disk, head: _Loaded, numbers: list[int], floor: int) -> lis
 
 
 def _load_sealed(disk: Disk, store_id: bytes | None, number: int, end: int, last_crc: int) -> _Loaded:
-    """A segment before the head: valid flushes up to exactly `end`, where the chain is `last_crc`."""
+    """Load a sealed segment, and verify that its valid flushes end exactly at `end` with the CRC `last_crc`."""
     data = _load(disk, number)
     header = unpack_segment_header(data)
     if header is None:

@@ -1,8 +1,9 @@
-"""One replica's log: what its Raft core reads and queues; all I/O but verified reads of old entries happens in flushes.
+"""One replica's Raft log. Writes are queued for the next flush, so the only I/O here is reading old entries.
 
 The queue holds encoded records of all replicas in the order they were made; `RaftLog.begin_flush` takes it. Per entry
 three machine words are kept: its term, where its flush is (segment << 32 | offset), where it is in the flush's body
-(position << 32 | payload length). Recent entries are cached as objects; what is not yet durable always is.
+(position << 32 | payload length). Recent entries are cached as objects; entries that are not yet durable are always
+cached.
 
 Invariants
 1. The log holds the indexes (truncation index, last index], contiguous; `_terms` and `_spot` have one word for each,
@@ -39,10 +40,10 @@ QUEUED: Final = -1
 
 
 class Owner(Protocol):
-    """What a replica's log needs of the store's log."""
+    """The methods of `RaftLog` that a replica's log uses."""
 
     def read_entry(self, at: int, spot: int, index: int, term: int) -> Entry:
-        """The verified durable entry at a place; `CorruptionError` when the bytes are not what was written."""
+        """Read and verify the durable entry at a position. Raises `CorruptionError` if it is damaged."""
 
     def add_tombstone(self, range_id: int, replica_id: int) -> None:
         """Queue a tombstone."""
@@ -85,7 +86,9 @@ class ReplicaLog:
         self.dead = False
         self._queue = queue
         self._owner = owner
-        self._start = 1  # the index of the first word of the arrays; truncation index + 1 (but for recovery)
+        self._start = (
+            1  # the log index of the arrays' first element; truncation index + 1 except during recovery
+        )
         self._terms: array[int] = array("Q")
         self._at: array[int] = array("Q")
         self._spot: array[int] = array("Q")
@@ -125,7 +128,7 @@ class ReplicaLog:
         included; old ones are read and verified (`CorruptionError`)."""
         if low < self._start or high > self.last_index() + 1:
             raise InternalError(
-                f"range {self.range_id}: entries [{low}, {high}) of a log with "
+                f"range {self.range_id}: entries [{low}, {high}) were requested, but the log holds "
                 f"[{self.first_index()}, {self.last_index()}]"
             )
         result: list[Entry] = []
@@ -151,7 +154,7 @@ class ReplicaLog:
         return result
 
     def log_bytes(self) -> int:
-        """The bytes of all entries held."""
+        """Return the total size of the log's entries."""
         return sum(word & 0xFFFFFFFF for word in self._spot) + RECORD_BYTES * len(self._spot)
 
     def longest_tail(self, bytes_max: int) -> int:
@@ -166,11 +169,11 @@ class ReplicaLog:
         return index + 1
 
     def last_index_before(self, segment: int) -> int:
-        """Return the last index that is stored in an older segment, or the truncation index if there is none."""
+        """Return the last index that is stored before `segment`, or the truncation index if there is none."""
         return self._start + bisect_left(self._at, segment << 32) - 1
 
     def has_entries_before(self, segment: int) -> bool:
-        """Return whether the log pins an older segment."""
+        """Return whether the log has entries in a segment older than `segment`."""
         return self.last_index_before(segment) >= self._start
 
     # ---- queueing
@@ -185,7 +188,9 @@ class ReplicaLog:
         if first <= last:
             self._cut(first)
         elif first != last + 1:
-            raise InternalError(f"range {self.range_id}: entry {first} appended after {last}")
+            raise InternalError(
+                f"range {self.range_id}: cannot append entry {first} to a log that ends at {last}"
+            )
         self._add(entries)
         self._cache.extend(entries)
         if self.last_index() != entries[-1].index:
@@ -244,14 +249,15 @@ class ReplicaLog:
             return
         if self.term(index) != term or index > self.last_index():
             raise InternalError(
-                f"range {self.range_id}: truncation to {index} of term {term}, which is not in the log"
+                f"range {self.range_id}: cannot truncate to entry {index} of term {term}, which is not in the log"
             )
         self._drop_prefix(index)
         self._set_truncation(TRUNCATE, index, term)
 
     def reset(self, index: int, term: int) -> None:
-        """Queue the replacement of the whole log by the truncation point (index, term): a snapshot is in the engine,
-        durably (rule P4), or a replica begins there (rule P5). The hard state stays."""
+        """Queue a record that empties the log and restarts it after (index, term), keeping the hard state. This
+        follows a snapshot that is durable in the engine (rule P4), or the creation of a replica (rule P5).
+        """
         self._check_alive()
         del self._terms[:], self._spot[:], self._at[:]
         self._cache.clear()
@@ -259,7 +265,7 @@ class ReplicaLog:
         self._set_truncation(RESET, index, term)
 
     def snapshot_intent(self, index: int, term: int) -> None:
-        """Queue the note that a snapshot at (index, term) is about to replace data and log (rule P4)."""
+        """Queue a record saying that a snapshot at (index, term) is about to replace data and log (rule P4)."""
         self._check_alive()
         self.intent = (index, term)
         self._queue.add(RECORD.pack(0, INTENT, self.range_id, self.replica_id, index, term))
@@ -267,14 +273,17 @@ class ReplicaLog:
         self._touch()
 
     def tombstone(self, replica_id: int) -> None:
-        """Queue the end of all replicas of the range with this id or a lower one."""
+        """Queue a tombstone for all replicas of the range with this id or a lower one."""
         self._owner.add_tombstone(self.range_id, replica_id)
 
     # ---- for RaftLog
 
     def _check_alive(self) -> None:
         if self.dead:
-            raise InternalError(f"range {self.range_id}: replica {self.replica_id} has a tombstone")
+            raise InternalError(
+                f"range {self.range_id}: cannot write to the log of replica {self.replica_id}, which was removed (it "
+                "has a tombstone)"
+            )
 
     def _touch(self) -> None:
         self.exists = True
@@ -326,7 +335,9 @@ class ReplicaLog:
         self._queue.add(record + VOTE.pack(self.vote))
 
     def evict(self, last: int) -> None:
-        """Drop cached entries up to `last`; called when no flush is in flight, so that what is placed is durable."""
+        """Drop cached entries up to `last`. No flush may be in flight, so that all entries with a position are
+        durable.
+        """
         count = min(last, self._start + len(self._at) - 1) + 1 - self._cache_first
         if count > 0:
             del self._cache[:count]
@@ -366,7 +377,9 @@ class ReplicaLog:
             offset = index - self._start
             del self._terms[offset:], self._spot[offset:], self._at[offset:]
         elif index != last + 1:
-            raise CorruptionError(f"the raft log of range {self.range_id} has entry {index} after {last}")
+            raise CorruptionError(
+                f"the raft log of range {self.range_id} has a gap: entry {index} follows entry {last}"
+            )
         self.exists = True
         self._terms.append(term)
         self._spot.append(spot)
@@ -409,6 +422,9 @@ class ReplicaLog:
         if len(self._spot) != len(self._terms) or len(self._at) > len(self._terms):
             raise CorruptionError(f"{name} has {len(self._terms)} terms for {len(self._spot)} entries")
         if self._cache_first + len(self._cache) != self.last_index() + 1 or self._cache_first < self._start:
-            raise CorruptionError(f"{name} caches from {self._cache_first}, not up to {self.last_index()}")
+            raise CorruptionError(
+                f"{name} has a cache that starts at {self._cache_first} and does not match the log, which ends at "
+                f"{self.last_index()}"
+            )
         if self._cache_first > self._start + len(self._at):
             raise CorruptionError(f"{name} does not cache its queued entries")
