@@ -41,7 +41,7 @@ def test_production_code_does_not_mention_canaries() -> None:
 def test_unknown_rule_is_rejected_with_a_list_of_valid_rules(program: click.Command, option: str) -> None:
     done = CliRunner().invoke(program, [option, "nope"])
     assert done.exit_code == 2
-    assert "no rule is called nope; there are T1, T2, " in done.stderr
+    assert "unknown rule nope; the known rules are T1, T2, " in done.stderr
 
 
 def test_finding_reports_the_number_of_seeds_between_catches() -> None:
@@ -60,15 +60,15 @@ def test_uncaught_canary_is_reported_as_not_caught() -> None:
 @pytest.mark.parametrize(
     ("violation", "by"),
     [
-        ("[rest, 9.0 s] not within 60 s: replicas of range 3 differ", "replica comparison"),
-        ("[rest, 9.0 s] not within 60 s: n1 still holds [...]", "progress"),
+        ("[rest, 9.0 s] timeout (60 s): replicas of range 3 differ", "replica comparison"),
+        ("[rest, 9.0 s] timeout (60 s): n1 still holds [...]", "progress"),
         ("[safety, 2.0 s] election safety: n1 and n3 led range 4 in term 8", "Raft's election safety"),
         ("[safety, 2.0 s] n1 stopped itself: CorruptionError: ahead", "a node stopped: CorruptionError"),
         (
             "[safety, 2.0 s] InternalError: catalog leases, invariant 3: …",
             "invariant of the catalog leases",
         ),
-        ("[verdict, 9.0 s] race: column t.raced_1_early was …, and is gone", "columns of racing DDL"),
+        ("[verdict, 9.0 s] race: column t.raced_1_early was …, but is missing", "columns of racing DDL"),
         ("[verdict, 9.0 s] total is 99", "checker of bank"),
     ],
 )

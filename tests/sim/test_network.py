@@ -148,7 +148,7 @@ def test_call_returns_the_result_or_raises_the_callees_error() -> None:
 
 def test_call_to_an_unknown_address_or_without_a_response_raises_unavailable() -> None:
     net = Net(NetworkOptions())
-    with pytest.raises(UnavailableError, match="nobody listens"):
+    with pytest.raises(UnavailableError, match="no node is listening"):
         _call(net, "echo", "h9")
     with pytest.raises(UnavailableError, match="in time"):
         _call(net, "hang")

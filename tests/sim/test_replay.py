@@ -72,7 +72,7 @@ def test_failing_run_shrinks_to_a_smaller_one_with_the_same_violation() -> None:
 def test_violation_signature_ignores_times_and_range_ids() -> None:
     first = signature("[rest, 12.100 s] replicas of range 4 differ: {...}")
     assert first == signature("[verdict, 3 s] replicas of range 77 differ: {'x'}")
-    assert first != signature("[rest, 12.100 s] not within 60 s: no progress")
+    assert first != signature("[rest, 12.100 s] timeout (60 s): no progress")
 
 
 def test_replay_file_reproduces_the_run(tmp_path: Path) -> None:

@@ -77,7 +77,7 @@ def test_two_holders_of_one_lease_are_detected() -> None:
     assert RaftWatch.compare_leases(apart) == ""
     assert (
         RaftWatch.compare_leases([*apart, _host(3, {7: 4}, {})])
-        == "leases: n1 and n3 both hold that of range 7"
+        == "leases: n1 and n3 both hold the lease of range 7"
     )
 
 

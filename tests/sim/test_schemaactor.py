@@ -63,4 +63,4 @@ def test_missing_index_entry_is_detected() -> None:
         for key in longest[-3:]:
             batch.delete(key)
         world.node(number).engine.write(batch)
-    assert any("through the index" in text for text in setting.check())
+    assert any("but the index finds" in text for text in setting.check())

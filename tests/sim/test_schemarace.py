@@ -56,7 +56,7 @@ def test_schema_change_overtaken_while_its_gateway_is_paused_is_rejected() -> No
 def test_racing_schema_change_is_lost_without_the_version_check() -> None:
     setting = Setting("D2-version")
     setting.run()
-    assert any(text.endswith("_early was acknowledged, and is gone") for text in setting.check())
+    assert any(text.endswith("_early was acknowledged, but is missing") for text in setting.check())
 
 
 def test_column_that_exists_although_its_ddl_was_rejected_is_detected() -> None:
@@ -66,7 +66,7 @@ def test_column_that_exists_although_its_ddl_was_rejected_is_detected() -> None:
     names = {name for (name,) in setting.world.at(1, there)}
     refused = min({f"raced_{n}_late" for n in range(1, RACES + 1)} - names)
     setting.world.at(1, f"ALTER TABLE t ADD COLUMN {refused} INT")
-    assert setting.check() == [f"race: column t.{refused} was refused, and is there"]
+    assert setting.check() == [f"race: column t.{refused} was refused, but exists"]
 
 
 def test_paused_node_keeps_a_lease_on_a_stale_catalog_without_rule_d3() -> None:

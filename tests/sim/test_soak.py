@@ -24,7 +24,7 @@ def test_terminated_soak_prints_its_report_and_stops_its_workers(tmp_path: Path)
         # The workers share the pipes, so this also waits for them to exit.
         out, errors = soak.communicate(timeout=TIMEOUT_S)
     assert (soak.returncode, errors) == (130, "")
-    assert out.startswith("stopped before its time\n") and "0 violations" in out
+    assert out.startswith("interrupted before the time limit\n") and "0 violations" in out
     assert json.loads(report.read_text())["minutes"] == 30
 
 

@@ -280,7 +280,7 @@ def test_ddl_workload_detects_an_index_value_that_is_equal_but_not_identical(
 
     monkeypatch.setattr("txndb.sql.executor.writer._untouched", equal)
     request = Request(workload="ddl", faults="none", nodes=3, seconds=2.0)
-    assert "forms are" in run_seed(request, 1)[0].violation
+    assert "table forms holds" in run_seed(request, 1)[0].violation
 
 
 def test_ddl_workload_detects_a_foreign_key_violation(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,10 +4,10 @@ A checker that never fails proves nothing, and neither does a fault that never h
 something (in a model, or in this code); the soak's own draw of workloads and faults must notice its absence within
 `SEEDS_MAX` seeds. A canary that is not caught is a bug in the checkers, the workloads or the faults.
 
-Seeds are those of the soak, in order. A seed that draws nothing relevant to a rule (no DDL, no clock beyond its bound,
-no power loss) is not run, but counts as a seed that detected nothing.
+Seeds are those of the soak, in order. A seed that draws nothing relevant to a rule (no DDL, no clock beyond its
+bound, no power loss) is not run, but counts as a seed that detected nothing.
 
-Invariant: `CANARIES` names every switch there is in the code, and no other (a test compares).
+Invariant: `CANARIES` lists exactly the rules that can be switched off (a test checks this).
 """
 
 from __future__ import annotations
@@ -79,91 +79,91 @@ class Canary(msgspec.Struct, frozen=True):
 CANARIES: Final = tuple(
     Canary(*row)
     for row in (
-        ("T1", "a node whose clock is off by more than E goes on serving", ("clock_unsure",)),
-        ("T2", "timestamps above a leaseholder's own latest are used at once", FALLS, (), True),
-        ("T3", "what is committed is shown before commit wait is over", (), (), True),
-        ("T4", "the right half of a split does not know what has applied", SPLIT),
+        ("T1", "a node keeps serving although its clock error exceeds the bound", ("clock_unsure",)),
+        ("T2", "a leaseholder uses timestamps ahead of its clock without waiting", FALLS, (), True),
+        ("T3", "committed writes are visible before commit wait ends", (), (), True),
+        ("T4", "the right half of a split forgets the highest applied timestamp", SPLIT),
         ("T5", "a commit timestamp may lie below a version that was read", BEYOND),
         ("L1", "a new leader serves at once, with read_ts at zero", FALLS, (), True),
         ("L1-locks", "a new leader does not rebuild the locks of prepared transactions", FALLS),
-        ("L2", "the lease is not checked before an answer is fixed", DEPOSED, READING),
-        ("L4", "locks handed over are believed in a later term too", ("lost_handover",)),
+        ("L2", "reads are answered without checking the lease", DEPOSED, READING),
+        ("L4", "locks from a lease transfer are still trusted in a later term", ("lost_handover",)),
         ("C1", "a command of another term or generation is applied", SPLIT, (), False, ("R1",)),
-        ("C2", "the recorded outcome is not looked up first", FALLS),
-        ("C3", "a proposed transaction may still be wounded"),
-        ("K1", "a lost token is answered with a new entry", (), LOCKING, False, ("R3",)),
-        ("K2", "index entries and inserted keys are locked shared only", (), LOCKING),
-        ("K3", "locks are granted past older waiters, who do not wound the new holders"),
-        ("K6", "a statement of a block is retried in a new attempt"),
-        ("K7", "a rollback to a savepoint forgets the spans read and the wound", (), ("append", "rw")),
+        ("C2", "a repeated commit request is not checked against recorded outcomes", FALLS),
+        ("C3", "a transaction can be wounded after its commit is proposed"),
+        ("K1", "an unknown lock token gets a new entry instead of an error", (), LOCKING, False, ("R3",)),
+        ("K2", "index entries and inserted keys get only shared locks", (), LOCKING),
+        ("K3", "locks are granted ahead of older waiters, which do not wound the new holders"),
+        ("K6", "a statement inside a transaction block is retried in a new attempt"),
+        ("K7", "a rollback to a savepoint forgets read spans and wounds", (), ("append", "rw")),
         ("K2-skip", "a skip scan does not lock the gaps between the values that it finds", (), ("paths",)),
         ("K8", "a SKIP LOCKED statement reads its other tables without locks", (), ("skew",)),
-        ("K8-parent", "the key of a missing parent is not locked", (), ("skew",)),
-        ("K11", "only the part of a statement that found a changed row starts again", (), ("migrations",)),
+        ("K8-parent", "a foreign key check does not lock a missing parent key", (), ("skew",)),
+        ("K11", "a changed row restarts only part of the statement", (), ("migrations",)),
         ("D11", "a migration at READ COMMITTED reads its table without locks", (), ("migrations",)),
         ("D11-parent", "an uncommitted foreign key does not lock the referenced key", (), ("migrations",)),
-        ("M3", "prepare does not fix its bound above what was read", (), READING),
+        ("M3", "a prepare's timestamp bound is not above earlier reads", (), READING),
         ("M4", "read participants are not validated at the final timestamp", FALLS, LOCKING),
-        ("M7", "what a dead gateway prepared is dropped, and the anchor not asked", FALLS),
-        ("M8", "recovery aborts a parallel commit without a fence"),
-        ("M8-keys", "recovery commits when the first key is prepared, at its bound"),
+        ("M7", "a dead gateway's prepared writes are dropped without asking the anchor", FALLS),
+        ("M8", "recovery aborts a parallel commit without blocking late prepares"),
+        ("M8-keys", "recovery commits as soon as the first key is prepared"),
         ("M8-order", "participants resolve before the decision is recorded"),
         ("M8-wait", "a parallel commit is answered before commit wait is over", (), (), True),
         ("M8-catalog", "catalog leases do not bound the prepares of a parallel commit", (), (LATE_WRITE,)),
         ("B1", "a query reads at the timestamp of a batch that began before it arrived", (), ("batches",)),
-        ("B2", "members are answered before their batch commits", (), ("batches",)),
-        ("B2-order", "a member goes on although another has changed what it read", (), ("batches",)),
-        ("B3", "a member that fails leaves its writes in the batch", (), ("batches",)),
-        ("B4", "a member is cancelled, and its batch still commits its writes", (), ("batches",)),
-        ("B4-catalog", "DDL does not know what the members of a batch use", (), ("batches",)),
+        ("B2", "statements are answered before their batch commits", (), ("batches",)),
+        ("B2-order", "a batched statement continues after another one changed its input", (), ("batches",)),
+        ("B3", "a failed statement leaves its writes in the batch", (), ("batches",)),
+        ("B4", "a batch commits the writes of a cancelled statement", (), ("batches",)),
+        ("B4-catalog", "DDL ignores the catalog objects that batched statements use", (), ("batches",)),
         ("Q1", "all waiting jobs start in one turn of the loop", OVERLOAD),
-        ("Q2", "a statement keeps others out while it waits for a lock", (), LOCKING),
+        ("Q2", "a statement blocks other jobs while it waits for a lock", (), LOCKING),
         ("Q3", "a statement is refused after it has run", OVERLOAD),
-        ("Q4", "any statement may be refused", OVERLOAD),
+        ("Q4", "a transaction may be refused after its first statement", OVERLOAD),
         ("Q5", "a tenant is served until its queue is empty", OVERLOAD),
         ("S1", "a snapshot neither raises read_ts nor waits for committing writers"),
-        ("V2", "a columnar copy misses what is written while it is built", (), ("analytics",)),
+        ("V2", "a columnar copy misses writes made while it is built", (), ("analytics",)),
         ("V3", "a read index does not wait for committing writers", (), ("analytics",)),
         ("V3-applied", "a follower's copy answers before it has applied the read index", (), ("analytics",)),
-        ("R1", "commits go on while a split is being proposed", SPLIT, (), False, ("C1",)),
-        ("R3", "a token need not cover the spans of a commit", (), LOCKING, False, ("K1",)),
-        ("R4", "a half without a write stays prepared after a split", ("split_prepared",)),
+        ("R1", "commits continue while a split is being proposed", SPLIT, (), False, ("C1",)),
+        ("R3", "a commit's spans are not checked against its lock token", (), LOCKING, False, ("K1",)),
+        ("R4", "after a split, the half without writes stays prepared", ("split_prepared",)),
         ("D1", "catalog leases do not bound commit timestamps", (), (LATE_WRITE,)),
         ("D2", "DDL does not wait for the users of the old catalog", (), DDL),
         ("D2-version", "DDL commits on top of a version it did not see", (), DDL),
-        ("D3", "a running user's lease grows although the version changed", (), DDL),
-        ("D4", "DDL's timestamp does not exceed used_ts and unreturned expiries", (), DDL),
-        ("D5", "a lease that was asked back while it was being taken is used", (), DDL),
-        ("D6", "an acquisition has an age of its own", (), DDL),
+        ("D3", "a catalog lease in use is extended although the version changed", (), DDL),
+        ("D4", "DDL commits below timestamps that old catalog leases allow", (), DDL),
+        ("D5", "a catalog lease that was revoked during its acquisition is used", (), DDL),
+        ("D6", "acquiring a catalog lease does not inherit its oldest waiter's age", (), DDL),
         ("D7", "CREATE INDEX reads the rows without locking them", (), DDL),
-        ("D9", "a transaction goes on in a newer catalog, whatever has changed in it", (), DDL),
-        ("D10", "a catalog query reads whichever version its transaction has", (), DDL),
+        ("D9", "a transaction moves to a newer catalog despite conflicting changes", (), DDL),
+        ("D10", "a catalog query reads its transaction's possibly outdated version", (), DDL),
         ("G1", "a joint configuration counts its incoming voters only", ("move",)),
         ("G2", "a configuration is proposed before the last one is committed", ("move",)),
         ("G4", "a learner becomes a voter before it has the data", ("move",)),
         ("G5", "a replica that hears no leader destroys itself", DEPOSED),
-        ("G8", "the pieces of a snapshot are not of one index", ("move",)),
+        ("G8", "the chunks of a snapshot come from different log indexes", ("move",)),
         ("G10", "a dead voter is removed before another is added", ("lose",), ("move", "merge")),
-        ("G14", "a frozen range does not ask what became of its merge", ("merge",)),
-        ("G15", "a follower does not heed prepared transactions", SPLIT),
+        ("G14", "a frozen range never looks up the outcome of its merge", ("merge",)),
+        ("G15", "follower reads ignore prepared transactions", SPLIT),
         ("G16", "two processes of one machine may hold the same range", ("move", "zone")),
-        ("F1", "a probe is not answered"),
-        ("F2", "a member is suspected on the word of others", DEPOSED),
-        ("H2", "a merge of buckets emits all that it has read", (), (SHARD,)),
-        ("J1", "a run of a job goes on after it has lost its claim", (), (JOB,)),
+        ("F1", "failure detector probes are not answered"),
+        ("F2", "a member is suspected from gossip alone", DEPOSED),
+        ("H2", "merging hash buckets emits rows before their order is certain", (), (SHARD,)),
+        ("J1", "a job keeps running after it has lost its claim", (), (JOB,)),
         ("J3", "all runs of a backup write files of the same names", (), (JOB,)),
         ("J4", "a restore writes its rows at the current time", (), (JOB,)),
         ("J6", "a backup's job does not protect the versions that it reads", (), (JOB,)),
         ("snapshot-moment", "every read of a snapshot takes a timestamp of its own"),
-        ("sequence-unlocked", "a block of a sequence's numbers is taken without locking the sequence"),
-        ("sequence-kept", "setval() does not recall the blocks of nodes", (), ("restarts",)),
-        ("staged", "readers do not wait for a committed transaction's parts", (), LOCKING),
+        ("sequence-unlocked", "sequence numbers are allocated without locking the sequence"),
+        ("sequence-kept", "setval() does not invalidate numbers cached by nodes", (), ("restarts",)),
+        ("staged", "readers do not wait for a committed transaction's staged writes", (), LOCKING),
         ("phantom", "scans lock the rows they find, not the span", (), LOCKING),
-        ("passed", "a search that passed a writer does not look again at its commit", (), ("g2",)),
-        ("P1", "the log reports flushes as synced that are not", POWER),
-        ("P2", "what a dropped log segment held is not written again", POWER),
+        ("passed", "an optimistic scan is not validated at commit", (), ("g2",)),
+        ("P1", "the log reports unsynced flushes as durable", POWER),
+        ("P2", "state records are not rewritten before their log segment is dropped", POWER),
         ("P3", "logs are truncated before the engine is durable", POWER),
-        ("P4", "a snapshot is installed without a note in the log before", ("power_in_install",)),
+        ("P4", "a snapshot is installed without first logging the intent", ("power_in_install",)),
         ("P5", "the right half of a split begins before the engine is durable", POWER),
         ("P6", "recovery does not sync the tail it found in the page cache", POWER),
         ("P8", "the entries of an idle range keep all later log segments"),
@@ -175,15 +175,15 @@ CANARIES: Final = tuple(
             ("voters_restart", "short_reigns"),
         ),
         ("ack-before-persist", "appends are acknowledged before they are durable", POWER),
-        ("ack-before-replication", "what one voter holds counts as committed"),
-        ("snapshot-over", "a snapshot is written over what the replica held before", FALLS),
-        ("append-unchecked", "entries are appended to others than those the leader has there", DEPOSED),
+        ("ack-before-replication", "an entry on a single voter counts as committed"),
+        ("snapshot-over", "a snapshot is installed without clearing the replica's old data", FALLS),
+        ("append-unchecked", "followers append entries without the log consistency check", DEPOSED),
         (
             "commit-old-term-by-counting",
             "entries of old terms are committed by counting replicas",
             ("short_reigns", "first_commit"),
         ),
-        ("stale-lease", "the leader's lease does not end", DEPOSED),
+        ("stale-lease", "the leader's lease never expires", DEPOSED),
         ("frames-unchecked", "checksums of frames, calls and snapshots are not compared"),
     )
 )
@@ -194,12 +194,14 @@ def must_be_known(rules: tuple[str, ...]) -> tuple[str, ...]:
     known = [canary.rule for canary in CANARIES]
     unknown = sorted(set(rules).difference(known))
     if unknown:
-        raise click.BadParameter(f"no rule is called {', '.join(unknown)}; there are {', '.join(known)}")
+        raise click.BadParameter(f"unknown rule {', '.join(unknown)}; the known rules are {', '.join(known)}")
     return rules
 
 
 class CanaryResult(msgspec.Struct, frozen=True):
-    """How one canary was caught. `distances`: seeds run until each catch, the catching one included."""
+    """How one canary was caught. `distances` holds the number of seeds run for each catch, including the one that
+    caught it.
+    """
 
     rule: str
     broken: str
@@ -259,7 +261,7 @@ def catcher(request: Request, report: Report) -> str:
         ("log size: ", "size of the Raft log"),
         ("log matching", "Raft's log matching"),
         ("replicas of range", "replica comparison"),
-        ("not within", "progress"),
+        ("timeout (", "progress"),
         ("the last read failed", "progress"),
         ("AssertionError", "assertion"),
         ("InternalError", "invariant"),
@@ -272,7 +274,7 @@ def catcher(request: Request, report: Report) -> str:
 
 
 def judge(canary: Canary, looks: Iterable[SeedResult]) -> CanaryResult:
-    """Count seeds between catches."""
+    """Summarize a canary's results, counting the seeds between catches."""
     caught: Counter[str] = Counter()
     distances = []
     seeds = since = 0
@@ -294,7 +296,7 @@ def within(seeds: Iterable[int], wall_s: float) -> Iterator[int]:
 
 
 def line_of(finding: CanaryResult) -> str:
-    """A row of the table that is printed."""
+    """Format a canary's result as a row of the Markdown table."""
     by = ", ".join(finding.caught_by) or "**not caught**"
     median = f"{finding.median:g}" if finding.median is not None else f"> {finding.seeds}"
     return f"| {finding.rule} | {finding.broken} | {by} | {median} |"
@@ -311,19 +313,19 @@ def _search(
     "--rule",
     multiple=True,
     callback=lambda context, parameter, rules: must_be_known(rules),
-    help="Only these canaries.",
+    help="Run only these canaries.",
 )
 @click.option(
     "--workload",
     type=click.Choice([*WORKLOADS, *SQL_WORKLOADS]),
-    help="Run this one in every seed, to see what its checker notices.",
+    help="Run this workload in every seed, to see what its checker detects.",
 )
 @click.option("--first-seed", type=int, default=1, show_default=True)
 @click.option("--seeds-max", type=click.IntRange(1), default=SEEDS_MAX, show_default=True)
 @click.option("--catches", type=click.IntRange(1), default=3, show_default=True, help="Catches per canary.")
 @click.option("--seconds", type=click.FloatRange(min=0.1), default=10.0, show_default=True)
 @click.option(
-    "--wall-seconds", type=click.FloatRange(min=1), default=86_400.0, help="Give a canary up after so long."
+    "--wall-seconds", type=click.FloatRange(min=1), default=86_400.0, help="The time limit for each canary."
 )
 @click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Processes to use.")
 @click.option("--json", "as_json", is_flag=True)
@@ -338,7 +340,9 @@ def main(
     jobs: int,
     as_json: bool,
 ) -> None:
-    """Print, for each rule switched off, who noticed and after how many seeds; exit 1 if one was not caught."""
+    """Switch off each rule in turn, and print which check caught it after how many seeds. Exit with 1 if any is
+    missed.
+    """
     missed = 0
     if not as_json:
         click.echo(

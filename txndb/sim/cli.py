@@ -26,7 +26,7 @@ def _faults(context: click.Context, parameter: click.Parameter, value: str) -> s
     del context, parameter
     unknown = [part for part in value.split(",") if part not in (*FAULTS, "all", "none")]
     if unknown or ("," in value and set(value.split(",")) & {"all", "none"}):
-        raise click.BadParameter(f"none, all, or some of {','.join(FAULTS)}")
+        raise click.BadParameter(f"expected none, all, or a comma-separated subset of {','.join(FAULTS)}")
     return value
 
 
@@ -143,7 +143,7 @@ sim = command
 def _run_one(
     options: WorldOptions, parts: str, page: Path | None, show: ResultPrinter, debug: bool
 ) -> tuple[Report, list[str]]:
-    """Make one run, and write its timeline if there is a `page` for it."""
+    """Run one simulation, and write its timeline to `page` if that is given."""
     if page is None:
         return run_options(options, parts, echo=show.trace, debug=debug)
     with recorded() as timeline:
@@ -165,7 +165,7 @@ def _replay(path: Path, page: Path | None, show: ResultPrinter, debug: bool) -> 
     show.head(f"replay {path} made at commit {replay.commit}, commit {commit()}", replay.options)
     report, story = _run_one(replay.options, replay.parts, page, show, debug)
     if not show.as_json and report.trace_hash != replay.trace_hash:
-        click.echo("the run is not the one that was recorded: the code has changed since")
+        click.echo("this run differs from the recorded one, because the code has changed")
     return show.result(replay.options, replay.parts, report, story, f"txndb sim --replay {path}")
 
 
@@ -210,7 +210,7 @@ class ResultPrinter:
         self, options: WorldOptions, parts: str, report: Report, again: str
     ) -> tuple[WorldOptions, Report, list[str], str]:
         def say(text: str) -> None:
-            click.echo(f"smaller: {text}", err=True)
+            click.echo(f"shrinking: {text}", err=True)
 
         options, report = shrunk(options, report, parts, SHRINK_SECONDS, say)
         report, story = run_options(options, parts, echo=self.trace)
@@ -220,7 +220,7 @@ class ResultPrinter:
 
 
 def describe(options: WorldOptions, report: Report) -> str:
-    """One line about a run."""
+    """Return a one-line summary of a run."""
     speed = report.virtual_s / max(report.wall_s, 1e-9)
     faults = sum(report.faults.values())
     return (

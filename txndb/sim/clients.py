@@ -57,7 +57,9 @@ class ClientBehavior:
         messages: Random | None = None,
         count: Callable[[str], None] = lambda what: None,
     ) -> None:
-        """`messages` makes the random choices for the extended protocol, and `count` records each behavior."""
+        """Create a behavior. `messages` makes the random choices for the extended protocol, and `count` records each
+        behavior.
+        """
         self.options = options
         self._rng = rng
         self._messages = messages
@@ -72,7 +74,7 @@ class ClientBehavior:
         )
 
     def hang_up_after_us(self, sql: str) -> int:
-        """How long after sending a statement the client hangs up; 0 = it does not."""
+        """Return how long after sending a statement the client disconnects, or 0 if it stays connected."""
         share = self.options.hang_up
         if not share or self._rng.random() >= (share if sql == "COMMIT" else share * _RARELY):
             return 0
@@ -118,7 +120,7 @@ class SimConnection:
         """Log in."""
         core = self._host.core
         if self.broken or core is None:
-            raise ConnectionLostError("not ready")
+            raise ConnectionLostError("the node is not ready")
         session = await self._remote(lambda: core.new_session("root", database))
         self._session = session if self._behavior is None else self._behavior.wrap_protocol(session)
 
@@ -140,7 +142,9 @@ class SimConnection:
         return await self._remote(lambda: session.execute(sql, params), hang_up_us)
 
     async def run(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        """Run work on the node's session that is more than a statement, such as COPY. It ignores `behavior`."""
+        """Run an operation other than a plain statement, such as COPY, on the node's session. This ignores
+        `behavior`.
+        """
         if self.broken:
             raise ConnectionLostError("the connection is closed")
         return await self._remote(lambda: work(cast(Session, self._session)))
@@ -176,7 +180,7 @@ class SimConnection:
 
     def _begin(self, work: Callable[[], Awaitable[T]], answer: asyncio.Future[T]) -> None:
         async def run() -> T:
-            if self._gone:  # both arrived while the node was paused
+            if self._gone:  # the request and the disconnect both arrived while the node was paused
                 raise QueryCanceledError("the client has hung up")
             return await work()
 

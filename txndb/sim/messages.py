@@ -83,7 +83,7 @@ class ExtendedSession:
         self._extended = False
         """Whether the open transaction's statements travel as messages of the extended protocol."""
         self._batch = ""
-        """The state of the open batch, as `status` reports it; "" if there is none."""
+        """The status of the open batch, as `status` reports it; "" if there is none."""
         self._savepoints: list[str] = []
         self._looks: list[_OpenPortal] = []
         self._bound = 0
@@ -91,7 +91,7 @@ class ExtendedSession:
 
     @property
     def status(self) -> str:
-        """The transaction state; an open batch counts as one."""
+        """The session's transaction status. An open batch counts as a transaction."""
         return self._batch or self._session.status
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
@@ -134,7 +134,7 @@ class ExtendedSession:
         return self._session
 
     async def _run(self, sql: str, params: tuple[Any, ...], portal: str = "", max_rows: int = 0) -> Any:
-        """Parse, Bind and Execute, with no Sync behind them; after an error the server skips up to the next Sync."""
+        """Send Parse, Bind and Execute without Sync. After an error the server skips messages until the next Sync."""
         try:
             await self._next().prepare("", sql)
             self._next().bind(portal, "", params)
@@ -159,7 +159,7 @@ class ExtendedSession:
             raise
 
     async def _rest(self, portal: str, max_rows: int = 0) -> Rows:
-        """The rows that a suspended portal still has, in pieces."""
+        """Fetch the remaining rows of a suspended portal, `max_rows` at a time."""
         rows: Rows = []
         while True:
             piece = await self._more(portal, max_rows)
@@ -210,7 +210,7 @@ class ExtendedSession:
         return StatementResult(piece.tag, rows)
 
     def _forget_after(self, savepoint: str) -> None:
-        """Portals end with the savepoint after which they were bound."""
+        """Forget the portals and savepoints that were created after `savepoint`."""
         at = len(self._savepoints) - 1 - self._savepoints[::-1].index(savepoint)
         del self._savepoints[at + 1 :]
         self._looks = [look for look in self._looks if look.depth <= at]
@@ -218,13 +218,13 @@ class ExtendedSession:
     # --- the end of a transaction
 
     async def _commit(self) -> QueryResult:
-        """Commit, after reading most looks to their end. The others stay half read."""
+        """Commit, after reading most of the half-read portals to their end and comparing their rows."""
         changed = ""
         if self.status == "T":
             for look in [look for look in self._looks if self._rng.random() < _ENDED_SHARE]:
                 rows = look.rows + await self._rest(look.portal)
                 if Counter(rows) != Counter(look.expected):
-                    changed = f"a portal over {look.sql} gave {rows}, the query {look.expected}"
+                    changed = f"a portal over {look.sql} returned {rows}, but the same query returned {look.expected}"
         answer = await self._commit_batch() if self._batch == "T" else await self._end("COMMIT")
         if changed and answer.tag == "COMMIT":
             raise LookError(changed)
@@ -244,7 +244,7 @@ class ExtendedSession:
         return StatementResult("COMMIT")
 
     async def _end(self, sql: str) -> QueryResult:
-        """COMMIT or ROLLBACK; a batch that has failed was rolled back, and ends with its Sync."""
+        """Run COMMIT or ROLLBACK. A failed batch was already rolled back, and only needs its Sync."""
         failed = self._batch == "E"
         self._batch = ""
         if not failed:

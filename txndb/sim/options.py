@@ -31,7 +31,7 @@ DATABASE: Final = "database"
 CLIENT: Final = "client"
 """The category of client behavior: disconnects during COMMIT, idle transactions, slow reads and message batches."""
 EXTENDED_SHARES: Final = (0.0, 0.0, 0.5, 1.0)
-"""Only a whole SQL database has messages of the extended protocol."""
+"""The possible shares of transactions that use the extended protocol. They apply only to the real SQL database."""
 CHURN: Final = "churn"
 """The category in which nodes join, leave and are lost, replicas move and ranges merge. It applies to every run if it
 is named, and otherwise to some."""
@@ -56,10 +56,10 @@ _FIRST_SQL_WORKLOADS: Final = (
     "unique-ids",
 )
 LOCK_WORKLOADS: Final = ("locks", "queue", "restarts", "skew")
-"""Workloads of explicit locks and of sequences. They are drawn from a stream of their own."""
+"""Workloads of explicit locks and of sequences. They are drawn from their own random stream."""
 LOCK_WORKLOADS_SHARE: Final = 0.2
 PATHS: Final = "paths"
-"""The workload of access paths and join methods. It is drawn from a stream of its own too."""
+"""The workload of access paths and join methods. It is drawn from its own random stream."""
 PATHS_SHARE: Final = 0.06
 BATCHES: Final = "batches"
 BATCHES_SHARE: Final = 0.12
@@ -68,7 +68,7 @@ ANALYTICS_SHARE: Final = 0.05
 MIGRATIONS: Final = "migrations"
 MIGRATIONS_SHARE: Final = 0.06
 SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, PATHS, BATCHES, ANALYTICS, MIGRATIONS)
-"""Workloads only a whole SQL database can run."""
+"""The workloads that need the real SQL database."""
 SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
 """The workload that alters its own tables and reads all their columns."""
@@ -105,14 +105,17 @@ transaction's keys, DDL that races with DDL or with a write, and backups."""
 FEED_KINDS: Final = ("copy", "copy", "stale_read")
 """The actions of `txndb.sim.operators.feed`."""
 OUTCOME_TTLS_US: Final = (4_000_000, 60_000_000, 60_000_000)
-"""With the short TTL, an idle transaction outlives its outcome records (rule M6). With a shorter one, DDL that has to
-wait for leases would never be young enough to commit."""
+"""The possible TTLs of outcome records. With the short one, an idle transaction outlives its outcome records (rule
+M6). With a shorter one, DDL that has to wait for leases would never be young enough to commit.
+"""
 PAGES_ROWS: Final = (0, 0, 0, 2, 20)
 """The rows per scan page, or 0 for the default. Small pages leave a query half read even on a short table."""
 LONG_TABLES: Final = "unique-ids"
 """The workload whose tables have thousands of rows. With small pages, a scan would outlast the versions it reads."""
 RACE_LEASE_US: Final = 2_000_000
-"""A race lasts as long as a catalog lease, so longer leases would allow only one race per run."""
+"""The catalog lease duration in runs with DDL races. A race lasts as long as a catalog lease, so longer leases would
+allow only one race per run.
+"""
 LATER_FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "crash": ("kill_leader", "pause_leader", "lose", "half_lost", "clone"),
     "net": ("isolate_first", "isolate_busiest", "clog", "clog_leader", "corrupt"),
@@ -143,23 +146,25 @@ SHORT_LOGS: Final = {
 }
 """With these limits, a node that was cut off for a second needs a snapshot, and entries are committed one by one."""
 UNDISTURBED_EVERY_US: Final = 2_000_000
-"""Three elections in a row, which `first_commit` needs, do not take place among faults that come more often."""
+"""The interval between faults in runs with `first_commit`, which needs three undisturbed elections in a row."""
 RAFT_WEIGHT: Final = 3
 """The weight of a drawn Raft fault. It is high because it takes several of them to do harm."""
 CLOCK_BEYOND: Final = "clock_jump"
-"""The fault of a clock that is silently off by more than E. Few runs draw it, as it breaks real-time order (rule
-T5)."""
+"""The fault of a clock that is silently off by more than the error bound. Few runs draw it, as it breaks real-time
+order (rule T5).
+"""
 
 
 CLOCK_BEYOND_WEIGHT: Final = 5
-"""The fault is frequent in a run that has it, because the node fences itself within a second of each jump."""
+"""The weight of `clock_jump`. It is high because the node fences itself within a second of each jump."""
 
 
 NEEDS_VICTIM: Final = frozenset({"lose", "half_lost", "rot", "misdirect"})
 """Faults that cost a machine its synced data; there is one such machine in a run."""
 MOVED: Final = "moved"
-"""The fault that moves a data directory to another host. That raises E, which needs every member (rule T1), so no run
-with it loses a machine. It is drawn from its own stream, and only for real nodes."""
+"""The fault that moves a data directory to another host. That raises the clock error bound, which needs every member
+(rule T1), so no run with it loses a machine. It is drawn from its own stream, and only for real nodes.
+"""
 ELSEWHERE_US: Final = 40_000
 REGIONS_SHARE: Final = 0.1
 REGION_DELAY_US_MAX: Final = 50_000
@@ -232,8 +237,8 @@ def draw_options(
 ) -> WorldOptions:
     """Draw the options of one seed. Given options (not empty or zero) override the draw without shifting it.
 
-    `sql`: the world is a whole SQL database. `rare`: some runs have `RARE_FAULTS`. What was added later is drawn from a
-    stream of its own.
+    `sql` means that the world runs the real SQL database, and `rare` allows `RARE_FAULTS`. Optional features use
+    their own random streams, so that adding one does not change the other options of a seed.
     """
     rng = derive(seed, "options")
     drawn_nodes = rng.choice((3, 3, 4, 5, 5, 6, 7))
@@ -285,7 +290,7 @@ def draw_options(
 
 
 def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
-    """A workload that needs a whole SQL database, or "" for none."""
+    """Draw a workload that needs the real SQL database, or return "" for none."""
     drawn = ""
     if rng.random() < SQL_WORKLOADS_SHARE and sql:
         # DDL has double weight, as it is the most at risk
@@ -303,7 +308,7 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
 
 
 def _with_later_actions(options: WorldOptions) -> WorldOptions:
-    """Add the operator actions that are drawn from streams of their own."""
+    """Add the operator actions that are drawn from their own random streams."""
     return _with_jobs(_with_sharding(_with_versions(_with_machines(_with_late_write(_with_feed(options))))))
 
 
@@ -381,7 +386,7 @@ def _with_churn(options: WorldOptions, *, always: bool) -> WorldOptions:
     rng = derive(options.seed, "options/churn")
     if rng.random() < 0.5 and not always:
         return options
-    # Raising E needs every member, and no node is admitted until it is raised (rule T1).
+    # Raising the clock error bound needs every member, and no node is admitted until it is raised (rule T1).
     raises = not {MOVED, CLOCK_BEYOND}.isdisjoint(options.fault_kinds)
     drawn = [
         kind
@@ -452,7 +457,9 @@ def _draw_kinds(rng: Random, seed: int, used: tuple[str, ...], *, sql: bool) -> 
 
 
 def _keep(rng: Random, category: str, used: tuple[str, ...]) -> bool:
-    """Whether one fault of a category takes part; draws in any case, so that --faults does not shift the rest."""
+    """Decide whether to enable one fault of a category. This always draws a number, so that --faults does not change
+    later draws.
+    """
     return rng.random() < 0.6 and category in used
 
 

@@ -43,7 +43,7 @@ def _start_checked(self: Scheduler, tenant: Tenant) -> None:
 
 
 def slow_processor(step_us: int) -> tuple[Variant, ...]:
-    """Return the replacements with which each step takes this long, and the scheduler is checked."""
+    """Return patches that make each scheduler step take `step_us`, and that check the scheduler's rules."""
     return (
         Variant(scheduler, "STEP_US", step_us),
         Variant(scheduler, "SHARED_SLICE_US", step_us),
@@ -53,7 +53,7 @@ def slow_processor(step_us: int) -> tuple[Variant, ...]:
 
 
 def overloaded(seed: int) -> tuple[Variant, ...]:
-    """Return the replacements for a seed, which are none for most."""
+    """Return the patches that overload a seed's nodes. Most seeds have none."""
     rng = derive(seed, "overload")
     if rng.random() >= OVERLOADED_SHARE:
         return ()

@@ -37,7 +37,7 @@ _FAULT: Final = ContextVar("fault", default="")
 _SQL: Final[ContextVar[tuple[str, str] | None]] = ContextVar("sql", default=None)
 """The text and the parameters of the statement that a client's task is sending."""
 _LASTING_FAULTS: Final = ("slow", "corrupt", "full", "clock_unsure", "clock_jump")
-"""Faults that last from their line in the story until their next line, or until they end."""
+"""Faults whose timeline mark lasts from one trace line until their next trace line or their end."""
 _DRAWN_FROM_STATE: Final = re.compile(r"(blocked|paused|resumed|right again| clogged for .*)$")
 _DURATION: Final = re.compile(r" for (\d+) us$")
 _MACHINE: Final = re.compile(r"\bn(\d+)\b")

@@ -19,7 +19,7 @@ FORMAT: Final = 1
 
 
 class Replay(msgspec.Struct, frozen=True):
-    """The file. `trace_hash` is what the run gave when it was written, at `commit`."""
+    """The contents of a replay file. `trace_hash` is the hash that the run produced at `commit`."""
 
     format: int
     commit: str
@@ -30,7 +30,7 @@ class Replay(msgspec.Struct, frozen=True):
 
 
 def save(replay: Replay, directory: Path) -> Path:
-    """Write a replay file into a directory, which is made if need be; its path. Raises `OSError`."""
+    """Write a replay file into `directory`, which is created if needed, and return its path. Raises `OSError`."""
     directory.mkdir(parents=True, exist_ok=True)
     options = replay.options
     path = directory / f"{options.workload}-{options.seed}.json"

@@ -1,4 +1,4 @@
-"""Running seeds: one here, many over several processes."""
+"""Runs simulator seeds, in this process or in a pool of processes."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ from txndb.sim.world import Report, ViolationError, World
 
 WALL_SECONDS_MAX: Final = 120
 SEEDS_PER_PROCESS: Final = 500
-"""Starting a process costs half a seed, and an old process is neither slower nor larger."""
+"""The seeds that a worker runs before it is replaced. Starting one costs half a seed, and workers do not degrade."""
 NODE_PARTS: Final = "txndb.sim.machine.process:node_parts"
 
 
 class Request(msgspec.Struct, frozen=True):
-    """What was asked for on the command line; empty or zero = drawn from the seed."""
+    """The options given on the command line. Empty or zero values are drawn from the seed."""
 
     faults: str = "all"
     workload: str = ""
@@ -53,7 +53,7 @@ class Request(msgspec.Struct, frozen=True):
         )
 
     def replay_line(self, seed: int) -> str:
-        """The one line that repeats a run."""
+        """Return the command line that repeats a run."""
         line = f"txndb sim --seed {seed} --faults {self.faults} --seconds {self.seconds:g}"
         if self.workload:
             line += f" --workload {self.workload}"
@@ -67,7 +67,7 @@ class Request(msgspec.Struct, frozen=True):
 
 
 def load_parts(name: str) -> Parts:
-    """The parts that `module:function` makes."""
+    """Import and call the factory `name`, given as `module:function`."""
     module, _, function = name.partition(":")
     make: Callable[[], Parts] = getattr(importlib.import_module(module), function)
     return make()
@@ -78,11 +78,11 @@ class HangError(Exception):
 
 
 def _hang(number: int, frame: object) -> None:
-    raise HangError(f"no end within {WALL_SECONDS_MAX} real seconds")
+    raise HangError(f"the run did not finish within {WALL_SECONDS_MAX} seconds of real time")
 
 
 def run_seed(request: Request, seed: int, echo: bool = False) -> tuple[Report, list[str]]:
-    """Run one seed; also returns the story (its last lines, or all of it with `echo`)."""
+    """Run one seed, and return its report and the last lines of its trace (all lines with `echo`)."""
     return run_options(request.options(seed), request.parts, echo=echo)
 
 
@@ -91,7 +91,7 @@ def run_options(
 ) -> tuple[Report, list[str]]:
     """Run the given options. With `debug`, stop in the debugger at a violation.
 
-    Virtual time cannot end a loop without awaits, so real time does, with the stack as the violation.
+    A real-time alarm ends an endless loop without awaits, and reports its stack as the violation.
     """
     world = World(options, load_parts(parts), echo=echo, on_violation=stop_in_debugger if debug else None)
     watched = threading.current_thread() is threading.main_thread() and not debug
@@ -108,7 +108,7 @@ def run_options(
 
 
 def stop_in_debugger(world: World, error: Exception) -> None:
-    """Stop the world where it is: every machine, task and frame on the wire stands as it stood at the violation.
+    """Enter the debugger, with every machine, task and frame in its state at the violation.
 
     `world` and `error` are in scope; an exception that left a callback is shown where it was raised (`up` leads to
     `World.run`, whose `self` is the world).
@@ -120,7 +120,7 @@ def stop_in_debugger(world: World, error: Exception) -> None:
             bdb.BdbQuit
         ):  # raised by `quit`, which here as below continues to the report
             debugger.set_trace(sys._getframe())
-            return  # it stops here, within the suppression
+            return  # the debugger stops on this line, inside `suppress`
     else:
         debugger.reset()
         debugger.interaction(None, error.__traceback__)
@@ -180,7 +180,7 @@ def replay_of(options: WorldOptions, report: Report, parts: str) -> Replay:
 
 
 def commit() -> str:
-    """The commit of the checkout this code runs from, or the package's version."""
+    """Return the Git commit of the checkout that this code runs from, or "unknown"."""
     git = Path(__file__).resolve().parents[2] / ".git"
     head = git / "HEAD"
     if not head.is_file():

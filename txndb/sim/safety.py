@@ -1,7 +1,7 @@
 """The safety properties of Raft and its leases, checked across the cluster while it runs.
 
 - *Election safety* (Raft paper §5.2): a term of a range has at most one leader.
-- *State machine safety* (§5.4.3): what one replica applied at an index no other replica ever contradicts. By
+- *State machine safety* (§5.4.3): all replicas apply the same entry at an index. By
   the log matching property, which is checked at the end of a run, an entry's term stands for its content.
 - *Leases exclude each other* (dissertation §6.4.1, rule L3): at no instant do two nodes hold the lease of a range, each
   by its own clock. A paused process holds what it held: it will look at its clock before it answers (rule L2).
@@ -9,7 +9,7 @@
 `look` is called ten times a second, and before a process ends. It reads what replicas have in memory: it costs a
 simulated disk nothing, and triggers none of its scheduled errors.
 
-Invariant: what was seen once is remembered for the whole run, across restarts and changes of replicas.
+Invariant: observations are remembered for the whole run, across restarts and changes of replicas.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class RaftWatch:
             for range_id in host.core.leases():
                 other = holders.setdefault(range_id, host.machine)
                 if other != host.machine:
-                    return f"leases: n{other} and n{host.machine} both hold that of range {range_id}"
+                    return f"leases: n{other} and n{host.machine} both hold the lease of range {range_id}"
         return ""
 
     def forget(self, machine: int) -> None:

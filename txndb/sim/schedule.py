@@ -50,5 +50,5 @@ class Schedule:
         return fault
 
     def rng_for(self, fault: Fault) -> Random:
-        """The stream that decides everything else about a fault."""
+        """Return the random generator for a fault's details, such as its target and duration."""
         return derive(self._seed, self._actor, fault.number)

@@ -47,7 +47,7 @@ class Shrinker:
         self._wanted = ""
 
     def shrink(self, options: WorldOptions, report: Report) -> tuple[WorldOptions, Report]:
-        """The smallest options found that fail as `report`, the failed run of `options`, did; and their report."""
+        """Return the smallest options found that fail in the same way as `report`, and the report of their run."""
         self._wanted = signature(report.violation)
         best = options
         known = report
@@ -74,7 +74,7 @@ class Shrinker:
         return time.monotonic() > self._deadline
 
     def _try(self, options: WorldOptions) -> Report | None:
-        """Run it; the report if it fails in the same manner."""
+        """Run `options`, and return the report if the run fails with the same kind of violation."""
         self.runs += 1
         report = self._run(options)
         return report if not report.ok and signature(report.violation) == self._wanted else None

@@ -1,6 +1,9 @@
-"""Limits so small that a short run reaches the code paths of large transactions: writes prepared in parts and bounded
-last, parts resolved out of turn for their readers, pages locked as spans, direct index backfills and range deletions.
-Advisory lock leases are short enough to expire, and columnar copies are built in steps and often compacted."""
+"""Small limits that let a short run reach the code for large transactions.
+
+They cause writes to be prepared in parts and bounded last, parts to be resolved early for their readers, and pages to
+be locked as spans. They also trigger direct index backfills and range deletions. Advisory lock leases are short
+enough to expire, and columnar copies are built in steps and often compacted.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +56,7 @@ PIECES: Final = (
 ONE_IN: Final = 3
 """One in this many seeds runs at the small scale."""
 FEW_PROBES: Final = (Variant(failure_detector, "PROBES", 1),)
-"""For half of the seeds: a small cluster depends on rumours as a large one does."""
+"""Applied to half of the seeds, so that a small cluster depends on gossip as a large one does."""
 SUSPICIOUS_ONE_IN: Final = 5
 """In one of this many seeds, leaseholders do not wait for a missed heartbeat (`txndb.sim.suspicion`)."""
 SLOW_LEASES_ONE_IN: Final = 7

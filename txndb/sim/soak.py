@@ -1,4 +1,4 @@
-"""`python -m txndb.sim.soak --minutes N`: seeds without end over all workloads and faults, on every core."""
+"""`python -m txndb.sim.soak --minutes N` runs seeds with all workloads and faults on every core, for N minutes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _STOPPED = 130
 
 
 class Summary(msgspec.Struct):
-    """What a soak ran, as `--json` writes it."""
+    """The totals of a soak run, as `--json` writes them."""
 
     commit: str
     first_seed: int
@@ -71,7 +71,7 @@ class Summary(msgspec.Struct):
     "--shrink/--no-shrink",
     default=True,
     show_default=True,
-    help="Make the first failing run of each sort smaller before it is saved; that takes up to two minutes.",
+    help="Shrink the first failing run of each kind before saving it. This takes up to two minutes.",
 )
 @click.option("--json", "json_path", type=click.Path(dir_okay=False, path_type=Path), help="Write a report.")
 @click.option("--parts", default=NODE_PARTS, hidden=True)
@@ -87,8 +87,9 @@ def main(
     json_path: Path | None,
     parts: str,
 ) -> None:
-    """Run seeds until the time is over, or SIGTERM or Ctrl-C come; print every violation with its replay line, and what
-    was run in all."""
+    """Run seeds until the time is up or the process is interrupted. Print each violation with the command that
+    replays it, and a summary at the end.
+    """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     request = Request(faults=faults, workload=workload, seconds=seconds, parts=parts)
     deadline = time.monotonic() + minutes * 60
@@ -106,7 +107,7 @@ def main(
                     sorts.add(sort)
     except KeyboardInterrupt:
         stopped = True
-        click.echo("stopped before its time")
+        click.echo("interrupted before the time limit")
     _print(summary)
     if json_path is not None:
         json_path.write_bytes(msgspec.json.format(msgspec.json.encode(summary)) + b"\n")
@@ -133,7 +134,7 @@ def _print(summary: Summary) -> None:
     )
     click.echo(f"workloads {_by_name(summary.workloads)}")
     click.echo(f"faults {_by_name(summary.faults)}")
-    click.echo(f"besides {_by_name(summary.counts)}")
+    click.echo(f"other events {_by_name(summary.counts)}")
     violations = summary.violations
     click.echo(f"{len(violations)} violations" + (f": seeds {sorted(violations)}" if violations else ""))
 

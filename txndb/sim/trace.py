@@ -1,7 +1,8 @@
 """The trace of a run: a running hash over everything that happened, and counts of it by kind.
 
-Two runs of one seed must give the same hash, in any process. Hashed are every frame at its delivery (virtual time,
-sender, receiver, bytes), every fault, every operation's outcome, and the number of callbacks run at every instant.
+Two runs of one seed must give the same hash, in any process. The hash covers every frame at its delivery (virtual
+time, sender, receiver, bytes), every fault, every operation's outcome, and the number of callbacks run at every
+instant.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ _STORY_LINES_MAX: Final = 400
 
 
 class Trace:
-    """Collects one run. `echo` also keeps every line for printing."""
+    """The trace of one run. With `echo`, it keeps every line for printing."""
 
     def __init__(self, *, echo: bool = False) -> None:
         self.counts: Counter[str] = Counter()
@@ -32,7 +33,7 @@ class Trace:
         self._hash.update(payload)
 
     def note(self, now_us: int, text: str) -> None:
-        """One line of the story: a fault, an operation, a node's own event."""
+        """Add a line to the trace, for a fault, an operation or a node's event."""
         line = f"{now_us / 1e6:11.6f} {text}"
         self._hash.update(line.encode())
         self.story.append(line)

@@ -17,5 +17,5 @@ def version_ahead(hosts: Sequence[SimHost]) -> str:
     members = {member.node for member in newest.all_members()}
     for node in nodes:
         if node.node in members and node.options.binary_version < newest.version_in_use:
-            return f"node {newest.node} uses version {newest.version_in_use}, which node {node.node} does not speak"
+            return f"node {newest.node} uses version {newest.version_in_use}, which node {node.node} does not support"
     return ""

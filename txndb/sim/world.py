@@ -3,7 +3,7 @@
 The course of a run (TigerBeetle's VOPR and FoundationDB's simulator do the same):
 
 1. *boot*: the nodes start and join, on a calm network; the workload makes its tables.
-2. *safety*: clients work while the nemesis breaks things. Nothing wrong may be seen.
+2. *safety*: clients work while the nemesis breaks things. No invariant may be violated.
 3. *heal*: everything works again; within `PROGRESS_US` every client must complete an operation.
 4. *rest*: clients stop; within `QUIESCE_US` locks and transactions are gone, replicas are equal byte by byte, and
    their Raft logs match (Raft's log matching property, Ongaro §3.5).
@@ -63,12 +63,12 @@ PROGRESS_US: Final = 60_000_000
 STOP_US: Final = 90_000_000
 QUIESCE_US: Final = 60_000_000
 PROOFS: Final = 5
-"""The operations after which a client of a healed cluster has shown progress, and waits for the slowest one."""
+"""After this many operations on the healed cluster, a client has shown progress and waits for the slowest client."""
 PROVEN_PAUSE_S: Final = 0.5
 PROGRESS_TIMEOUT_US: Final = 30_000_000
 VALIDATE_US: Final = 100_000
 COLLECT_US: Final = 10_000_000
-"""Garbage is collected at fixed virtual times, since finalizers are code that runs."""
+"""The virtual time between Python garbage collections. It is fixed, because finalizers affect determinism."""
 RESTART_US: Final = 500_000
 
 
@@ -113,7 +113,7 @@ class World:
         self.history = History()
         wires = derive(options.seed, "network")
         calls = derive(options.seed, "network/calls")
-        # Regions move apart after the set-up, which at the small scale takes a round trip for each row.
+        # Latency between regions starts after the setup, which at the small scale takes a round trip for each row.
         near = msgspec.structs.replace(calm(options), regions_us=())
         self.network = Network(self.loop, wires, near, self.trace, options.canaries, calls)
         self.hosts = self._machinery(parts).hosts()
@@ -190,7 +190,7 @@ class World:
     # --- the run --------------------------------------------------------------------------------------------------
 
     def run(self) -> Report:
-        """Run to the verdict."""
+        """Run all phases of the simulation, and return the report."""
         started = time.perf_counter()
         violation = ""
         collecting = gc.isenabled()
@@ -245,7 +245,7 @@ class World:
         )
 
     def schedule(self) -> tuple[Fault, ...]:
-        """What nemesis and operator have done so far, in order of time."""
+        """The faults and operator actions so far, in order of time."""
         taken = [fault for schedule in self._schedules for fault in schedule.taken]
         return tuple(sorted(taken, key=lambda fault: fault.at_us))
 
@@ -289,7 +289,7 @@ class World:
                     self.trace.counts[name.removeprefix("txndb_").removesuffix("_total")] += int(count)
 
     def _validate_event(self, incarnation: Incarnation) -> None:
-        """One callback of a process has run: only its machine's state can have changed."""
+        """Validate the machine whose process has just run a callback. No other machine's state can have changed."""
         for host in self.hosts:
             if host.incarnation is incarnation and host.ready and host.core is not None:
                 incarnation.context.copy().run(host.core.validate)
@@ -321,7 +321,7 @@ class World:
         await self.nemesis.heal()
         await self._require_progress()
         self._stopping = True
-        await self._until(lambda: all(task.done() for task in tasks), STOP_US, "clients still wait")
+        await self._until(lambda: all(task.done() for task in tasks), STOP_US, "clients are still waiting")
         self._enter("rest")
         await self._until(lambda: not self._why_not_quiet(), QUIESCE_US, self._why_not_quiet)
         self._enter("verdict")
@@ -347,7 +347,7 @@ class World:
         while not done():
             if self.loop.now_us > limit:
                 text = otherwise if isinstance(otherwise, str) else otherwise()
-                raise ViolationError(f"not within {bound_us / 1e6:.0f} s: {text}")
+                raise ViolationError(f"timeout ({bound_us / 1e6:.0f} s): {text}")
             await asyncio.sleep(0.02)
 
     async def _until_ready(self, host: SimHost) -> None:
@@ -371,14 +371,14 @@ class World:
 
         def stuck() -> str:
             numbers = [n for n, client in enumerate(self._clients) if client.operations_ok <= before[client]]
-            return f"no progress of clients {numbers}" if numbers else ""
+            return f"clients {numbers} made no progress" if numbers else ""
 
         await self._until(lambda: not self._not_ready(), PROGRESS_US, self._not_ready)
         await self._until(lambda: not stuck(), PROGRESS_US, stuck)
 
     def _not_ready(self) -> str:
         missing = [host.machine for host in self.hosts if not host.ready and not host.lost]
-        return f"not ready: {missing}" if missing else ""
+        return f"nodes not ready: {missing}" if missing else ""
 
     def _why_not_quiet(self) -> str:
         """Describe why the cluster is not yet at rest, such as held locks or replicas that differ."""
@@ -431,7 +431,7 @@ class World:
                 seen[range_id].append((host.machine, log))
 
     def _under_replicated(self) -> str:
-        """Ranges with fewer replicas than there should be."""
+        """Describe the ranges that have too few replicas, or return an empty string."""
         counts: Counter[int] = Counter()
         for host in self.hosts:
             if host.core is not None:
@@ -510,8 +510,9 @@ class World:
             self.loop.problems.append(f"n{host.machine} serves {host.damage}")
 
     def _on_fatal(self, host: SimHost, error: BaseException) -> None:
-        """Handle a node that stopped itself. This is allowed without a quorum at start, after an injected disk error,
-        on finding injected corruption, while its clock error is unbounded, and on joining while a member's is."""
+        """Handle a node that stopped itself. The allowed causes are no quorum at start, an injected disk error,
+        injected corruption, and an unbounded clock error of its own or, when joining, of a member.
+        """
         if isinstance(error, StoreError) and error.message.endswith("is decommissioned"):
             host.lost = True
             return

@@ -1,4 +1,4 @@
-"""Workloads: what clients do through SQL, and what must hold of the history they leave."""
+"""Test workloads: the SQL that clients run, and the checks on the resulting history."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Analytics: the bank, whose accounts are read through columnar copies. The copies are built under the transfers."""
+"""The bank workload with reads through columnar copies, which are built while transfers run."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _REPORTS: Final = (
     "SELECT id, balance, version FROM accounts WHERE id % 2 = 0 "
     "UNION ALL SELECT id, balance, version FROM accounts WHERE id % 2 = 1 ORDER BY 1",
 )
-"""Each lists all accounts. A row that is missing or counted twice changes the list."""
+"""Queries that each list all accounts. A row that is missing or counted twice changes the list."""
 
 
 class Analytics(Bank):
-    """The workload."""
+    """A bank whose reads use columnar copies."""
 
     async def _read(self, client: SqlClient, style: int) -> None:
         report = client.rng.choice(_REPORTS)

@@ -20,7 +20,7 @@ Rules for a client (pinned by `tests/sim/test_clients.py`):
    `perform` raised `RefusedError` or `GaveUpError`.
 3. `info` otherwise: the connection broke or timed out while a COMMIT, or a single statement that writes, was under way.
    The process number is then never used again.
-4. A transaction that loses (40001) or is refused for overload (53000) is replayed on the same connection, from BEGIN
+4. A transaction that conflicts (40001) or is refused for overload (53000) is retried on the same connection, from BEGIN
    on; so is a single statement.
 """
 
@@ -39,7 +39,7 @@ _BEAT_S: Final = 0.1
 
 
 class ConnectionLostError(Exception):
-    """The connection broke or timed out; what was under way has an unknown outcome."""
+    """The connection broke or timed out; a statement in flight has an unknown outcome."""
 
 
 class GaveUpError(Exception):
@@ -80,7 +80,7 @@ class SqlClient(Protocol):
         """Record one operation around `perform`, whose result becomes the `ok` value; returns whether it was ok."""
 
     async def transaction(self, body: Callable[[], Awaitable[T]], begin: str = "BEGIN") -> T:
-        """Run `body` between `begin` and COMMIT, replayed when it loses.
+        """Run `body` between `begin` and COMMIT, and retry it after a serialization failure.
 
         Raises `TxndbError` for the node's errors, `ConnectionLostError`, `GaveUpError`.
         """
@@ -106,7 +106,7 @@ class SqlClient(Protocol):
 
 
 async def wander(client: SqlClient, share: float) -> None:
-    """Leave the gateway with probability `share`."""
+    """With probability `share`, disconnect so that the client's next transaction may use another gateway."""
     if client.rng.random() < share:
         await client.leave()
 

@@ -81,13 +81,14 @@ class Append:
         problems += findings(self.judge(now, levels.STRICT if real_time else levels.SERIALIZABLE))
         if self.past and real_time:
             problems += findings(
-                self.judge(timeless(history, "txn", "past"), levels.SERIALIZABLE), "with the past"
+                self.judge(timeless(history, "txn", "past"), levels.SERIALIZABLE),
+                "including historical reads",
             )
         return problems
 
     @staticmethod
     def judge(ops: list[Op], level: str) -> Verdict:
-        """The checker's verdict."""
+        """Check a history against the isolation `level`."""
         return check_append(ops, level=level)
 
     def _draw(self, rng: Random) -> list[Micro]:

@@ -21,7 +21,7 @@ _TURNS = 8
 
 
 class Bank:
-    """The workload; `money` is each account's first balance."""
+    """The bank workload. `money` is each account's initial balance."""
 
     model = "bank"
 
@@ -99,7 +99,7 @@ class Bank:
         begin = _READ_COMMITTED if self.weak and style < 2 and turn != 1 else "BEGIN"
 
         async def update(account: int, change: int) -> Row | None:
-            """Change one balance in the style drawn; None if it would go below zero."""
+            """Change one balance and return the new row, or None if the balance would become negative."""
             if style == 0:
                 result = await client.statement(
                     "UPDATE accounts SET balance = balance + $2, version = version + 1 "

@@ -1,10 +1,10 @@
 """Registers that clients use at the same moment with single statements, so that gateways run them in batches.
 
-The statements go by the primary key and by a unique index, in a table with a foreign key. Some fail after they have
-written, and some time out. Meanwhile, transaction blocks keep rows locked and replace the index. Rows are retired soon,
-so that inserts race.
+The statements look up rows by the primary key and by a unique index, in a table with a foreign key. Some fail after
+they have written, and some time out. Meanwhile, transaction blocks keep rows locked and replace the index. Rows are
+retired soon, so that inserts race.
 
-Targets: the rules of batches (B1 to B4), and commits that take their own locks.
+It tests the ordering and atomicity of batched statements (rules B1 to B4), and commits that take their own locks.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _INSERT: Final = "INSERT INTO batched VALUES ($1, $1 + 1000000, $2, $1 % 2)"
 
 
 class Batches:
-    """The workload. Its histories have the form of the workload `register`."""
+    """The batches workload. Its histories have the same format as those of `register`."""
 
     model = "register"
 
@@ -131,7 +131,7 @@ class Batches:
 
         async def perform() -> None:
             await client.transaction(replace)
-            raise RefusedError("it changes no register")
+            raise RefusedError("rebuilding the index is not a register operation")
 
         await client.operation("read", 0, None, perform)
 

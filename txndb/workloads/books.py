@@ -36,7 +36,7 @@ _SET_UP: Final = (
     "CREATE FUNCTION books.stamped() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.stamp := books.stamp(); "
     "NEW.state := enum_last(NEW.state); NEW.copy.n := NEW.n; NEW.span := int4range(-1, NEW.n); RETURN NEW; END $$",
     "CREATE TRIGGER stamped BEFORE INSERT OR UPDATE ON books.entry FOR EACH ROW EXECUTE FUNCTION books.stamped()",
-    # If this handler caught a lost transaction, the total would miss an entry.
+    # If this handler caught a serialization failure, the total would miss an entry.
     "CREATE FUNCTION books.totalled() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN "
     "UPDATE books.total SET n = n + coalesce(NEW.n, 0) - coalesce(OLD.n, 0); RETURN NULL; "
     "EXCEPTION WHEN lock_not_available THEN RAISE; WHEN OTHERS THEN RETURN NULL; END $$",
@@ -132,7 +132,7 @@ class Books:
 
         async def perform() -> None:
             found = await client.transaction(lambda: client.statement(_WRONG), "BEGIN READ ONLY")
-            self.problems += [f"the books are wrong: {what}" for (what,) in found.rows]
+            self.problems += [f"schema books is inconsistent: {what}" for (what,) in found.rows]
 
         await client.operation("books", None, None, perform)
 

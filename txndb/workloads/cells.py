@@ -27,12 +27,12 @@ Execute = Callable[[str, tuple[Any, ...]], Awaitable[QueryResult]]
 
 
 class Cells(Protocol):
-    """One table of cells."""
+    """A table of cells, each of which holds a register or a list."""
 
     name: str
 
     def definition(self) -> tuple[str, ...]:
-        """The statements that make the table."""
+        """Return the statements that create the table."""
 
     async def read(self, execute: Execute, row: int, *, lock: bool = False) -> Any:
         """Read a cell. With `lock`, use FOR UPDATE where the kind supports it."""
@@ -42,7 +42,7 @@ class Cells(Protocol):
 
 
 class Plain:
-    """A register per row, by primary key."""
+    """A table with one register per row, accessed by primary key."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -104,7 +104,7 @@ class Distinct:
 
 
 class Text:
-    """A list per row, as text with commas."""
+    """A table with one list per row, stored as comma-separated text."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -125,7 +125,7 @@ class Text:
 
 
 class Rows:
-    """A list per number, a row per element under the key (k, position)."""
+    """A table of lists with one row per element, under the primary key (k, position)."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -147,7 +147,7 @@ class Rows:
 
 
 class Scattered:
-    """A list per number; elements are keyed by their value, and a list is read through an index.
+    """A table of lists with one row per element. The element is the primary key, and lists are read through an index.
 
     Only isolation stops two elements from taking one position, so a lost update is visible rather than rejected.
     """

@@ -1,9 +1,9 @@
-"""Comments: a reader that sees a comment sees all that were written before it was begun.
+"""Comments: a reader that sees a comment must also see all comments that were committed before it was started.
 
-Writers insert numbered comments into several tables, one transaction each; readers read all tables in one transaction.
-If one comment's insertion ended before another's began, no reader may see the second without the first. Serializability
-alone allows it (the "causal reverse"); strict serializability does not. CockroachDB was caught with it by Jepsen's
-workload of this name.
+Writers insert numbered comments into several tables, one transaction each; readers read all tables in one
+transaction. If one comment's insertion ended before another's began, no reader may see the second without the first.
+Serializability alone allows it (the "causal reverse"); strict serializability does not. Jepsen's workload of this
+name found the anomaly in CockroachDB.
 
 Targets: commit wait and clock bounds (T1, T2, T3), snapshots that one of the ranges does not honour (S1).
 """

@@ -1,8 +1,8 @@
 """Counter: additions to numbers that are spread over several rows; no addition is lost, none counts twice.
 
-A counter is the sum of its shards, which lie in different ranges, so a read is a snapshot over ranges. Additions
-are one UPDATE, an INSERT … ON CONFLICT DO UPDATE, or a read (at times FOR UPDATE) and a write back in a
-transaction. A read must lie between what was certainly added before it and what may have been added by then.
+A counter is the sum of its shards, which lie in different ranges, so a read is a snapshot over ranges. Additions are
+one UPDATE, an INSERT … ON CONFLICT DO UPDATE, or a read (at times FOR UPDATE) and a write back in a transaction. A
+read must lie between the sums of the acknowledged additions and of all attempted ones.
 
 Targets: lost updates (K1, K2, M4), commits applied twice (C2, M6), torn reads and stale ones (S1, L2).
 """
@@ -22,7 +22,7 @@ _COUNTERS: Final = 3
 
 
 class Counter:
-    """The workload; each key is a counter."""
+    """The counter workload. Each key is one counter."""
 
     model = "counter"
 

@@ -168,7 +168,9 @@ class Ddl:
                 style == 1 and not client.locking
             )  # a read-write transaction may see a newer catalog (D10)
             if is_snapshot and rows and [name for (name,) in listed or ()] != [f"x{rows[0][-1]}"]:
-                self._problems.append(f"one snapshot lists the columns {listed} and has the row {rows[0]}")
+                self._problems.append(
+                    f"a snapshot's catalog lists the columns {listed}, which do not match its row {rows[0]}"
+                )
             by_value = (await client.statement("SELECT k, v FROM items WHERE v >= $1 ORDER BY v", (0,))).rows
             probes = []
             for row in rows[-2:]:
@@ -201,8 +203,10 @@ class Ddl:
                 await client.statement("ROLLBACK TO SAVEPOINT before")
             rows = (await client.statement("SELECT v FROM items WHERE k = -1")).rows
             if len(rows) != 1:
-                self._problems.append(f"put {key} {value}: row -1 is {rows}")
-                raise GaveUpError("the table is not whole")
+                self._problems.append(
+                    f"put {key} {value}: expected exactly one row with key -1, found {rows}"
+                )
+                raise GaveUpError("the epoch row -1 is missing or duplicated")
             await client.statement(_PUT, (key, value, rows[0][0]))
             return value
 
@@ -256,7 +260,7 @@ class Ddl:
             if error.code != SqlState.UNIQUE_VIOLATION:
                 raise
         else:
-            self._problems.append("a unique index was made over duplicates")
+            self._problems.append("a unique index was created although the column has duplicates")
 
     async def _column(self, client: SqlClient) -> None:
         """Replace the column x with one that has another name and default."""
@@ -265,7 +269,7 @@ class Ddl:
         dawdle = self._dawdling(client)
 
         async def swap() -> int:
-            # A catalog query alone holds off no DDL (D10).
+            # Read the table first, because a catalog query alone does not block DDL (D10).
             await client.statement("SELECT k FROM items LIMIT 0")
             ((old,),) = (await client.statement(_X_COLUMN)).rows
             drop = f"DROP COLUMN {old}"

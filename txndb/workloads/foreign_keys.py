@@ -117,7 +117,7 @@ class ForeignKeyTables:
         await client.operation("kin rule", None, action, lambda: client.transaction(replace_constraint))
 
     async def compare(self, client: SqlClient) -> None:
-        """Look for orphans, at one moment."""
+        """Check in one transaction that every child has a parent."""
         exports = self.rng.random() < _SLOW and not client.locking
 
         async def read() -> tuple[set[int], set[int]]:
@@ -135,7 +135,7 @@ class ForeignKeyTables:
                     raise
                 parents, named = await client.transaction(partial(_read, client), _SNAPSHOT)
             if not named <= parents:
-                self.problems.append(f"children name the parents {named}, and there are {parents}")
+                self.problems.append(f"children reference the parents {named}, but only {parents} exist")
 
         await client.operation("kin look", None, None, perform)
 
@@ -152,7 +152,7 @@ class ForeignKeyTables:
             try:
                 if (seen := await client.transaction(read, _SNAPSHOT)) != expected:
                     self.problems.append(
-                        f"snapshot {identifier} had {expected}, and its importer read {seen}"
+                        f"the exporter of snapshot {identifier} read {expected}, but its importer read {seen}"
                     )
             except TxndbError as error:
                 if (
@@ -164,7 +164,7 @@ class ForeignKeyTables:
 
 
 async def _read(client: SqlClient) -> tuple[set[int], set[int]]:
-    """Return the parents that exist, and those that children name."""
+    """Return the parents that exist, and those that children reference."""
     parents = (await client.statement("SELECT k FROM parents")).rows
     children = (await client.statement("SELECT p FROM children WHERE p IS NOT NULL")).rows
     return {k for (k,) in parents}, {p for (p,) in children}

@@ -1,7 +1,8 @@
-"""Equal values of several forms under indexes: 1.0 = 1.000 and 0 = -0, yet each is read back as it was written.
+"""Tests indexes on equal values with different representations: 1.0 = 1.000 and 0 = -0, yet each is read back as it
+was written.
 
-This table is added to another workload's tables. Its values only ever change their representation. An index must return
-exactly the same text as the table.
+This table is added to another workload's tables. Its values only ever change their representation. An index must
+return exactly the same text as the table.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class Forms:
         await client.operation("form", None, values, perform)
 
     async def compare(self, client: SqlClient) -> None:
-        """Read the table and its indexes at one moment."""
+        """Check in one transaction that the indexes return the same representations as the table."""
 
         async def read() -> tuple[list[tuple[int, str, str]], list[tuple[int, str]], list[tuple[int, str]]]:
             return (
@@ -63,6 +64,8 @@ class Forms:
         async def perform() -> None:
             rows, by_number, by_float = await client.transaction(read, "BEGIN READ ONLY")
             if by_number != [(k, n) for k, n, _ in rows] or by_float != [(k, f) for k, _, f in rows]:
-                self.problems.append(f"forms are {rows}, by their indexes {by_number} and {by_float}")
+                self.problems.append(
+                    f"table forms holds {rows}, but its indexes return {by_number} and {by_float}"
+                )
 
         await client.operation("forms", None, None, perform)

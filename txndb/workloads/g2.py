@@ -23,7 +23,7 @@ _TABLES: Final = ("ga", "gb")
 
 
 class G2:
-    """The workload; the value of an insert is [key, [id for a or None, id for b or None]]."""
+    """The G2 workload. The value of an insert is [key, [id for a or None, id for b or None]]."""
 
     model = "g2"
 
@@ -47,7 +47,7 @@ class G2:
                 await client.single(self._split(table, 10 * part + 5))
 
     async def operate(self, client: SqlClient) -> None:
-        """Takes an unused half of a key in use, so that the two halves run at about the same time."""
+        """Run one of the two inserts of an active key. Few keys are active, so that a key's inserts tend to overlap."""
         await meet(client, 0.5)
         if len(self._halves) < 2 * self.live:
             self._halves += [(self._keys, 0), (self._keys, 1)]
@@ -72,7 +72,7 @@ class G2:
         for op in history.ops:
             if op.f == "read" and op.type == "ok":
                 twice = sorted({key for key in op.value if op.value.count(key) > 1})
-                problems += [f"g2: key {key} has two rows in the end" for key in twice]
+                problems += [f"g2: key {key} has two rows at the end of the run" for key in twice]
         return problems + findings(g2.check([op for op in history.ops if op.f == "insert"]))
 
     def _split(self, table: str, at: int) -> str:
@@ -99,7 +99,7 @@ class G2:
 
         async def perform() -> object:
             if not await client.transaction(insert_if_none):
-                raise RefusedError("there is a row")
+                raise RefusedError("the key already has a row")
             return value
 
         await client.operation("insert", None, value, perform)

@@ -1,8 +1,8 @@
 """Counters that only an explicit lock protects: read at READ COMMITTED, add one at the client, write back.
 
-Two holders of one lock read the same number, and both hand out its successor. Each counter has its own kind of lock:
-an advisory lock of the transaction or of the session, a row lock, a table lock, or FOR UPDATE on a parent whose
-children are counted. Half of the transactions first take the lock under a savepoint, and roll back to it.
+If two clients held one lock at once, they would produce the same number. Each counter has its own kind of lock: an
+advisory lock of the transaction or of the session, a row lock, a table lock, or FOR UPDATE on a parent whose children
+are counted. Half of the transactions first take the lock under a savepoint, and roll back to it.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ _KINDS: Final = (
     ("LOCK counter{k}", "LOCK counter{k} IN SHARE MODE", "LOCK counter{k} IN EXCLUSIVE MODE NOWAIT"),
     _CHILDREN,
 )
-"""For each counter, the statements of which any one protects it. A shared lock does so by making one writer lose."""
+"""For each counter, alternative statements that lock it. A shared lock works too, because it makes one writer abort."""
 
 
 class Locks:
-    """The workload. Each key is a counter, and the value of an operation is the number that it wrote."""
+    """The locks workload. Each key is a counter, and the value of an operation is the number that it wrote."""
 
     model = "unique-ids"
 
@@ -103,7 +103,7 @@ class Locks:
             await _unlock(client)
 
     async def read_all(self, client: SqlClient) -> None:
-        """Increments every counter once more. That waits for ever if a lock was left behind."""
+        """Increment every counter once more. This blocks forever if a lock was leaked."""
         for key in self.keys:
 
             async def increment(key: int = key) -> int:
@@ -126,7 +126,7 @@ class Locks:
 
 
 async def _take(client: SqlClient, lock: str) -> bool:
-    """Whether the statement has taken its lock."""
+    """Run the statement `lock`, and return whether it acquired its lock."""
     result = await client.statement(lock)
     return lock.startswith("LOCK") or result.rows not in ([], [(False,)])
 

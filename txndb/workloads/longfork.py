@@ -26,7 +26,7 @@ _BURST_MAX: Final = 4
 
 
 class LongFork:
-    """The workload; group g has the keys n·g … n·g + n - 1, dealt to the tables in turn."""
+    """The long-fork workload. A group consists of consecutive keys, which are assigned to the tables round-robin."""
 
     model = "long-fork"
 
@@ -67,7 +67,7 @@ class LongFork:
         return self.performer.found(history) + findings(longfork.check(history.ops))
 
     async def _write(self, client: SqlClient) -> None:
-        """Writes the keys of the newest groups, in any order."""
+        """Write a random unwritten key of the newest groups."""
         rng = client.rng
         if len(self._unwritten) < self.size:
             self._unwritten += range(self._groups * self.size, (self._groups + 1) * self.size)

@@ -26,7 +26,9 @@ Micro = list[Any]
 _UNDEFINED_TABLE: Final = SqlState.UNDEFINED_TABLE
 _BEFORE_THE_DATABASE: Final = SqlState.INVALID_PARAMETER_VALUE
 _STALL_S: Final = 1.5
-"""This is longer than `deadlock_timeout`, after which an older transaction wounds the holder of a lock (rule K9)."""
+"""How long a client stalls. It exceeds `deadlock_timeout`, after which an older transaction wounds the holder of a
+lock (rule K9).
+"""
 PAST: Final = "BEGIN AS OF SYSTEM TIME '-{}ms'"
 
 
@@ -38,14 +40,14 @@ class ActiveKeys:
         self._writes = [0] * live
         self._writes_max = writes_max
         self.used = live
-        """Keys 0 … used - 1 are or were in use."""
+        """The number of keys used so far, including retired ones."""
 
     def draw(self, rng: Random) -> int:
-        """A key in use."""
+        """Return a random active key."""
         return rng.choice(self._live)
 
     def write(self, key: int) -> None:
-        """Count a write of a key."""
+        """Count a write to a key, and retire the key once it reaches its limit."""
         if key not in self._live:
             return
         slot = self._live.index(key)
@@ -120,10 +122,10 @@ class MicroOpRunner:
             ):
                 raise
         await client.leave()
-        raise RefusedError("at that moment of the past the tables were not there yet")
+        raise RefusedError("the tables did not exist yet at the historical timestamp")
 
     async def _undo(self, client: SqlClient, micro: Micro) -> None:
-        """Write something that is never committed."""
+        """Write a value under a savepoint, and roll it back."""
         self._bogus -= 1
         self._undone.add(self._bogus)
         await client.statement("SAVEPOINT before")

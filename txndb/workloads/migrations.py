@@ -47,11 +47,11 @@ _EXPECTED_ERRORS: Final = (
     SqlState.FOREIGN_KEY_VIOLATION,
     SqlState.DUPLICATE_OBJECT,
 )
-"""These are a deadlock, a lock timeout, a remark on a row that is gone, and a foreign key that exists already."""
+"""The expected errors: a deadlock, a lock timeout, a reference to a deleted row, and a duplicate foreign key."""
 
 
 class Migrations:
-    """The workload. Its operations `add` and `read` have the form of the workload `set`."""
+    """The migrations workload. Its operations `add` and `read` have the same format as those of `set`."""
 
     model = "set"
 
@@ -100,7 +100,7 @@ class Migrations:
     async def _check_orphans(self, client: SqlClient) -> None:
         async def perform() -> None:
             if orphans := (await client.single(_ORPHANS)).rows:
-                self._problems.append(f"a foreign key has the orphans {orphans}")
+                self._problems.append(f"rows {orphans} violate a foreign key")
 
         await client.operation("maintain", None, None, perform)
 

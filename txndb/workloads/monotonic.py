@@ -25,7 +25,7 @@ _ADDS_PER_KEY: Final = 80
 
 
 class Monotonic:
-    """The workload; each key has its own counter."""
+    """The monotonic workload. Each key has its own sequence of numbers."""
 
     model = "monotonic"
 

@@ -1,9 +1,9 @@
 """Multi-register: transactions read or write several registers at once; each group of registers is linearizable as
 one.
 
-The registers of a group lie in tables of three kinds and so in several ranges. What Elle infers from dependencies is
-here searched for directly: is there one order of the transactions, in real time, that explains every read? It targets
-torn commits (a reader that sees one range's half), stale reads at one of two leaseholders, and lost updates.
+The registers of a group lie in tables of three kinds and so in several ranges. The checker searches for an order of
+the transactions that respects real time and explains every read. It targets torn commits (a reader that sees one
+range's half), stale reads at one of two leaseholders, and lost updates.
 
 Groups are retired after a number of transactions, because the search grows with the overlap.
 """
@@ -28,7 +28,7 @@ _FINAL_GROUPS_MAX: Final = 100
 
 
 class MultiRegister:
-    """The workload; register i of group g has the key 3g + i and lies in table i."""
+    """The multi-register workload. Register i of group g has the key 3g + i and lies in table i."""
 
     model = "multi-register"
 

@@ -1,12 +1,12 @@
-"""Mutex: locks as applications build them, a row whose holder is set where it was NULL, or a row that is there or not.
+"""Mutex: application-level locks, each represented by a row's holder column or by the row's existence.
 
 `UPDATE … SET holder = me WHERE k = $1 AND holder IS NULL`, or INSERT … ON CONFLICT DO NOTHING, acquires; the reverse
 releases. Each lock must be linearizable: acquired when free, released when held. It is the smallest thing that breaks
 when two nodes both believe that they lead a range (L2, L3, L4), when a commit is applied twice or lost (C2, C3), or
 when two updates of one row, or two insertions of one key, overlap (K1, K2).
 
-Holding spans several transactions of one client. A release that finds another holder is a finding of its own. Locks are
-retired after some operations, since an acquisition with an unknown outcome may hold one for ever.
+Holding spans several transactions of one client. A release that finds another holder is a finding of its own. Locks
+are retired after some operations, since an acquisition with an unknown outcome may hold one for ever.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _LOCKS_MAX: Final = 400
 
 
 class Mutex:
-    """The workload; each key is a lock, row k of table k % 2."""
+    """The mutex workload. Each key k is a lock, stored in row k of table k % 2."""
 
     model = "mutex"
 
@@ -112,7 +112,7 @@ class Mutex:
             else:
                 got = (await client.single(update, (key, token), writes=True)).tag == "UPDATE 1"
             if not got:
-                raise RefusedError("it is held")
+                raise RefusedError("the lock is held")
 
         if await client.operation("acquire", key, None, perform):
             self._held[client] = (key, token)
@@ -129,7 +129,7 @@ class Mutex:
         async def perform() -> None:
             if (await client.single(sql, (key, token), writes=True)).tag not in ("UPDATE 1", "DELETE 1"):
                 self._problems.append(f"lock {key} was not held by {token} when it released it")
-                raise RefusedError("it was not ours")
+                raise RefusedError("this client does not hold the lock")
 
         done = await client.operation("release", key, None, perform)
         if not done and client in self._held:

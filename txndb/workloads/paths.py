@@ -44,7 +44,7 @@ WAYS: Final = {
     ),
     "merge": (("hashjoin", "nestloop"), f"SELECT id FROM {_KEYS} JOIN {{}} ON id = key"),
 }
-"""The methods to switch off, and a query that returns a row if the key is present."""
+"""For each access path, the planner methods to disable, and a query that returns a row if the key is present."""
 _ROWS: Final = "SELECT g, g, g, g, g, abs(g) % {}, NULL, g || ':' FROM generate_series({}) g"
 
 
@@ -60,7 +60,7 @@ def set_up_statements(table: str) -> list[str]:
 
 
 class Paths:
-    """The workload. Its histories have the form of the workload `g2`."""
+    """The access paths workload. Its histories have the same format as those of `g2`."""
 
     model = "g2"
 
@@ -102,7 +102,7 @@ class Paths:
         await client.operation("insert", None, value, perform)
 
     async def read_all(self, client: SqlClient) -> None:
-        """Reads the keys that both tables have. There must be none."""
+        """Read the keys that both tables have. There must be none."""
 
         async def perform() -> list[int]:
             found = await client.single("SELECT id FROM paths0 JOIN paths1 USING (id) WHERE id >= 0")

@@ -15,7 +15,7 @@ _NEXT: Final = "SELECT id FROM jobs WHERE worker IS NULL ORDER BY id LIMIT 1 FOR
 
 
 class Queue:
-    """The workload. A job that is taken keeps its row, with the number of the operation that took it."""
+    """The job queue workload. A job that is taken keeps its row, with the number of the operation that took it."""
 
     model = "total-queue"
 
@@ -69,7 +69,7 @@ class Queue:
         await client.operation("dequeue", None, None, perform)
 
     async def read_all(self, client: SqlClient) -> None:
-        """Drains the jobs that are free, and those whose worker never learned of them."""
+        """Drain the unclaimed jobs, and the claimed ones whose worker never got the result."""
 
         async def drain() -> list[int]:
             rows = (await client.single("SELECT id, worker FROM jobs")).rows

@@ -78,11 +78,11 @@ class RecordingClient(ABC):
 
     @abstractmethod
     async def _open(self) -> OpenConnection:
-        """A connection to any gateway; `ConnectionLostError` when it cannot be had."""
+        """Connect to any gateway, or raise `ConnectionLostError`."""
 
     @abstractmethod
     def _now_us(self) -> int:
-        """The time that the history shows."""
+        """Return the current time, for the history's timestamps."""
 
     def _on_unknown(self, error: OutcomeUnknownError) -> None:
         """Record that the gateway does not know whether the transaction committed."""
@@ -115,7 +115,7 @@ class RecordingClient(ABC):
         return True
 
     async def transaction(self, body: Callable[[], Awaitable[T]], begin: str = "BEGIN") -> T:
-        """Run `body` between BEGIN and COMMIT, replaying it on the same connection when it loses (40001)."""
+        """Run `body` between BEGIN and COMMIT, retrying it on the same connection after a serialization failure."""
         if self.locking and begin.endswith(("READ ONLY", "READ COMMITTED")):
             begin = "BEGIN"
         for attempt in range(_ATTEMPTS_MAX):
@@ -138,10 +138,10 @@ class RecordingClient(ABC):
                 if connection.in_transaction:  # the caller may expect this error, and go on
                     await connection.execute("ROLLBACK")
                 raise
-        raise GaveUpError(f"{_ATTEMPTS_MAX} attempts lost")
+        raise GaveUpError(f"gave up after {_ATTEMPTS_MAX} failed attempts")
 
     async def single(self, sql: str, params: tuple[Any, ...] = (), *, writes: bool = False) -> QueryResult:
-        """One statement as a transaction of its own, retried when it loses."""
+        """Run one statement as its own transaction, retrying it after a serialization failure."""
         if self.locking and sql.startswith("SELECT"):
             return await self.transaction(lambda: self.statement(sql, params))
         for attempt in range(_ATTEMPTS_MAX):
@@ -153,10 +153,10 @@ class RecordingClient(ABC):
                 self._commit_sent = False
                 self._count("retry" if isinstance(error, RetryError) else "overloaded")
                 await asyncio.sleep(self.rng.random() * min(0.2, 0.002 * (1 << attempt)))
-        raise GaveUpError(f"{_ATTEMPTS_MAX} attempts lost")
+        raise GaveUpError(f"gave up after {_ATTEMPTS_MAX} failed attempts")
 
     async def statement(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
-        """One statement of the open transaction; it cannot go on over another connection."""
+        """Run one statement of the open transaction. This never reconnects."""
         if self._connection is None:
             raise ConnectionLostError("the transaction's connection is gone")
         return await self._connection.execute(sql, params)

@@ -173,6 +173,8 @@ def check_unordered(calls: Sequence[Call]) -> list[str]:
         if call.f == "cas" and call.result:
             old = (call.key, call.argument[0])
             if old in replaced:
-                problems.append(f"register {call.key}: {call.argument[0]} was replaced twice")
+                problems.append(
+                    f"register {call.key}: two compare-and-sets replaced the value {call.argument[0]}"
+                )
             replaced.add(old)
     return problems

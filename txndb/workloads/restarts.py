@@ -17,18 +17,20 @@ from txndb.workloads.verdicts import findings
 
 _EPOCH: Final = 1_000_000
 _SETVAL: Final = f"SELECT setval('drawn', nextval('epochs') * {_EPOCH})"
-"""The server may run a statement again. This one then begins another epoch, with an even number."""
+"""Moves the sequence to a new epoch with an even number. If the server retries it, it starts yet another epoch."""
 
 
 class Restarts:
-    """The workload. The value of `generate` is the number that was drawn, that of `move` the new epoch."""
+    """The sequence restart workload. `generate` returns a number from the sequence, and `move` the new epoch."""
 
     model = "unique-ids"
 
     def __init__(self, rng: Random) -> None:
         self.moves = rng.choice((0.05, 0.2))
         self._moves_due = 2.0
-        """Successful draws earn moves. Where a commit takes seconds, more moves would starve all clients."""
+        """The budget of moves, which grows with each successful draw. Unlimited moves would starve all clients where
+        a commit takes seconds.
+        """
         self._odd_epochs = count(1, 2)
 
     async def set_up(self, client: SqlClient) -> None:

@@ -1,10 +1,11 @@
-"""Sequential: what one client wrote one after another is never seen in another order.
+"""Sequential: readers must see one client's writes in the order in which they were made.
 
-A writer inserts the subkeys 0, 1, 2 … of a key, each in a transaction of its own and each into another table. A reader
-asks for them in reverse, each in a transaction of its own: a reader that sees a later subkey must see all earlier ones.
+A writer inserts the subkeys 0, 1, 2 … of a key, each in a transaction of its own and each into another table. A
+reader asks for them in reverse, each in a transaction of its own: a reader that sees a later subkey must see all
+earlier ones.
 
-Targets: commits visible at one range before what was acknowledged earlier is visible at another – commit wait left out
-(T3), timestamps above a node's own clock (T2), a new leaseholder that reads below what was committed (L1).
+Targets: commits visible at one range before what was acknowledged earlier is visible at another – commit wait left
+out (T3), timestamps above a node's own clock (T2), a new leaseholder that reads below what was committed (L1).
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _FINAL_KEYS_MAX: Final = 60
 
 
 class Sequential:
-    """The workload; the value of a write is its key, that of a read [key, subkeys seen, in the order asked]."""
+    """The sequential workload. A write's value is its key. A read's value is [key, subkeys in the order read]."""
 
     model = "sequential"
 
@@ -79,7 +80,7 @@ class Sequential:
                 except (TxndbError, GaveUpError):
                     if not subkey:
                         raise
-                    break  # the earlier ones are there, so the operation did not fail
+                    break  # the earlier subkeys were written, so the operation did not fail
             return key
 
         await client.operation("write", None, key, perform)

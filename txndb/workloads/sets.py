@@ -1,7 +1,7 @@
 """Set and set-full: every element that was added is there, from the moment its addition ended.
 
-Elements are rows of several tables. *Set* adds them and reads all at the end: what is missing was lost, what is there
-and was never added is a phantom. *Set-full* reads all the time: an element that was seen once, or whose addition was
+Elements are rows of several tables. *Set* adds them and reads all at the end: a missing element was lost, and one
+that was never added is a phantom. *Set-full* reads all the time: an element that was seen once, or whose addition was
 acknowledged, may never be missing later (stale reads, lost writes, phantoms that a scan's lock missed). Reads go
 through the primary key, through a secondary index, or count on both; additions are single statements, ON CONFLICT DO
 NOTHING, several rows at once, or rows put in behind a savepoint that undid others.
@@ -23,12 +23,12 @@ from txndb.workloads.verdicts import findings
 _TABLES: Final = 2
 _ADDS_PER_KEY: Final = 120
 _SCATTER: Final = 7919
-"""Prime: element e lies at e · 7919 mod 10,007, so that neighbours in time are not neighbours in the table."""
+"""A prime that scatters consecutive elements over the table: element e is placed at e · 7919 mod 10,007."""
 _PLACES: Final = 10_007
 
 
 class SetWorkload:
-    """Set: additions, and one read of everything at the end. Each key is a set of its own."""
+    """The set workload: clients add elements, and all are read once at the end. Each key is a separate set."""
 
     model = "set"
     reads = 0.0
@@ -90,7 +90,7 @@ class SetWorkload:
         place = rng.randrange(_PLACES)
 
         async def counted() -> None:
-            """Counts, and moves another element: its row gets another primary key, perhaps in another range."""
+            """Count the set, move another element to a new primary key (perhaps in another range), and insert."""
             await client.statement(f"SELECT count(*) FROM set{element % _TABLES} WHERE s = $1", (key,))
             await client.statement(
                 f"UPDATE set{element % _TABLES} SET place = $2 WHERE e = $1", (other, place)
@@ -132,7 +132,7 @@ class SetWorkload:
 
 
 class SetFull(SetWorkload):
-    """Set-full: sets are read all the time."""
+    """The set-full workload, which also reads the sets throughout the run."""
 
     model = "set-full"
     reads = 0.3
@@ -158,7 +158,7 @@ def final_reads(ops: list[Op], writes: str) -> list[Op]:
 
 
 def by_key(history: History) -> dict[Any, list[Op]]:
-    """The operations of each key."""
+    """Group a history's operations by key."""
     keys: dict[Any, list[Op]] = {}
     for op in history.ops:
         keys.setdefault(op.key, []).append(op)

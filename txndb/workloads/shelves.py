@@ -78,6 +78,6 @@ class Shelves:
         async def perform() -> None:
             found = await client.transaction(read, "BEGIN READ ONLY")
             if found != list(range(_ITEMS)):
-                self.problems.append(f"the shelves hold {found}")
+                self.problems.append(f"table shelves should hold each item once, but holds {found}")
 
         await client.operation("shelves", None, None, perform)

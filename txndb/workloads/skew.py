@@ -36,7 +36,7 @@ _WAYS: Final = (*_PRESENT, *_ABSENT, _FOREIGN_KEY, _FOREIGN_KEY, _LOCK_TABLE)
 
 
 class Skew:
-    """The workload. Its histories have the form of the workload `g2`."""
+    """The write skew workload. Its histories have the same format as those of `g2`."""
 
     model = "g2"
 
@@ -79,7 +79,7 @@ class Skew:
         await client.operation("insert", None, value, perform)
 
     async def read_all(self, client: SqlClient) -> None:
-        """Reads the keys that both tables have. There must be none."""
+        """Read the keys that both tables have. There must be none."""
 
         async def perform() -> list[int]:
             return [

@@ -34,7 +34,7 @@ _NEWER_DEFINITIONS: Final = (
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_r ON tags USING gist (int4range(n, n + k))",
     "CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_v ON tags USING hnsw ((ARRAY[n, k]::vector(2)) vector_l2_ops)",
 )
-"""A cluster refuses these before version 8."""
+"""Index definitions that need cluster version 8."""
 _DEFINING: Final = 0.25
 _LOOKS: Final = (
     ("a @> '{1}'", "1 = ANY (a)"),
@@ -50,7 +50,7 @@ _COLLATIONS: Final = (
     "CREATE COLLATION IF NOT EXISTS english (provider = icu, locale = 'en')",
     "CREATE COLLATION IF NOT EXISTS anycase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)",
 )
-"""A cluster refuses these before version 8, and so does a node without ICU."""
+"""Collation definitions, which need cluster version 8 and ICU."""
 _LETTER: Final = "substr('abcdefghijklABCDEFGHIJKL', n + 1, 1)"
 _COLLATED_DEFINITIONS: Final = (
     f"CREATE INDEX CONCURRENTLY IF NOT EXISTS tags_c ON tags (({_LETTER}) COLLATE english)",
@@ -81,7 +81,9 @@ class Tags:
                 await client.single(sql)
             self._definitions = _DEFINITIONS + _NEWER_DEFINITIONS + _COLLATED_DEFINITIONS
             self._looks = _LOOKS + _COLLATED_LOOKS
-        for sql in self.rng.sample(self._definitions, 3):  # A short run would else build hardly any index.
+        for sql in self.rng.sample(
+            self._definitions, 3
+        ):  # Otherwise a short run would build hardly any index.
             with suppress(FeatureNotSupportedError):
                 await client.single(sql.replace(" CONCURRENTLY", ""), writes=True)
 
@@ -109,7 +111,7 @@ class Tags:
         await client.operation("tag", None, sql, perform)
 
     async def compare(self, client: SqlClient) -> None:
-        """Read the table and its indexes at one moment."""
+        """Check in one transaction that the indexes return the same rows as full scans."""
 
         async def rows(condition: str) -> list[Any]:
             return sorted((await client.statement(f"SELECT k, n FROM tags WHERE {condition}")).rows)
@@ -124,6 +126,8 @@ class Tags:
         async def perform() -> None:
             for found, scanned in await client.transaction(read, "BEGIN READ ONLY"):
                 if found != scanned:
-                    self.problems.append(f"tags are {scanned}, by an index {found}")
+                    self.problems.append(
+                        f"a scan of table tags returns {scanned}, but an index returns {found}"
+                    )
 
         await client.operation("tags", None, None, perform)

@@ -21,7 +21,7 @@ _ROWS: Final = 40
 
 
 class UniqueIds:
-    """The workload; each key is a sequence, and the value of an operation is the number given."""
+    """The unique-ids workload. Each key is a sequence, and an operation's value is the generated number."""
 
     model = "unique-ids"
 
@@ -77,7 +77,7 @@ class UniqueIds:
             sql = f"SELECT count(*), count(DISTINCT id) FROM ids{table}"
             count, distinct = (await client.single(sql)).rows[0]
             if count != distinct:
-                self._problems.append(f"ids{table}: {count} rows have {distinct} ids")
+                self._problems.append(f"ids{table}: {count} rows have only {distinct} distinct ids")
 
     def split_statement(self, rng: Random) -> str:
         return f"ALTER TABLE ids{rng.randrange(_TABLES)} SPLIT AT VALUES ({rng.randrange(100 * _ROWS)})"

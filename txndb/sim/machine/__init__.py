@@ -1,1 +1,1 @@
-"""A simulated machine: its clocks, disk, engine, network and event loop, with what goes wrong on them."""
+"""A simulated machine: its clocks, disk, engine, network and event loop, and their failure modes."""

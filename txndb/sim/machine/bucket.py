@@ -20,7 +20,9 @@ class Bucket:
         self.address = address
         self.files: dict[str, bytes] = {}
         self.last_event = ""
-        """It is "writing" from the start of a write, "read" from the end of a read, and empty after another call."""
+        """The latest activity: "writing" once a write starts, "read" once a read ends, and empty after any other
+        call.
+        """
 
     async def names(self, directory: str = "") -> list[str]:
         prefix = f"{directory}/" if directory else ""

@@ -1,12 +1,13 @@
 """A simulated node's clocks: off by a bounded, wandering error, and running at its own rate.
 
-The wall clock's error is a triangle wave between -`amplitude_us` and +`amplitude_us` with slope `drift_ppm`, plus steps
-that a fault may add; it stays within the node's stated error as long as amplitude and step together do (rule T1). The
-monotonic clock runs at a slightly wrong rate (leases must allow for it: `LEASE_DRIFT_PERCENT`).
+The wall clock's error is a triangle wave between -`amplitude_us` and +`amplitude_us` with slope `drift_ppm`, plus
+steps that a fault may add; it stays within the node's stated error as long as amplitude and step together do (rule
+T1). The monotonic clock runs at a slightly wrong rate (leases must allow for it: `LEASE_DRIFT_PERCENT`).
 
-There are two faults beyond the bound. With `lose_bound`, the source reports that it may be off by more than E before it
-is, like a kernel that has lost its time servers; the node must then stop serving. With `jump`, the clock is off by far
-more than E without reporting it; real-time order may then be lost, but never data (rule T5).
+There are two faults beyond the bound. With `lose_bound`, the source reports that it may be off by more than the error
+bound before it is, like a kernel that has lost its time servers; the node must then stop serving. With `jump`, the
+clock is off by far more than the bound without reporting it; real-time order may then be lost, but never data (rule
+T5).
 """
 
 from __future__ import annotations
@@ -23,19 +24,19 @@ EPOCH_US: Final = 1_700_000_000_000_000
 
 
 class ClockOptions(msgspec.Struct, frozen=True):
-    """How wrong clocks are in one run."""
+    """The clock errors of one run."""
 
     error_bound_us: int = 0
-    """The error bound E. Zero means that all nodes share one clock."""
+    """The cluster's clock error bound. Zero means that all nodes share one clock."""
     drift_ppm_max: int = 0
     rate_ppm_max: int = 0
-    """How wrong the monotonic clocks' rates are."""
+    """The largest rate error of a monotonic clock, in parts per million."""
     elsewhere_us: int = 0
     """The additional error of another host's clock."""
 
 
 class SimClock:
-    """One node's `TimeSource`."""
+    """The simulated `TimeSource` of one node."""
 
     def __init__(self, loop: VirtualLoop, rng: Random, options: ClockOptions) -> None:
         self._loop = loop
@@ -72,13 +73,15 @@ class SimClock:
         return max(self._options.error_bound_us + elsewhere_us, self._stated_us)
 
     def move(self, rng: Random) -> None:
-        """Switch to another host's clock after the data directory has moved. E may not cover its error yet."""
+        """Switch to another host's clock after the data directory has moved. The error bound may not cover its error
+        yet.
+        """
         room_us = self._options.elsewhere_us
         self._moved_us = rng.randrange(-room_us, room_us + 1)
 
     @property
     def beyond(self) -> bool:
-        """Whether the clock is, or says that it may be, off by more than E."""
+        """Whether the clock is, or says that it may be, off by more than the error bound."""
         return bool(self._jump_us or self._stated_us)
 
     def lose_bound(self, stated_us: int) -> None:
@@ -90,7 +93,7 @@ class SimClock:
         self._jump_us = jump_us
 
     def step_within_bound(self, rng: Random) -> int:
-        """Inject a fault: step the clock to another error that E still covers, and return the new step."""
+        """Inject a fault: step the clock to another error within the error bound, and return the new step."""
         room = self._options.error_bound_us - self.amplitude_us
         self._step_us = rng.randrange(-room, room + 1) if room > 0 else 0
         return self._step_us

@@ -8,7 +8,7 @@ It has a page cache and a medium. Writes change the cache; `fdatasync` copies a 
              the old or the new one; of the directory's unsynced changes any may be kept or lost
 
 Invariants
-1. What a successful `fdatasync` and `sync_dir` covered is there after any crash, unless `rot` changed it.
+1. Data covered by a successful `fdatasync` and `sync_dir` survives any crash, unless `rot` changed it.
 2. After a failed `fdatasync` the dirty pages look clean: a second sync succeeds and writes nothing (so does Linux after
    EIO); reads see them until the crash, which loses each or not.
 3. A failed or short write leaves a prefix of its bytes in the cache.
@@ -35,7 +35,7 @@ class PowerLostError(Exception):
 
 
 class _Inode:
-    """A file's content: what the cache holds, and what the medium holds instead where it differs."""
+    """A file's content in the page cache, plus the durable content of the pages that differ from it."""
 
     def __init__(self, content: bytes | bytearray = b"") -> None:
         self.cache = bytearray(content)
@@ -44,11 +44,11 @@ class _Inode:
         self.dirty: dict[int, None] = {}
         """Pages to write at the next sync, in the order they were written."""
         self.lost: dict[int, None] = {}
-        """Pages that a failed sync left clean in the cache only."""
+        """The pages that a failed sync marked as clean without making them durable."""
         self.unsynced_bytes = 0
         """The bytes written since the last sync."""
         self._before: dict[int, bytes] = {}
-        """What the medium holds of dirty and lost pages, as far as it is not zeros."""
+        """The durable content of dirty and lost pages. Missing bytes are zeros."""
 
     def write(self, data: bytes, offset: int) -> None:
         end = offset + len(data)
@@ -64,7 +64,7 @@ class _Inode:
                 self.lost.pop(page, None)
 
     def _keep(self, pages: range) -> None:
-        """Remember what the medium holds of clean pages that are about to change."""
+        """Save the durable content of clean pages that are about to change."""
         for page in pages:
             start = page * PAGE_BYTES
             if start >= self.medium_bytes:
@@ -95,7 +95,7 @@ class _Inode:
             self._before[page] = bytes(before)
 
     def crash(self, rng: Random) -> None:
-        """Keep, lose or tear each page that the medium does not have."""
+        """Simulate a power loss: randomly keep, lose or tear each unsynced page."""
         if not self.dirty and not self.lost and len(self.cache) == self.medium_bytes:
             return
         medium = self._medium()
@@ -121,7 +121,7 @@ class _Inode:
         self._before.clear()
 
     def _medium(self) -> bytearray:
-        """The file as the medium has it."""
+        """Return the file's durable content."""
         medium = self.cache[: self.medium_bytes]
         for page in (*self.lost, *self.dirty):
             start = page * PAGE_BYTES
@@ -204,11 +204,11 @@ class SimDisk:
         self.crash_at_operation = 0
         """The operation (counted in `operations`) in which power is lost; 0 = none."""
         self.crash_in_long_sync = False
-        """Power is lost at the next sync of more than a sector, with nothing of it synced."""
+        """Whether to lose power at the next sync of more than one sector, before any of it is durable."""
         self.faults: dict[str, int] = {}
         """Scheduled faults: for each kind, how many of the next operations fail."""
         self.misdirected: tuple[str, int, int] | None = None
-        """The place (name, offset, end) of a write that went elsewhere."""
+        """The intended location (file name, offset, end) of a misdirected write."""
         self._powerless = False
         self._entries: dict[str, _Inode] = {}
         self._durable: dict[str, _Inode] = {}
@@ -272,7 +272,7 @@ class SimDisk:
             inode.flip(at, self.rng.randrange(1, 256))
 
     def contents(self, name: str) -> bytes:
-        """What a file holds, as a process would read it."""
+        """Return a file's content as a process would read it."""
         return bytes(self._entries[name].cache)
 
     def sizes(self) -> dict[str, int]:
@@ -332,7 +332,7 @@ class SimDisk:
             raise PowerLostError
 
     def lose_power(self) -> None:
-        """Power is lost now, in the middle of an operation."""
+        """Cut the power in the middle of the current operation."""
         self._powerless = True
 
     def take_crash(self) -> bool:
@@ -358,7 +358,7 @@ class SimDisk:
     # ---- the directory
 
     def _change(self, *changes: tuple[str, _Inode | None]) -> None:
-        """One atomic change of the directory; a crash may come before or after it."""
+        """Apply an atomic change to the directory. A scheduled crash hits just before or just after it."""
         if self.take_crash():
             if self.rng.random() < 0.5:
                 self._apply(self._entries, changes)

@@ -35,7 +35,7 @@ class EngineStore:
         self.after_next_sync: Callable[[], None] | None = None
         """This is called once, when the engine has next become durable."""
         self.fail_next_sync = False
-        """A fault: the next sync fails, and nothing is known of what it covered (rule P1)."""
+        """Whether the next sync fails, which leaves the durability of its writes unknown (rule P1)."""
 
     def open(self, flush_bytes: int) -> CrashEngine:
         """Open the store as a new process; the one before must have closed it or crashed."""
@@ -48,7 +48,7 @@ class EngineStore:
         return self._open
 
     def crash(self) -> int:
-        """The machine lost power or the process died: keep a prefix; returns how many batches were lost."""
+        """Simulate a crash: keep a random prefix of the unsynced batches, and return how many were lost."""
         if self._open is not None:
             self._open.dead = True
             self._open = None
@@ -75,7 +75,7 @@ class EngineStore:
         self._synced = 0
 
     def copy(self, rng: Random) -> EngineStore:
-        """Another machine's copy of what is on this disk now."""
+        """Return a copy of the store's current contents, for another machine."""
         other = EngineStore(self._new_engine, rng)
         copy_engine(self._durable, other._durable)
         for batch in self._batches:

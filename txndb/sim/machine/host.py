@@ -53,7 +53,7 @@ CLONE_MACHINE: Final = 100
 
 
 class QueryResult(Protocol):
-    """What the simulator reads of a statement's result."""
+    """The fields of a statement's result that the simulator reads."""
 
     @property
     def tag(self) -> str: ...
@@ -63,7 +63,7 @@ class QueryResult(Protocol):
 
 
 class SqlSession(Protocol):
-    """What the simulator uses of a session (`txndb.sql.session`)."""
+    """The methods of a session (`txndb.sql.session`) that the simulator uses."""
 
     @property
     def status(self) -> str: ...
@@ -76,7 +76,7 @@ class SqlSession(Protocol):
 
 
 class Core(Protocol):
-    """What the simulator uses of a node (`txndb.cluster.node.Node`)."""
+    """The interface through which the simulator drives and inspects a node (`txndb.cluster.node.Node`)."""
 
     async def start(self, join: list[str], advertise: str) -> None: ...
 
@@ -168,7 +168,9 @@ class Machinery(msgspec.Struct, frozen=True):
         return self.network.trace
 
     def hosts(self) -> list[SimHost]:
-        """The world's machines, still off: the first begins a cluster, the others join it there."""
+        """Create the world's machines without starting them. The first bootstraps the cluster, and the others join
+        it.
+        """
         first = [address_of(1)]
         return [SimHost(self, n, [] if n == 1 else first) for n in range(1, self.machines + 1)]
 
@@ -237,7 +239,7 @@ class SimEnvironment:
 
 
 class SimHost:
-    """One machine."""
+    """A simulated machine, which runs at most one node process at a time."""
 
     def __init__(self, shared: Machinery, machine: int, seeds: list[str]) -> None:
         self.shared = shared
@@ -255,7 +257,7 @@ class SimHost:
         self.stopping = False
         """Whether a graceful stop is in progress. Connections are closed, so errors of statements are ignored."""
         self.lost = False
-        """The machine is gone for good."""
+        """Whether the machine is permanently gone."""
         self.may_lose_data = False
         """Whether this is the machine whose synced data may be damaged or lost in this run."""
         self.gone_for_good = False
@@ -266,16 +268,16 @@ class SimHost:
         """The damage that the node must detect at its next start, which must then fail."""
         self.copies = 0
         self.moves = 0
-        """How often its data directory was taken to another host."""
+        """The number of times that the data directory was moved to another host."""
         self.locality: dict[str, str] = {}
         self.binary_version = BINARY_VERSION
-        """The newest cluster version that the program on it understands."""
+        """The newest cluster version that this machine's txndb binary supports."""
         self._on_stop: dict[int, Callable[[], None]] = {}
         self._stop_key = 0
         self.on_ready: Callable[[SimHost], None] = lambda host: None
         self.on_fatal: Callable[[SimHost, BaseException], None] = lambda host, error: None
         self.on_end: Callable[[SimHost], None] = lambda host: None
-        """Called before a process ends, while it can still be looked at."""
+        """Called before a process ends, while it can still be inspected."""
 
     @property
     def alive(self) -> bool:
@@ -286,8 +288,8 @@ class SimHost:
 
     def start(self) -> None:
         """Boot a node on this machine."""
-        assert not self.alive, "one process at a time"
-        assert not self.lost, "the machine is gone"
+        assert not self.alive, "cannot start a node on a machine that already runs one"
+        assert not self.lost, "cannot start a node on a machine that was lost"
         if self.disk.misdirected is not None and not self.damage:
             self._judge_misdirected()
         self.boots += 1
@@ -298,7 +300,7 @@ class SimHost:
         incarnation.call_soon(lambda: incarnation.spawn(self._run(env)))
 
     def kill(self) -> None:
-        """kill -9: the process is gone, the page cache stays."""
+        """Kill the process, like `kill -9`. The page cache survives."""
         if self.alive:
             self._end("killed")
             self.store.kill()
@@ -329,7 +331,7 @@ class SimHost:
         self.note("moves to another host")
 
     def duplicate(self) -> SimHost:
-        """Another machine with a copy of this one's data as it is now, beside it on the network."""
+        """Return a new machine on the same network, with a copy of this machine's current data."""
         self.copies += 1
         machine = self.machine + CLONE_MACHINE * self.copies
         copy = SimHost(self.shared, machine, [self.address, *self.seeds])
@@ -341,9 +343,9 @@ class SimHost:
         """Handle a misdirected write. Opening must detect it if its place is attested. Otherwise it may look like a
         torn write, the one undetectable kind of corruption (rule P6), and the machine is replaced."""
         if is_found_at_open(self.disk):
-            self.damage = "with a write gone astray"
+            self.damage = "with a misdirected write in its log"
         else:
-            self.note("is replaced: a write went astray that nothing vouches for")
+            self.note("is replaced: a misdirected write hit the unattested end of its log")
             self.wipe()
 
     @property
@@ -352,7 +354,9 @@ class SimHost:
         return self.core
 
     def watch_stop(self, callback: Callable[[], None]) -> int:
-        """Call back (outside of the process) when it hangs up in a graceful stop; a key for `unwatch_stop`."""
+        """Register a callback, run outside the process, for when a graceful stop disconnects clients. Return a key
+        for `unwatch_stop`.
+        """
         self._stop_key += 1
         self._on_stop[self._stop_key] = callback
         return self._stop_key
@@ -370,7 +374,7 @@ class SimHost:
         try:
             await _forwarded(incarnation, core.drain)
             if incarnation is not self.incarnation or not incarnation.alive:
-                return  # the nemesis was faster
+                return  # a fault has already ended the process
             self.ready = False
             self.stopping = True
             watchers = self._on_stop
@@ -393,7 +397,7 @@ class SimHost:
         self.kill()
 
     def power_off(self) -> None:
-        """Power loss: what was not synced may be gone."""
+        """Cut the machine's power. Unsynced writes may be lost."""
         if self.alive:
             self._end("lost power")
         lost = self.store.crash()
@@ -454,5 +458,5 @@ async def _forwarded(incarnation: Incarnation, work: Callable[[], Awaitable[None
 
 
 def address_of(machine: int) -> str:
-    """Where a machine's node listens."""
+    """Return the address on which a machine's node listens."""
     return f"10.0.0.{machine}:7000"

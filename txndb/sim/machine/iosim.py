@@ -49,7 +49,7 @@ class SimIo:
         self._power_lost = power_lost
 
     def stall(self, duration_us: int) -> None:
-        """A fault: the disk does nothing for a while."""
+        """Inject a fault that stalls the disk for `duration_us`."""
         self._free_us = max(self._free_us, self._loop.now_us) + duration_us
 
     def run(self, call: Callable[[], T]) -> Awaitable[T]:

@@ -1,12 +1,12 @@
 """A deterministic asyncio event loop over virtual time, with processes that can be killed and paused.
 
-What it is: an `asyncio` loop without a selector. Callbacks run first in, first out; when none is ready the clock jumps
+This is an `asyncio` loop without a selector. Callbacks run first in, first out; when none is ready the clock jumps
 to the next timer; timers of one instant run in the order they were made. Time is whole microseconds. Nothing here
 depends on hashes, addresses or the real clock, so one program with one seed runs the same way every time. (The
 approach is FoundationDB's simulator: Zhou et al., SIGMOD 2021, §4.)
 
 A simulated process is an `Incarnation`. Its code runs in `contextvars` contexts that carry it, and asyncio hands the
-context on to every task, timer and future callback made there, so the loop can tell whose a callback is.
+context on to every task, timer and future callback made there, so the loop can tell which process owns a callback.
 
 Invariants:
 1. Virtual time never goes back, and never moves while a callback is ready.
@@ -16,7 +16,7 @@ Invariants:
 4. An exception that leaves a callback leaves `run_until_us` too: in a simulation it is a violation.
 5. At one instant no more than `callbacks_at_once_max` callbacks run; beyond that it is a livelock, and reported.
 
-What it does not do: sockets, signals, subprocesses, threads (`call_soon_threadsafe` is `call_soon`, an executor is
+The loop has no sockets, signals, subprocesses or threads (`call_soon_threadsafe` is `call_soon`, an executor is
 refused). Driven by `txndb.sim.world` and by tests.
 """
 
@@ -59,7 +59,7 @@ class ProcessEnded(BaseException):
 
 
 class Incarnation:
-    """One life of one simulated process: everything it schedules dies with it."""
+    """One run of a simulated process, from start to death. Killing it stops everything that it has scheduled."""
 
     def __init__(self, loop: VirtualLoop, name: str) -> None:
         self.loop = loop
@@ -102,7 +102,9 @@ class Incarnation:
         if self.state == _DEAD:
             return
         self.state = _DEAD
-        self.loop.graveyard.extend(self.tasks)  # first: a deferred callback may hold a task's only reference
+        self.loop.graveyard.extend(
+            self.tasks
+        )  # do this first: a deferred callback may hold a task's only reference
         self.deferred.clear()
         self.loop.graveyard_of.append(self)
         watchers = self.on_death
@@ -116,7 +118,7 @@ class Incarnation:
             self.state = _PAUSED
 
     def resume(self) -> None:
-        """Let a paused process go on: first what became due meanwhile, in order."""
+        """Resume a paused process. The callbacks that became due meanwhile run first, in order."""
         if self.state == _PAUSED:
             self.state = _RUNNING
             self.loop.requeue(self.deferred)
@@ -127,7 +129,7 @@ INCARNATION: Final[contextvars.ContextVar[Incarnation]] = contextvars.ContextVar
 
 
 class _Handle(msgspec.Struct, eq=False):
-    """A scheduled callback: what asyncio's users see of a `TimerHandle`, and far quicker to make."""
+    """A scheduled callback. It has the interface of asyncio's `TimerHandle`, but is much cheaper to create."""
 
     callback: Callable[..., object] | None
     args: tuple[Any, ...]
@@ -144,7 +146,7 @@ class _Handle(msgspec.Struct, eq=False):
 
 
 class VirtualLoop(base_events.BaseEventLoop):
-    """The loop. `now_us` is the virtual time in microseconds since the start."""
+    """An event loop that runs in virtual time. `now_us` is the virtual time in microseconds since the start."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -167,7 +169,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         self._buried = False
         self._stop = False
 
-    # --- what asyncio asks of a loop -------------------------------------------------------------------------------
+    # --- the asyncio event loop interface ---------------------------------------------------------------------------
 
     def time(self) -> float:
         return self.now_us / 1e6
@@ -246,7 +248,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         raise RuntimeError("no threads in virtual time: use the environment's IoExecutor")
 
     def _process_events(self, event_list: list[Any]) -> None:
-        """There is no selector."""
+        """Do nothing, because this loop has no selector."""
 
     def _asyncgen_finalizer_hook(self, agen: Any) -> None:
         if not self._buried:
@@ -263,7 +265,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         if not self._drive(None):
             raise DeadlockError(f"nothing left to run at {self.now_us} us")
 
-    # --- what a simulation asks -----------------------------------------------------------------------------------
+    # --- controlling the simulation ---------------------------------------------------------------------------------
 
     def run_until_us(self, until_us: int) -> None:
         """Run everything due up to and including `until_us`, then set the clock to it; `stop()` ends it early."""
@@ -271,7 +273,7 @@ class VirtualLoop(base_events.BaseEventLoop):
             self.now_us = max(self.now_us, until_us)
 
     def requeue(self, handles: deque[_Handle]) -> None:
-        """Put back what was deferred."""
+        """Queue the callbacks that were deferred while their process was paused."""
         self._queue.extend(handles)
 
     def dispose(self) -> None:
@@ -340,7 +342,10 @@ class VirtualLoop(base_events.BaseEventLoop):
                 if after_event is not None and incarnation is not None and incarnation.alive:
                     after_event(incarnation)
                 if ran > self.callbacks_at_once_max:
-                    raise LivelockError(f"{ran} callbacks at {self.now_us} us, the last of them {callback!r}")
+                    raise LivelockError(
+                        f"livelock: {ran} callbacks ran at {self.now_us} us without time advancing; the last was "
+                        f"{callback!r}"
+                    )
             # A task's traceback may hold this frame and so the task, whose exception would then never be reported.
             handle = callback = None
             self.callbacks_run += ran
@@ -383,7 +388,7 @@ def _ignore_unraisable(unraisable: Any) -> None:
 
 
 def stack_of(error: BaseException) -> str:
-    """Where an unexpected error came from, innermost last."""
+    """Format an error's traceback, with the innermost frame last."""
     lines = []
     trace = error.__traceback__
     while trace is not None:

@@ -1,6 +1,6 @@
-"""The simulated network: a `Transport` per process over virtual time, with everything that goes wrong on wires.
+"""The simulated network: a `Transport` per process over virtual time, with injected faults.
 
-What it is: machines are numbered; a link is an ordered pair of machines. Between two running members that know of each
+Machines are numbered; a link is an ordered pair of machines. Between two running members that know of each
 other there is one connection. Two kinds of connections, drawn per seed:
 
 - *stream*: frames arrive in order, as over TCP. A frame that is lost loses all that follow it in its direction, and the
@@ -17,7 +17,7 @@ Invariants:
 5. Calls and their answers travel in the real envelopes (`txndb.cluster.wire.envelopes`), whose checksum refuses damaged
    ones; a snapshot's header and chunks reach the receiver damaged, which must detect that itself.
 
-What it does not do: limit bandwidth (slow links multiply the delay, clogged ones hold everything back until they are
+Bandwidth is not limited (slow links multiply the delay, clogged ones hold everything back until they are
 free). Faults are applied by `txndb.sim.nemesis`; the node's core sees only `txndb.cluster.environment.Transport`.
 """
 
@@ -50,11 +50,11 @@ _CALLS_LOST_MAX: Final = 0.1
 """The highest share of lost calls. A joining node needs several calls in a row to succeed."""
 _GARBAGE_BYTES_MAX: Final = 64
 _LATE_US: Final = 500_000
-"""On a healed network no frame takes so long."""
+"""A delay that no frame reaches on a healed network."""
 
 
 class NetworkOptions(msgspec.Struct, frozen=True):
-    """What the wires are like in one run. Probabilities are per frame."""
+    """The network's delays and fault rates in one run. Probabilities are per frame."""
 
     latency_min_us: int = 50
     latency_mean_us: int = 300
@@ -70,7 +70,7 @@ class NetworkOptions(msgspec.Struct, frozen=True):
     corrupt: float = 0.0
     """Share of frames that the wire damages; calls and snapshots have a larger one (`_CALL_FAULT_FACTOR`)."""
     regions_us: tuple[tuple[int, ...], ...] = ()
-    """The further one-way delay from each region to each (`region_of`). It is empty in a world without regions."""
+    """The extra one-way delay between each pair of regions (`region_of`). It is empty in a world without regions."""
 
     def locality(self, machine: int) -> dict[str, str]:
         """Return the locality with which a machine's node starts."""
@@ -78,7 +78,7 @@ class NetworkOptions(msgspec.Struct, frozen=True):
 
 
 def region_of(machine: int) -> int:
-    """Machines are dealt out to the regions in turn."""
+    """Return a machine's region. Machines are assigned to regions round-robin."""
     return (machine - 1) % REGIONS
 
 
@@ -99,7 +99,7 @@ class _Connection:
 
 
 class Network:
-    """All wires of one simulation, and who listens where. `canaries`: rules that are switched off."""
+    """The links and listeners of one simulation. `canaries` names the rules that are switched off."""
 
     def __init__(
         self,
@@ -141,7 +141,7 @@ class Network:
                 self._blocked.pop(link, None)
 
     def slow(self, links: Iterable[Link], factor: float) -> None:
-        """Multiply these links' delays; 1.0 heals."""
+        """Multiply these links' delays by `factor`. A factor of 1.0 restores them."""
         for link in links:
             self._slow[link] = factor
 
@@ -161,8 +161,9 @@ class Network:
                     self.break_connection(connection, abrupt=True)
 
     def heal(self, options: NetworkOptions) -> None:
-        """Every link works, with the given behavior from now on. Connections are reopened where a frame is still on its
-        way over a link that was slow: all others would have to wait behind it."""
+        """Repair all links, and use `options` from now on. A connection that still has a frame in flight from when
+        its link was slow is reopened, because later frames would wait behind that one.
+        """
         self._blocked.clear()
         self._slow.clear()
         self._clogged.clear()
@@ -203,11 +204,11 @@ class Network:
         return low + self.rng.randrange(high - low + 1)
 
     def later(self, delay_us: int, callback: Any, *args: Any) -> None:
-        """Do something on the wires, outside of every process."""
+        """Schedule a callback that belongs to the network, so that it runs even if a process dies or is paused."""
         self.loop.call_at_us(self.loop.now_us + delay_us, callback, *args, context=self.context)
 
     def break_connection(self, connection: _Connection, *, abrupt: bool) -> None:
-        """The connection is dead; each end notices after a while, soon when the end was abrupt."""
+        """Break a connection. Each end notices after a delay, which is short if `abrupt` is set."""
         if connection.broken:
             return
         connection.broken = True
@@ -264,11 +265,11 @@ class Network:
         except ProtocolError:
             return []
         if frames and self.checked:
-            self.loop.problems.append("a damaged frame passed for a sound one")
+            self.loop.problems.append("a corrupted frame passed its checksum")
         return frames
 
     def _break_off(self, connection: _Connection, sender: SimTransport, direction: int) -> None:
-        """The receiver of damaged bytes ends the connection."""
+        """Close a connection as its receiver would on getting corrupted bytes."""
         connection.lost[direction] = True
         delay = self.delay_us(sender.machine, connection.other(sender).machine)
         self.later(delay, lambda: self.break_connection(connection, abrupt=True))
@@ -290,7 +291,7 @@ class Network:
         return True
 
     def lose(self, connection: _Connection, direction: int) -> None:
-        """A stream lost a frame: nothing more gets through in this direction, and the connection will break."""
+        """Lose a frame of a stream. No later frame arrives in that direction, and the connection breaks."""
         connection.lost[direction] = True
         self.trace.counts["frame_lost"] += 1
         self.break_connection(connection, abrupt=False)
@@ -401,7 +402,7 @@ class SimTransport:
             stream.finish()
             return await answer
         except UnavailableError:
-            if answer.done():  # before the end of the stream
+            if answer.done():  # the receiver replied before the end of the stream
                 return answer.result()
             stream.fail("the sender gave up")
             raise
@@ -415,7 +416,7 @@ class SimTransport:
     # --- frames ---------------------------------------------------------------------------------------------------
 
     def arrive(self, connection: _Connection, direction: int, payload: bytes) -> None:
-        """A frame reached this process (runs as it)."""
+        """Deliver a frame to this process. This runs in the process's context."""
         network = self.network
         sender = connection.ends[direction]
         if self.peers.get(sender.node) is not connection or self.receiver is None:
@@ -431,7 +432,7 @@ class SimTransport:
         self.receiver.on_message(sender.node, payload)
 
     def notice_broken(self, connection: _Connection) -> None:
-        """This side learns that its connection is dead (runs as this process)."""
+        """Tell this process that a connection is broken. This runs in the process's context."""
         peer = connection.other(self).node
         if self.peers.get(peer) is connection:
             del self.peers[peer]
@@ -471,7 +472,7 @@ class SimTransport:
         target.incarnation.call_soon(target._attach, connection)
 
     def _attach(self, connection: _Connection) -> None:
-        """A connection is up on this side (runs as this process)."""
+        """Register a new connection at this end. This runs in the process's context."""
         peer = connection.other(self).node
         assert self.receiver is not None
         if peer in self.peers:
@@ -498,11 +499,11 @@ class SimTransport:
     # --- calls and snapshots --------------------------------------------------------------------------------------
 
     def _reach(self, address: str, request: bytes, answer: asyncio.Future[bytes]) -> None:
-        """A call arrived where its address leads (outside of every process)."""
+        """Deliver a call to the process that listens at `address`. This runs outside every process."""
         network = self.network
         target = network.listeners.get(address)
         if target is None:
-            _fail(answer, f"nobody listens at {address}")
+            _fail(answer, f"no node is listening at {address}")
         elif not network.is_blocked(self.machine, target.machine):
             assert target.receiver is not None
             network.trace.message(network.loop.now_us, self.machine, target.node, request)
@@ -556,15 +557,15 @@ class SimTransport:
         self.serve(sender, self.receiver.on_snapshot(sender.node, header, stream), answer, "snapshot")
 
     async def _hop(self, target: SimTransport) -> None:
-        """One message of a stream to `target`; fails if it cannot get there."""
+        """Wait for one message to travel to `target`. Raises `UnavailableError` if it is unreachable."""
         network = self.network
         await asyncio.sleep(network.delay_us(self.machine, target.machine) / 1e6)
         if not target.incarnation.alive or network.is_blocked(self.machine, target.machine):
-            raise UnavailableError(f"node {target.node} is out of reach")
+            raise UnavailableError(f"node {target.node} is unreachable")
 
 
 class SnapshotStream:
-    """Chunks on their way, a few at a time; iterated by the receiver. Ends with `finish`, or breaks with `fail`."""
+    """A bounded queue of snapshot chunks, over which the receiver iterates. `finish` ends it, and `fail` breaks it."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self._loop = loop
@@ -613,7 +614,7 @@ class SnapshotStream:
 
 
 def damaged(rng: Random, message: bytes) -> bytes:
-    """A message as bad wires deliver it: with a few bits flipped, without its tail, or with a run of garbage."""
+    """Corrupt a message by flipping a few bits, truncating it, or overwriting part of it with garbage."""
     harm = rng.randrange(4)
     if harm == 0:
         return message[: rng.randrange(len(message))]
@@ -630,7 +631,7 @@ def damaged(rng: Random, message: bytes) -> bytes:
 
 
 def _settle(answer: asyncio.Future[bytes], reply: bytes) -> None:
-    """An answer reached the caller."""
+    """Complete the caller's future with the result or error in `reply`."""
     try:
         settle(answer, None, decode_answer(reply))
     except TxndbError as error:

@@ -50,7 +50,7 @@ class PagingReplica(WatchedReplica):
 
 
 class NodeCore:
-    """A `txndb.cluster.node.Node` behind the simulator's `Core`."""
+    """Adapts a `txndb.cluster.node.Node` to the simulator's `Core` interface."""
 
     def __init__(self, node: Node, env: SimEnvironment) -> None:
         self.node = node
@@ -91,13 +91,13 @@ class NodeCore:
         descriptor = replica.state.descriptor
         nodes = descriptor.nodes()
         target = nodes[(draw >> 16) % len(nodes)]
-        # Refused where another transfer or change of replicas is under way: then this one does not happen.
+        # The transfer is refused, and skipped, if another transfer or a replica change is in progress.
         with contextlib.suppress(TxndbError):
             self.node.store.handle(replica.range_id, api.TransferLease(descriptor.start, target), None)
 
     async def split_at_work(self, kind: str) -> None:
         node = self.node
-        with contextlib.suppress(TxndbError):  # as any split, it may fail
+        with contextlib.suppress(TxndbError):  # like any split, this one may fail
             right_id = RangeId(await take_number(node, NEXT_RANGE_KEY, 2))
             looks = PollSchedule(self._locked, _LOOK_US, _LOOKS_US)
             while not looks.are_over():
@@ -162,7 +162,7 @@ class NodeCore:
         self.node.validate()
         self._log_size.check(self.node.store, self._env.host.disk.sizes())
         if self.node.placement.consistency.differing_count:
-            raise InternalError("a check has found replicas that differ")
+            raise InternalError("the consistency checker found replicas that differ")
         if TIER in self.node.options.locality and (wrong := shared_machine(self.node)):
             raise InternalError(wrong)
 
@@ -181,7 +181,8 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
     if shared.promises is not None:
         kind = partial(PagingReplica, shared.page_rows) if shared.page_rows else WatchedReplica
         new_replica = partial(kind, shared.promises, shared.moments, f"n{env.host.machine}")
-    # Use one host for all nodes, or one each, in which case the second to join raises E (rule T1).
+    # Use one host for all nodes, or one each, in which case the second to join raises the clock error bound (rule
+    # T1).
     host_id = f"host{env.host.machine}" if shared.seed % 3 == 0 else "host"
     options = NodeOptions(
         host_id=f"{host_id}, left by n{env.host.machine}.{env.host.moves}" if env.host.moves else host_id,
@@ -202,7 +203,7 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
 
 
 def node_parts(*, real_periods: bool = False) -> Parts:
-    """A world's parts with the real database."""
+    """Return the `Parts` that run the real database on simulated machines."""
 
     async def open_core(env: SimEnvironment) -> NodeCore:
         return NodeCore(await open_node(env, real_periods=real_periods), env)

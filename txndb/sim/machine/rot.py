@@ -27,7 +27,7 @@ _BYTES_MAX: Final = 4
 
 
 class Attested(msgspec.Struct, frozen=True):
-    """Up to where the headers of a disk's log say that it was synced, and where the log begins."""
+    """The part of a log that its headers attest as synced, from the segment `floor` to the position `end`."""
 
     floor: int
     end: Position

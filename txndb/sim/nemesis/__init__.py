@@ -1,8 +1,8 @@
-"""The nemesis: applies the seed's faults to the world, one after another and over each other, and undoes them.
+"""The nemesis: applies the seed's faults to the world, and later undoes them.
 
-Every fault is a function that does its damage, waits, and repairs it. Faults overlap, since each runs as a task of its
-own, and each has a random stream of its own, so that leaving one out changes no other. Afterwards `heal` leaves nothing
-broken but what is gone for good.
+Every fault is a function that does its damage, waits, and repairs it. Faults overlap, since each runs as a task of
+its own, and each has a random stream of its own, so that leaving one out changes no other. Afterwards `heal` leaves
+nothing broken but what is gone for good.
 
 `scene` is what faults act upon; `processes`, `links`, `elections`, `disks` and `clocks` hold the faults, by subject.
 """
@@ -47,7 +47,7 @@ class Nemesis:
             task.add_done_callback(self._ended)
 
     async def heal(self) -> None:
-        """End every fault: links whole, clocks right, processes running."""
+        """End all faults: repair links, correct clocks, and restart processes."""
         ending = list(self._running)
         for task in ending:
             task.cancel()

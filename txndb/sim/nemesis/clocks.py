@@ -1,4 +1,4 @@
-"""Clock faults: steps within the bound E, a source that reports an error above E, and silent jumps beyond it."""
+"""Clock faults: steps within the error bound, a time source that reports a larger error, and unreported jumps."""
 
 from __future__ import annotations
 
@@ -10,28 +10,30 @@ from txndb.sim.nemesis.scene import Scene
 
 _JUMP_MAX_US: Final = 5_000_000
 _LASTS_MIN_US: Final = 2_000_000
-"""The least mean duration, so that clients meet the wrong clock. A slow clock does more harm than a fast one."""
+"""The minimum mean duration of a clock fault, so that clients run into it. A slow clock does more harm than a fast
+one.
+"""
 
 
 async def clock_step(scene: Scene) -> None:
-    """A clock moves at once to another error that E still covers."""
+    """Step a clock to another offset within the error bound."""
     host = scene.any_host()
     step_us = host.clock.step_within_bound(scene.rng)
     scene.note(f"n{host.machine} clock stepped to {step_us} us")
 
 
 async def clock_unsure(scene: Scene) -> None:
-    """A clock's source says that it may be off by more than E, and soon it is: the node must not serve (rule T1)."""
+    """Make a clock report an error above the bound, and then really go wrong. The node must stop serving (rule T1)."""
     host = scene.busiest() if scene.rng.random() < 0.5 else scene.any_host()
     if host.clock.beyond or not host.ready:
-        return  # a node that is joining would have E raised for it
+        return  # the cluster would raise its error bound for a joining node
     off_us = _drawn_us(scene)
     host.clock.lose_bound(scene.options.clock.error_bound_us + 2 * abs(off_us))
     scene.note(f"n{host.machine} clock is not synchronised any more")
     try:
         await scene.wait(100_000)
         host.clock.jump(off_us)
-        scene.note(f"n{host.machine} clock off by {off_us} us, and it says so")
+        scene.note(f"n{host.machine} clock off by {off_us} us, and its source reports the error")
         await scene.wait(max(scene.options.fault_lasts_us, _LASTS_MIN_US))
     finally:
         heal(host)
@@ -39,7 +41,7 @@ async def clock_unsure(scene: Scene) -> None:
 
 
 async def clock_jump(scene: Scene) -> None:
-    """A clock is off by far more than E, without reporting it."""
+    """Make a clock jump far beyond the error bound, without reporting the error."""
     host = scene.any_host()
     if host.clock.beyond:
         return

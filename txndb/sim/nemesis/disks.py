@@ -1,4 +1,4 @@
-"""Faults of disks: stalls, errors, no room, and bytes that are not what was written.
+"""Disk faults: stalls, I/O errors, full disks and corruption.
 
 Torn and lost writes come with every power loss (`txndb.sim.machine.disk`). Damage to synced bytes is done to one
 machine of a run only (`Scene.victim`): its node must find it and stop; the machine is then replaced or lost.
@@ -24,7 +24,7 @@ async def stall(scene: Scene) -> None:
 
 
 async def long_stall(scene: Scene) -> None:
-    """The disk does nothing for longer than any election takes."""
+    """Stall a disk for longer than an election takes."""
     _stalled(scene, _LONG_STALL_MAX_US)
 
 
@@ -40,21 +40,21 @@ def _stalled(scene: Scene, longest_us: int) -> None:
 
 
 async def sync_error(scene: Scene) -> None:
-    """The next fdatasync fails: its pages may be lost although they look clean (rule P1)."""
+    """Make the next fdatasync fail. Its pages may be lost although they look clean (rule P1)."""
     host = scene.any_host()
     scene.note(f"n{host.machine} next sync fails")
     host.disk.fail_next("sync")
 
 
 async def write_error(scene: Scene) -> None:
-    """The next write fails, as a whole or after a part."""
+    """Make the next write fail, completely or partway."""
     host = scene.any_host()
     scene.note(f"n{host.machine} next write fails")
     host.disk.fail_next(scene.rng.choice(("write", "short_write")))
 
 
 async def read_error(scene: Scene) -> None:
-    """The next read fails, at a restart or when an old entry is needed."""
+    """Make the next read fail, at a restart or when an old entry is needed."""
     host = scene.any_host()
     scene.note(f"n{host.machine} next read fails")
     host.disk.fail_next("read")
@@ -65,14 +65,14 @@ async def read_error(scene: Scene) -> None:
 
 
 async def engine_error(scene: Scene) -> None:
-    """The engine's next sync fails."""
+    """Make the engine's next sync fail."""
     host = scene.any_host()
     scene.note(f"n{host.machine} next sync of the engine fails")
     host.store.fail_next_sync = True
 
 
 async def full(scene: Scene) -> None:
-    """No room is left for a while."""
+    """Fill a disk for the duration of the fault."""
     host = scene.any_host()
     disk = host.disk
     scene.note(f"n{host.machine} disk is full")
@@ -91,10 +91,10 @@ async def rot(scene: Scene) -> None:
         host.power_off()
     where = rotting.damage(host.disk, scene.rng)
     if where:
-        scene.note(f"n{host.machine} {where} rotted {'at rest' if at_rest else 'under the node'}")
+        scene.note(f"n{host.machine} {where} corrupted while the node {'is down' if at_rest else 'runs'}")
         host.suspect = True
         if at_rest:
-            host.damage = "with rot in its log"
+            host.damage = "with a corrupted log"
     await scene.lasts()
     if not at_rest:
         host.kill()
@@ -105,7 +105,7 @@ async def rot(scene: Scene) -> None:
 async def misdirect(scene: Scene) -> None:
     """The next write of the log reports success, but its bytes go to another place; later the node is restarted."""
     host = scene.victim()
-    scene.note(f"n{host.machine} next write goes astray")
+    scene.note(f"n{host.machine} next write is misdirected")
     host.suspect = True
     host.disk.fail_next("misdirect")
     await scene.lasts()

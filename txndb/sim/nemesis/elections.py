@@ -18,7 +18,7 @@ _LOOKS_US: Final = 3_000_000
 _TRANSFER_US: Final = 200_000
 _REIGNS_MAX: Final = 8
 _CATCH_UP_S: Final = 0.5
-"""In this time a silenced node connects again and gets the log, and the leader serves some reads."""
+"""The time allowed for a silenced node to reconnect and catch up, and for the leader to serve some reads."""
 _COMMIT_LOOKS_MAX: Final = 2_000
 
 
@@ -64,22 +64,25 @@ async def first_commit(scene: Scene) -> None:
 
 
 async def voters_restart(scene: Scene) -> None:
-    """A leader falls silent. So does the next one as it is elected, and every node that may have voted for it is killed
-    and starts again at once."""
+    """Silence a leader, and then its successor as soon as it is elected. Kill and at once restart every node that may
+    have voted for the successor.
+    """
     range_id = _any_range(scene)
     first = await _next_leader(scene, range_id, 0)
     if first is None:
         return
     old, term = first
     silent = _from(scene, old)
-    scene.note(f"n{old.machine}, leader of range {range_id} in term {term}, is not heard any more")
+    scene.note(f"n{old.machine}, leader of range {range_id} in term {term}, is silenced")
     scene.network.block(silent)
     try:
         found = await _next_leader(scene, range_id, term)
         if found is None:
             return
         host, term = found
-        scene.note(f"n{host.machine} leads range {range_id} in term {term}, unheard; its voters restart")
+        scene.note(
+            f"n{host.machine} leads range {range_id} in term {term}, and is silenced; its voters restart"
+        )
         scene.network.block(_from(scene, host))
         silent += _from(scene, host)
         for voter in scene.hosts:
@@ -99,7 +102,9 @@ async def lost_handover(scene: Scene) -> None:
         return
     successor, range_id, term = found
     silent = _from(scene, successor)
-    scene.note(f"n{successor.machine} inherits range {range_id} for term {term}, unheard")
+    scene.note(
+        f"n{successor.machine} receives the lease of range {range_id} for term {term}, and is silenced"
+    )
     scene.network.block(silent)
     try:
         term -= 1
@@ -141,7 +146,7 @@ async def _next_transferee(scene: Scene) -> tuple[SimHost, int, int] | None:
 
 def _silence(scene: Scene, host: SimHost, range_id: int, term: int, before: list[Link]) -> list[Link]:
     """Drop a leader's messages and unblock the node that was silenced before. Return the links that are now blocked."""
-    scene.note(f"n{host.machine}, leader of range {range_id} in term {term}, is not heard any more")
+    scene.note(f"n{host.machine}, leader of range {range_id} in term {term}, is silenced")
     silent = _from(scene, host)
     scene.network.block(silent)
     scene.network.unblock(before)
@@ -158,7 +163,7 @@ def _hops_s(scene: Scene, count: int) -> float:
 
 
 def _leader_terms(scene: Scene) -> list[tuple[int, int, SimHost]]:
-    """(range, term, machine) of every leader there is now."""
+    """Return (range, term, machine) for every current leader."""
     found = []
     for host in scene.hosts:
         if host.ready and host.core is not None:
@@ -171,7 +176,9 @@ def _any_range(scene: Scene) -> int:
 
 
 async def _next_leader(scene: Scene, range_id: int, after_term: int) -> tuple[SimHost, int] | None:
-    """The leader of a range in a term above `after_term`, as soon as there is one."""
+    """Wait for a range to have a leader in a term above `after_term`. Return its machine and term, or None on
+    timeout.
+    """
     looks = _looks(scene)
     while not looks.are_over():
         for known, term, host in _leader_terms(scene):

@@ -39,23 +39,23 @@ def _around(scene: Scene, host: SimHost) -> list[Link]:
 
 
 async def cut_off(scene: Scene, host: SimHost) -> None:
-    """A machine is cut off from all others, for as long as a fault lasts."""
+    """Isolate `host` from all other machines for the duration of a fault."""
     await _block(scene, f"n{host.machine} isolated", _around(scene, host))
 
 
 async def isolate(scene: Scene) -> None:
-    """One machine is cut off from all others."""
+    """Isolate a random machine from all others."""
     await cut_off(scene, scene.any_host())
 
 
 async def isolate_first(scene: Scene) -> None:
-    """The leader of range 1, which holds the meta index, is cut off."""
+    """Isolate the leader of range 1, which holds the meta index."""
     host = scene.leader()
     await _block(scene, f"n{host.machine}, leader of range 1, isolated", _around(scene, host))
 
 
 async def isolate_busiest(scene: Scene) -> None:
-    """The leader of most ranges is cut off."""
+    """Isolate the machine that leads the most ranges."""
     host = scene.busiest()
     await _block(scene, f"n{host.machine}, leader of most ranges, isolated", _around(scene, host))
 
@@ -70,14 +70,14 @@ async def halves(scene: Scene) -> None:
 
 
 async def region_cut(scene: Scene) -> None:
-    """The machines of one region reach only each other."""
+    """Partition one region from the others."""
     inside = [host.machine for host in scene.any_region()]
     outside = [host.machine for host in scene.hosts if host.machine not in inside]
     await _block(scene, f"region {inside}", between(inside, outside))
 
 
 async def one_way(scene: Scene) -> None:
-    """Frames from some machines do not reach the others; the way back works."""
+    """Block frames from some machines to the others, in that direction only."""
     machines = _machines(scene)
     cut = scene.rng.randrange(1, len(machines))
     links = [(a, b) for a in machines[:cut] for b in machines[cut:]]
@@ -89,7 +89,7 @@ async def ring(scene: Scene) -> None:
     machines = _machines(scene)
     count = len(machines)
     if count == NODES_MIN:
-        await _block(scene, "all but a chain", both(machines[0], machines[-1]))
+        await _block(scene, "all links except a chain", both(machines[0], machines[-1]))
         return
     links = [
         (a, b)
@@ -97,7 +97,7 @@ async def ring(scene: Scene) -> None:
         for j, b in enumerate(machines)
         if i != j and (i - j) % count not in (1, count - 1)
     ]
-    await _block(scene, "all but a ring", links)
+    await _block(scene, "all links except a ring", links)
 
 
 async def bridge(scene: Scene) -> None:
@@ -110,11 +110,11 @@ async def bridge(scene: Scene) -> None:
 
 
 async def slow(scene: Scene) -> None:
-    """One machine's links take many times as long."""
+    """Multiply the latency of one machine's links."""
     host = scene.any_host()
     links = _around(scene, host)
     factor = 5.0 + 100.0 * scene.rng.random()
-    scene.note(f"n{host.machine} slow by {factor:.0f}")
+    scene.note(f"n{host.machine} links slowed by a factor of {factor:.0f}")
     scene.network.slow(links, factor)
     try:
         await scene.lasts()
@@ -128,7 +128,7 @@ async def clog(scene: Scene) -> None:
 
 
 async def clog_leader(scene: Scene) -> None:
-    """What the leader of most ranges sends is held back: it hears the others, and they hear it late."""
+    """Delay all messages from the machine that leads the most ranges. It still receives messages normally."""
     host = scene.busiest()
     _clog(scene, [link for link in _around(scene, host) if link[0] == host.machine])
 
@@ -140,10 +140,10 @@ def _clog(scene: Scene, links: list[Link]) -> None:
 
 
 async def corrupt(scene: Scene) -> None:
-    """Bad wires: some frames, calls, answers and chunks of snapshots arrive damaged, on every link."""
+    """Corrupt some frames, calls, replies and snapshot chunks on every link."""
     network = scene.network
     usual = scene.options.network.corrupt
-    scene.note("wires damage what they carry")
+    scene.note("all links corrupt some messages")
     network.options = msgspec.structs.replace(network.options, corrupt=max(usual, _DAMAGED))
     try:
         await scene.lasts()
@@ -152,7 +152,7 @@ async def corrupt(scene: Scene) -> None:
 
 
 async def reset(scene: Scene) -> None:
-    """The connections between two machines break."""
+    """Reset the connections between two machines."""
     first, second, *_ = _machines(scene)
     scene.note(f"connection n{first}-n{second} reset")
     scene.network.reset(first, second)

@@ -20,12 +20,12 @@ _INSTALL_OPERATIONS: Final = 4
 
 
 async def kill(scene: Scene) -> None:
-    """kill -9, and a restart later."""
+    """Kill a random node, and restart it later."""
     await _killed(scene, scene.any_host())
 
 
 async def kill_leader(scene: Scene) -> None:
-    """kill -9 of the process that leads the most ranges."""
+    """Kill the node that leads the most ranges, and restart it later."""
     await _killed(scene, scene.busiest())
 
 
@@ -36,7 +36,7 @@ async def _killed(scene: Scene, host: SimHost) -> None:
 
 
 async def moved(scene: Scene) -> None:
-    """A data directory is started on another host: its clock must not be used before E covers it (rule T1)."""
+    """Restart a node on another host. It must not use the new clock until the error bound covers it (rule T1)."""
     host = scene.any_host()
     host.kill()
     await scene.lasts()
@@ -46,7 +46,7 @@ async def moved(scene: Scene) -> None:
 
 
 async def power(scene: Scene) -> None:
-    """Power loss: unsynced writes may be gone, or torn."""
+    """Cut a machine's power and restart it later. Unsynced writes may be lost or torn."""
     host = scene.any_host()
     host.power_off()
     await scene.lasts()
@@ -54,12 +54,12 @@ async def power(scene: Scene) -> None:
 
 
 async def pause(scene: Scene) -> None:
-    """SIGSTOP and SIGCONT."""
+    """Pause a random node for a while, as SIGSTOP and SIGCONT do."""
     await _paused(scene, scene.any_host())
 
 
 async def pause_leader(scene: Scene) -> None:
-    """SIGSTOP and SIGCONT of the process that leads the most ranges. It resumes believing that it still leads."""
+    """Pause the process that leads the most ranges. It resumes believing that it still leads."""
     await _paused(scene, scene.busiest())
 
 
@@ -107,8 +107,9 @@ async def region_down(scene: Scene) -> None:
 
 
 async def power_in_io(scene: Scene) -> None:
-    """Power is lost in the middle of one of the next disk operations, or of a leader's slow flush, whose entries its
-    followers have by then (B5)."""
+    """Cut the power during one of the next disk operations, or during a leader's slow flush of entries that its
+    followers already have (B5).
+    """
     host = scene.busiest()
     if host.env is not None and scene.rng.random() < 0.5:
         host.env.workers[0].stall(scene.rng.randrange(50_000, 400_000))
@@ -162,7 +163,7 @@ async def power_in_install(scene: Scene) -> None:
 
 
 async def _power_lost_at_next_install(scene: Scene) -> None:
-    """Wait for any node's snapshot, since other faults cause them too."""
+    """Cut the power of the next node that installs a snapshot, whichever fault made the snapshot necessary."""
     end_us = scene.loop.now_us + _INSTALL_US
     while scene.loop.now_us < end_us:
         await scene.hosts[0].shared.moments.snapshot.wait((end_us - scene.loop.now_us) / 1e6)
@@ -189,7 +190,7 @@ async def lose(scene: Scene) -> None:
 
 
 async def half_lost(scene: Scene) -> None:
-    """Either the log or the engine is gone: the other half alone must not start (rule P7)."""
+    """Erase either a node's log or its engine. The node must then refuse to start (rule P7)."""
     host = scene.victim()
     host.power_off()
     half = scene.rng.choice(("engine", "log"))
@@ -202,7 +203,7 @@ async def half_lost(scene: Scene) -> None:
         host.disk.wipe()
     scene.note(f"n{host.machine} is left without its {half}")
     host.suspect = True
-    if told or (half == "log" and host.has_served):  # a newcomer may have had nothing to lose
+    if told or (half == "log" and host.has_served):  # a new node may have had no data yet
         host.damage = f"without its {half}"
     await scene.lasts()
     scene.start(host)

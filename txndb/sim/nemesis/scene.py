@@ -1,7 +1,7 @@
-"""What a fault acts upon: the machines, the network, the options, the trace, and the fault's own random stream.
+"""The context of a fault: the machines, the network, the options, the trace, and the fault's own random stream.
 
-Invariant: at most one machine of a run loses synced data, because a second one could take the quorum of a range that is
-not repaired yet. `victim` hands that machine out, once.
+Invariant: at most one machine of a run loses synced data, because a second one could take the quorum of a range that
+is not repaired yet. `victim` hands that machine out, once.
 """
 
 from __future__ import annotations
@@ -77,8 +77,8 @@ class Scene:
         assert not self.has_victim()
         chosen = self.any_host()
         chosen.may_lose_data = True
-        # If clocks break their bound, E may be about to be raised, which needs every member. A machine that returns as
-        # a new node would then not be admitted (docs/reference/known-limits.md).
+        # If clocks break their bound, the bound may be about to be raised, which needs every member. A machine that
+        # returns as a new node would then not be admitted (docs/reference/known-limits.md).
         chosen.gone_for_good = self.rng.random() < 0.4 or not self.options.real_time_holds
         return chosen
 

@@ -76,7 +76,10 @@ class BackupActor:
         self._trace.counts["restored"] += 1
         for table in sorted(expected | found):
             if expected.get(table) != found.get(table):
-                self._problem(f"{table} {then} was {expected.get(table)}, restored {found.get(table)}"[:1000])
+                self._problem(
+                    f"backup of {table} {then} should hold {expected.get(table)}, but the restored table holds "
+                    f"{found.get(table)}"[:1000]
+                )
 
     async def _run(self, rng: Random, sql: str, database: str = "defaultdb") -> dict[str, list[Any]]:
         """Run a statement. If it begins a transaction, return all tables as that transaction sees them."""

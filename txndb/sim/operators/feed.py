@@ -5,8 +5,8 @@ This runs beside any workload, in a schema of its own. A load may be refused for
 Invariants:
 1. Every read shows a batch whole or not at all. An acknowledged batch is there in the end, and a refused one never.
 2. A read with bounded staleness shows every batch that was acknowledged longer ago than its bound allows.
-3. A listener hears of a batch at most once, and only if it was committed. It does hear of an acknowledged batch if its
-   own process and the sender's have lived ever since, and the sender's node was there when it began to listen.
+3. A listener is notified of a batch at most once, and only if it was committed. It is notified of an acknowledged
+   batch if neither its process nor the sender's has died, and the sender's node existed when it began to listen.
 """
 
 from __future__ import annotations
@@ -143,14 +143,14 @@ class Feed:
                 self._problem(f"feed: {what} lacks batch {batch}, acknowledged at {acknowledged.at_us} us")
 
     async def check(self, client: Client) -> None:
-        """Judge the table and what the listeners have heard, on a healed cluster."""
+        """Check the table and the notifications that listeners received, on a healed cluster."""
         counts = dict((await client.single(_COUNTS.format(""))).rows)
         self._judge("the last read", counts, self._loop.now_us)
         for _ in range(_HEARD_WITHIN_S):
             if self._unheard():
                 await asyncio.sleep(1)
         if unheard := self._unheard():
-            self._problem(f"feed: a listener has not heard of the batches {unheard}")
+            self._problem(f"feed: a listener was not notified of batches {unheard}")
         for connection, inbox in self._listeners:
             for batch, times in Counter(int(one.payload) for one in inbox).items():
                 self._trace.counts["notifications_heard"] += 1

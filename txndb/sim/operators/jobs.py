@@ -182,7 +182,7 @@ class JobActor:
             process.resume()
 
     async def check(self) -> None:
-        """Wait for each job on the healed cluster, and compare what it has made."""
+        """Wait for each job on the healed cluster, and check its result."""
         for job in self._jobs:
             query = f"SELECT job_id FROM txndb_internal.jobs WHERE strpos(description, '{job.name}') > 0"
             found = await self._ask(query)
@@ -199,7 +199,9 @@ class JobActor:
             is_excused = code in _EXCUSED or (status == "canceled" and job.may_be_canceled)
             is_excused |= code == SqlState.SNAPSHOT_TOO_OLD and not job.is_protected
             if job.told not in ("", status) or not (status in ("succeeded", "absent") or is_excused):
-                self._problem(f"jobs: {job.kind} {job.name} is {status} ({code}), told {job.told!r}")
+                self._problem(
+                    f"jobs: {job.kind} {job.name} is {status} ({code}), but the client was told {job.told!r}"
+                )
             elif wrong := await self._compare(job, succeeded=status == "succeeded"):
                 self._problem(f"jobs: {job.kind} {job.name} is {status}, but {wrong}"[:1000])
 
@@ -221,7 +223,7 @@ class JobActor:
             except TxndbError as error:
                 return f"it cannot be restored: {error.message}"
         elif bool(await self._ask(f"SELECT 1 FROM pg_database WHERE datname = '{name}'")) != succeeded:
-            return "the catalog disagrees"
+            return "the presence of its database in the catalog contradicts that status"
         if not succeeded:
             return ""
         found = await self._ask(rows, name)

@@ -6,7 +6,7 @@ after the close, which must lose nothing. It adds and drops indexes and columns 
 (`txndb.sim.operators.schemarace`) or a change with a write (`txndb.sim.operators.latewrite`), and repeats historical
 reads during garbage collection (`txndb.sim.operators.pastreader`). It loads and announces rows and reads them with
 bounded staleness (`txndb.sim.operators.feed`), and upgrades nodes of an earlier cluster version one by one. It
-gives indexes buckets (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail (`txndb.sim.operators.jobs`).
+hash-shards indexes (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail (`txndb.sim.operators.jobs`).
 
 It has its own schedule, so that the nemesis draws the same faults with or without it.
 """
@@ -107,8 +107,9 @@ class Operator:
             await self._late.set_up(client)
 
     async def run(self) -> None:
-        """One action after another, when the schedule says so, until cancelled. One of a kind at a time: an action
-        that is due while the one before it still goes on is left out."""
+        """Start actions on schedule until cancelled. An action is skipped if the previous one of its kind is still
+        running.
+        """
         try:
             while True:
                 act = await self._schedule.next()
@@ -178,7 +179,7 @@ class Operator:
         await self._stop_and_start(rng.choice(self._hosts), then_power=rng.random() < 0.5)
 
     async def _upgrade(self, rng: Random) -> None:
-        """Restart some of the nodes that run an earlier release with this one."""
+        """Upgrade some of the nodes that run an earlier release, by restarting them with the current one."""
         old = [host for host in self._hosts if host.binary_version < BINARY_VERSION]
         for host in rng.sample(old, rng.randint(min(1, len(old)), len(old))):
             host.binary_version = BINARY_VERSION

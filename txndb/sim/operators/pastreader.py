@@ -38,7 +38,7 @@ class PastReader:
         self._acts = 0
 
     async def act(self, rng: Random) -> None:
-        """Read one moment until it is too old, or often enough; a changed answer is a problem."""
+        """Read a table repeatedly at one timestamp, until that is too old or a limit is reached. Report any change."""
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
         age_us = rng.randrange(1, _AGE_MAX_US)

@@ -42,7 +42,7 @@ _OBJECTS: Final = (
     "CREATE STATISTICS extra_{n} ON ({column} IS NULL) FROM {table}",
     "DROP SCHEMA extra CASCADE",
 )
-"""Objects of the other kinds, which change nothing that a workload sees."""
+"""DDL for other kinds of objects. It changes nothing that a workload can see."""
 _OBJECTS_SHARE: Final = 0.4
 
 
@@ -113,6 +113,6 @@ class SchemaActor:
             found = await client.single(f"SELECT count(*) FROM {table} WHERE {column} = $1", (value,))
             if found.rows != [(count,)]:
                 problems.append(
-                    f"{table}.{column} = {value!r}: {count} rows, but {found.rows} through the index"
+                    f"{table}.{column} = {value!r}: a full scan finds {count} rows, but the index finds {found.rows}"
                 )
         return problems

@@ -40,12 +40,12 @@ LEASES: Final = 2.0
 
 @contextmanager
 def away(host: SimHost, hosts: list[SimHost], trace: Trace, *, cut_off: bool) -> Iterator[None]:
-    """A gateway is paused, or cut off from the other nodes."""
+    """Pause a gateway, or with `cut_off` isolate it from the other nodes, for the duration of the block."""
     loop = host.shared.loop
     network = host.shared.network
     incarnation = host.incarnation
     links = [link for o in hosts if o is not host for link in both(host.machine, o.machine)]
-    trace.note(loop.now_us, f"n{host.machine} is {'cut off' if cut_off else 'paused'} amid DDL")
+    trace.note(loop.now_us, f"n{host.machine} is {'cut off' if cut_off else 'paused'} during DDL")
     if cut_off:
         network.block(links)
     elif incarnation is not None:
@@ -57,7 +57,7 @@ def away(host: SimHost, hosts: list[SimHost], trace: Trace, *, cut_off: bool) ->
             network.unblock(links)
         elif incarnation is not None:
             incarnation.resume()
-        trace.note(loop.now_us, f"n{host.machine} is back amid DDL")
+        trace.note(loop.now_us, f"n{host.machine} is back during DDL")
 
 
 class SchemaRace:
@@ -69,7 +69,7 @@ class SchemaRace:
         self._problem = problem
         self._acts = 0
         self._added: dict[tuple[str, str], bool | None] = {}
-        """(table, column) -> whether it was added; None: unknown."""
+        """Whether each (table, column) was added, or None if the outcome is unknown."""
 
     async def act(self, rng: Random) -> None:
         """Run one race."""
@@ -136,13 +136,13 @@ class SchemaRace:
             return
 
     async def check(self, client: Client) -> list[str]:
-        """Whether the tables have the columns that were added."""
+        """Return a problem for each acknowledged column that is missing, and each refused column that exists."""
         if not self._added:
             return []
         there = {tuple(row) for row in (await client.single(_COLUMNS)).rows}
         problems = []
         for column, added in self._added.items():
             if added is not None and added is not (column in there):
-                told = "acknowledged, and is gone" if added else "refused, and is there"
+                told = "acknowledged, but is missing" if added else "refused, but exists"
                 problems.append(f"race: column {'.'.join(column)} was {told}")
         return problems

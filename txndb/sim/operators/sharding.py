@@ -20,7 +20,7 @@ _APPEND: Final = "INSERT INTO sharded.numbers SELECT max(n) + 1 FROM sharded.num
 _ROWS: Final = 150
 INDEXES_MAX: Final = 4
 RESHARDS_MAX: Final = 2
-"""Each bucket is a range, and ranges make a run slow."""
+"""The most reshardings in a run. Each bucket is a range, and many ranges make a run slow."""
 
 
 class Sharder:
@@ -44,7 +44,7 @@ class Sharder:
         await client.single(f"INSERT INTO sharded.numbers SELECT generate_series(1, {_ROWS})", writes=True)
 
     async def act(self, rng: Random) -> None:
-        """Rebuild an index with other buckets, or read some numbers and append one."""
+        """Rebuild an index with a different bucket count, or read some numbers and append one."""
         self._number += 1
         client = self._client(self._number)
         try:

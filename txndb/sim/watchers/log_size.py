@@ -19,7 +19,9 @@ class LogSizeWatch:
         self._compactions_completed = 0
 
     def check(self, store: Store, sizes: dict[str, int]) -> None:
-        """Raise `InternalError` if a compaction since the last call has left too much of the files `sizes`."""
+        """Raise `InternalError` if a compaction since the last call kept too much of the log. `sizes` has each file's
+        size.
+        """
         if store.compactions:
             return
         if store.compactions_completed > self._compactions_completed:

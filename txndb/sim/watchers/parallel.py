@@ -22,13 +22,13 @@ from txndb.ranges.state import PreparedAttempt, RangeState
 
 
 class Observed:
-    """What the world knows of one parallel commit."""
+    """The observed state of one parallel commit."""
 
     def __init__(self, gateway: int) -> None:
         self.gateway = gateway
         self.listed_keys: list[bytes] = []
         self.bounds: dict[bytes, Timestamp] = {}
-        """The keys that have been prepared. Each has the bound of its first prepare."""
+        """The prepared keys, each with the timestamp bound of its first prepare."""
         self.decided = self.aborted = False
 
     def is_prepared(self) -> bool:
@@ -36,7 +36,7 @@ class Observed:
 
 
 class ParallelCommits:
-    """The parallel commits of one world."""
+    """Checks all parallel commits of one world."""
 
     def __init__(self, problem: Callable[[str], None], is_early: Callable[[Timestamp], bool]) -> None:
         """`is_early` tells whether a timestamp is known not to be past yet."""
@@ -44,15 +44,17 @@ class ParallelCommits:
         self._is_early = is_early
         self._attempts: dict[bytes, Observed] = {}
         self._forced: set[tuple[bytes, int]] = set()
-        """The attempts whose abort a node has demanded, each with that node. This may precede the first prepare."""
+        """The (attempt, node) pairs for which the node requested an abort. A request may precede the first prepare."""
 
     def on_request(self, sender: int, request: api.Request) -> None:
-        """A replica has received a request from this node."""
+        """Record a request from node `sender` if it forces an abort."""
         if isinstance(request, api.Recover) and request.force:
             self._forced.add((request.attempt, sender))
 
     def on_proposal(self, name: str, command: Command) -> None:
-        """A leaseholder has proposed a command (promises 2 and 4)."""
+        """Check that a proposed command neither resolves an undecided commit nor settles one before its timestamp has
+        passed.
+        """
         if isinstance(command, PrepareCommand) and command.parallel:
             self._attempts.setdefault(command.txn.attempt, Observed(command.txn.gateway))
         elif isinstance(command, OnePhaseCommand):  # a late copy, which may commit the attempt by itself
@@ -64,7 +66,7 @@ class ParallelCommits:
                 if not one.participants:
                     self._on_resolve(name, one.attempt)
                 elif self._is_early(one.at):
-                    self._report(name, one.attempt, f"is settled at {one.at}, which is not past yet")
+                    self._report(name, one.attempt, f"is settled at {one.at}, which is still in the future")
 
     def _on_resolve(self, name: str, attempt: bytes) -> None:
         seen = self._attempts.get(attempt)
@@ -72,7 +74,7 @@ class ParallelCommits:
             self._report(name, attempt, "is resolved before its decision is recorded")
 
     def on_applied(self, name: str, state: RangeState, before: dict[bytes, PreparedAttempt]) -> None:
-        """A replica, which had these prepare records, has applied entries (promises 1 and 3)."""
+        """Check the decisions and aborts that a replica has applied. `before` holds its earlier prepare records."""
         for attempt, record in {**before, **state.prepares}.items():
             seen = self._attempts.get(attempt)
             if seen is None or seen.decided:
@@ -84,13 +86,18 @@ class ParallelCommits:
                 outcome = state.outcome(AttemptId(attempt), record.anchor)
                 seen.aborted |= outcome is not None and outcome.status == api.OutcomeStatus.ABORTED
             if seen.aborted and (attempt, seen.gateway) not in self._forced and seen.is_prepared():
-                self._report(name, attempt, "is aborted by recovery, and all its keys were prepared")
+                self._report(name, attempt, "is aborted by recovery although all its keys were prepared")
         for attempt, decision in state.decisions.items():
             seen = self._attempts.get(attempt)
             if seen is not None and not seen.decided:
                 seen.decided = True
                 if not seen.is_prepared() or decision.at != max(seen.bounds.values()):
-                    self._report(name, attempt, f"is decided at {decision.at}, with the bounds {seen.bounds}")
+                    self._report(
+                        name,
+                        attempt,
+                        f"is decided at {decision.at}, which is not the highest bound of a complete set of prepares: "
+                        f"{seen.bounds}",
+                    )
 
     def _report(self, name: str, attempt: bytes, what: str) -> None:
         self._problem(f"promises: on {name}, the parallel commit {attempt.hex()} {what}")

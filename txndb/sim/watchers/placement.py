@@ -21,9 +21,9 @@ def judge_change(raft: Raft, before: Config) -> Iterator[str]:
     voters = raft.config.voters
     for peer in raft.status().peers if raft.config.outgoing else ():
         if peer.replica in voters and peer.replica not in before.voters and not peer.match:
-            yield f"makes replica {peer.replica} a voter, which holds nothing"
+            yield f"promotes replica {peer.replica} to voter although it has no log entries"
     if len(voters) < min(len(before.voters), REPLICATION_FACTOR):
-        yield f"leaves it with {len(voters)} voters"
+        yield f"reduces the range to {len(voters)} voters"
 
 
 def judge_commit(raft: Raft, entries: Sequence[Entry]) -> Iterator[str]:
@@ -32,11 +32,11 @@ def judge_commit(raft: Raft, entries: Sequence[Entry]) -> Iterator[str]:
         if entry.kind == KIND_CONFIG and entry.term == raft.term and Config.decode(entry.data) == raft.config:
             holders = {raft.id, *(peer.replica for peer in raft.status().peers if peer.match >= entry.index)}
             if 2 * len(holders.intersection(raft.config.outgoing)) <= len(raft.config.outgoing):
-                yield f"has committed entry {entry.index} without the outgoing voters"
+                yield f"has committed entry {entry.index} without a majority of the outgoing voters"
 
 
 class ClosedReads:
-    """Reads at a replica's closed timestamp where transactions are prepared: an answer never changes (G15)."""
+    """Checks that reads at a replica's closed timestamp never change, on keys with prepared transactions (G15)."""
 
     def __init__(self) -> None:
         self._answers: list[tuple[api.SnapshotGet, api.Response]] = []
@@ -45,7 +45,7 @@ class ClosedReads:
         """Check the earlier answers after entries were applied, and record new ones."""
         for request, answer in self._answers:
             if replica.read_closed(request) not in (None, answer):
-                yield f"has written at or below {request.at}, where it would have answered"
+                yield f"applied a write at or below its closed timestamp {request.at}"
         self._answers = []
         if (state := replica.state) is not None:
             for prepared in state.prepares.values():
@@ -68,16 +68,18 @@ def misplaced(nodes: list[Node], *, repairs: bool) -> str:
     for one in ranges:
         holders = {node.node for node in nodes if node.store.descriptor_of(one.range_id)}
         if holders != running.intersection(one.nodes()):
-            return f"range {one.range_id} is held by {sorted(holders)}, and names {one.nodes()}"
+            return (
+                f"range {one.range_id} is held by {sorted(holders)}, but its descriptor lists {one.nodes()}"
+            )
         if repairs and len(holders & staying) < min(policy.default.num_replicas, len(able)):
-            return f"range {one.range_id} is not repaired: {one.nodes()}"
+            return f"range {one.range_id} is still under-replicated, on nodes {one.nodes()}"
     leaving = {
         one: stage.name
         for one, stage in policy.stages.items()
         if stage is not DecommissionStage.DECOMMISSIONED
     }
     if repairs and leaving and len(able) >= policy.default.num_replicas:
-        return f"nodes have not left: {leaving}"
+        return f"nodes {leaving} have not finished leaving the cluster"
     return ""
 
 

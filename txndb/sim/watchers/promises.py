@@ -9,10 +9,10 @@ The promises for each range:
 
 1. Answers to reads come in order of terms: none is fixed in a term after one of a later term (rules L2, L3, L4).
 2. `read_ts` never falls, across leader changes and splits: no read or commit is below an earlier read (rules L1, L4,
-   R1). This is the promise that clocks beyond E break (rule T5).
+   R1). This is the promise that clocks beyond the error bound break (rule T5).
 3. A bound that is proposed lies above all that was read (promise 2) and above all that has applied here (rules M3, T5).
 4. No timestamp is used that lies above the leaseholder's own `latest` (rule T2).
-5. What was read or validated at a timestamp counts as read there: `read_ts` is not below it (rules S1, M4).
+5. A read or validation raises `read_ts` to at least its timestamp (rules S1, M4).
 6. The right half of a split knows of every version it has: its `max_applied_ts` is that of the left (rule T4).
 7. A read is answered only while true time lies between the leaseholder's `earliest` and `latest` (rule T1).
 8. A commit is reported only when true time has passed its timestamp (rules T1, T3).
@@ -48,80 +48,84 @@ from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
 
 
 class Promises:
-    """The promises made in one world, across restarts and leader changes."""
+    """Checks the leaseholders' guarantees in one world, across restarts and leader changes."""
 
     def __init__(
         self, problem: Callable[[str], None], true_us: Callable[[], int], *, clocks_hold: bool
     ) -> None:
         """`problem` receives each violation, and `true_us` is a perfect wall clock. `clocks_hold` means that no clock
-        is ever off by more than E without saying so."""
+        is ever off by more than the error bound without reporting it.
+        """
         self._true_us = true_us
         self._problem = problem
         self._clocks_hold = clocks_hold
         self.parallel = ParallelCommits(problem, self._is_early)
         self._terms: dict[RangeId, tuple[int, str]] = {}
-        """Range -> the latest term in which a read was answered, and by whom."""
+        """For each range, the latest term in which a read was answered, and the node that answered."""
         self._read_ts: dict[RangeId, Timestamp] = {}
         """Range -> the highest timestamp at which it may have been read."""
 
     def on_answer(self, name: str, holder: Leaseholder) -> None:
-        """A read was answered, or reads were validated (promises 1, 2 and 7)."""
+        """Check the term, `read_ts` and clock of a leaseholder that has answered or validated a read."""
         range_id = holder.state.range_id
         term, other = self._terms.get(range_id, (0, ""))
         if holder.term < term:
             self._problem(
-                f"promises: {name} answers for range {range_id} in term {holder.term} after {other} in term {term}"
+                f"promises: {name} answers a read of range {range_id} in term {holder.term}, after {other} answered "
+                f"one in term {term}"
             )
         self._terms[range_id] = (holder.term, name)
         self._keeps_read_ts(name, holder)
         earliest, latest = holder.clock.interval()
         if self._clocks_hold and not earliest <= make_timestamp(self._true_us()) <= latest:
             self._problem(
-                f"promises: {name} answers for range {range_id} by a clock that is off by more than E"
+                f"promises: {name} answers a read of range {range_id} while its clock error exceeds the bound"
             )
-        # No more than `latest` was used (rule T2): a new leader's `read_ts` begins above every possible read.
+        # No read was above `latest` (rule T2), although a new leader's `read_ts` may start higher.
         read = min(holder.read_ts, holder.clock.latest())
         if read > self._read_ts.get(range_id, 0):
             self._read_ts[range_id] = read
 
     def on_serving(self, name: str, holder: Leaseholder) -> None:
-        """Check that a leaseholder may write (promise 2). A leader that is deposed but does not know it yet commits
-        nothing, because its successor was elected without it."""
+        """Check that a serving leaseholder's `read_ts` covers all earlier reads. A leader that is deposed but does
+        not know it yet commits nothing, because its successor was elected without it.
+        """
         if holder.term >= self._terms.get(holder.state.range_id, (0, ""))[0]:
             self._keeps_read_ts(name, holder)
 
     def on_committed(self, name: str, at: Timestamp) -> None:
-        """A leaseholder has reported a commit (promise 8)."""
+        """Check that a commit is reported only after true time has passed its timestamp."""
         if self._is_early(at):
-            self._problem(f"promises: {name} reports a commit at {at}, which is not past yet")
+            self._problem(f"promises: {name} reports a commit at {at}, which is still in the future")
 
     def _is_early(self, at: Timestamp) -> bool:
         return self._clocks_hold and make_timestamp(self._true_us()) <= at
 
     def on_bound(self, name: str, holder: Leaseholder, bound: Timestamp) -> None:
-        """Check a proposed bound (promises 2 and 3)."""
+        """Check that a proposed timestamp bound is above all reads and applied writes of the range."""
         self.on_serving(name, holder)
         highest = max(holder.read_ts, holder.state.max_applied_ts)
         if bound <= highest:
             self._problem(
-                f"promises: {name} fixes bound {bound} in range {holder.state.range_id}, where {highest} was read "
-                "or has applied"
+                f"promises: {name} proposes bound {bound} in range {holder.state.range_id}, which is not above a read "
+                f"or applied write at {highest}"
             )
 
     def on_use(self, name: str, holder: Leaseholder, at: Timestamp) -> None:
-        """A timestamp is being used by a leaseholder (promise 4)."""
+        """Check that a leaseholder uses no timestamp above its clock's `latest`."""
         if at > holder.clock.latest():
             self._problem(
-                f"promises: {name} uses {at} in range {holder.state.range_id}, above its latest {holder.clock.latest()}"
+                f"promises: {name} uses timestamp {at} in range {holder.state.range_id}, above its clock's latest "
+                f"{holder.clock.latest()}"
             )
 
     def on_read(self, name: str, holder: Leaseholder, at: Timestamp) -> None:
-        """A snapshot or a validation at a timestamp was answered (promises 4 and 5)."""
+        """Check that a snapshot read or validation at `at` is not ahead of the clock, and has raised `read_ts`."""
         self.on_use(name, holder, at)
         if at > holder.read_ts:
             self._problem(
-                f"promises: {name} answers for {at} in range {holder.state.range_id}, which counts as read up to "
-                f"{holder.read_ts} only"
+                f"promises: {name} answers a read at {at} in range {holder.state.range_id}, but its read_ts is only "
+                f"{holder.read_ts}"
             )
 
     def on_split(
@@ -130,7 +134,8 @@ class Promises:
         """Check a split: the right half's `applied` must not be below the left half's earlier `known` (promise 6)."""
         if applied < known:
             self._problem(
-                f"promises: range {right} begins on {name} with versions up to {applied}; range {left} had {known}"
+                f"promises: range {right} starts on {name} with max_applied_ts {applied}, but range {left} had "
+                f"{known} before the split"
             )
         self._read_ts.setdefault(right, self._read_ts.get(left, Timestamp(0)))
 
@@ -149,8 +154,8 @@ class Promises:
         promised = self._read_ts.get(holder.state.range_id, 0)
         if self._clocks_hold and holder.read_ts < promised:
             self._problem(
-                f"promises: {name} serves range {holder.state.range_id} in term {holder.term} from {holder.read_ts} "
-                f"on, and {promised} was read"
+                f"promises: {name} serves range {holder.state.range_id} in term {holder.term} with read_ts "
+                f"{holder.read_ts}, below an earlier read at {promised}"
             )
 
 
@@ -249,7 +254,7 @@ class WatchedReplica(Replica):
         if holder is not None and isinstance(command, fixing) and not staged:
             at = command.bound if isinstance(command, PrepareCommand | FixBoundCommand) else command.at
             self._promises.on_use(self._name, holder, at)
-            # A decision's timestamp is the gateway's, and so is that of versions that are not yet readable.
+            # The gateway chooses the timestamp of a decision, and of ingested versions that are not yet readable.
             unseen = isinstance(command, IngestCommand) and command.versions
             if not isinstance(command, DecideCommand) and not unseen:
                 self._promises.on_bound(self._name, holder, at)
@@ -270,7 +275,7 @@ class WatchedReplica(Replica):
         return response
 
     def on_output(self, output: Output) -> None:
-        """Inspect an output of the replica. An answer to a read is a promise."""
+        """Check an output of the replica, such as the answer to a read."""
         if isinstance(output, MergeApplied):
             self._promises.on_merge(self.range_id, output.right.range_id)
         holder = self._leaseholder
