@@ -1,8 +1,8 @@
 """txndb: a distributed transactional SQL database in typed Python.
 
-The package itself is the PEP 249 module: its names are the driver's (`txndb.client`), imported when first asked for, so
-that a node, which imports this package too, does not load the driver. `__all__` repeats the driver's, which cannot be
-asked without loading it; a test compares them.
+The package itself is the PEP 249 module: its names are the driver's (`txndb.client`), imported when first asked for,
+so that a node, which imports this package too, does not load the driver. `__all__` duplicates the driver's list,
+which cannot be read without importing it; a test compares them.
 """
 # ruff: noqa: F405
 

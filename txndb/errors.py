@@ -1,6 +1,6 @@
 """The exception hierarchy: every error txndb raises, and what its receiver should do about it.
 
-A class states its SQLSTATE and whether replaying the transaction may help (`retryable`) on its class line. Errors
+A class states its SQLSTATE and whether retrying the transaction may help (`retryable`) on its class line. Errors
 raised for one user statement are built by `sql_error(sqlstate, …)`, which yields `SqlError`; the named classes are
 those that txndb's own code catches. Fields follow PostgreSQL's error fields (protocol chapter "Error and Notice
 Message Fields").
@@ -109,7 +109,7 @@ class SqlError(TxndbError):
 
 
 class RetryError(TxndbError, sqlstate=SqlState.SERIALIZATION_FAILURE, retryable=True):
-    """The transaction lost a conflict and had no effect. Replaying it in full, with the same age, may succeed.
+    """The transaction lost a conflict and had no effect. Retrying it in full, with the same age, may succeed.
 
     `key` is the key of the conflict, if known. The SQL layer reports its table and values.
     """

@@ -1,17 +1,17 @@
-"""The identifiers that travel through every layer, as distinct types."""
+"""Distinct types for the identifiers that all layers use."""
 
 from __future__ import annotations
 
 from typing import NewType
 
 NodeId = NewType("NodeId", int)
-"""A member of the cluster, allocated through consensus, never reused; 0 = none."""
+"""The id of a cluster member. It is allocated through consensus and never reused; 0 means none."""
 
 RangeId = NewType("RangeId", int)
-"""A range; range 1 holds the meta index and the system tables."""
+"""The id of a range. Range 1 holds the meta index and the system tables."""
 
 ReplicaId = NewType("ReplicaId", int)
-"""One replica of one range; never reused within its range; 0 = none."""
+"""The id of a replica. It is never reused within its range; 0 means none."""
 
 Timestamp = NewType("Timestamp", int)
 """Microseconds since the Unix epoch << 12 | logical counter; 8 bytes big-endian on disk."""
@@ -20,10 +20,12 @@ AttemptId = NewType("AttemptId", bytes)
 """16 bytes naming one attempt of a transaction: start timestamp (8), node (3), incarnation (2), counter (3)."""
 
 Token = NewType("Token", bytes)
-"""Names a lock-table entry: range (8), term (8), counter (8), big-endian; unknown = wounded (rule K1)."""
+"""The id of a lock-table entry: range, term and counter, as 8 big-endian bytes each. A transaction whose token the
+leaseholder does not know counts as wounded (rule K1).
+"""
 
 TIMESTAMP_MAX = Timestamp((1 << 64) - 1)
-"""This is later than every real timestamp. They are unsigned, and last until the year 2112."""
+"""A value later than every real timestamp. Timestamps are unsigned, and last until the year 2112."""
 LOGICAL_BITS = 12
 LOGICAL_MASK = (1 << LOGICAL_BITS) - 1
 

@@ -31,7 +31,7 @@ SPACES_AND_LINE_COMMENTS: Final = rf"{SPACE}*+(?>{LINE_COMMENT}{SPACE}*+)*+"
 STRING_PART: Final = r"'[^']*+(?>''[^']*+)*+'"
 ESCAPE_STRING_PART: Final = r"'[^'\\]*+(?>(?:''|\\(?s:.))[^'\\]*+)*+'"
 CONTINUATION: Final = rf"[ \t\f\v]*+(?:{LINE_COMMENT})?[\n\r]{SPACES_AND_LINE_COMMENTS}(?=')"
-"""This separates two parts of one string. It contains a line break, and no block comment."""
+"""The separator between two parts of a continued string literal. It has a line break and no block comment."""
 
 QUOTED_OR_COMMENT: Final = (
     rf"(?P<string>(?>{STRING_PART}(?>{CONTINUATION}{STRING_PART})*+"
@@ -41,7 +41,7 @@ QUOTED_OR_COMMENT: Final = (
     rf"|(?P<comment>{LINE_COMMENT}|/\*)"
     rf"""|(?P<unclosed>(?:[eE]?'|"|{DOLLAR_QUOTE})(?s:.*))"""
 )
-"""These are the first alternatives of a pattern for `find_pieces`."""
+"""The alternatives that every pattern passed to `find_pieces` must start with."""
 
 _COMMENT_MARK: Final = re.compile(r"/\*|\*/")
 _SPACES: Final = re.compile(SPACES_AND_LINE_COMMENTS)

@@ -15,7 +15,7 @@ KEY_BYTES_MAX: Final = 16 * 1024
 ROW_BYTES_MAX: Final = 8 * 1024 * 1024
 TRANSACTION_BYTES_MAX: Final = 1024 * 1024 * 1024
 TRANSACTION_LOCKS_MAX: Final = 10_000_000
-"""Keys and spans one transaction holds locks on: the gateway and the leaseholders remember each."""
+"""The most keys and spans that one transaction may lock. Each takes memory at the gateway and the leaseholder."""
 STATEMENT_BYTES_MAX: Final = 16 * 1024 * 1024
 PARAMETERS_MAX: Final = 65_535
 STATEMENT_TOKENS_MAX: Final = 500_000
@@ -23,9 +23,9 @@ STATEMENT_TOKENS_MAX: Final = 500_000
 STATEMENT_TURN_STEPS: Final = 2_000
 """Parsing, planning and compiling let other tasks run after this many tokens or expression nodes: about 15 ms."""
 TARGETS_MAX: Final = 1664
-"""Columns of a query's result, as in PostgreSQL: the wire counts them in 16 bits."""
+"""The most columns in a query result, as in PostgreSQL. The wire protocol counts them in 16 bits."""
 STATEMENT_DEPTH_MAX: Final = 128
-"""Levels of nesting in a statement's syntax tree; a longer chain of ANDs or ORs is one level."""
+"""The deepest nesting of a statement's syntax tree. A chain of ANDs or ORs counts as one level."""
 CURSOR_ROWS_MAX: Final = 1_000_000
 """The most rows that a cursor holds in memory, for scrolling back or materialized before a write."""
 HASHED_CTIDS_MAX: Final = 1_000_000
@@ -68,12 +68,14 @@ LOG_RESERVE_BYTES: Final = 8 * 1024 * 1024
 LOG_ROOM_BYTES_MIN: Final = 64 * 1024 * 1024
 """Proposals are refused while less than this is free."""
 LATE_STATISTICS_BYTES_MAX: Final = LOG_RESERVE_BYTES // 4
-"""A full disk still takes this many bytes of the table statistics that were proposed before a leader knew of it."""
+"""A node with a full disk still accepts this many bytes of table statistics that leaders proposed before they learned
+that it was full.
+"""
 LOG_SEGMENTS_MAX: Final = 8
 """Above this many segments, short log tails that pin the oldest are rewritten."""
 LOG_REWRITE_BYTES_MAX: Final = 1024 * 1024
 LOG_BYTES_MAX: Final = 512 * 1024 * 1024
-"""A compaction deletes the segments before this many of the log's newest bytes, whatever followers lack (rule P8)."""
+"""A compaction keeps only this many of the log's newest bytes, even if followers need older entries (rule P8)."""
 LOG_COMPACT_EVERY_US: Final = 5_000_000
 """How often a node checks whether its replicas' logs can be truncated."""
 LOG_TRUNCATE_ENTRIES_MIN: Final = 256
@@ -117,7 +119,9 @@ GC_EVERY_US: Final = 60_000_000
 OUTCOME_TTL_US: Final = 600 * 1_000_000
 """How long outcome records are kept; a query about an older attempt is answered "too old" (rule M6)."""
 OUTCOME_TTLS_MAX: Final = 24
-"""A range retains outcomes this many times as long while an older transaction, which may commit, has locks in it."""
+"""A range keeps outcome records for up to this many TTLs while an older transaction that may still commit holds locks
+in it.
+"""
 
 FUTURE_US_MAX: Final = 10_000_000
 """A read this far ahead of the leaseholder's clock is refused instead of waited for (rule T2)."""
@@ -130,10 +134,13 @@ STATEMENT_TIMEOUT_US: Final = 60_000_000
 HEARTBEAT_MISSED_US: Final = 3_000_000
 """Locks of a gateway that did not answer for this long are dropped (rule K5)."""
 CATALOG_LEASE_US: Final = 12_000_000
-"""The lease is long compared with 2E, a failover and the longest commit. A DDL waits this long for a dead node."""
+"""The duration of a catalog lease. It is long compared with twice the clock error bound, a failover and the longest
+commit. DDL waits this long for a dead node.
+"""
 CATALOG_LEASE_BOUNDS: Final = 12
-"""A catalog lease lasts at least this many times E. Acquiring one waits about 2E, and its users' timestamps are up to E
-ahead of true time, so a lease of 3E would expire before it could be used."""
+"""A catalog lease lasts at least this many times the clock error bound. Acquiring one takes about twice the bound,
+and its users' timestamps are up to one bound ahead, so a lease of three bounds would expire before use.
+"""
 
 # connections
 CONNECTIONS_MAX: Final = 1000
@@ -141,7 +148,7 @@ CANCELS_MAX: Final = 16
 """Extra connections accepted beyond those that are or may be logged in, because a cancel request needs its own."""
 HTTP_CONNECTIONS_MAX: Final = 32
 RPC_CONNECTIONS_MAX: Final = 32
-"""Connections to a node's gRPC server: one for each member that calls it, and those of tools."""
+"""The most connections to a node's gRPC server. Each calling member and each tool needs one."""
 UNIDENTIFIED_MAX: Final = 64
 """The most --rpc connections that have not yet stated their kind. As many again may not have stated their identity."""
 STARTUP_US: Final = 60_000_000
@@ -152,7 +159,9 @@ PREPARED_STATEMENTS_MAX: Final = 10_000
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
 ANSWER_BYTES_MAX: Final = FRAME_BYTES_MAX // 2
-"""A larger reply is refused and must be requested in parts, as an empty queue takes only one frame. Any row fits."""
+"""The largest reply to another node. A larger one must be requested in parts, because even an empty send queue takes
+only one frame. Any single row fits.
+"""
 PEER_QUEUE_BYTES_MAX: Final = 64 * 1024 * 1024
 
 # node shutdown
@@ -177,9 +186,9 @@ ELLE_SHOWN_MAX: Final = 16
 ELLE_SEARCHES_MAX: Final = 64
 """The most edges from which to search for a shortest cycle of a kind that is already known to exist."""
 ELLE_PAIRS_MAX: Final = 64
-"""Transactions that read a version and wrote one nobody read, for which each other such write gets its own edge."""
+"""The most transactions per version that both read it and wrote an unread value, and that get pairwise edges."""
 LONG_FORK_PAIRS_MAX: Final = 4_000_000
-"""Pairs of reads of overlapping but different keys that are compared; beyond that the verdict is unknown."""
+"""The most pairs of reads with partly overlapping keys that are compared. Beyond that the verdict is unknown."""
 
 
 class NodeLimits(msgspec.Struct, frozen=True):
@@ -217,7 +226,7 @@ class NodeLimits(msgspec.Struct, frozen=True):
     slow_statement_us: int = 1_000_000
     """A statement that takes longer is logged."""
     transaction_keys: int = 100_000_000
-    """The keys that a transaction may write. Each takes about 800 bytes of memory, however short it is."""
+    """The most keys that a transaction may write. Each takes about 800 bytes of memory, however short it is."""
 
 
 CEILINGS: Final = {

@@ -145,7 +145,7 @@ class _Timex(ctypes.Structure):
 
 
 class KernelClock:
-    """Asks the kernel how far its clock may be off. Only Linux answers."""
+    """Reads the kernel's estimate of its clock error, which only Linux provides."""
 
     def __init__(self) -> None:
         self._adjtimex = _libc().adjtimex if LINUX else None
@@ -164,8 +164,9 @@ class KernelClock:
 
 
 def host_id() -> str:
-    """Name the host whose clock this process reads. Members with the same id trust that they share one clock, so it is
-    never empty. Containers of one host share it, and a reboot changes it."""
+    """Return an id of the host whose clock this process reads. Members with the same id trust that they share one
+    clock, so it is never empty. Containers of one host share it, and a reboot changes it.
+    """
     if LINUX:
         with suppress(OSError):
             return Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
@@ -247,7 +248,9 @@ def limit_retransmission_interval(sock: socket.socket, interval_s: int) -> None:
 
 
 def limit_blocking_receive(sock: socket.socket, timeout_s: float) -> None:
-    """Make a blocking receive raise `BlockingIOError` after this time, where `tcp_info` has something to report."""
+    """Make a blocking receive raise `BlockingIOError` after this time. This applies only on Linux, where the caller
+    can then consult `tcp_info`.
+    """
     if LINUX:
         timeval = struct.pack("ll", *divmod(int(timeout_s * 1e6), 1_000_000))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeval)
@@ -350,6 +353,6 @@ def heap_trimmer() -> Callable[[], object] | None:
 
 
 def lower_thread_priority(niceness: int) -> None:
-    """Lower the calling thread's priority. Other platforms than Linux could only lower that of the whole process."""
+    """Lower the calling thread's priority on Linux. Other platforms can only lower a whole process's priority."""
     if LINUX:
         os.nice(niceness)

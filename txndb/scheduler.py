@@ -1,16 +1,16 @@
 """Admission control: the scheduler that divides the time of a node's event loop among tenants.
 
 Statements and background work run in *steps*, from one suspension to the next, and each step's time is charged to a
-tenant. Once a turn of the loop has spent its slice, further *jobs* wait for a later turn: before their first step, and
-wherever they yield to the loop. A step that follows a reply or a lock runs at once. Raft, leases and timers are no
-jobs, so they run in every turn.
+tenant. Once a turn of the loop has spent its slice, further *jobs* wait for a later turn: before their first step,
+and wherever they yield to the loop. A step that follows a reply or a lock runs at once. Raft, leases and timers are
+not jobs, so they run in every turn.
 
 Tenants are served in order of their virtual time, which is their processor time divided by their weight (start-time
 fair queueing). Within a tenant, transactions that hold locks go first. Background work is a tenant of low weight.
 
 Invariants:
 1. No waiting job starts in a turn that has spent its slice (rule Q1).
-2. A job holds nothing between its steps, so one that waits for a lock or a client keeps no other out (rule Q2).
+2. A job holds nothing between its steps, so one that waits for a lock or a client blocks no other job (rule Q2).
 3. Of the tenants that wait and are within their limits, the one with the least virtual time is next (rule Q5).
 
 It does not interrupt a step, and knows nothing of memory or disks.
@@ -32,15 +32,15 @@ import msgspec
 T = TypeVar("T")
 
 SLICE_US: Final = 10_000
-"""The time for jobs in one turn of the loop. What they send in a turn shares frames and log writes."""
+"""The time budget for jobs in one turn of the event loop. Messages of one turn share frames and log writes."""
 SHARED_SLICE_US: Final = 500
-"""The same while several tenants are active, so that none waits long for another."""
+"""The time budget per turn while several tenants are active. It is short, so that none waits long for another."""
 RECENT_US: Final = 1_000_000
-"""A node counts as shared, or as overloaded, for this long after it last was."""
+"""A node still counts as shared or overloaded for this long after the condition has ended."""
 STEP_US: Final = 20
 """This is added to each step's time, for the work on sockets that goes with it."""
 EMPTY_TURNS_MAX: Final = 8
-"""A step that overruns the slice is followed by turns without waiting jobs, one for each slice but at most so many."""
+"""After a step overruns its slice, waiting jobs skip one turn per slice used, up to this many turns."""
 CREDIT_US: Final = 5_000
 """A tenant of the default weight that has been idle may run this long ahead of those that wait."""
 BURST_US: Final = 100_000
@@ -48,7 +48,7 @@ BURST_US: Final = 100_000
 LOCK_HOLDERS_FACTOR: Final = 8
 """Lock holders get this many times the time of their tenant's other jobs, which therefore do not starve."""
 CONGESTED_JOBS: Final = 8
-"""A leaseholder at which so many scans of a tenant wait tells the gateway of each further one that it is queued."""
+"""Once this many of a tenant's scans wait at a leaseholder, it tells the gateway that further scans are queued."""
 WEIGHT: Final = 100
 TENANTS_KEPT: Final = 100
 
@@ -60,16 +60,16 @@ class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
     database_id: int
     weight: Annotated[int, msgspec.Meta(ge=1)] = WEIGHT
     limit_percent: Annotated[int, msgspec.Meta(ge=0)] = 0
-    """The most that it may use of the loop's time, or 0 for no limit."""
+    """The maximum percentage of the event loop's time that the tenant may use, or 0 for no limit."""
     catalog_version: int = 0
-    """The version in which these settings were read. A share from an earlier one does not replace this one."""
+    """The catalog version that these settings come from. Settings from an older version never replace them."""
 
 
 BACKGROUND: Final = Share(0, 0, WEIGHT // 10)
 
 
 class Tenant:
-    """The account and the queues of one tenant at one node."""
+    """One tenant's processor time accounting and job queues on one node."""
 
     def __init__(self, scheduler: Scheduler, share: Share) -> None:
         self.scheduler = scheduler
@@ -78,15 +78,15 @@ class Tenant:
         """The bounds at which new statements are refused, or 0 for none."""
         self.virtual_time = 0.0
         self.allowed_us = 0
-        """The time from which its limit allows the next step."""
+        """The earliest time at which the tenant's processor limit allows another step."""
         self.lock_holders: deque[Job] = deque()
         self.others: deque[Job] = deque()
         self.lead_us = 0
-        """How far the lock holders are ahead of the others that wait."""
+        """How far the tenant's lock-holding jobs are ahead of its other waiting jobs, in weighted processor time."""
         self.remote_scans = 0
-        """Its snapshot scans that other nodes have not answered yet."""
+        """The number of the tenant's snapshot scans that other nodes have not answered yet."""
         self.scan_window = math.inf
-        """Until `congested_until_us`, only lock holders run while so many scans are unanswered."""
+        """The limit on unanswered scans until `congested_until_us`. At the limit, only jobs that hold locks may run."""
         self.congested_until_us = 0
 
     @property
@@ -97,8 +97,11 @@ class Tenant:
         return self.remote_scans >= self.scan_window and self.scheduler.now_us() < self.congested_until_us
 
     def on_scan_queued(self) -> None:
-        """Narrow the window, because a leaseholder has a long queue. Statements had better wait here: they can be
-        refused, and their snapshots are still to be taken. A scan at an old snapshot misses the page cache."""
+        """Reduce `scan_window`, because a leaseholder has a long queue.
+
+        It is better for statements to wait at the gateway, where they can still be refused and have no snapshot yet.
+        A scan at an old snapshot would miss the page cache.
+        """
         self.scan_window = max(min(self.scan_window, self.remote_scans) - 1, 1)
         self.congested_until_us = self.scheduler.now_us() + RECENT_US
 
@@ -109,7 +112,7 @@ class Tenant:
             self.scheduler.wake()
 
     def ready_us(self) -> int:
-        """Return the time before which none of its waiting jobs may start."""
+        """Return the earliest time at which one of the tenant's waiting jobs may start."""
         allowed_us = self.allowed_us if self.share.limit_percent else 0
         is_held = not self.lock_holders and self.is_congested()
         return max(allowed_us, self.congested_until_us) if is_held else allowed_us
@@ -128,12 +131,12 @@ class Job:
         self.tenant = tenant
         self.holds_locks = holds_locks
         self.queue: deque[Job] | None = None
-        """The queue in which it waits, since `since_us`, for `start` to be called."""
+        """The queue in which the job has been waiting since `since_us`, or None if it is not waiting."""
         self.since_us = 0
         self.start: Callable[[], None]
 
     def withdraw(self) -> None:
-        """Leave the queue, if it is in one."""
+        """Remove the job from its queue, if it is waiting."""
         if self.queue is not None:
             self.queue.remove(self)
             self.queue = None
@@ -166,7 +169,7 @@ class Scheduler:
         self.is_shared = False
         """Whether several tenants are active, not counting background work."""
         self.let_threads_run: Callable[[], None] = lambda: None
-        """Called after each full turn of a shared node, so that no tenant's disk write waits for Python's lock."""
+        """Called after each full turn of a shared node, so that no tenant's disk write waits for the GIL."""
         self._tenants = {(0, 0): self.background}
         self._waiting: dict[Tenant, None] = {}
         """The tenants that may have waiting jobs."""
@@ -174,7 +177,7 @@ class Scheduler:
         self._slice_us = SLICE_US
         self._spent_us = self._charged_us = self._empty_turns = 0
         self._last = self.background
-        """The tenant of the latest step that was no background work."""
+        """The tenant that ran the latest step, not counting background work."""
         self._shared_until_us = self._overloaded_until_us = 0
         self._is_turn_due = False
         self._timer: asyncio.TimerHandle | None = None
@@ -183,7 +186,7 @@ class Scheduler:
     # --- tenants
 
     def tenant(self, share: Share) -> Tenant:
-        """Return the tenant that a share names, which takes on its weight and limit."""
+        """Return or create the tenant for `share`, and update its weight and limit unless the share is outdated."""
         key = share.role_id, share.database_id
         found = self._tenants.get(key)
         if found is None:
@@ -244,7 +247,9 @@ class Scheduler:
     # --- jobs
 
     def enqueue(self, job: Job, start: Callable[[], None]) -> None:
-        """Queue a job that may not run. `start` is called in its turn, and the tenant is charged for that."""
+        """Queue a job that cannot run yet. `start` is called when its turn comes, and its time is charged to the
+        tenant.
+        """
         tenant = job.tenant
         job.queue = tenant.lock_holders if job.holds_locks() else tenant.others
         job.start, job.since_us = start, self.now_us()
@@ -325,7 +330,7 @@ class Scheduler:
                     self.let_threads_run()
                 break
             self._start_next_job(tenant)
-        else:  # there is time for all, so no tenant stays in debt
+        else:  # every waiting job has run, so past usage is forgiven
             self._virtual_time = max(self._virtual_time, self._last.virtual_time)
         self._is_turn_due = False
         if tenant is not None or self._spent_us >= self._slice_us:
@@ -374,7 +379,7 @@ class Scheduler:
         self._timer = asyncio.get_running_loop().call_later(delay_us / 1e6, self.wake)
 
     def wake(self) -> None:
-        """Look at the queues again."""
+        """Schedule a turn that checks the queues again, unless one is already scheduled."""
         if not self._is_turn_due:
             self._schedule_turn()
 

@@ -18,7 +18,7 @@ class Since:
     """The first cluster version of each feature."""
 
     CATALOG_READ_SETS: Final = 2
-    """A DDL says what it changes (rule D9), instead of revoking whole catalog leases."""
+    """DDL reports what it changes (rule D9), instead of revoking whole catalog leases."""
     INGEST: Final = 2
     PUSHDOWN: Final = 2
     SPAN_LOCKS: Final = 2
@@ -45,7 +45,7 @@ class Since:
     ADVISORY_QUEUE: Final = 4
     SEQUENCE_LEASES: Final = 4
     WAIT_POLICIES: Final = 4
-    """Leaseholders know wait policies, and release spans at a savepoint."""
+    """Leaseholders support wait policies, and release spans at a savepoint."""
 
     RESOLVED_DEFINITIONS: Final = 5
     """Descriptors hold resolved trees and their dependencies, instead of SQL text."""
@@ -69,7 +69,7 @@ class Since:
     MULTI_SPAN_SCANS: Final = 6
     """One request may scan many spans."""
     COLUMN_PUSHDOWN: Final = 6
-    """A scan's program may ask for single columns, and use CASE, COALESCE and some functions."""
+    """A pushed-down scan may ask for single columns, and use CASE, COALESCE and some functions."""
 
     LOCKS_WITH_COMMIT: Final = 7
     """A 1PC or a prepare takes the locks that are free, and an attempt's locks can pass to its successor."""
@@ -82,7 +82,7 @@ class Since:
 
     TID_COLUMNS: Final = 8
     COLLATIONS: Final = 8
-    """Columns, indexes and databases may have an ICU collation, and the catalog has collations of users."""
+    """Columns, indexes and databases may have an ICU collation, and the catalog has user-defined collations."""
     DISABLED_FOREIGN_KEYS: Final = 8
     EXPORTED_SNAPSHOTS: Final = 8
     """A session's reported activity lists the snapshots that it has exported."""
@@ -91,7 +91,7 @@ class Since:
     INDEX_METHODS: Final = 8
     """Indexes USING gist, hnsw and ivfflat, and further operator classes of gin."""
     NEAREST_PUSHDOWN: Final = 8
-    """A scan's program may ask for the rows nearest to a vector."""
+    """A pushed-down scan may ask for the rows nearest to a vector."""
     BUILT_IN_TRIGGERS: Final = 8
     """A trigger may call tsvector_update_trigger, and a column may hold its configuration as a regconfig."""
 
@@ -104,7 +104,7 @@ class Since:
     GOSSIP: Final = 9
     """A node probes only a few members a second, and they answer (rule F1)."""
     CONSOLE: Final = 9
-    """Nodes answer the questions of each other's consoles, and keep copies of each other's recent figures."""
+    """Nodes serve requests from each other's web consoles, and keep copies of each other's recent metrics."""
     HASH_SHARDING: Final = 9
     """The keys of an index may begin with a bucket."""
     JOBS: Final = 9

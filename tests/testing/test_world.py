@@ -107,7 +107,7 @@ def test_every_injected_fault_is_logged(world: SimulatedCluster) -> None:
     faults: list[tuple[Callable[[], object], str]] = [
         (lambda: world.partition([3]), "partition [[3], [1, 2]]"),
         (lambda: world.pause(2), "n2 is paused"),
-        (lambda: world.resume(2), "n2 goes on"),
+        (lambda: world.resume(2), "n2 is resumed"),
         (lambda: world.skew(1, -2_000), "n1 has its clock off by -2000 us"),
         (
             lambda: world.force_retry_errors(2, at=3),

@@ -30,18 +30,20 @@ class TimeSource(Protocol):
         """Microseconds of a clock that never steps and counts while suspended. Read fresh, never cached."""
 
     def error_us(self, off_host: bool = False) -> int:
-        """This node's own bound on its clock's error, in microseconds (0 where all members share one clock); with
-        `off_host` what it would be if they did not."""
+        """Return the bound on this node's clock error in microseconds, which is 0 if all members share one clock.
+        With `off_host`, return the bound that would apply if they did not.
+        """
 
     def leave_host(self) -> None:
-        """Members on other hosts exist: stop claiming a shared clock."""
+        """Stop assuming a shared clock, because the cluster has members on other hosts."""
 
 
 class Clock:
-    """One node's HLC with the cluster-wide error bound E.
+    """A node's hybrid logical clock, with the cluster-wide bound on clock error.
 
-    `error_bound_us` is E: a replicated setting, raised before a second host joins (rule T1). While it is being raised
-    `latest_bound_us` may still be the old, smaller one: timestamps used are bounded by it, waits by E.
+    `error_bound_us` is a replicated setting, which is raised before a second host joins (rule T1). While it is being
+    raised, `latest_bound_us` may still be the old, smaller bound. Timestamps are limited by `latest_bound_us`, and
+    waits use `error_bound_us`.
     """
 
     def __init__(self, source: TimeSource, error_bound_us: int = 0) -> None:
@@ -49,10 +51,11 @@ class Clock:
         self.error_bound_us = error_bound_us
         self.latest_bound_us = error_bound_us
         self.contradicted = False
-        """Most members' clocks contradict this one (`txndb.cluster.clocks.watch`)."""
+        """Whether most members' clocks contradict this one (`txndb.cluster.clocks.watch`)."""
         self.placed = True
-        """False until a node that starts knows whether this is the clock of before
-        (`txndb.cluster.members.host_clock`)."""
+        """False while a starting node has not yet determined whether it runs on the same host clock as before
+        (`txndb.cluster.members.host_clock`).
+        """
         self._last = Timestamp(0)
 
     def now(self) -> Timestamp:
@@ -84,8 +87,10 @@ class Clock:
         )
 
     def within_bound(self) -> bool:
-        """Whether the node's own error is within E, as far as its source and the other members can tell; a node that is
-        not must stop serving (rule T1). While E is raised, within the smaller one: beyond it `latest()` may be past."""
+        """Return whether the node's clock error is within the bound, according to its time source and the other
+        members. If not, the node must stop serving (rule T1). While the bound is being raised the smaller one
+        applies, because a larger error could put `latest()` in the past.
+        """
         return self.placed and not self.contradicted and self.source.error_us() <= self.latest_bound_us
 
     def wait_us_until_past(self, timestamp: Timestamp) -> int:
@@ -95,7 +100,7 @@ class Clock:
         return (timestamp >> LOGICAL_BITS) + 1 + self.error_bound_us - self.source.wall_us()
 
     def wait_us_until_allowed(self, timestamp: Timestamp) -> int:
-        """Microseconds until `latest()` reaches `timestamp`, 0 if it has: rule T2's wait before using it."""
+        """Return the microseconds until `latest()` reaches `timestamp`, or 0. It must not be used earlier (rule T2)."""
         if timestamp <= self.latest():
             return 0
         return (timestamp >> LOGICAL_BITS) - self.latest_bound_us - self.source.wall_us()

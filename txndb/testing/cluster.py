@@ -2,7 +2,8 @@
 
 It has the same methods as the simulated cluster (`world`), so a test may run against either. Network faults are
 injected in a proxy that the nodes advertise (`proxy`), and process faults with signals. `skew` needs libfaketime
-(Debian: faketime) and a cluster made with `clocks=True`, whose E is 100 ms, so that each commit waits for 200 ms.
+(Debian: faketime) and a cluster made with `clocks=True`, whose clock error bound is 100 ms, so that each commit waits
+for 200 ms.
 
 Invariant: `close` (or the end of the `with` block) stops everything that was started, whatever happened.
 """
@@ -100,8 +101,9 @@ class RealCluster:
         return f"postgresql://root@{HOST}:{self._sql_ports[self._node(node).number - 1]}/defaultdb"
 
     def connect(self, node: int = 0, *, paramstyle: str = "pyformat", autocommit: bool = False) -> Connection:
-        """A connection of the PEP 249 driver to a node, or to the first one that serves; it goes on at another one when
-        its node is lost. The cluster closes what the program leaves open."""
+        """Open a PEP 249 connection to `node`, or by default to the first available node. It fails over to another
+        node if its own is lost. Closing the cluster closes it too.
+        """
         order = [node, *(n for n in self.nodes if n != node)] if node else list(self.nodes)
         hosts = ",".join(f"{HOST}:{self._sql_ports[n - 1]}" for n in order)
         url = f"txndb://root@{hosts}/defaultdb"
@@ -155,7 +157,7 @@ class RealCluster:
         self._signal(node, signal.SIGCONT)
 
     def skew(self, node: int, offset_us: int) -> None:
-        """Offset a node's wall clock. More than E (100 ms) violates its error bound. This needs `clocks=True`."""
+        """Offset a node's wall clock. More than 100 ms violates its error bound. This needs `clocks=True`."""
         if not self._clock_files:
             raise ValueError(
                 "the clocks of this cluster cannot be moved: mark the test with @pytest.mark.txndb(clocks=True)"
@@ -164,7 +166,7 @@ class RealCluster:
         write_offset(self._clock_files[self._node(node).number - 1], offset_us)
 
     def force_retry_errors(self, count: int, at: int = 1) -> FailurePlan:
-        """The next `count` transaction blocks fail with 40001 at their statement number `at`; see `retryfilter`."""
+        """Make the next `count` transaction blocks fail with 40001 at statement number `at`; see `retryfilter`."""
         self.failures.fail(count, at)
         self._note(self.failures.describe())
         return self.failures
@@ -244,7 +246,7 @@ def faked_clock(offset_file: Path) -> dict[str, str]:
         "FAKETIME_NO_CACHE": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
         "FAKETIME_DONT_RESET": "1",
-        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # with it, timed waits between threads last a hundred times as long
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",  # if enabled, timed waits between threads take a hundred times as long
     }
 
 

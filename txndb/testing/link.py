@@ -115,7 +115,7 @@ class Link:
     def recv(self, size: int, flags: int = 0) -> bytes:
         """Return received bytes, advancing virtual time until some arrive unless `flags` (MSG_DONTWAIT) is set."""
         if not flags and not self.has_input(self._timeout_us):
-            raise TimeoutError(errno.ETIMEDOUT, "no answer within the bound of virtual time")
+            raise TimeoutError(errno.ETIMEDOUT, "timed out in virtual time while waiting for the node")
         if not self._received:
             if flags and not self._ended:
                 raise BlockingIOError(errno.EAGAIN, "nothing has arrived")

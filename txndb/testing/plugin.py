@@ -1,4 +1,4 @@
-"""The pytest plugin: clusters as fixtures, faults as method calls, seeds that repeat.
+"""The pytest plugin, which provides clusters as fixtures, with fault injection and reproducible seeds.
 
     def test_transfer_survives(txndb_world):
         connection = txndb_world.connect()
@@ -38,7 +38,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the option `--txndb-seed`."""
     group = parser.getgroup("txndb", "clusters of txndb")
     group.addoption(
-        "--txndb-seed", type=int, default=None, metavar="N", help="Base seed of clusters; drawn if not given."
+        "--txndb-seed",
+        type=int,
+        default=None,
+        metavar="N",
+        help="The base seed for txndb clusters. Random by default.",
     )
 
 
@@ -102,7 +106,7 @@ def txndb_cluster(
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add how to repeat it, and what happened, to a failed test's report."""
+    """Add the command that reproduces a failed test, and the cluster's recent events, to its report."""
     report = yield
     if report.failed and _SEED in item.stash:
         lines = [f'repeat with: pytest "{item.nodeid}" --txndb-seed={item.stash[_SEED]}']

@@ -16,7 +16,7 @@ Invariants
 3. The world belongs to one thread.
 4. The story has a line for every fault: from the node that it ends or starts, else from the method that makes it.
 
-What is simulated is what surrounds the database. An application's own clock, threads and sleeps are real and unknown
+Only the database's environment is simulated. An application's own clock, threads and sleeps are real and unknown
 to it. Used by `plugin` as the fixture `txndb_world`.
 """
 
@@ -50,7 +50,7 @@ from txndb.tools.retryfilter import FailurePlan, RetryFilter
 STEP_US: Final = 1_000
 READY_BOUND_US: Final = 60_000_000
 ERROR_BOUND_US: Final = 5_000
-"""The default clock error bound E, which a `skew` should stay within."""
+"""The default clock error bound, which a `skew` should stay within."""
 
 
 class WorldError(AssertionError):
@@ -58,11 +58,11 @@ class WorldError(AssertionError):
 
 
 class SimulatedCluster:
-    """A simulated cluster, as the module's docstring describes. `error_bound_us` is the clock error bound E."""
+    """A simulated cluster, as the module's docstring describes. `error_bound_us` is the clock error bound."""
 
     def __init__(self, nodes: int = 3, seed: int = 1, *, error_bound_us: int = ERROR_BOUND_US) -> None:
         if nodes < 1:
-            raise ValueError("a cluster has at least one node")
+            raise ValueError("a cluster needs at least one node")
         self.seed = seed
         self.failures = FailurePlan()
         self._loop = VirtualLoop()
@@ -116,8 +116,9 @@ class SimulatedCluster:
         paramstyle: str = "pyformat",
         autocommit: bool = False,
     ) -> Connection:
-        """A connection of the PEP 249 driver to a node, or to the first one that serves. When its node is lost it goes
-        on at another one, as with a URL of several hosts. `OperationalError` when no node answers."""
+        """Open a PEP 249 connection to `node`, or by default to the first available node. It fails over to another
+        node if its own is lost. Raises `OperationalError` if no node answers.
+        """
         order = [node, *(n for n in self.nodes if n != node)] if node else list(self.nodes)
         dialer = _Dialer(self, order, user, database)
         settings = {"application_name": APPLICATION_NAME}
@@ -153,7 +154,7 @@ class SimulatedCluster:
         """Cut a node's power. Its process ends, and unsynced writes may be lost."""
         host = self._host(node)
         if not host.alive:
-            host.note("lost power without a process")  # A killed process left unsynced writes, which go now.
+            host.note("lost power without a process")  # This loses a killed process's unsynced writes.
         host.power_off()
 
     def kill(self, node: int) -> None:
@@ -176,21 +177,22 @@ class SimulatedCluster:
             host.incarnation.pause()
 
     def resume(self, node: int) -> None:
-        """Let a paused process go on."""
+        """Resume a paused node."""
         host = self._host(node)
         if host.incarnation is not None and host.incarnation.paused:
-            host.note("goes on")
+            host.note("is resumed")
             host.incarnation.resume()
 
     def skew(self, node: int, offset_us: int) -> None:
-        """Offset a node's wall clock. Beyond E, data stays correct but real-time order may not (see
-        `docs/reference/guarantees.md`)."""
+        """Offset a node's wall clock. Beyond the error bound, data stays correct but real-time order may not (see
+        `docs/reference/guarantees.md`).
+        """
         host = self._host(node)
         host.note(f"has its clock off by {offset_us} us")
         host.clock.jump(offset_us)
 
     def force_retry_errors(self, count: int, at: int = 1) -> FailurePlan:
-        """The next `count` transaction blocks fail with 40001 at their statement number `at`; see `retryfilter`."""
+        """Make the next `count` transaction blocks fail with 40001 at statement number `at`; see `retryfilter`."""
         self.failures.fail(count, at)
         self._note(self.failures.describe())
         return self.failures
@@ -235,7 +237,7 @@ class SimulatedCluster:
         host = self._host(node)
         core = host.core
         if not host.ready or not isinstance(core, NodeCore):
-            raise ConnectionRefusedError(f"node {node} does not serve")
+            raise ConnectionRefusedError(f"node {node} is not serving")
         boot, server = self._servers.get(node, (0, None))
         if server is None or boot != host.boots:
             server = PgServer(core.node.new_session, process_ids=core.node.sql.services.new_process_id)
@@ -263,7 +265,7 @@ class SimulatedCluster:
         limit_us = self._loop.now_us + READY_BOUND_US
         while not done():
             if self._loop.now_us >= limit_us:
-                raise WorldError(f"seed {self.seed}: {otherwise} within {READY_BOUND_US // 1_000_000} s")
+                raise WorldError(f"seed {self.seed}: {otherwise} after {READY_BOUND_US // 1_000_000} s")
             self._advance(10 * STEP_US)
 
 

@@ -1,7 +1,7 @@
 """`txndb demo --analytics`: a report over the demo's live transfers, answered from columnar copies.
 
-The report is exact if each branch holds what it began with, plus what the ledger says it has received, less what it
-has sent. That, and with it the total, fails if the report misses any part of a transfer of which it sees another.
+The report is exact if each branch's balance equals its initial balance plus its net transfers in the ledger. A report
+that sees only part of a transfer fails this check.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ HISTORY: Final = 100_000
 BRANCHES: Final = 5
 BRANCH_ACCOUNTS: Final = ACCOUNTS // BRANCHES
 PAUSE_S: Final = 0.25
-"""The clients pause between transfers. Reports give way to transactions, which would else take all cores."""
+"""The clients' pause between transfers. Without it, transactions would take all cores and starve the report."""
 REFRESH_S: Final = 0.2
 ROWS_EVERY: Final = 12
-"""One refresh of this many reads rows, for comparison."""
+"""One in this many refreshes runs on rows instead of columns, for comparison."""
 REPORT: Final = f"""SELECT branch, transfers, regulars, sent, received, balance
 FROM (SELECT id / {BRANCH_ACCOUNTS} AS branch, sum(balance) AS balance FROM accounts GROUP BY 1) held
 JOIN (SELECT source / {BRANCH_ACCOUNTS} AS branch, sum(times) AS transfers, sum(amount) AS sent,

@@ -9,7 +9,7 @@ prepared once, no result converted. It uses libpq where psycopg is installed, el
     bank    BEGIN, two UPDATEs, COMMIT: between the two halves of the accounts, which lie in two ranges on txndb
     tpcb    pgbench's transaction, five statements
 
-A transaction that fails with 40001 is replayed and its latency counts from the first try: what an application sees.
+A transaction that fails with 40001 is retried and its latency counts from the first try: what an application sees.
 Other errors are counted and the next transaction begins. The first `WARM_UP_S` are not measured.
 """
 
@@ -118,7 +118,7 @@ class Client:
 
 
 class Workload(Protocol):
-    """Tables, and one transaction on them."""
+    """A benchmark workload, which defines its tables and one transaction."""
 
     def load(self, connection: BenchConnection, rows: int) -> None:
         """Create and fill the tables."""
@@ -146,7 +146,7 @@ def fill(connection: BenchConnection, table: str, rows: Sequence[tuple[object, .
 
 
 class Insert:
-    """One new row a transaction; keys of different clients are far apart, as hashed or client-prefixed ones are."""
+    """Inserts one row per transaction. The keys of different clients are far apart, like hashed or prefixed keys."""
 
     def load(self, connection: BenchConnection, rows: int) -> None:
         create(connection, "bench_insert", "id BIGINT PRIMARY KEY, value TEXT NOT NULL")
@@ -177,7 +177,7 @@ class _Rows:
 
 
 class Update(_Rows):
-    """One row changed, chosen at random."""
+    """Updates one random row per transaction."""
 
     def transaction(self, client: Client) -> Callable[[], None]:
         statement = client.prepare("bench", "UPDATE bench_rows SET number = number + 1 WHERE id = $1")
@@ -189,7 +189,7 @@ class Update(_Rows):
 
 
 class Select(_Rows):
-    """One row read by its primary key."""
+    """Reads one random row by its primary key."""
 
     def transaction(self, client: Client) -> Callable[[], None]:
         statement = client.prepare("bench", "SELECT value FROM bench_rows WHERE id = $1")
@@ -272,7 +272,7 @@ class Tpcb:
 
 
 def make_workload(name: str) -> Workload:
-    """The workload of a name in `WORKLOADS`."""
+    """Create the workload called `name`, which must be in `WORKLOADS`."""
     workloads: dict[str, Callable[[], Workload]] = {
         "insert": Insert,
         "update": Update,

@@ -60,7 +60,7 @@ def demo(
         name for name, on in (("--analytics", analytics), ("--grow", grow), ("--regions", regions)) if on
     ]
     if len(stories) > 1:
-        raise click.UsageError(f"{' and '.join(stories)} are different stories: choose one.")
+        raise click.UsageError(f"{' and '.join(stories)} are different scenarios: choose one.")
     if (grow or regions) and (nodes != 3 or no_kill):
         raise click.UsageError(
             f"{stories[0]} begins with three nodes and kills one: leave out --nodes and --no-kill."

@@ -48,7 +48,7 @@ class BenchConnection(Protocol):
 
 
 def _as_libpq_reads(url: str) -> str:
-    """A URL with libpq's defaults filled in, also for `host=… port=…`."""
+    """Convert a URL or a `host=… port=…` string to a URL with libpq's defaults filled in."""
     given = {"user": getpass.getuser()} if "@" not in url else {}
     given |= {name: os.environ[variable] for name, variable in _ENVIRONMENT.items() if variable in os.environ}
     parts = urlsplit(url if "://" in url else "postgresql://")
@@ -73,7 +73,7 @@ class DriverConnection:
         try:
             target = parse_target(_as_libpq_reads(url))
         except (InterfaceError, ValueError) as error:
-            raise InterfaceError(f"{error} (all of libpq: pip install 'txndb[psycopg]')") from None
+            raise InterfaceError(f"{error} (for all libpq options: pip install 'txndb[psycopg]')") from None
         self._wire = finish(TcpDialer(target).open(dict(target.settings), BLOCKING))
         self.version = self._wire.parameters.get("server_version", "")
 

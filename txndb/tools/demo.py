@@ -150,7 +150,9 @@ class Demo:
         return time.monotonic() - self._began_s if self._began_s else 0.0
 
     async def run(self, watch: Callable[[Demo], None]) -> DemoResult:
-        """Open accounts, transfer, kill and restart, add up. `watch` is called a few times a second."""
+        """Run the demo: open accounts, run transfers, kill and restart a node, and check the totals. `watch` is
+        called a few times a second.
+        """
         conn = await connect(self.cluster.nodes[0])
         async with conn:
             await self._open_accounts(conn)
@@ -373,7 +375,7 @@ async def replicas_agree(
 
 
 async def _checksums(client: RpcClient, nodes: Sequence[LocalNode]) -> list[dict[int, tuple[int, str]]]:
-    """Each node's ranges: id -> (applied index, checksum); nothing while a node does not answer."""
+    """Return, for each node, range id -> (applied index, checksum). The list is empty if a node does not answer."""
     found: list[dict[int, tuple[int, str]]] = []
     for node in nodes:
         try:

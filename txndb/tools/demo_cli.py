@@ -161,7 +161,7 @@ def _report(result: DemoResult, as_json: bool, *, restarted: bool) -> None:
 
 
 def _run_sql_or_shell(ctx: click.Context, url: str, execute: str | None) -> None:
-    """Run `-e SQL`, or open the shell on a terminal: the `sql` command of the program this one is part of."""
+    """Run `-e SQL`, or open the shell if on a terminal, by invoking this program's `sql` command."""
     if execute is None and not (sys.stdin.isatty() and sys.stdout.isatty()):
         return
     root = ctx.find_root()

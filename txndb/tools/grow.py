@@ -87,7 +87,7 @@ class GrowScenario:
             if done(self.loads):
                 return
             await asyncio.sleep(POLL_S)
-        raise UnavailableError(f"not over after {STEP_S:g} s: {what}")
+        raise UnavailableError(f"a step did not finish within {STEP_S:g} s: {what}")
 
     def picture(self, demo: Demo) -> RenderableType:
         """Render the current state."""

@@ -14,7 +14,9 @@ DAYS: Final = 365
 
 
 class Keyring:
-    """Fills a directory. `options` are for `txndb start`, `parameters` for root's clients, `monitoring` for https."""
+    """Creates certificates in a directory. `options` are the flags for `txndb start`, `parameters` the connection
+    parameters for root, and `monitoring` the TLS context for HTTPS.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory = directory.absolute()
@@ -26,7 +28,7 @@ class Keyring:
         save(directory, files_of(new_node(authority, (), DAYS), "node"))
         save(directory, files_of(new_client(authority, "root", DAYS), "client.root"))
         self.options = ("--certs", str(directory), "--hba", str(directory / "hba.conf"))
-        # Addresses are not known yet, and this authority signs for no other server: names need no check.
+        # Host names are not verified: addresses are not known yet, and this CA signs no other server's certificate.
         self.parameters = {
             "sslmode": "verify-ca",
             "sslrootcert": str(directory / "ca.crt"),

@@ -43,7 +43,7 @@ _PORTS: Final = range(15_000, 32_000)
 
 
 class LocalNode:
-    """One node process; keeps its directory, and through it its addresses, over restarts."""
+    """One node process. It keeps its data directory and its addresses across restarts."""
 
     def __init__(
         self,
@@ -198,7 +198,7 @@ def wait_replicated(nodes: Sequence[LocalNode], timeout_s: float = START_TIMEOUT
 
 
 def replicated(statuses: Sequence[Mapping[str, Any]]) -> bool:
-    """Whether, by the status of all nodes, every range has its three replicas, or one at each of fewer nodes."""
+    """Return whether the nodes' statuses show every range with three replicas, or one per node in a smaller cluster."""
     wanted = min(REPLICATION_FACTOR, len(statuses))
     ranges = [one for status in statuses for one in status["ranges"]]
     held = Counter(one["range"] for one in ranges if one["applied"])

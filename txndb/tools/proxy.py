@@ -227,7 +227,7 @@ class _Pipe:
 
 
 class _Front(asyncio.Protocol):
-    """The dialler's side of a connection."""
+    """The proxy's connection to the process that dialed it."""
 
     def __init__(
         self, proxy: FaultProxy, node: int, address: tuple[str, int], failures: RetryFilter | None
@@ -299,7 +299,7 @@ class _Front(asyncio.Protocol):
 
 
 class _Back(asyncio.Protocol):
-    """The node's side of a connection."""
+    """The proxy's connection to the target node."""
 
     def __init__(self, front: _Front) -> None:
         self._front = front

@@ -45,7 +45,7 @@ _PROBES: Final = (
 
 
 class RegionalCluster(LocalCluster):
-    """A node in each region. All that they send each other passes a proxy, which delays it."""
+    """A cluster with one node per region. Traffic between the nodes passes through a proxy that delays it."""
 
     def __init__(self, directory: Path, keyring: Keyring | None = None) -> None:
         super().__init__(directory, 0, keyring=keyring)
@@ -130,7 +130,9 @@ class RegionsScenario:
             async with asyncio.timeout(STEP_S + self._phase_s):
                 await asyncio.gather(*(self._probe(cluster.nodes, at, phase) for at in phase.up))
         except TimeoutError:
-            raise UnavailableError(f"a region does not serve after {STEP_S:g} s: {phase.name}") from None
+            raise UnavailableError(
+                f"a region is still unavailable after {STEP_S:g} s: {phase.name}"
+            ) from None
 
     async def _probe(self, nodes: list[LocalNode], at: int, phase: _Phase) -> None:
         """Time the probes from one region, once the leases are where they are preferred."""
@@ -165,7 +167,9 @@ class RegionsScenario:
 
 
 async def _is_settled(conn: Connection, leaders: dict[str, int], probes: list[str]) -> bool:
-    """Whether these nodes lead these tables, and the probes work: a follower read needs a table of some age."""
+    """Return whether each table has its expected leaseholder and all probes succeed. Follower reads fail while a
+    table is too new.
+    """
     with suppress(Error):
         for table, node in leaders.items():
             cursor = await conn.execute(f"SHOW RANGES FROM TABLE {table}")

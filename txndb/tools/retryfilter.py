@@ -9,12 +9,12 @@ number `at`, as the server would have failed them: nothing of the transaction is
 25P02 until ROLLBACK, and ROLLBACK TO SAVEPOINT does not help (rule K7).
 
 Invariants
-1. What is answered and what happened agree: the block that got 40001 is rolled back at the server.
+1. A block that got 40001 is rolled back at the server.
 2. Responses keep the order of the requests: the filter's own wait until the server has answered the requests that were
    sent before.
 3. Before the first ReadyForQuery, and while no block is to fail, everything passes unchanged.
 
-Limits: a statement alone is never failed, for the server replays it itself, up to fifty times (rule K6).
+Limits: a statement alone is never failed, because the server retries it itself, up to fifty times (rule K6).
 Not failed either, though the server may fail them with 40001: COPY, and outside of blocks several statements in one
 simple query or before one Sync. Within a block, several statements in one simple query count as one. Source of the
 message formats: PostgreSQL 15 documentation, chapter 55.7. Driven by `world` and by `proxy`.
@@ -38,9 +38,9 @@ _RETRY_FIELDS: Final = (
     ("S", "ERROR"),
     ("V", "ERROR"),
     ("C", SqlState.SERIALIZATION_FAILURE),
-    ("M", "could not serialize access: a failure on demand"),
+    ("M", "could not serialize access: failure injected by the test"),
     ("D", "Reason: the test asked for it."),
-    ("H", "Replay the whole transaction."),
+    ("H", "Retry the transaction."),
 )
 _FAILED_FIELDS: Final = (
     ("S", "ERROR"),
@@ -61,9 +61,11 @@ class FailurePlan(msgspec.Struct):
     """The number of blocks that have failed since the last call of `fail`."""
 
     def fail(self, count: int, at: int = 1) -> None:
-        """The next `count` blocks fail at their statement number `at` (1 is the first after BEGIN; COMMIT counts)."""
+        """Make the next `count` blocks fail at their statement number `at` (1 is the first after BEGIN; COMMIT
+        counts).
+        """
         if count < 0 or at < 1:
-            raise ValueError("count is at least 0, at is at least 1")
+            raise ValueError("`count` must be at least 0, and `at` must be at least 1")
         self.count = count
         self.at = at
         self.fired = 0
@@ -204,7 +206,8 @@ class RetryFilter:
             return
         self._skipping = False
         if self._ending:
-            # What the batch did before its COMMIT is answered by the server, then the failure, then a real rollback.
+            # The client gets the server's replies to the batch up to its COMMIT, and then the error. The server rolls
+            # back.
             self._ending = self._in_block = False
             self._answers.append(_PendingReady(before=error_bytes(_RETRY_FIELDS), status=b"-"))
             self._roll_back(out)
@@ -286,12 +289,12 @@ class RetryFilter:
 
 
 def error_bytes(fields: tuple[tuple[str, str], ...]) -> bytes:
-    """An ErrorResponse."""
+    """Encode an ErrorResponse message."""
     return backend.response(b"E", fields)
 
 
 def ready_bytes(status: bytes) -> bytes:
-    """A ReadyForQuery."""
+    """Encode a ReadyForQuery message."""
     return message(b"Z", status)
 
 

@@ -62,7 +62,7 @@ def test_a_node_that_ends_itself_is_a_finding_unless_it_may(fleet: Fleet) -> Non
         assert not fleet.undisturbed(1, came_up_s, came_up_s), "a client sees the end before it is noticed"
         if excuse:
             assert fleet.restart_down_nodes()
-    assert len(fleet.problems) == 1 and "node 1 ended itself (-9)" in fleet.problems[0]
+    assert len(fleet.problems) == 1 and "node 1 exited by itself (-9)" in fleet.problems[0]
     fleet.problems.clear()
     assert fleet.restart_down_nodes()
 

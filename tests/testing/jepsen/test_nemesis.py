@@ -203,4 +203,4 @@ def test_a_living_gateway_that_drops_a_commit_is_a_violation(
     code, report = jepsen(tmp_path, "bank", "none", 1, 3)
     assert (code, report["ambiguous"], report["operations"]["info"]) == (1, 2, 2), report
     violations = report["rounds"][0]["violations"]
-    assert len(violations) == 2 and "node 1 lived and did not tell the outcome" in violations[0]
+    assert len(violations) == 2 and "node 1 stayed alive but did not report the outcome" in violations[0]

@@ -89,7 +89,7 @@ def test_a_partition_cuts_what_its_name_says(seed: int) -> None:
     name, links = draw_partition(Random(seed), nodes, lambda: [4, 2])
     assert links and len(links) == len(set(links)) and all(a != b for a, b in links)
     both_ways = all((b, a) in links for a, b in links)
-    assert both_ways != ("nobody" in name)
+    assert both_ways != ("cannot" in name)
     if "alone" in name:
         (alone,) = [n for n in nodes if sum(n in link for link in links) == 8]
         assert f"node {alone} alone" in name and (alone == 4 or "leader" not in name)

@@ -160,7 +160,7 @@ def test_an_answer_that_does_not_come_is_given_up(node: tuple[int, str, int]) ->
 def test_a_node_that_is_not_there_is_a_lost_connection() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
-        with pytest.raises(ConnectionLostError, match="node 9 does not serve"):
+        with pytest.raises(ConnectionLostError, match="cannot connect to node 9"):
             asyncio.run(WireConnection.open((9, "127.0.0.1", taken.getsockname()[1]), Random(1), 1.0))
 
 

@@ -81,7 +81,7 @@ class DriverChannel:
                 self._bound(sql, params) if params else frontend.query(sql)
             )
         except Error:
-            self._statements.forget_all()  # it may have been a Parse that failed, or a plan that is outdated
+            self._statements.forget_all()  # a Parse may have failed, or a plan may be outdated
             raise
         loads = [loader(column.type_oid) for column in answer.columns or ()]
         rows = [

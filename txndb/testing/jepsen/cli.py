@@ -1,6 +1,6 @@
-"""`txndb jepsen`: real nodes, real sockets, real faults; the simulator's workloads and checkers.
+"""`txndb jepsen` runs the simulator's workloads and checkers against real nodes under real faults.
 
-Exit status: 0 nothing wrong was seen, 1 a violation, 3 the run could not be made.
+The exit status is 0 for success, 1 for a violation, and 3 if the test could not be run.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ def _choice(known: tuple[str, ...], value: str) -> tuple[str, ...]:
     names = tuple(dict.fromkeys(value.split(",")))
     unknown = [name for name in names if name not in known]
     if unknown:
-        raise click.BadParameter(f"{', '.join(unknown)}: all, or some of {', '.join(known)}")
+        raise click.BadParameter(
+            f"unknown name {', '.join(unknown)}: expected all, or some of {', '.join(known)}"
+        )
     return names
 
 
@@ -41,7 +43,7 @@ def _workloads(context: click.Context, parameter: click.Parameter, value: str) -
     del context, parameter
     names = _choice(tuple(MAKERS), value)
     if not names:
-        raise click.BadParameter("at least one workload")
+        raise click.BadParameter("at least one workload is required")
     return names
 
 
@@ -105,7 +107,7 @@ def command(
     where = directory or Path("jepsen-runs") / time.strftime("%Y%m%dT%H%M%S")
     seed = seed or time.time_ns() % 1_000_000
     for name in remove_leftovers():
-        say(f"removed what an earlier run left: {name}")
+        say(f"removed a leftover of an earlier run: {name}")
     missing = unavailable(nemeses)
     for kind, why in sorted(missing.items()):
         say(f"skipped: {kind}: {why}")
@@ -146,7 +148,7 @@ async def _interruptible(runner: Runner) -> RoundReport:
 def summary(report: RoundReport) -> str:
     """Summarize a round in one line."""
     if report.failure:
-        return f"could not be made: {report.failure}"
+        return f"could not run: {report.failure}"
     done = {kind: sum(row[kind] for row in report.operations.values()) for kind in ("ok", "fail", "info")}
     faults = sum(report.faults.values())
     text = f"{done['ok']} ok, {done['fail']} failed, {done['info']} unknown; {faults} faults; "

@@ -48,7 +48,7 @@ class Gateways(Protocol):
     """The source of the nodes that a client may connect to."""
 
     def gateways(self) -> list[tuple[int, str, int]]:
-        """Number, host and port of every node that is meant to serve."""
+        """Return (number, host, port) of every node that should be serving."""
 
 
 async def _open_channel(
@@ -69,7 +69,7 @@ class WireConnection:
         self.undecided = False
         """Whether the last statement sent may have committed and has no definite response."""
         self.heard_s = time.monotonic()
-        """The time of the node's last response, when this process was alive. A later restart is another process."""
+        """The time of the last response, at which the node's process was certainly alive."""
         self._channel = channel
         self._timeout_s = timeout_s
         self._timed_out = False
@@ -88,7 +88,7 @@ class WireConnection:
         try:
             channel = await _open_channel(host, port, database, rng, tls)
         except Error as error:
-            raise ConnectionLostError(f"node {node} does not serve: {error}") from error
+            raise ConnectionLostError(f"cannot connect to node {node}: {error}") from error
         return cls(node, channel, timeout_s)
 
     @property
@@ -174,7 +174,7 @@ class WireClient(RecordingClient):
     async def _open(self) -> WireConnection:
         gateways = self._nodes.gateways()
         if not gateways:
-            raise ConnectionLostError("no node serves")
+            raise ConnectionLostError("no node is available")
         self._gateway = await WireConnection.open(
             self.rng.choice(gateways), self.rng, self._timeout_s, tls=self._tls
         )

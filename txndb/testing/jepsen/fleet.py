@@ -191,9 +191,11 @@ class Fleet:
             if member.state is NodeState.UP and not member.process.is_running:
                 process = member.process.process
                 code = process.returncode if process is not None else None
-                member.process.kill()  # only its pipes are left
+                member.process.kill()  # it has exited; this only closes its pipes
                 self._disturb(member, NodeState.DOWN)
-                text = f"node {member.number} ended itself ({code}): {member.process.last_log_line()[:300]}"
+                text = (
+                    f"node {member.number} exited by itself ({code}): {member.process.last_log_line()[:300]}"
+                )
                 self._note(text)
                 if not member.excuse:
                     self.problems.append(text)
@@ -239,7 +241,7 @@ class Fleet:
         return self._members[number].state
 
     def running(self) -> list[LocalNode]:
-        """The processes that serve."""
+        """Return the node processes that are up."""
         return [member.process for member in self._members.values() if member.state is NodeState.UP]
 
     def leaders(self) -> list[int]:
@@ -251,11 +253,11 @@ class Fleet:
         return sorted((n for n, count in counts.items() if count), key=lambda n: (-counts[n], n))
 
     def log_paths(self) -> list[tuple[int, Path]]:
-        """Each node's log."""
+        """Return each node's number and the path of its log."""
         return [(member.number, member.process.log_path) for member in self._members.values()]
 
     def gateways(self) -> list[tuple[int, str, int]]:
-        """Number, host and port of every node that has served and is meant to serve again."""
+        """Return (number, host, port) of every node that has been ready and is not permanently stopped."""
         found = []
         for member in self._members.values():
             if member.state is not NodeState.GONE and member.process.ready is not None:
@@ -294,7 +296,7 @@ class Fleet:
             keyring=self.keyring,
         )
         made = FleetNode(number, process, place.advertise, disk=disk, clock=clock)
-        # A new dictionary, for another thread may be going through the old one.
+        # Replace the dictionary, because another thread may be iterating over it.
         self._members = {**self._members, number: made}
 
     def _spawn(self, member: FleetNode) -> None:
@@ -302,7 +304,7 @@ class Fleet:
             m.advertised for m in self._members.values() if m.process.ready is not None and m is not member
         ]
         if self._closed:
-            raise StoreError("the run is over")
+            raise StoreError("cannot start a node after the run has ended")
         member.state = NodeState.STARTING
         member.process.spawn(others)
 

@@ -70,7 +70,7 @@ class LibpqChannel:
         self._connection.pgconn.finish()
 
     def cut(self) -> None:
-        with contextlib.suppress(OSError):  # it has just ended by itself
+        with contextlib.suppress(OSError):  # the connection may have just closed
             descriptor = os.dup(self._connection.fileno())
             with socket.socket(fileno=descriptor) as double:
                 double.shutdown(socket.SHUT_RDWR)

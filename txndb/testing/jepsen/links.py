@@ -59,7 +59,7 @@ class Links(Protocol):
         """End all network faults."""
 
     def close(self) -> None:
-        """Remove everything."""
+        """Tear down the network."""
 
 
 class ProxyLinks:
@@ -87,7 +87,7 @@ class ProxyLinks:
         self._proxy.delay(links, seconds)
 
     def lose(self, links: Iterable[Link], percent: int) -> None:
-        raise ValueError("a proxy of TCP connections loses no packets")
+        raise ValueError("the TCP proxy cannot simulate packet loss")
 
     def heal(self) -> None:
         self._proxy.heal()

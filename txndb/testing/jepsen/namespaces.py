@@ -114,7 +114,7 @@ def why_not() -> str:
         run(["ip", "netns", "add", name])
         run(["ip", "netns", "exec", name, "nft", "-f", "-"], _TABLE)
     except ToolError as error:
-        return f"this machine makes no network namespaces: {error}"
+        return f"cannot create network namespaces on this machine: {error}"
     finally:
         delete_namespace(name)
     return ""

@@ -32,7 +32,7 @@ _LOSSES: Final = (2, 10, 30)
 _PARTITIONS: Final = {"halves": 2, "isolate": 2, "leader": 2, "one way": 2, "ring": 4, "bridge": 3}
 """The fewest nodes with which each kind of partition cuts a link. A ring of three, for example, cuts none."""
 _WITHIN: Final = 0.9
-"""The largest clock offset as a fraction of E, in rounds where the bound must hold."""
+"""The largest clock offset as a fraction of the error bound, in rounds where the bound must hold."""
 
 
 class JournalEntry(msgspec.Struct):
@@ -103,11 +103,11 @@ class FaultContext:
         self._stop = stop
 
     def hold(self) -> None:
-        """Let a fault last."""
+        """Wait for the random duration of a fault."""
         self.wait(self.rng.uniform(*HOLD_S))
 
     def wait(self, seconds: float) -> None:
-        """Wait, at most until the run is to stop."""
+        """Wait for `seconds`, or until the run stops."""
         self._stop.wait(seconds)
 
     @property
@@ -159,7 +159,7 @@ def term(context: FaultContext) -> None:
         with context.fault("term", f"node {node}"):
             code = context.fleet.stop(node)
             if code:
-                context.fleet.problems.append(f"node {node} ended with {code} on SIGTERM")
+                context.fleet.problems.append(f"node {node} exited with status {code} on SIGTERM")
             context.wait(context.rng.uniform(0, 2))
             context.fleet.restart([node])
 
@@ -255,7 +255,7 @@ def draw_partition(
     if kind == "one way":
         inwards = rng.random() < 0.5
         links = [(other, alone) if inwards else (alone, other) for other in others]
-        return f"node {alone} {'hears' if inwards else 'is heard by'} nobody", links
+        return f"node {alone} cannot {'receive' if inwards else 'send'}", links
     return f"node {alone} alone{' (leader)' if kind == 'leader' else ''}", halves([alone], others)
 
 

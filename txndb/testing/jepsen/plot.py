@@ -1,8 +1,8 @@
-"""Latency and throughput of a run as one SVG, with bands where faults were: drawn by hand, no library.
+"""Latency and throughput of a run as one SVG, with bands where faults were: it needs no plotting library.
 
-Above: every operation as a point, when it was invoked and how long it took (logarithmic, 1 ms to 100 s), coloured
-by its outcome. Below: operations completed per second, by outcome. Bands: one colour per kind of fault, named in
-the legend.
+Above: every operation as a point, when it was invoked and how long it took (logarithmic, 1 ms to 100 s), coloured by
+its outcome. Below: operations completed per second, by outcome. Bands: one colour per kind of fault, named in the
+legend.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The results of a run: one `RoundReport` per workload, and one `RunReport` for all.
 
 `lost_writes` counts acknowledged writes that the last read does not show, found without any checker where the
-workload only ever adds (append, set, set-full); for the others the checker's findings are what there is.
+workload only ever adds (append, set, set-full); other workloads rely on their checker.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class RoundReport(msgspec.Struct, frozen=True):
     violations: list[str]
     lost_writes: int
     ambiguous: list[UnknownOutcome]
-    """Outcomes that a client did not learn although its gateway lived."""
+    """Outcomes that a client did not learn although its gateway was alive."""
     longest_gap_ms: int
     """The longest time under faults in which no operation of any client was ok."""
     skipped: dict[str, str]

@@ -10,7 +10,7 @@ The round's directory holds `history.jsonl` (for `txndb check`), `nemesis.jsonl`
 node's log.
 
 A violation is what the checker finds, an acknowledged write that is gone, an outcome that a client did not learn from
-a gateway that lived, no progress after healing, replicas that differ, a node that ended itself without cause, a
+a gateway that was alive, no progress after healing, replicas that differ, a node that ended itself without cause, a
 traceback in a node's log. That the cluster cannot be started at all, or the harness fails, is a failure, not a
 violation.
 
@@ -53,10 +53,10 @@ from txndb.workloads.api import ConnectionLostError, GaveUpError
 from txndb.workloads.verdicts import judge
 
 CLIENT_TIMEOUT_S: Final = STATEMENT_TIMEOUT_US / 1e6 + 15
-"""This is longer than a live gateway may leave an outcome open, and than any fault lasts."""
+"""A client's timeout. It is longer than a live gateway may leave an outcome open, and than any fault lasts."""
 PROGRESS_S: Final = 90.0
 REST_S: Final = 90.0
-"""Both exceed the client's timeout, so that a lost response is reported as such."""
+"""`PROGRESS_S` and `REST_S` exceed the client's timeout, so that a lost response is reported as such."""
 AGREE_S: Final = 60.0
 THINK_S: Final = 0.1
 ERROR_US: Final = 20_000
@@ -97,7 +97,7 @@ class Round(msgspec.Struct, frozen=True):
 
 
 def make_links(kind: str, pids: Callable[[], dict[int, int]]) -> Links:
-    """The network of a round."""
+    """Create the network between the nodes of a round."""
     return namespaces.NamespaceLinks() if kind == NETNS else ProxyLinks(pids)
 
 
@@ -209,7 +209,7 @@ class Runner:
         while stuck := [n for n, c in enumerate(self._clients) if c.operations_ok <= before[n]]:
             if time.monotonic() > limit_s:
                 self.violations.append(
-                    f"no progress of clients {stuck} within {PROGRESS_S:g} s after healing"
+                    f"clients {stuck} made no progress within {PROGRESS_S:g} s after healing"
                 )
                 return
             await asyncio.sleep(0.1)
@@ -218,7 +218,9 @@ class Runner:
     async def _stop(self, tasks: Sequence[asyncio.Task[None]]) -> None:
         _, waiting = await asyncio.wait(tasks, timeout=REST_S)
         if waiting and not self.violations:
-            self.violations.append(f"{len(waiting)} clients still wait {REST_S:g} s after the end")
+            self.violations.append(
+                f"{len(waiting)} clients are still waiting {REST_S:g} s after the workload ended"
+            )
         for task in tasks:
             if task.done():
                 task.result()
@@ -237,14 +239,14 @@ class Runner:
             self.violations.append(f"replicas differ, or did not settle within {AGREE_S:g} s")
 
     def _judge(self) -> None:
-        self._say(f"judging {len(self.history.ops)} lines of history")
+        self._say(f"checking {len(self.history.ops)} lines of history")
         self.violations += judge(self.workload, self.history, real_time=self.plan.real_time)
         lost = lost_writes(self.workload.model, self.history.ops)
         if lost:
             self.violations.append(f"{lost} acknowledged writes are lost")
         for one in self.ambiguous:
             self.violations.append(
-                f"{one.index}: node {one.node} lived and did not tell the outcome: {one.error}"
+                f"{one.index}: node {one.node} stayed alive but did not report the outcome: {one.error}"
             )
 
     # --- clients
