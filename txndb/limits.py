@@ -99,7 +99,6 @@ LOCK_WAIT_US: Final = 60_000_000
 """A request waits this long for a lock, unless the node's options or the session's `lock_timeout` say otherwise."""
 PARKED_US: Final = 10_000_000
 """A request parked for any reason but a lock returns to its gateway after this long, where the timeout applies."""
-REQUEST_BYTES_MAX: Final = 64 * 1024 * 1024
 SCAN_PAGE_ROWS_MAX: Final = 4096
 SCAN_PAGE_US_MAX: Final = 4_000
 """How long a leaseholder scans for one page. Nothing else runs on the node meanwhile."""

@@ -91,17 +91,6 @@ SHARD_SHARE: Final = 0.12
 JOB: Final = "job"
 """The action of `txndb.sim.operators.jobs`."""
 JOB_SHARE: Final = 0.1
-SQL_DATABASE_KINDS: Final = (
-    "schema",
-    "old_read",
-    "split_prepared",
-    "split_writing",
-    SCHEMA_RACE,
-    LATE_WRITE,
-    "backup",
-)
-"""Operator actions that need a whole SQL database: DDL on the workload's tables, historical reads, splits at a running
-transaction's keys, DDL that races with DDL or with a write, and backups."""
 FEED_KINDS: Final = ("copy", "copy", "stale_read")
 """The actions of `txndb.sim.operators.feed`."""
 OUTCOME_TTLS_US: Final = (4_000_000, 60_000_000, 60_000_000)
