@@ -167,7 +167,7 @@ def test_C1_a_command_checked_before_a_split_changes_nothing_behind_it() -> None
     state = load(newborn())
     assert apply(state, [entry(0, split), entry(1, commit)]) == [Verdict.APPLIED, Verdict.OTHER_GENERATION]
     assert mvcc.get(state.engine, b"p") == (None, 0)
-    with without(["C1"]), pytest.raises(InternalError, match="beyond its borders"):
+    with without(["C1"]), pytest.raises(InternalError, match="outside the range's boundaries"):
         apply(load(newborn()), [entry(0, split), entry(1, commit)])
 
 

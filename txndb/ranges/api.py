@@ -65,8 +65,9 @@ class TxnMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Follows the waits that begin at `origin`, which waits for the younger `holder`. It has got as far as `target`,
-    and has been sent on to the attempts in `seen` (rule K9). It is not answered. Since cluster version 7."""
+    """A search for a deadlock (rule K9). `origin` waits for the younger `holder`, and the waits lead from there to
+    `target`. `seen` lists the attempts that have received the probe. It has no response. Since cluster version 7.
+    """
 
     origin: TxnMeta
     holder: AttemptId
@@ -93,12 +94,13 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     version 3."""
     wait_policy: int = WaitPolicy.BLOCK
     grace_us: int = 0
-    """How long it waits for younger holders before it wounds them, unless there is a deadlock (rule K9). Since cluster
-    version 7."""
+    """How long the request waits for younger holders before it wounds them, unless there is a deadlock (rule K9).
+    Since cluster version 7.
+    """
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Lock [start, end) SHARED, read the newest versions; with `mode` 2 also lock the rows chosen EXCLUSIVE."""
+    """Lock [start, end) shared, and read the newest versions. Mode 2 also locks the matching rows exclusively."""
 
     txn: TxnMeta
     token: bytes
@@ -152,7 +154,7 @@ def bounding_span(request: Scan | SnapshotScan) -> tuple[bytes, bytes]:
 
 
 class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Commit a transaction all of whose locks lie in this range (rule M2). `locks`: everything it read."""
+    """Commit a transaction whose locks all lie in this range (rule M2). `locks` lists everything that it read."""
 
     txn: TxnMeta
     token: bytes
@@ -173,7 +175,7 @@ class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Make this range's writes durable and fix a bound b (rule M3)."""
+    """Make this range's writes durable, and fix their bound: the lowest possible commit timestamp (rule M3)."""
 
     txn: TxnMeta
     token: bytes
@@ -182,8 +184,9 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     anchor: bytes
     candidate: Timestamp
     staged: bool = False
-    """This is one of many parts. `FixBound` fixes b once all are prepared, so that no reader waits earlier. Since
-    cluster version 2."""
+    """Whether this is one of many parts. `FixBound` fixes the bound once all are prepared, so that no reader waits
+    earlier. Since cluster version 2.
+    """
     unlocked: list[bytes] = []
     """As in `OnePhase`. This and all later fields need cluster version 7."""
     absent: list[bytes] = []
@@ -196,8 +199,9 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Validate(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Check that all `locks` are still held under `token`, and raise `read_ts` to `at`, the final c (rule M4). With
-    `at` = 0 it only checks (rule K4)."""
+    """Check that all `locks` are still held under `token`, and raise `read_ts` to `at`, the final commit timestamp
+    (rule M4). If `at` is 0, only check the locks (rule K4).
+    """
 
     txn: TxnMeta
     token: bytes
@@ -206,7 +210,7 @@ class Validate(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class Decide(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """Record COMMITTED at c in the anchor's range, with every participant's keys (rule M5)."""
+    """Record in the anchor's range that the attempt committed at `at`, with every participant's keys (rule M5)."""
 
     txn: TxnMeta
     anchor: bytes
@@ -215,7 +219,7 @@ class Decide(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class Resolve(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Apply (`at` > 0) or drop (`at` == 0) what was prepared on `keys`; answered by `Resolved`."""
+    """Commit the prepared writes on `keys` at `at`, or drop them if `at` is 0. Answered by `Resolved`."""
 
     attempt: AttemptId
     at: Timestamp
@@ -233,14 +237,14 @@ class Recover(msgspec.Struct, frozen=True, array_like=True, tag=10):
 
 
 class Forget(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """Every participant has resolved: the COMMITTED record may lose its participants (rule M5)."""
+    """Remove the participants from a COMMITTED record, because all of them have resolved (rule M5)."""
 
     attempt: AttemptId
     anchor: bytes
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """The attempt ended without commit: drop its unproposed entry. `key` only routes."""
+    """Release the locks of an attempt that ended without proposing a commit. `key` only selects the range."""
 
     txn: TxnMeta
     token: bytes
@@ -279,7 +283,7 @@ class AddReplica(msgspec.Struct, frozen=True, array_like=True, tag=16):
 
 
 class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """Lock all of [start, end) EXCLUSIVE, answered by `Values` without any. Since cluster version 2."""
+    """Lock all of [start, end) exclusively. Answered by an empty `Values`. Since cluster version 2."""
 
     txn: TxnMeta
     token: bytes
@@ -302,7 +306,7 @@ class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
 
 
 class FixBound(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """Fix the bound b of all that was staged in the range of `key` (rule M3). Since cluster version 2."""
+    """Fix the bound of all parts that were staged in the range of `key` (rule M3). Since cluster version 2."""
 
     txn: TxnMeta
     key: bytes
@@ -338,7 +342,9 @@ class Freeze(msgspec.Struct, frozen=True, array_like=True, tag=22):
 
 
 class Merge(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """End the generation that a freeze names: by merging the frozen range or, without `right`, by refusing to."""
+    """Merge the frozen range `right` into `left`. If `right` is None, rule the merge out instead. Both end the
+    generation of `left` that the frozen range waits for.
+    """
 
     left: RangeDescriptor
     right: RangeDescriptor | None
@@ -384,7 +390,7 @@ class Settlement(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Settle(msgspec.Struct, frozen=True, array_like=True, tag=28):
-    """Take many steps in one log entry. Those that meet anything unusual are left to `Decide` and `Resolve`."""
+    """Apply many settlements in one log entry. Any that would have to wait are left to `Decide` and `Resolve`."""
 
     settlements: list[Settlement]
 
@@ -474,7 +480,7 @@ class Ok(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Prepared(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Answers `Prepare` with the bound b."""
+    """Answers `Prepare` with the lowest timestamp at which the writes may commit."""
 
     bound: Timestamp
 
@@ -497,8 +503,9 @@ class Resolved(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Wounded(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """The token is unknown: the attempt lost (rule K1). `reason`, `key` and `winner`, the attempt it lost to, are for
-    the user's retry error."""
+    """The attempt has lost its locks, and must be retried (rule K1). The reason, the contended key and the winning
+    attempt appear in the client's error.
+    """
 
     reason: str
     key: bytes = b""
@@ -506,13 +513,15 @@ class Wounded(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class Moved(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """The descriptor does not contain what was asked; certainly nothing was done (rules R3, R5)."""
+    """The range does not serve all of the requested keys, and has certainly done nothing (rules R3, R5)."""
 
     descriptors: list[RangeDescriptor]
 
 
 class NotLeaseholder(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Ask `leader` (0: unknown). With `unknown`, what was proposed for the request may yet commit (rule C2)."""
+    """This replica does not hold the lease. `leader` names the one to ask, or is 0. If `unknown` is set, the request
+    may have been proposed and may still take effect (rule C2).
+    """
 
     range_id: RangeId
     leader: ReplicaId
@@ -522,7 +531,7 @@ class NotLeaseholder(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """An error of the request itself, by SQLSTATE."""
+    """The request failed with a SQL error."""
 
     sqlstate: str
     message: str
@@ -563,7 +572,7 @@ class Description(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class BoundFixed(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Answers `FixBound` with b, and the interval for which it holds (rule R3)."""
+    """Answers `FixBound` with the bound, and the span for which it holds (rule R3)."""
 
     bound: Timestamp
     start: bytes

@@ -15,7 +15,7 @@ from txndb.storage.engine import Op
 
 
 class OnePhaseCommand(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """Writes and outcome of a one-range transaction in one entry (rule M2)."""
+    """Store the writes and the outcome of a single-range transaction in one entry (rule M2)."""
 
     term: int
     generation: int
@@ -26,7 +26,7 @@ class OnePhaseCommand(msgspec.Struct, frozen=True, array_like=True, tag=1, gc=Fa
 
 
 class PrepareCommand(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
-    """A participant's writes, durable but not visible, with the bound b (rule M3)."""
+    """Store a participant's writes without making them visible. They commit at or above `bound` (rule M3)."""
 
     term: int
     generation: int
@@ -35,13 +35,13 @@ class PrepareCommand(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=Fal
     anchor: bytes
     writes: list[Write]
     parallel: bool = False
-    """A fence on one of the keys refuses it (rule M8). This and `listed_keys` need cluster version 7."""
+    """If set, a fence on any key rejects the command (rule M8). This and `listed_keys` need cluster version 7."""
     listed_keys: list[bytes] = []
     """At the anchor of a parallel commit, every key that the attempt writes."""
 
 
 class DecideCommand(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """COMMITTED at c, only while the attempt's prepare record exists here (rule M5); resolves the local part."""
+    """Record COMMITTED at `at`, if the attempt is still prepared here (rule M5). A single part is resolved too."""
 
     term: int
     generation: int
@@ -52,7 +52,7 @@ class DecideCommand(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=Fals
 
 
 class AbortCommand(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """ABORTED, unless an outcome is recorded already (rule M7)."""
+    """Record ABORTED, unless the attempt already has an outcome (rule M7)."""
 
     term: int
     generation: int
@@ -149,7 +149,7 @@ class IngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=Fal
 
 
 class FixBoundCommand(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """The bound b of an attempt's staged writes (rule M3). Since cluster version 2."""
+    """Fix the bound of an attempt's staged writes (rule M3). Since cluster version 2."""
 
     term: int
     generation: int

@@ -1,6 +1,6 @@
-"""Ends the grace of lock requests: when a request is part of a deadlock, or has waited long enough (rule K9).
+"""Decides when a lock request wounds younger holders: in a deadlock, or after its grace period (rule K9).
 
-Chandy, Misra, Haas, "Distributed Deadlock Detection" (1983) for probes that chase the waits.
+The probes follow Chandy, Misra and Haas, "Distributed Deadlock Detection" (1983).
 
 The oldest transaction of a cycle waits for a younger holder, and wounds it when the waits lead from that holder back to
 itself. Waits within the range are followed at once, whenever a holder begins to wait. Where they lead to a transaction
@@ -35,8 +35,9 @@ class Deadlocks:
         self._out = out
 
     def on_wait(self, entry: LockEntry, now_us: int) -> int:
-        """A request of the entry was queued. Start its grace, and break the cycles that it closes here. Returns when to
-        call `on_time`, or 0."""
+        """Start the grace period of a request that was just queued, and break the cycles that it closes in this
+        range. Return when to call `on_time`, or 0.
+        """
         locks = self._locks
         due_us = 0
         for waiter in locks.waiters_of(entry):
@@ -46,15 +47,16 @@ class Deadlocks:
         if entry.points or entry.spans:
             reached = self._reached_from(entry)
             if entry in reached:
-                for waiter in [one for one in locks.queue if one.entry in reached]:
+                for waiter in [queued for queued in locks.queue if queued.entry in reached]:
                     self._examine(waiter, may_probe=False)
         return due_us
 
     @staticmethod
-    def _schedule(waiter: Waiter, now_us: int, spares: bool) -> int:
-        """Set when a waiter is next examined. Those that spare no holder, as most in the queue of a hot row, share one
-        timer."""
-        if spares:
+    def _schedule(waiter: Waiter, now_us: int, waits_for_younger: bool) -> int:
+        """Set when a waiter is next examined. Waiters that could wound no holder, like most in the queue of a hot
+        row, share one timer.
+        """
+        if waits_for_younger:
             due_us = now_us + min(max(now_us - waiter.since_us, PROBE_US_MIN), PROBE_US_MAX)
         else:
             due_us = now_us - now_us % PROBE_US_MAX + PROBE_US_MAX
@@ -62,10 +64,10 @@ class Deadlocks:
         return waiter.probe_us
 
     def on_time(self, now_us: int) -> int:
-        """End graces, and send the probes that are due. Returns when to call again, or 0."""
+        """End grace periods, and send the probes that are due. Returns when to call again, or 0."""
         locks = self._locks
         expired = False
-        for waiter in [one for one in locks.queue if one.grace_us and one.probe_us <= now_us]:
+        for waiter in [queued for queued in locks.queue if queued.grace_us and queued.probe_us <= now_us]:
             if now_us - waiter.since_us >= waiter.grace_us:
                 waiter.grace_us = 0
                 expired = True
@@ -73,7 +75,7 @@ class Deadlocks:
                 self._schedule(waiter, now_us, self._examine(waiter, may_probe=True))
         if expired:
             locks.pump()
-        due_us = min([one.probe_us for one in locks.queue if one.grace_us], default=0)
+        due_us = min([queued.probe_us for queued in locks.queue if queued.grace_us], default=0)
         return due_us and max(due_us, now_us + PROBE_US_MIN)
 
     def on_probe(self, probe: Probe) -> None:
@@ -96,17 +98,17 @@ class Deadlocks:
         """Wound the younger holders from which the waits lead back to this waiter, and probe the others. Returns
         whether there are any others."""
         entry = waiter.entry
-        spares = False
+        waits_for_younger = False
         for holder, key in self._locks.holders(waiter).items():
             if entry.may_wound(holder):
                 reached = self._reached_from(holder)
                 if entry in reached:
                     self._wound(waiter, holder, key)
                     continue
-                spares = True
+                waits_for_younger = True
                 if may_probe:
                     self._send(entry.txn, holder.attempt, [holder, *reached], ())
-        return spares
+        return waits_for_younger
 
     def _wound(self, waiter: Waiter, holder: LockEntry, key: bytes) -> None:
         locks = self._locks
@@ -123,7 +125,7 @@ class Deadlocks:
         todo = [first]
         while todo:
             for waiter in locks.waiters_of(todo.pop()):
-                for entry in locks.holders(waiter) or [one.entry for one in locks.ahead_of(waiter)]:
+                for entry in locks.holders(waiter) or [ahead.entry for ahead in locks.ahead_of(waiter)]:
                     if entry not in reached:
                         reached[entry] = None
                         todo.append(entry)
@@ -132,19 +134,20 @@ class Deadlocks:
     def _send(
         self, origin: TxnMeta, holder: AttemptId, reached: list[LockEntry], seen: tuple[AttemptId, ...]
     ) -> None:
-        """Send a probe to those that may wait in another range. One that is older than the origin has probes of its
-        own, and one that is committing waits for no lock (K2)."""
+        """Send a probe to the transactions that may wait in another range. A transaction that is older than the
+        origin sends its own probes, and a committing one waits for no lock (K2).
+        """
         age = (origin.age_ts, origin.age_id)
         waiters_of = self._locks.waiters_of
         targets = [
-            one
-            for one in reached
-            if one.state is EntryState.ACTIVE
-            and one.age >= age
-            and one.attempt not in seen
-            and not waiters_of(one)
+            entry
+            for entry in reached
+            if entry.state is EntryState.ACTIVE
+            and entry.age >= age
+            and entry.attempt not in seen
+            and not waiters_of(entry)
         ]
         if targets and len(seen) < SEEN_MAX:
-            seen += tuple(one.attempt for one in targets)
+            seen += tuple(entry.attempt for entry in targets)
             for target in targets:
                 self._out.append(SendProbe(Probe(origin, holder, target.txn, seen)))

@@ -1,11 +1,11 @@
 """The state that a leader transfers with its lease: `read_ts` and the lock table, as bytes in TimeoutNow (rule L4).
 
-Without it every transfer would kill the transactions that hold locks in the range and push every timestamp above
-`latest + 2E`. It is made in the step that gives the lease up, after which that leader answers nothing more in its term,
-so it is exactly what the next term may begin with, and only that one.
+Without it, every transfer would abort the transactions that hold locks in the range, and would push `read_ts` ahead
+of the clock by twice the error bound. The old leader serves nothing after it has made the handover, so the handover
+is a correct start for the next term, and for no later one.
 
-A payload that does not decode, or was made for other range boundaries, is ignored. One that would be
-too large is not sent: locks may always be lost (K1).
+A payload that does not decode, or was made for other range boundaries, is ignored. A payload that would be too large
+is not sent, which is safe because locks may always be lost (K1).
 """
 
 from __future__ import annotations
@@ -57,21 +57,21 @@ _decode = msgspec.msgpack.Decoder(HandedTable).decode
 
 def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry], end: bytes = b"") -> bytes:
     """Encode the payload of TimeoutNow. Returns b"" if it would be too large."""
-    if sum(len(e.points) + len(e.spans) for e in entries) > HANDOVER_LOCKS_MAX:
+    if sum(len(entry.points) + len(entry.spans) for entry in entries) > HANDOVER_LOCKS_MAX:
         return b""
     handed = [
         HandedEntry(
-            e.txn,
-            e.token,
-            int(e.state),
-            e.bound,
-            list(e.points.items()),
-            list(e.spans),
-            sorted(e.writes),
-            e.no_wound,
-            e.successor,
+            txn=entry.txn,
+            token=entry.token,
+            state=int(entry.state),
+            bound=entry.bound,
+            points=list(entry.points.items()),
+            spans=list(entry.spans),
+            writes=sorted(entry.writes),
+            no_wound=entry.no_wound,
+            successor=entry.successor,
         )
-        for e in entries
+        for entry in entries
     ]
     payload = _encode(HandedTable(generation, read_ts, handed, end))
     return payload if len(payload) <= HANDOVER_BYTES_MAX else b""

@@ -6,7 +6,7 @@ the points they share, and by bisection of each span into the other's sorted poi
 
 Invariant: `ItemSet.conflicts` is true exactly where `items_conflict` is for some pair of items.
 
-It knows no transactions: that a request does not conflict with its own entry is the lock table's business.
+Items have no owner. The lock table ensures that a request does not conflict with its own transaction's locks.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ from itertools import islice
 from operator import lt
 from typing import Final
 
-SHARED = 1
-EXCLUSIVE = 2
-FREE_ONLY = 3
+# Lock modes are plain integers. A dictionary of a million enum members would be scanned by Python's garbage collector.
+SHARED: Final = 1
+EXCLUSIVE: Final = 2
+FREE_ONLY: Final = 3
 """The mode by which gateways of cluster version 3 ask for EXCLUSIVE with the wait policy SKIP_LOCKED."""
 
 Item = tuple[bytes, bytes | None, int]
@@ -30,7 +31,7 @@ RUN_MIN: Final = 64
 
 
 def existence_key_of(key: bytes) -> bytes:
-    """The key right after a row's or a unique index entry's, where no value is ever stored.
+    """Return the key directly after the key of a row or a unique index entry. No value is ever stored there.
 
     A lock on the existence key protects the existence of the key, whereas a lock on the key itself protects its value.
     Foreign keys and FOR KEY SHARE lock the existence key shared. DELETE, FOR UPDATE and changes of a key lock it
@@ -118,8 +119,8 @@ class ItemSet:
                 points[start] = mode
         self._keys = sorted(points)
         self._exclusive = [key for key in self._keys if points[key] == EXCLUSIVE]
-        starts = [s for s, _, _ in self.spans] + self._keys[:1]
-        ends = [e for _, e, _ in self.spans] + [key + b"\0" for key in self._keys[-1:]]
+        starts = [span_start for span_start, _, _ in self.spans] + self._keys[:1]
+        ends = [span_end for _, span_end, _ in self.spans] + [key + b"\0" for key in self._keys[-1:]]
         self.low = min(starts, default=b"")
         """No item begins below it."""
         self.high = max(ends, default=b"")
@@ -130,13 +131,13 @@ class ItemSet:
         if not (self.low < other.high and other.low < self.high):
             return False
         fewer, more = (self, other) if len(self.points) <= len(other.points) else (other, self)
-        theirs = more.points
+        other_points = more.points
         for key, mode in fewer.points.items():
-            held = theirs.get(key)
+            held = other_points.get(key)
             if held is not None and (mode == EXCLUSIVE or held == EXCLUSIVE):
                 return True
-        return any(other._meets(s, e, m) for s, e, m in self.spans) or any(
-            self._meets_points(s, e, m) for s, e, m in other.spans
+        return any(other._meets(start, end, span_mode) for start, end, span_mode in self.spans) or any(
+            self._meets_points(start, end, span_mode) for start, end, span_mode in other.spans
         )
 
     def points_against(self, mode: int) -> list[bytes]:
@@ -149,7 +150,9 @@ class ItemSet:
 
     def _meets(self, start: bytes, end: bytes, mode: int) -> bool:
         """Whether an item conflicts with the span [start, end)."""
-        overlaps = any(s < end and start < e for s, e, _ in self.spans_against(mode))
+        overlaps = any(
+            span_start < end and start < span_end for span_start, span_end, _ in self.spans_against(mode)
+        )
         return overlaps or self._meets_points(start, end, mode)
 
     def _meets_points(self, start: bytes, end: bytes, mode: int) -> bool:

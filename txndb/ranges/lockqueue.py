@@ -55,20 +55,22 @@ class WaitersByKey(Generic[R]):
             return True
         wanted = set(keys) if None in self._by_key else ()
         others = self._by_key.get(None, ())
-        return any(end is not None or start in wanted for one in others for start, end, _ in one.items)
+        return any(
+            end is not None or start in wanted for request in others for start, end, _ in request.items
+        )
 
     def not_behind_older(self, exclusive: Mapping[bytes, Aged]) -> list[R]:
         """Return the requests in order of age, except those for a single key that an older transaction holds
         exclusively. Such a request can neither be granted nor wound."""
-        found: list[R] = []
+        candidates: list[R] = []
         for key, requests in self._by_key.items():
             holder = None if key is None else exclusive.get(key)
             if holder is None:
-                found += requests
+                candidates += requests
                 continue
             for request in requests:
                 if request.order > holder.age:
                     break
-                found.append(request)
-        found.sort(key=_order_of)
-        return found
+                candidates.append(request)
+        candidates.sort(key=_order_of)
+        return candidates

@@ -1,10 +1,10 @@
 """The lock table of one range: shared and exclusive point and span locks with wound-wait.
 
-Rosenkrantz, Stearns, Lewis, "System Level Concurrency Control for Distributed Database Systems" (1978), §3 for
-wound-wait; the protocol's rules K1–K7, K9, C3, S1, R1 and R4 bind it. In memory only, at the leaseholder; what
-must survive a leader change is in prepare records, from which `adopt_prepared` rebuilds entries.
+Wound-wait follows Rosenkrantz, Stearns and Lewis, "System Level Concurrency Control for Distributed Database Systems"
+(1978), §3. The table exists only in the leaseholder's memory. After a change of leader, `adopt_prepared` rebuilds the
+locks of prepared writes from their records.
 
-There is one `LockEntry` per attempt at this range, named by a token. A request asks for items; whatever conflicts is
+There is one `LockEntry` per attempt at this range, named by a token. A request asks for items. A conflicting holder is
 either wounded (younger and not yet proposed) or waited for, in one queue ordered by age. Between two *no-wound* (READ
 COMMITTED) entries age does not count: neither wounds the other or queues behind it, and their gateways look for
 deadlocks.
@@ -19,8 +19,7 @@ Invariants (checked by `validate`):
 4. An entry that is proposed or prepared is never wounded (C3), and never waits (K2).
 5. Every waiter conflicts with some holder that it may not wound yet, or some older waiter.
 
-It does not decide about timestamps, and it knows no time: the replica drives it, after every call it drains `wounded`
-and `granted`.
+The table chooses no timestamps and reads no clock. After every call, the leaseholder drains `wounded` and `granted`.
 """
 
 from __future__ import annotations
@@ -66,8 +65,8 @@ _order_of = attrgetter("order")
 
 def _table_of(key: bytes) -> tuple[int, int] | None:
     """Return the table and the index to which a key belongs."""
-    found = decode_table_prefix(key)
-    return None if found is None else found[:2]
+    prefix = decode_table_prefix(key)
+    return None if prefix is None else prefix[:2]
 
 
 class EntryState(enum.IntEnum):
@@ -128,9 +127,9 @@ class LockEntry:
         self.token = token
         self.state = EntryState.ACTIVE
         self.bound = Timestamp(0)
-        """b of a prepare or c of a 1PC: readers at s >= bound wait. Invariant: 0 while ACTIVE."""
+        """The bound of a prepare, or the commit timestamp. Reads at or above it wait. It is 0 while ACTIVE."""
         self.commit_ts = Timestamp(0)
-        """The commit timestamp c, once it is known here, while some parts are still prepared."""
+        """The commit timestamp, once it is known here, while some parts are still prepared."""
         self.points: dict[bytes, int] = {}
         self.spans = HeldSpans()
         self.writes: dict[bytes, None] = {}
@@ -138,18 +137,18 @@ class LockEntry:
         self.resolved_until = b""
         """The keys below this one are resolved, and no longer count as writes."""
         self.asked_us = 0
-        """Since when its gateway owes an answer on whether the attempt is alive (monotonic), or 0."""
+        """When the gateway was asked whether the attempt is alive (monotonic), or 0 if no answer is outstanding."""
         self.heard_us = 0
         """When the gateway was last known to hold this attempt (monotonic)."""
         self.no_wound = False
         self.waited = False
         """Whether one of its requests has been queued."""
         self.waiters: list[Waiter] = []
-        """Its requests that are queued."""
+        """The attempt's requests that are in the queue."""
         self.successor: TxnMeta | None = None
         """The attempt that gets its locks when it ends."""
         self.downgrade_number: int | None = None
-        """The number of its last `DowngradeLocks`. None in a transferred entry, which downgrades nothing any more."""
+        """The number of the last `DowngradeLocks`. It is None in a transferred entry, which ignores such requests."""
 
     def may_wound(self, holder: LockEntry) -> bool:
         """Whether this entry wounds a conflicting holder instead of waiting for it (K3, C3)."""
@@ -297,8 +296,9 @@ class LockTable:
         return entry
 
     def _inherit(self, attempt: bytes) -> LockEntry | None:
-        """End the entry whose successor this attempt is, and return the successor's. A successor sends requests only
-        after the abort, but the release may have missed a half of a split."""
+        """Transfer the locks of this attempt's predecessor to it, and return its entry, if any. A successor sends
+        requests only after its predecessor has aborted, but the release may have missed one half of a split.
+        """
         for entry in self.entries.values():
             if entry.successor is not None and entry.successor.attempt == attempt:
                 if entry.state is EntryState.ACTIVE and not self.waiters_of(entry):
@@ -316,15 +316,13 @@ class LockTable:
         due_us: int = 0,
         grace_us: int = 0,
     ) -> bool:
-        """Lock `items` for an ACTIVE entry: True if granted now, False if queued with `parked`, where it stays until
-        `end_overdue` finds it over.
+        """Lock `items` for an ACTIVE entry and return True, or queue the request and return False.
 
-        Raises `LimitError` when too many requests wait.
+        A queued request waits until it is granted, or until `end_overdue` is called after `due_us`. Raises
+        `LimitError` if too many requests wait.
         """
-        if entry.state is not EntryState.ACTIVE:
-            raise InternalError(
-                "a proposed or prepared transaction asked for a lock"
-            )  # it would deadlock (K2)
+        if entry.state is not EntryState.ACTIVE:  # It cannot be wounded, so a wait could deadlock (K2).
+            raise InternalError("a proposed or prepared transaction asked for a lock")
         missing = self._missing(entry, items)
         if not missing:
             return True
@@ -355,7 +353,9 @@ class LockTable:
             waiter.entry.waiters.remove(waiter)
 
     def are_unwanted(self, keys: list[bytes], mode: int) -> bool:
-        """Whether it is quickly seen that nobody holds these keys in a conflicting mode, or waits for them."""
+        """Whether a quick check shows that no entry holds these keys in a conflicting mode, or waits for them. It may
+        return False for keys that are free.
+        """
         points = self._points
         spans = self._span_holders
         if spans[EXCLUSIVE] or (points.exclusive and not points.exclusive.keys().isdisjoint(keys)):
@@ -412,7 +412,7 @@ class LockTable:
         entry = request.entry
         for holder, key in self._holders(request):
             if holder is entry or self.entries.get(holder.attempt) is not holder:
-                continue  # itself, or found twice (a span and a point) and wounded by the first
+                continue  # A holder may be listed twice, and is then wounded already.
             if not request.grace_us and entry.may_wound(holder):
                 self.wound(holder, entry, key)
             else:
@@ -424,11 +424,11 @@ class LockTable:
         items = request.items
         exclusive = self._points.exclusive
         if len(items) == 1 and items[0][1] is None and items[0][0] in exclusive:  # it has no other holder
-            found = {exclusive[items[0][0]]: items[0][0]}
+            contended = {exclusive[items[0][0]]: items[0][0]}
         else:
-            found = dict(self._holders(request))
-        found.pop(request.entry, None)
-        return found
+            contended = dict(self._holders(request))
+        contended.pop(request.entry, None)
+        return contended
 
     def _holders(self, request: LockRequest) -> Iterator[tuple[LockEntry, bytes]]:
         """Yield, in a stable order, the entries whose locks conflict with the request, each with the key. The requester
@@ -496,7 +496,7 @@ class LockTable:
             if keys:
                 self._points.add(entry, keys, mode)
 
-    # -- letting go ----------------------------------------------------------------------------------------
+    # -- releasing -----------------------------------------------------------------------------------------
 
     def release(self, entry: LockEntry) -> None:
         """Drop an entry with all its locks, and grant the waiters that can proceed. If it has a successor, that gets
@@ -510,7 +510,8 @@ class LockTable:
             and entry.successor.attempt not in self.entries
         ):
             successor = LockEntry(entry.successor, entry.token)
-            successor.points, successor.spans = entry.points, HeldSpans(entry.spans)
+            successor.points = entry.points
+            successor.spans = HeldSpans(entry.spans)
             successor.no_wound = entry.no_wound
             successor.heard_us = entry.heard_us
         self._remove(entry)
@@ -522,10 +523,8 @@ class LockTable:
     def wound(self, entry: LockEntry, winner: LockEntry, key: bytes) -> None:
         """Kill an ACTIVE entry for `winner`, which wants `key` (K1, K3). Its waiting requests are reported in
         `wounded`. The caller must call `pump`."""
-        if entry.state is not EntryState.ACTIVE:
-            raise InternalError(
-                "a proposed or prepared transaction cannot be wounded"
-            )  # it may have committed (C3)
+        if entry.state is not EntryState.ACTIVE:  # It may have committed (C3).
+            raise InternalError("a proposed or prepared transaction cannot be wounded")
         waiters = self.waiters_of(entry)
         self._remove(entry)
         self.causes[entry.attempt] = (key, winner.attempt)
@@ -562,9 +561,9 @@ class LockTable:
             return
         entry.downgrade_number = request.number
         points = entry.points
-        gone = {key: points.pop(key) for key in (*request.shared, *request.freed) if key in points}
-        self._points.remove(entry, gone)
-        self._grant(entry, [(key, None, SHARED) for key in request.shared if key in gone])
+        released = {key: points.pop(key) for key in (*request.shared, *request.freed) if key in points}
+        self._points.remove(entry, released)
+        self._grant(entry, [(key, None, SHARED) for key in request.shared if key in released])
         for span in request.spans:
             entry.spans.remove(*span)
         self._spans_shrank(entry)
@@ -577,7 +576,9 @@ class LockTable:
 
     def reactivate(self, entry: LockEntry) -> None:
         """Make an entry ACTIVE again after its proposal certainly failed (R5). Waiters may now wound it (K3)."""
-        entry.state, entry.bound, entry.writes = EntryState.ACTIVE, Timestamp(0), {}
+        entry.state = EntryState.ACTIVE
+        entry.bound = Timestamp(0)
+        entry.writes = {}
         self.pump()
 
     def cancel_wait(self, entry: LockEntry) -> None:
@@ -588,18 +589,17 @@ class LockTable:
     def end_overdue(self, now_us: int) -> tuple[list[Waiter], int]:
         """Withdraw the waiters that timed out. Returns them, and the next timeout (0 if none). An entry without locks
         is removed with its last waiter, except for a no-wound entry, which asks again."""
-        over = [w for w in self.queue if w.due_us and w.due_us <= now_us]
-        if over:
-            self._dequeue(over)
-            for waiter in over:
+        overdue = [queued for queued in self.queue if queued.due_us and queued.due_us <= now_us]
+        if overdue:
+            self._dequeue(overdue)
+            for waiter in overdue:
                 entry = waiter.entry
                 if not (entry.points or entry.spans or entry.no_wound or self.waiters_of(entry)):
-                    if (
-                        self.entries.get(entry.attempt) is entry
-                    ):  # it may have been removed with another waiter
+                    # The entry may have been removed with another of its waiters.
+                    if self.entries.get(entry.attempt) is entry:
                         self._remove(entry)
             self.pump()
-        return over, min([w.due_us for w in self.queue if w.due_us], default=0)
+        return overdue, min([queued.due_us for queued in self.queue if queued.due_us], default=0)
 
     def is_taken(self, entry: LockEntry, items: list[Item]) -> bool:
         """Whether a request would wait for a running transaction, or wound one. A transaction that is committing does
@@ -626,7 +626,7 @@ class LockTable:
 
     def blockers(self, waiter: Waiter) -> list[LockEntry]:
         """Return the entries that a waiter waits for: the conflicting holders, then those ahead of it in the queue."""
-        return list(dict.fromkeys([*self.holders(waiter), *(one.entry for one in self.ahead_of(waiter))]))
+        return list(dict.fromkeys([*self.holders(waiter), *(ahead.entry for ahead in self.ahead_of(waiter))]))
 
     def pump(self) -> None:
         """Grant waiters in order of age, wounding again (K3: wounding is re-evaluated at every grant)."""
@@ -656,21 +656,27 @@ class LockTable:
         self._grant(waiter.entry, waiter.items)
         self.granted.append(waiter)
 
-    # -- what readers and recovery ask ---------------------------------------------------------------------
+    # -- snapshot reads and recovery - ---------------------------------------------------------------------
 
     def committing(self, start: bytes, end: bytes | None, at: Timestamp) -> list[LockEntry]:
-        """The entries that are committing at or below `at` on a key of the point or span: a snapshot waits (S1)."""
+        """Return the entries that may commit in the point or span at or below `at`. A snapshot waits for them (S1)."""
         holders: list[LockEntry]
         if end is None:
             holders = self._points.holders(start, SHARED)
         else:
             holders = self._holders_of_points((start, end, SHARED))
         if self._span_holders[EXCLUSIVE]:
-            holders += [e for e in self._span_holders[EXCLUSIVE] if e.spans.meets(start, end, EXCLUSIVE)]
-        return [e for e in dict.fromkeys(holders) if e.state is not EntryState.ACTIVE and e.bound <= at]
+            holders += [
+                entry for entry in self._span_holders[EXCLUSIVE] if entry.spans.meets(start, end, EXCLUSIVE)
+            ]
+        return [
+            entry
+            for entry in dict.fromkeys(holders)
+            if entry.state is not EntryState.ACTIVE and entry.bound <= at
+        ]
 
     def written_among(self, keys: list[bytes]) -> Iterable[bytes]:
-        """Return some of the keys, among them all that are locked EXCLUSIVE."""
+        """Return a subset of the keys that includes all that are locked exclusively."""
         return keys if self._span_holders[EXCLUSIVE] else filter(self._points.exclusive.__contains__, keys)
 
     def adopt_prepared(
@@ -696,10 +702,14 @@ class LockTable:
             entry.writes.update(dict.fromkeys(keys))
             for first in range(0, len(keys), GET_KEYS_MAX):
                 page = keys[first : first + GET_KEYS_MAX]
-                found = items_of_keys(page, EXCLUSIVE)
-                if len(items) >= POINTS_MAX and len(found) > 1 and not is_awaited(page[0], page[-1] + b"\0"):
-                    found = self.covering_span(entry, page) or found
-                items += found
+                page_items = items_of_keys(page, EXCLUSIVE)
+                if (
+                    len(items) >= POINTS_MAX
+                    and len(page_items) > 1
+                    and not is_awaited(page[0], page[-1] + b"\0")
+                ):
+                    page_items = self.covering_span(entry, page) or page_items
+                items += page_items
         self._grant(entry, items)  # in one call, or many points would be sorted repeatedly
         return entry
 
@@ -734,31 +744,33 @@ class LockTable:
         self._dequeue(waiters)
         for entry in list(self.entries.values()):
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved_until]
-            twin = LockEntry(entry.txn, entry.token)
-            twin.state = entry.state
-            twin.bound = entry.bound
-            twin.heard_us = entry.heard_us
-            twin.commit_ts = entry.commit_ts
-            twin.no_wound = entry.no_wound
-            twin.successor = entry.successor
-            left_items: list[Item] = [(k, None, m) for k, m in entry.points.items() if k < cut]
-            twin.points = {k: m for k, m in entry.points.items() if k >= cut}
-            for s, e, m in entry.spans:
-                if s < cut:
-                    left_items.append((s, min(e, cut), m))
-                if e > cut:
-                    twin.spans.add(max(s, cut), e, m)
-            twin.writes = {k: None for k in writes if k >= cut}
-            has_right = bool(twin.points or twin.spans)
+            right_half = LockEntry(entry.txn, entry.token)
+            right_half.state = entry.state
+            right_half.bound = entry.bound
+            right_half.heard_us = entry.heard_us
+            right_half.commit_ts = entry.commit_ts
+            right_half.no_wound = entry.no_wound
+            right_half.successor = entry.successor
+            left_items: list[Item] = [
+                (point, None, mode) for point, mode in entry.points.items() if point < cut
+            ]
+            right_half.points = {point: mode for point, mode in entry.points.items() if point >= cut}
+            for start, end, mode in entry.spans:
+                if start < cut:
+                    left_items.append((start, min(end, cut), mode))
+                if end > cut:
+                    right_half.spans.add(max(start, cut), end, mode)
+            right_half.writes = {point: None for point in writes if point >= cut}
+            has_right = bool(right_half.points or right_half.spans)
             self._remove(entry)
-            entry.writes = {k: None for k in writes if k < cut}
-            waits = any(w.entry is entry for w in waiters)
-            twin.resolved_until = entry.resolved_until
+            entry.writes = {point: None for point in writes if point < cut}
+            waits = any(queued.entry is entry for queued in waiters)
+            right_half.resolved_until = entry.resolved_until
             if (left_items or waits or not has_right) and self._outlives_split(entry):
                 self.entries[entry.attempt] = entry
                 self._grant(entry, left_items)
-            if has_right and self._outlives_split(twin):
-                right.append(twin)
+            if has_right and self._outlives_split(right_half):
+                right.append(right_half)
         for waiter in waiters:
             self._enqueue(waiter)
         self.pump()
@@ -770,14 +782,16 @@ class LockTable:
             return True
         if half.state is EntryState.COMMITTING or half.resolved_until:
             return False
-        half.state, half.bound = EntryState.ACTIVE, Timestamp(0)
+        half.state = EntryState.ACTIVE
+        half.bound = Timestamp(0)
         return True
 
     def adopt(self, entry: LockEntry) -> None:
-        """Take over an entry handed from another table of the same node under its token (R1)."""
-        items: list[Item] = [(k, None, m) for k, m in entry.points.items()]
+        """Add an entry with its locks and its token, after a split, a lease transfer or a transfer of locks."""
+        items: list[Item] = [(key, None, mode) for key, mode in entry.points.items()]
         items += entry.spans
-        entry.points, entry.spans = {}, HeldSpans()
+        entry.points = {}
+        entry.spans = HeldSpans()
         self.entries[entry.attempt] = entry
         self._grant(entry, items)
 
@@ -793,10 +807,10 @@ class LockTable:
             return
         held: list[tuple[Item, LockEntry]] = []
         for entry in self.entries.values():
-            held += [((k, None, m), entry) for k, m in entry.points.items()]
-            held += [((s, e, m), entry) for s, e, m in entry.spans]
+            held += [((point, None, mode), entry) for point, mode in entry.points.items()]
+            held += [((start, end, mode), entry) for start, end, mode in entry.spans]
             if entry.state is not EntryState.ACTIVE and self.waiters_of(entry):
-                raise InternalError(f"invariant 4: {entry} waits")
+                raise InternalError(f"invariant 4: {entry} waits for a lock while it commits")
             if entry.state is EntryState.ACTIVE and entry.bound:
                 raise InternalError(f"{entry} is active with a bound")
         for i, (item, entry) in enumerate(held):
@@ -805,14 +819,14 @@ class LockTable:
                     raise InternalError(f"invariant 1: {entry} and {other} conflict")
         of_entries = [waiter for entry in self.entries.values() for waiter in entry.waiters]
         if not set(self.queue) == set(self._by_key) == set(of_entries):
-            raise InternalError("the indexes of the queue differ from it")
+            raise InternalError("the lock queue and its indexes hold different waiters")
         for waiter in self.queue:
             if self.entries.get(waiter.entry.attempt) is not waiter.entry:
                 raise InternalError("invariant 2: a waiter without an entry")
-            if not any(self._blocks(one, waiter) for one in self.holders(waiter)) and not self._older_waits(
-                waiter
-            ):
-                raise InternalError(f"invariant 5: {waiter.entry} waits for nobody")
+            if not any(
+                self._blocks(blocker, waiter) for blocker in self.holders(waiter)
+            ) and not self._older_waits(waiter):
+                raise InternalError(f"invariant 5: {waiter.entry} waits although nothing blocks it")
         for key in (*self._points.exclusive, *self._points.shared):
             for holder in self._points.holders(key, EXCLUSIVE):
                 if key not in holder.points or self.entries.get(holder.attempt) is not holder:

@@ -92,9 +92,9 @@ class Meter:
         later = samples[len(samples) // 2 :]
         for tenths in (5, 6, 4, 7):
             cut = earlier[len(earlier) * tenths // 10].low
-            left = sum(one.high < cut for one in later) / len(later)
-            right = sum(one.low >= cut for one in later) / len(later)
-            commits = [one.low < cut <= one.high for one in samples if one.is_commit]
+            left = sum(sample.high < cut for sample in later) / len(later)
+            right = sum(sample.low >= cut for sample in later) / len(later)
+            commits = [sample.low < cut <= sample.high for sample in samples if sample.is_commit]
             if (
                 min(left, right) >= SHARE_MIN
                 and 1 - left - right <= CROSSING_MAX

@@ -6,7 +6,8 @@ step can be read by itself, and no recipient of an output can call back into the
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from collections.abc import Hashable
+from typing import NamedTuple
 
 from txndb.ids import Timestamp
 from txndb.ranges import api
@@ -14,8 +15,8 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.state import Effect
 
-Handle = Any
-"""Identifies the request to answer. It is opaque to ranges."""
+Handle = Hashable
+"""Identifies the request to answer. Ranges only store it and hand it back. None means that no response is wanted."""
 
 
 class Handover:

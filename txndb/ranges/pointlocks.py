@@ -70,10 +70,12 @@ class PointLocks(Generic[Holder]):
                 if not shared[key]:
                     del shared[key]
         if self._order is not None:
-            left = len(self)
-            if left <= UNORDERED_MAX:
+            remaining = len(self)
+            if remaining <= UNORDERED_MAX:
                 self._order = None
-            elif len(points) >= max(left, REBUILD_POINTS_MIN):  # one by one, a bulk load's keys take a second
+            elif len(points) >= max(
+                remaining, REBUILD_POINTS_MIN
+            ):  # one by one, a bulk load's keys take a second
                 self._order = SortedList(chain(exclusive, shared))
             else:
                 for key in points:
@@ -89,16 +91,16 @@ class PointLocks(Generic[Holder]):
     def between(self, start: bytes, end: bytes) -> tuple[int, Iterable[bytes]]:
         """Return the number of locked keys in [start, end), and the keys in order."""
         if self._order is None:
-            every = chain(self.exclusive, self.shared)
+            all_keys = chain(self.exclusive, self.shared)
             if len(self) <= UNORDERED_MAX:
-                found = sorted([key for key in every if start <= key < end])
-                return len(found), found
-            self._order = SortedList(every)
+                keys = sorted([key for key in all_keys if start <= key < end])
+                return len(keys), keys
+            self._order = SortedList(all_keys)
         low = self._order.bisect_left(start)
         high = self._order.bisect_left(end)
         return high - low, self._walk(self._order, low, high)
 
     @staticmethod
     def _walk(order: SortedList, low: int, high: int) -> Iterator[bytes]:
-        """Find the positions only if the keys are wanted."""
+        """Yield a slice of the keys lazily, so that a caller that only needs their number pays nothing for it."""
         yield from order.islice(low, high)

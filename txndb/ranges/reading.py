@@ -40,8 +40,8 @@ class ReplicaReader:
     def gather(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
         """Return the values as of `at` and the newest version among them, or None as soon as they exceed the size of a
         response: a thousand rows may be gigabytes."""
-        found = mvcc.get_all(self.state.engine, keys, at, ANSWER_BYTES_MAX)
-        return found and (found[0], Timestamp(found[1]))
+        gathered = mvcc.get_all(self.state.engine, keys, at, ANSWER_BYTES_MAX)
+        return gathered and (gathered[0], Timestamp(gathered[1]))
 
     def gather_run(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
         """Like `gather`, for consecutive keys: one scan replaces a lookup per key."""
@@ -61,12 +61,12 @@ class ReplicaReader:
 
     def page(self, request: api.Scan | api.SnapshotScan, at: Timestamp) -> api.Rows:
         """Return a page of the rows that are visible at a timestamp, with pages of further spans if there is room."""
-        over_us = self.clock.source.monotonic_us() + SCAN_PAGE_US_MAX
-        first = self._first_page(request, at, over_us)
+        deadline_us = self.clock.source.monotonic_us() + SCAN_PAGE_US_MAX
+        first = self._first_page(request, at, deadline_us)
         if not request.more or (first.resume and len(first.rows) != request.limit):
             return first
         walk = self._walker(
-            request, at, over_us, mvcc.cursor(self.state.engine, api.bounding_span(request)[1])
+            request, at, deadline_us, mvcc.cursor(self.state.engine, api.bounding_span(request)[1])
         )
         monotonic_us = self.clock.source.monotonic_us
         more: list[api.Rows] = []
@@ -77,41 +77,40 @@ class ReplicaReader:
             count += len(rows)
             for key, value in rows:
                 size += len(key) + len(value)
-            if count >= SCAN_PAGE_ROWS_MAX or size >= SCAN_PAGE_BYTES_MAX or monotonic_us() >= over_us:
+            if count >= SCAN_PAGE_ROWS_MAX or size >= SCAN_PAGE_BYTES_MAX or monotonic_us() >= deadline_us:
                 break
             page = walk(start, end)
-            more.append(
-                api.Rows(b"", rows := page.rows, Timestamp(page.max_version_ts), page.resume_key or b"")
-            )
+            rows = page.rows
+            more.append(api.Rows(b"", rows, Timestamp(page.max_version_ts), page.resume_key or b""))
         return msgspec.structs.replace(first, more=tuple(more))
 
-    def _first_page(self, request: api.Scan | api.SnapshotScan, at: Timestamp, over_us: int) -> api.Rows:
+    def _first_page(self, request: api.Scan | api.SnapshotScan, at: Timestamp, deadline_us: int) -> api.Rows:
         """Return a page of the first span. Spans known to be deleted are skipped."""
         start = request.start
         end = request.end
         dead = self.state.dead
-        passed = dead.at(start, at) if dead.spans and not request.reverse else None
-        if passed is not None:
-            start = min(passed.end, end)
+        dead_span = dead.at(start, at) if dead.spans and not request.reverse else None
+        if dead_span is not None:
+            start = min(dead_span.end, end)
             if start == end:
-                return api.Rows(b"", [], passed.newest, b"")
-        page = self._walker(request, at, over_us, self.state.engine)(start, end)
+                return api.Rows(b"", [], dead_span.newest, b"")
+        page = self._walker(request, at, deadline_us, self.state.engine)(start, end)
         newest = Timestamp(page.max_version_ts)
-        if passed is not None:
-            newest = max(newest, passed.newest)
-        if not request.reverse and not request.program and (passed or page.examined >= DEAD_PAIRS_MIN):
+        if dead_span is not None:
+            newest = max(newest, dead_span.newest)
+        if not request.reverse and not request.program and (dead_span or page.examined >= DEAD_PAIRS_MIN):
             live = page.rows[0][0] if page.rows else page.resume_key or end
             if start < live and at >= self.state.max_applied_ts:  # no newer version was skipped
                 dead.add(start, live, newest, page.examined - len(page.rows))
         return api.Rows(b"", page.rows, newest, page.resume_key or b"")
 
     def _walker(
-        self, request: api.Scan | api.SnapshotScan, at: Timestamp, over_us: int, reader: Reader
+        self, request: api.Scan | api.SnapshotScan, at: Timestamp, deadline_us: int, reader: Reader
     ) -> Callable[[bytes, bytes], mvcc.ScanPage]:
         """Return a function that reads a page of a span."""
         matches = self._compile(request.program) if request.program else None
         if isinstance(matches, mvcc.ScanReducer):
-            return partial(self._reduce, matches, reader, at, over_us)
+            return partial(self._reduce, matches, reader, at, deadline_us)
         monotonic_us = self.clock.source.monotonic_us
         return partial(
             mvcc.scan,
@@ -120,11 +119,17 @@ class ReplicaReader:
             limit=min(request.limit or SCAN_PAGE_ROWS_MAX, SCAN_PAGE_ROWS_MAX),
             reverse=request.reverse,
             predicate=None if matches is None else (lambda _, value: matches(value)),
-            is_over=lambda: monotonic_us() >= over_us,
+            is_over=lambda: monotonic_us() >= deadline_us,
         )
 
     def _reduce(
-        self, reducer: mvcc.ScanReducer, reader: Reader, at: Timestamp, over_us: int, start: bytes, end: bytes
+        self,
+        reducer: mvcc.ScanReducer,
+        reader: Reader,
+        at: Timestamp,
+        deadline_us: int,
+        start: bytes,
+        end: bytes,
     ) -> mvcc.ScanPage:
         """Return one pair instead of the rows: an empty key, and the reducer's result. Cached pages are used, and
         scanned pages are cached if the read is of current data."""
@@ -134,22 +139,21 @@ class ReplicaReader:
         take, answer = reducer.start()
         newest = Timestamp(0)
         examined = 0
-        quick = reducer.rows_max == PAGE_ROWS_MAX
+        is_cacheable = reducer.rows_max == PAGE_ROWS_MAX
         while True:
-            page = cache.at(start, end, at) if quick else None
+            page = cache.at(start, end, at) if is_cacheable else None
             if page is not None:
                 rows = page.rows
                 reached = page.end
                 newest = max(newest, page.newest)
             else:
-                found = mvcc.page(reader, start, cache.boundary(start, end), at, reducer.rows_max)
-                rows = found.rows
-                reached = found.end
-                newest = max(newest, Timestamp(found.newest))
-                if (
-                    quick and reached < end and at >= state.max_applied_ts
-                ):  # short spans would fill the cache with small pages
-                    page = cache.keep(start, reached, Timestamp(found.newest), rows, self._lru)
+                scanned = mvcc.page(reader, start, cache.boundary(start, end), at, reducer.rows_max)
+                rows = scanned.rows
+                reached = scanned.end
+                newest = max(newest, Timestamp(scanned.newest))
+                # The last page is not cached, or short spans would fill the cache with small pages.
+                if is_cacheable and reached < end and at >= state.max_applied_ts:
+                    page = cache.keep(start, reached, Timestamp(scanned.newest), rows, self._lru)
             examined += PAGE_ROWS_MAX
             start = reached
             try:
@@ -159,7 +163,7 @@ class ReplicaReader:
                     self._lru.use(page)
             if start >= end:
                 return mvcc.ScanPage([(b"", answer())], newest, None, examined)
-            if size >= SCAN_PAGE_BYTES_MAX or examined >= SCAN_EXAMINED_MAX or monotonic_us() >= over_us:
+            if size >= SCAN_PAGE_BYTES_MAX or examined >= SCAN_EXAMINED_MAX or monotonic_us() >= deadline_us:
                 return mvcc.ScanPage([(b"", answer())], newest, start, examined)
 
     def history(self, request: api.SnapshotScan, period: history.Period, end: bytes) -> api.Response:
@@ -167,7 +171,7 @@ class ReplicaReader:
         if period.since < self.state.gc_threshold:
             return api.TOO_OLD
         unchanged = not period.whole and self.state.max_applied_ts <= period.since
-        found, resume, first_at = (
+        versions, resume, first_at = (
             ([], b"", request.at)
             if unchanged
             else history.page(
@@ -177,5 +181,9 @@ class ReplicaReader:
         if not resume and end != request.end:
             resume = end
         return api.Rows(
-            b"", [], Timestamp(first_at), resume, versions=msgspec.msgpack.encode(found) if found else b""
+            b"",
+            [],
+            Timestamp(first_at),
+            resume,
+            versions=msgspec.msgpack.encode(versions) if versions else b"",
         )

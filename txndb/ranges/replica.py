@@ -1,9 +1,8 @@
 """One replica of one range: the Raft machine, the replicated state, and, while it leads, the leaseholder.
 
-A pure step machine composed of three: messages, ticks, requests and completed writes in; messages (in `Ready`) and an
-outbox of answers, timers and news (`ranges.outputs`) out, which its driver carries out after each step. It keeps the
-three in step: a term of leadership gets a `Leaseholder` when Raft says so (L1), which ends before anything of another
-term is applied (L4).
+A replica is a state machine without I/O. Its inputs are messages, ticks, requests and completed writes. Its outputs are
+Raft's `Ready` and an outbox (`ranges.outputs`), which the store carries out after each step. It creates a `Leaseholder`
+when Raft becomes the leader (L1), and stops it before any entry of another term is applied (L4).
 
 Invariants:
 1. `leaseholder` is not None exactly while Raft leads in its term.
@@ -129,13 +128,13 @@ class Replica:
         self.proposed_bytes = 0
         self.is_sending_snapshot = False
         self.pace_bytes_per_s = 0
-        """How fast the log may grow while a snapshot is under way (G8); 0: at any rate."""
+        """How fast the log may grow while a snapshot is under way (G8), or 0 for no limit."""
         raft.handover_payload = self._handover_payload
         self._room = room
         self._clock = clock
         self._compile = compile_program
 
-    # -- what the leaseholder asks (`Leadership`) ----------------------------------------------------------
+    # -- the `Leadership` protocol -------------- ----------------------------------------------------------
 
     def _peers_are_full(self) -> bool:
         """Whether most replicas have no room for data. A proposal would then never commit, nor would any after it."""
@@ -161,7 +160,7 @@ class Replica:
         return index
 
     def lease_valid(self) -> bool:
-        """Check the lease by a fresh clock reading (L2). It is invalid if the clock may be off by more than E (T1)."""
+        """Check the lease by a fresh clock reading (L2). It is invalid while the clock is not trusted (T1)."""
         now_us = self._clock.source.monotonic_us()
         raft = self.raft
         if raft.lease_until_us <= now_us:
@@ -182,7 +181,7 @@ class Replica:
     # -- inputs --------------------------------------------------------------------------------------------
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
-        """Answer a request now, or return None: an `Answer` follows."""
+        """Return the response to a request, or None if a `SendResponse` output will carry it later."""
         self.idle_ticks = 0
         leaseholder = self.leaseholder
         if leaseholder is None:
@@ -190,7 +189,7 @@ class Replica:
                 return answer
             self.wake()  # the sender did not find the leader, which may be gone
             descriptor = self.state.descriptor if self.state is not None else None
-            return api.NotLeaseholder(self.range_id, self.leader, False, descriptor)
+            return api.NotLeaseholder(self.range_id, self.leader, descriptor=descriptor)
         if isinstance(request, api.TransferLease):
             return self._on_transfer(leaseholder, request)
         if isinstance(request, api.AddReplica):
@@ -235,12 +234,12 @@ class Replica:
             )
             if is_recent and not self.raft.is_quorum_within(NEAR_US):
                 return
-            absent = [one for one in self.raft.config.members if node_of(one) in self._room.absent]
+            absent = [member for member in self.raft.config.members if node_of(member) in self._room.absent]
             if self.raft.quiesce(absent):
                 self.out.append(RAFT_READY)
 
     def tick(self, now_us: int) -> None:
-        """Time passed (monotonic)."""
+        """Advance Raft's timers to the monotonic time `now_us`, and quiesce the range if it is idle."""
         self.idle_ticks += 1
         if self.idle_ticks >= QUIESCE_TICKS and not self.raft.quiesced:
             self._maybe_quiesce()
@@ -271,7 +270,13 @@ class Replica:
         # The replica may have lost its state, and its leadership with it, while this was made durable.
         if leads and self.leaseholder is None and self.state is not None:
             self.leaseholder = Leaseholder(
-                self, self.out, self.state, self._clock, soft.term, self._compile, self._room.pages
+                leadership=self,
+                out=self.out,
+                state=self.state,
+                clock=self._clock,
+                term=soft.term,
+                compile_program=self._compile,
+                lru=self._room.pages,
             )
 
     def apply(self, entries: Sequence[Entry]) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 UNKNOWN: Final = 1 << 62
 IMPRECISION: Final = 16
-"""A sketch serves while it misses at most the maximum size of a range divided by this."""
+"""A sketch is used while its unplaced bytes are at most the maximum size of a range divided by this number."""
 
 
 class SizeSketch:
@@ -24,7 +24,7 @@ class SizeSketch:
         """The bytes that were written, but are in no piece."""
 
     def place(self, key: bytes, size: int) -> None:
-        """Say where `size` of the written bytes lie."""
+        """Record that `size` of the written bytes lie near `key`."""
         self.pieces.append((key, size))
         self.unplaced_bytes -= size
 

@@ -39,7 +39,7 @@ class HeldSpans:
             return
         starts, ends = self._by_mode.setdefault(mode, ([], []))
         low = bisect_left(starts, start)
-        high = max(low, bisect_right(ends, end))  # those between lie in the new one
+        high = max(low, bisect_right(ends, end))  # The spans from `low` to `high` lie inside the new one.
         starts[low:high] = [start]
         ends[low:high] = [end]
 
@@ -66,12 +66,12 @@ class HeldSpans:
     def cut_below(self, end: bytes) -> None:
         """Release everything below `end`."""
         for mode, (starts, ends) in list(self._by_mode.items()):
-            gone = bisect_right(ends, end)
+            released = bisect_right(ends, end)
             begun = bisect_right(starts, end)
-            if begun > gone:  # several reach beyond `end`, the last of them farthest
-                gone = begun - 1
-                starts[gone] = end
-            del starts[:gone], ends[:gone]
+            if begun > released:  # several reach beyond `end`, the last of them farthest
+                released = begun - 1
+                starts[released] = end
+            del starts[:released], ends[:released]
             if not starts:
                 del self._by_mode[mode]
 

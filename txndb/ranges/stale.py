@@ -1,7 +1,7 @@
 """Follower reads: historical reads at any replica, without a lease or locks (G15).
 
-A replica that has applied the entry that closed t has every version up to t, except those of transactions that are
-still prepared. A read that meets one of these goes to the leaseholder, and waits there.
+A replica has every version up to its closed timestamp, except those of transactions that are still prepared. A read
+that meets one of these goes to the leaseholder, and waits there.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ def read_closed(reader: ReplicaReader, request: api.SnapshotGet | api.SnapshotSc
     if not state.gc_threshold <= request.at <= readable_ts(state, start, end):
         return None
     if isinstance(request, api.SnapshotGet):
-        found = reader.gather(request.keys, request.at)
-        return None if found is None else api.Values(b"", found[0], Timestamp(0))
+        gathered = reader.gather(request.keys, request.at)
+        return None if gathered is None else api.Values(b"", gathered[0], Timestamp(0))
     try:
         return None if request.period is not None else reader.page(request, request.at)
     except TxndbError as error:
@@ -36,5 +36,7 @@ def read_closed(reader: ReplicaReader, request: api.SnapshotGet | api.SnapshotSc
 
 def readable_ts(state: RangeState, start: bytes, end: bytes) -> Timestamp:
     """The newest timestamp at which this replica knows all of [start, end)."""
-    undecided = (one.bound - 1 for one in state.prepares.values() if one.part_of(start, end) is not None)
+    undecided = (
+        prepared.bound - 1 for prepared in state.prepares.values() if prepared.part_of(start, end) is not None
+    )
     return Timestamp(min([state.closed_ts, *undecided]))

@@ -145,7 +145,7 @@ class PreparedAttempt:
         self.is_complete = True
 
     def part_of(self, start: bytes, end: bytes) -> int | None:
-        """The lowest part whose keys lie around a key in [start, end), if any."""
+        """Return the lowest part whose span of keys overlaps [start, end), if any."""
         meeting = [n for n, part in self.parts.items() if part[0][0] < end and start <= part[-1][0]]
         return min(meeting, key=lambda number: self.parts[number][0][0], default=None)
 
@@ -287,7 +287,7 @@ class RangeState:
         self.right_sketches: dict[RangeId, SizeSketch] = {}
         """The sketches of right halves, until the store opens their replicas."""
         self._fresh_outcomes: dict[bytes, OutcomeRecord] = {}
-        """By key, outcomes in the batch that is being built; the engine does not show them yet."""
+        """The outcomes in the batch that is being built, by key. The engine does not show them yet."""
         self.decisions: dict[bytes, DecisionRecord] = {}
         self._load_records()
         self._handlers: dict[type[Command], Callable[..., Effect]] = {
@@ -347,7 +347,7 @@ class RangeState:
     # -- applying ------------------------------------------------------------------------------------------
 
     def apply(self, entries: Sequence[Entry]) -> list[Effect]:
-        """Apply committed entries in order in one engine batch; the effects in the same order."""
+        """Apply committed entries in order, in as few engine batches as possible, and return their effects."""
         batch = WriteBatch()
         effects: list[Effect] = []
         for entry in entries:
@@ -425,7 +425,7 @@ class RangeState:
         """Invalidate dead spans and cached pages for the `written` keys, or for all from `lowest` to `highest`."""
         # Rule C1 rejects such a command. A write outside the range would never be seen again.
         if lowest < self.descriptor.start or highest >= self.descriptor.end:
-            raise InternalError(f"range {self.range_id}: a write beyond its borders")
+            raise InternalError(f"range {self.range_id}: a write lies outside the range's boundaries")
         if written is not None:
             for key in written if self.dead.spans else ():
                 self.dead.on_write(key)
@@ -447,7 +447,7 @@ class RangeState:
         return None if value is None else _decode_outcome(value)
 
     def too_old(self, attempt: AttemptId) -> bool:
-        """Whether an absent outcome of this attempt means nothing any more (rule M6)."""
+        """Whether the attempt is so old that its outcome may have been collected (rule M6)."""
         return attempt_start(attempt) < self.outcome_gc_ts
 
     def _put_outcome(
@@ -512,9 +512,9 @@ class RangeState:
         if not command.parallel:
             return self.outcome(attempt, command.anchor) if self.descriptor.contains(command.anchor) else None
         for key, _ in command.writes:
-            found = self.outcome(attempt, key)
-            if found is not None:
-                return found
+            outcome = self.outcome(attempt, key)
+            if outcome is not None:
+                return outcome
         return None
 
     def unprepared(self, attempt: AttemptId, wanted: list[bytes]) -> list[bytes]:
@@ -565,9 +565,7 @@ class RangeState:
         if existing is not None:
             return Effect(entry.index, entry.term, command, Verdict.OUTCOME_EXISTS, existing)
         if command.attempt not in self.prepares:
-            return Effect(
-                entry.index, entry.term, command, Verdict.NO_RECORD
-            )  # nothing is prepared here any more (M5)
+            return Effect(entry.index, entry.term, command, Verdict.NO_RECORD)
         record = OutcomeRecord(OutcomeStatus.COMMITTED, command.at, command.participants)
         self._put_outcome(batch, command.attempt, command.anchor, record)
         decision = DecisionRecord(command.attempt, command.anchor, command.at, command.participants)
@@ -595,7 +593,7 @@ class RangeState:
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
 
     def _on_resolve(self, batch: WriteBatch, entry: Entry, command: ResolveCommand) -> Effect:
-        """Resolve one part; `resume` says where the lowest of the others begins."""
+        """Resolve one part. The effect's `resume` is the lowest key of the remaining parts."""
         prepared = self.prepares.get(command.attempt)
         if prepared is None:
             return Effect(entry.index, entry.term, command, Verdict.APPLIED)
@@ -616,17 +614,28 @@ class RangeState:
 
     def _on_settle(self, batch: WriteBatch, entry: Entry, command: SettleCommand) -> Effect:
         settled = []
-        for one in command.settlements:
-            prepared = self.prepares.get(one.attempt)
+        for settlement in command.settlements:
+            prepared = self.prepares.get(settlement.attempt)
             if prepared is None:
                 continue
-            if one.participants:
-                decide = DecideCommand(0, 0, one.attempt, one.at, prepared.anchor, one.participants)
+            if settlement.participants:
+                decide = DecideCommand(
+                    term=0,
+                    generation=0,
+                    attempt=settlement.attempt,
+                    at=settlement.at,
+                    anchor=prepared.anchor,
+                    participants=settlement.participants,
+                )
                 self._on_decide(batch, entry, decide)
             else:
-                self._on_resolve(batch, entry, ResolveCommand(0, 0, one.attempt, one.at))
-            if one.attempt not in self.prepares:
-                settled.append(one)
+                self._on_resolve(
+                    batch,
+                    entry,
+                    ResolveCommand(term=0, generation=0, attempt=settlement.attempt, at=settlement.at),
+                )
+            if settlement.attempt not in self.prepares:
+                settled.append(settlement)
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, settled=settled)
 
     def _on_forget(self, batch: WriteBatch, entry: Entry, command: ForgetCommand) -> Effect:
@@ -671,42 +680,46 @@ class RangeState:
         self.set_descriptor(batch, replace(left, end=command.cut, generation=generation, neighbour=neighbour))
         for attempt, prepared in list(self.prepares.items()):
             self._divide_prepare(batch, AttemptId(attempt), prepared, command)
-        for decision in [d for d in self.decisions.values() if d.anchor >= command.cut]:
+        for decision in [record for record in self.decisions.values() if record.anchor >= command.cut]:
             del self.decisions[decision.attempt]
             batch.delete(keys.decision_key(self.range_id, decision.attempt))
             batch.put(keys.decision_key(command.right_id, decision.attempt), _encode(decision))
-        mine = next((r for r in right.replicas if keys.same_node(r, self.replica_id)), None)
-        if mine is None:
+        local_replica = next(
+            (replica for replica in right.replicas if keys.same_node(replica, self.replica_id)), None
+        )
+        if local_replica is None:
             # A learner, or a replica added later from an older snapshot: the right half has no replica here.
             for start, end in keys.replicated_spans(right):
                 batch.delete_range(start, end)
             return Effect(entry.index, entry.term, command, Verdict.APPLIED)
-        self._put_right_half(batch, right, mine)
+        self._put_right_half(batch, right, local_replica)
         self.right_sketches[right.range_id] = right_sketch
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, right=right)
 
-    def _put_right_half(self, batch: WriteBatch, right: RangeDescriptor, mine: ReplicaId) -> None:
+    def _put_right_half(self, batch: WriteBatch, right: RangeDescriptor, replica_id: ReplicaId) -> None:
         """Write the initial state of the right half, apart from its share of the records (R1, T4)."""
         settings = RangeSettings(right, self.outcome_gc_ts, self.gc_threshold, self.closed_ts)
         batch.put(keys.settings_key(right.range_id), _encode(settings))
         applied = Applied(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, self.max_applied_ts)
         batch.put(keys.applied_key(right.range_id), _encode(applied))
-        batch.put(keys.replica_key(right.range_id), mine.to_bytes(8, "big"))
+        batch.put(keys.replica_key(right.range_id), replica_id.to_bytes(8, "big"))
 
     def _divide_prepare(
         self, batch: WriteBatch, attempt: AttemptId, prepared: PreparedAttempt, command: SplitCommand
     ) -> None:
-        """Give each half the writes of its keys, with the same b and anchor (R1). A half without any gets none (R4)."""
+        """Give each half the writes of its keys, with the same bound and anchor (R1). A half without writes gets no
+        record (R4).
+        """
         if prepared.is_complete and any(part[-1][0] >= command.cut for part in prepared.parts.values()):
             bound_key = keys.prepare_key(command.right_id, attempt, keys.BOUND_PART)
             batch.put(bound_key, _encode(prepared.record([])))
         for number, writes in list(prepared.parts.items()):
-            right = [w for w in writes if w[0] >= command.cut]
+            right = [write for write in writes if write[0] >= command.cut]
             if not right:
                 continue
             record = prepared.record(right)
             batch.put(keys.prepare_key(command.right_id, attempt, number), _encode(record))
-            left = [w for w in writes if w[0] < command.cut]
+            left = [write for write in writes if write[0] < command.cut]
             if left:
                 prepared.parts[number] = left
                 self._put_part(batch, self.range_id, prepared, number)
@@ -758,7 +771,8 @@ class RangeState:
         # What was cached for these keys before a split is out of date.
         self.dead.on_writes(right.start, right.end)
         self.pages.on_writes(right.start, right.end)
-        self.unmeasured_bytes, self.sketch = 0, SizeSketch()
+        self.unmeasured_bytes = 0
+        self.sketch = SizeSketch()
         put_marker(batch, right.range_id, UninitializedMarker(other.replica_id, merged_away=True))
         return Effect(entry.index, entry.term, command, Verdict.APPLIED, read_ts=other.freeze.read_ts)
 
@@ -822,7 +836,7 @@ class RangeState:
         start, end = keys.outcome_span(command.start, command.end)
         if command.after:
             start = keys.outcome_key(command.start, AttemptId(command.after)) + b"\0"
-        young = None
+        young_anchor = None
         while start:
             seek = b""
             for pair in self.engine.iterate(start, end):
@@ -830,12 +844,11 @@ class RangeState:
                 key = pair[0]
                 if key[-16:-8] < before:
                     continue
-                if (
-                    key[:-16] == young
-                ):  # the second young one: one step is cheaper than a seek, but many are not
+                # Seek only at an anchor's second young record, because a single step is cheaper than a seek.
+                if key[:-16] == young_anchor:
                     seek = keys.outcome_span(keys.decode_outcome_key(key)[0] + b"\0", command.end)[0]
                     break
-                young = key[:-16]
+                young_anchor = key[:-16]
             start = seek
 
     # -- birth, snapshots ----------------------------------------------------------------------------------
@@ -847,8 +860,8 @@ class RangeState:
     def pairs(self) -> Iterator[tuple[bytes, bytes]]:
         """Return a stable view of everything that replicas must agree on. The settings are encoded again, because each
         release stores the fields that it knows."""
-        own = _encode((self._settings(), self.applied_index, self.applied_term, self.max_applied_ts))
-        return chain([(b"", own)], *[self.engine.iterate(start, end) for start, end in self.spans()])
+        header = _encode((self._settings(), self.applied_index, self.applied_term, self.max_applied_ts))
+        return chain([(b"", header)], *[self.engine.iterate(start, end) for start, end in self.spans()])
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""
@@ -862,7 +875,9 @@ class RangeState:
                     )
         stored = self.engine.get(keys.applied_key(self.range_id))
         if stored is None or _decode_applied(stored).index != self.applied_index:
-            raise InternalError(f"range {self.range_id}: the engine's applied index is not the state's")
+            raise InternalError(
+                f"range {self.range_id}: the stored applied index is not {self.applied_index}"
+            )
 
 
 def bootstrap_batch(

@@ -35,8 +35,9 @@ def decline(
 
 
 def _may_be_resolved(request: api.Prepare, state: RangeState) -> bool:
-    """Whether this may be a late copy of a prepare that has committed. Away from the anchor, only the versions that it
-    left tell, and they are not below its candidate."""
+    """Whether this may be a late duplicate of a prepare that has committed. Outside the anchor's range, the only
+    evidence is the versions that it wrote, which are at or above its candidate timestamp.
+    """
     if state.max_applied_ts < request.candidate:
         return False
     newest = mvcc.get(state.engine, request.writes[0][0])[1]
