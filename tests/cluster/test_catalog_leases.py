@@ -21,7 +21,6 @@ from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import load_catalog
 from txndb.txn.api import ReadView
-from txndb.txn.coordinator import Transaction
 
 LEASE_S = LEASE_US / 1e6
 
@@ -82,7 +81,7 @@ def test_lease_acquisition_is_retried_if_its_outcome_arrives_too_late(world: Lea
     world.rejoin(3)
     for _ in range(100_000):
         world.loop.run_until_us(world.loop.now_us + 50)
-        if any(isinstance(txn, Transaction) and txn.sealed for txn in node.transactions.values()):
+        if any(txn.state.is_sealed for txn in node.transactions.values()):
             break
     world.network.block([(1, 3), (2, 3)])
     world.wait(4.0)
@@ -98,7 +97,7 @@ def test_d4_lease_release_times_out_if_its_commit_gets_no_reply(world: LeaseWorl
     giving = process.spawn(node.sql.leases.give_up())
     for _ in range(100_000):
         world.loop.run_until_us(world.loop.now_us + 50)
-        if any(isinstance(txn, Transaction) and txn.sealed for txn in node.transactions.values()):
+        if any(txn.state.is_sealed for txn in node.transactions.values()):
             break
     assert not giving.done()
     world.isolate(3)
@@ -408,7 +407,7 @@ def _lease_number(leases: NodeLeases) -> int:
 def _is_committing(world: LeaseWorld, number: int) -> bool:
     """Return whether the node has sent the commit request of any open transaction."""
     attempts = world.node(number).transactions.values()
-    return any(isinstance(attempt, Transaction) and attempt.sealed for attempt in attempts)
+    return any(attempt.state.is_sealed for attempt in attempts)
 
 
 @WHOLE_LEASES

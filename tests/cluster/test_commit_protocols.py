@@ -248,7 +248,7 @@ def test_M8_a_historical_read_waits_for_a_commit_that_is_only_prepared(world: Cl
     reading = world.start(follower.snapshot(at).get([Y]))
     world.wait(0.1)
     assert not reading.done()
-    world.run(recovery.recover(follower.sender, txn.attempt, A, (Y, Y), follower.sender.deadline_us()))
+    world.run(recovery.recover(follower.sender, txn.attempt_id, A, (Y, Y), follower.sender.deadline_us()))
     assert world.finish(reading) == [b"1"]
 
 
@@ -270,9 +270,9 @@ def merge(world: Cluster) -> None:
 def test_M8_recovery_fence_still_rejects_a_late_prepare_after_a_merge() -> None:
     world = Cluster(Policy(settings=ClusterSettings(range_merge_after=1)))
     txn, sender = world.begin_with_writes(A, Y), world.node(3).sender
-    assert world.run(recovery.fence(sender, txn.attempt, [Y], sender.deadline_us())) is None
+    assert world.run(recovery.fence(sender, txn.attempt_id, [Y], sender.deadline_us())) is None
     merge(world)
-    meta = txn.meta  # type: ignore[attr-defined]
+    meta = txn.attempt.meta
     late = api.Prepare(meta, b"", [], [(Y, b"1")], A, txn.start, False, [Y], [], True, TIMESTAMP_MAX)
     assert world.run(sender.send(Y, late, sender.deadline_us())) == api.Wounded("it was aborted by recovery")
 

@@ -24,8 +24,9 @@ from txndb.ids import AttemptId, NodeId, Timestamp
 from txndb.ranges import api
 from txndb.storage import mvcc
 from txndb.txn.api import Lock
-from txndb.txn.commit import Commit
+from txndb.txn.commit.anchor import AnchorClient
 from txndb.txn.routing import Transmissions
+from txndb.txn.state import CommitState, Phase
 
 PREFIX = index_prefix(9_000, 1)
 COUNTER_KEYS = [PREFIX + bytes([letter]) for letter in b"abcdef"]
@@ -191,7 +192,15 @@ def test_commits_are_atomic_and_match_their_reported_outcome(seed: int) -> None:
 
 
 def test_treating_a_declined_commit_as_final_reports_wrong_outcomes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Commit, "_unless_aborted", lambda self: asyncio.sleep(0))
+    ask_outcome = AnchorClient.ask_outcome
+
+    async def assume_abort_if_declined(self):
+        if self._attempt.state.phase is Phase.DECLINED:
+            return api.Outcome(api.OutcomeStatus.ABORTED, Timestamp(0), [])
+        return await ask_outcome(self)
+
+    monkeypatch.setattr(AnchorClient, "ask_outcome", assume_abort_if_declined)
+    monkeypatch.setattr(CommitState, "is_in_doubt", False)
     with pytest.raises(AssertionError, match="transaction"):
         for seed in range(1, 30):
             storm = Storm(seed)

@@ -8,7 +8,9 @@ import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.ranges import locks
-from txndb.txn import commit
+from txndb.txn.commit import write_set
+from txndb.txn.commit.committer import Committer
+from txndb.txn.commit.participants import Participants
 
 
 def test_r5_commit_survives_a_split_that_leaves_a_range_without_writes(
@@ -17,13 +19,13 @@ def test_r5_commit_survives_a_split_that_leaves_a_range_without_writes(
     """One batch of writes spans tables a and z. Before the commit collects its timestamp bounds, table m between them
     is split, which creates a range that holds none of the writes.
     """
-    monkeypatch.setattr(commit, "ENTRY_WRITES_MAX", 4)
+    monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 4)
     world = LeaseWorld()
     for table in ("a", "m", "z"):
         world.at(1, f"CREATE TABLE {table} (k INT PRIMARY KEY)")
     world.at(1, "INSERT INTO m SELECT i FROM generate_series(1, 30) g(i)")
     writer, splitter = world.connect(1), world.connect(2)
-    bound_all = commit.Commit._bound_all
+    bound_all = Participants._fix_bounds
     calls: list[int] = []
 
     async def after_splits(self: Any, candidate: Any) -> Any:
@@ -34,7 +36,7 @@ def test_r5_commit_survives_a_split_that_leaves_a_range_without_writes(
     world.execute(
         writer, "BEGIN", "INSERT INTO a VALUES (1), (2), (3), (4), (5)", "INSERT INTO z VALUES (1), (2)"
     )
-    monkeypatch.setattr(commit.Commit, "_bound_all", after_splits)
+    monkeypatch.setattr(Participants, "_fix_bounds", after_splits)
     world.execute(writer, "COMMIT")
     assert calls and world.at(2, "SELECT count(*) FROM z") == [(2,)]
 
@@ -55,18 +57,18 @@ def test_large_commit_does_not_lock_a_table_between_the_tables_it_writes(
     for table in ("a", "z"):
         world.at(1, f"INSERT INTO {table} SELECT 3 * i, 7 * i FROM generate_series(1, 200) g(i)")
     large, other = world.connect(1), world.connect(2)
-    one_phase = commit.Commit._one_phase
+    one_phase = Committer._range_for_one_phase
     gate: Any = world.loop.create_future()
     reached: list[int] = []
 
     async def later(self: Any, *rest: Any) -> Any:
-        if len(self._keys) > 100:
+        if len(self._write_set.keys) > 100:
             reached.append(1)
             await gate
         return await one_phase(self, *rest)
 
-    monkeypatch.setattr(commit, "SMALL_KEYS_MAX", 100)
-    monkeypatch.setattr(commit.Commit, "_one_phase", later)
+    monkeypatch.setattr(write_set, "SMALL_KEYS_MAX", 100)
+    monkeypatch.setattr(Committer, "_range_for_one_phase", later)
     if is_older:
         world.execute(other, "BEGIN", "SELECT 1")
     world.execute(large, "BEGIN", "UPDATE a SET v = v + 1", "UPDATE z SET v = v + 1")

@@ -10,7 +10,7 @@ from tests.support.cluster.lease_world import LEASE_US, LeaseWorld
 from txndb.errors import RetryError
 from txndb.limits import OUTCOME_TTLS_MAX
 from txndb.sim.machine.network import NetworkOptions
-from txndb.txn import commit
+from txndb.txn.commit import write_set
 
 ROWS = 100
 
@@ -66,7 +66,7 @@ def test_D3_slow_commit_outlasts_a_catalog_lease_without_blocking_readers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A reader waits only briefly, not for the whole commit (rule M3)."""
-    monkeypatch.setattr(commit, "ENTRY_WRITES_MAX", 1)
+    monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 1)
     world = LeaseWorld()
     world.at(
         1,

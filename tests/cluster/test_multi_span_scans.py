@@ -12,9 +12,10 @@ from txndb.limits import SCAN_PAGE_BYTES_MAX
 from txndb.ranges import api, reading
 from txndb.ranges.leaseholder import Leaseholder
 from txndb.txn.api import Lock, ScanOptions
-from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.coordinator import Transaction
 from txndb.txn.multispan import one_by_one
 from txndb.txn.readahead import _some_pages
+from txndb.txn.snapshots import SnapshotReads
 from txndb.versions import BINARY_VERSION
 
 
@@ -58,8 +59,13 @@ def test_multi_span_scan_returns_and_locks_the_same_keys_as_separate_scans(versi
                     view.scan_spans(spans, options) if many else one_by_one(view.scan, spans, options)
                 )
             )
-        locked = {n for start, end, _ in txn.spans for n in range(300) if end and start <= key(n) < end}
-        exclusive = set(txn._exclusive)
+        locked = {
+            n
+            for start, end, _ in txn.attempt.footprint.spans
+            for n in range(300)
+            if end and start <= key(n) < end
+        }
+        exclusive = set(txn.attempt.footprint.exclusive)
         await txn.rollback()
         return found, locked, exclusive
 
@@ -93,7 +99,7 @@ def test_multi_span_scan_locks_empty_spans_but_not_the_gaps_between_them():
         reader = Transaction(world.node(2), None)
         assert not await _flat(reader.scan_spans([(key(1), key(2)), (key(11), key(12))], ScanOptions()))
         writer = Transaction(world.node(2), None)
-        writer.lock_wait_us = 50_000
+        writer.waits.timeout_us = 50_000
         await writer.lock([key(7)])
         with pytest.raises(LockTimeoutError):
             await writer.lock([key(11)])

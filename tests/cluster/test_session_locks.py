@@ -57,12 +57,12 @@ def test_cancel_during_a_commit_that_aborts_prevents_the_retry(world: LeaseWorld
     older = _session(world, leader)
     world.finish(_start(world, older.execute("BEGIN"), leader))
     (begun,) = world.node(leader).transactions.values()
-    begun.grace_us = 0  # type: ignore[attr-defined]  # Wound before the commit arrives (K9)
+    begun.waits.grace_us = 0  # Wound before the commit arrives (K9)
     session, transactions = _session(world), world.node(GATEWAY).transactions
     if how == "statement_timeout":
         world.finish(_start(world, session.execute("SET statement_timeout = '50ms'")))
     update = _start(world, session.execute("UPDATE t SET v = v + 1 WHERE k = 1"))
-    _advance_until(world, lambda: any(attempt.sealed for attempt in transactions.values()))
+    _advance_until(world, lambda: any(attempt.state.is_sealed for attempt in transactions.values()))
     wounding = _start(world, older.execute("UPDATE t SET v = 99 WHERE k = 1"), leader)
     if how == "cancel":
         session.cancel()
@@ -100,7 +100,7 @@ def test_cancel_while_nextval_reserves_values_ends_the_statement(world: LeaseWor
     world.execute(holder, "BEGIN", "UPDATE t SET v = 11 WHERE k = 1")
     session, transactions = _session(world), world.node(GATEWAY).transactions
     insert = _start(world, session.execute("INSERT INTO t (v) VALUES (0)"))
-    _advance_until(world, lambda: any(attempt.sealed for attempt in transactions.values()))
+    _advance_until(world, lambda: any(attempt.state.is_sealed for attempt in transactions.values()))
     world.loop.call_soon(session.cancel)
     with pytest.raises(QueryCanceledError):
         world.finish(insert, bound_s=1)

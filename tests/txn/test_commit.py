@@ -10,8 +10,9 @@ from tests.support.txn.fakes import FakeGateway, Lease, at, run
 from txndb.errors import DiskFullError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.ids import Timestamp
 from txndb.ranges import api
-from txndb.txn import commit, coordinator
+from txndb.txn import coordinator, locking
 from txndb.txn.api import Lock
+from txndb.txn.commit import write_set
 from txndb.versions import Since
 
 FULL = api.Refused("53100", "the node's disk is full")
@@ -29,7 +30,7 @@ async def write(gateway: FakeGateway, *keys: bytes) -> coordinator.Transaction:
 
 
 def in_parts_of_two(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(commit, "ENTRY_WRITES_MAX", 2)
+    monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 2)
 
 
 # -- what was prepared is ended --------------------------------------------------------------------------------
@@ -171,7 +172,7 @@ def test_a_transaction_too_large_for_one_entry_is_prepared_in_parts(
 
 def test_no_part_of_several_writes_is_larger_than_an_entry_may_be(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first write of a later part counts too; else the same keys were cut elsewhere when they were asked again."""
-    monkeypatch.setattr(commit, "ENTRY_WRITE_BYTES_MAX", 3)
+    monkeypatch.setattr(write_set, "ENTRY_WRITE_BYTES_MAX", 3)
 
     async def story(gateway: FakeGateway) -> None:
         await (await write(gateway, b"b", b"c", b"d", b"e")).commit()
@@ -258,7 +259,7 @@ def test_K4_a_span_that_moved_is_asked_about_where_it_is_now() -> None:
 
 
 def test_a_bulk_load_locks_page_by_page_and_lets_others_run_between(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(coordinator, "GET_KEYS_MAX", 2)
+    monkeypatch.setattr(locking, "GET_KEYS_MAX", 2)
 
     async def story(gateway: FakeGateway) -> None:
         turns: list[int] = []

@@ -13,7 +13,8 @@ from txndb.ids import RangeId, Timestamp
 from txndb.ranges import api
 from txndb.sim.broken import without
 from txndb.txn.api import Lock
-from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.coordinator import Transaction
+from txndb.txn.snapshots import SnapshotReads
 
 ABORTED = api.Outcome(api.OutcomeStatus.ABORTED, Timestamp(0), [])
 WOUNDED = api.Wounded("its locks were lost")
@@ -162,7 +163,7 @@ def test_K7_after_a_wound_everything_but_rollback_is_refused() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
-        txn.on_wound("an older transaction needed its locks")
+        txn.attempt.on_wound("an older transaction needed its locks")
         for attempted in (txn.get([b"c"]), txn.lock([b"c"]), txn.check(), txn.commit()):
             with pytest.raises(RetryError):
                 await attempted
@@ -179,7 +180,7 @@ def test_K7_a_rollback_to_a_savepoint_does_not_revive_a_wounded_attempt() -> Non
         await txn.get([b"b"])
         mark = txn.savepoint()
         txn.put(b"b", b"1")
-        txn.on_wound("an older transaction needed its locks")
+        txn.attempt.on_wound("an older transaction needed its locks")
         with pytest.raises(RetryError) as caught:
             txn.rollback_to(mark)
         assert caught.value.code == "40001" and "an older transaction" in caught.value.detail
@@ -193,7 +194,7 @@ def test_K7_switched_off_the_wound_is_forgotten() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         mark = txn.savepoint()
-        txn.on_wound("an older transaction needed its locks")
+        txn.attempt.on_wound("an older transaction needed its locks")
         txn.rollback_to(mark)
         await txn.get([b"c"])
 
@@ -422,7 +423,7 @@ def test_M7_a_wound_notice_after_the_commit_was_sent_changes_nothing() -> None:
         txn.put(b"b", b"1")
 
         def wounding(request: api.OnePhase) -> api.Response:
-            txn.on_wound("an older transaction needed its locks")
+            txn.attempt.on_wound("an older transaction needed its locks")
             return committed(77)
 
         gateway.holders.script(api.OnePhase, 1, wounding)

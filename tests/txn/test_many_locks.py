@@ -10,6 +10,7 @@ import pytest
 from tests.support.txn.fakes import FakeGateway, run
 from txndb.limits import CHECKED_LOCKS_MAX
 from txndb.ranges import api
+from txndb.txn import held_locks
 from txndb.txn.coordinator import Transaction
 
 PAGES = 5
@@ -55,7 +56,7 @@ def test_releasing_them_lets_others_run() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get(KEYS)
-        assert await turns_of(txn.release()) >= PAGES
+        assert await turns_of(held_locks.release(gateway.sender, txn.attempt)) >= PAGES
 
     run(story)
 

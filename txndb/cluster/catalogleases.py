@@ -61,9 +61,11 @@ from txndb.sql.catalog.readset import LookupKey, is_list
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.store import VERSION_KEY, decode_counter, load_catalog, log_changes, raise_version
 from txndb.txn.api import Lock, ReadView, Txn
-from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.attempt import Attempt
+from txndb.txn.coordinator import Transaction
 from txndb.txn.gather import gather
 from txndb.txn.run import run
+from txndb.txn.snapshots import SnapshotReads
 from txndb.versions import Since
 
 LEASES: Final = CLUSTER + b"lease\0"
@@ -382,13 +384,12 @@ class NodeLeases:
         ages = [user.age for lease in leases for user in lease.users if user.age is not None]
         if not ages:
             return None
-        alive = {attempt.age for attempt in self._waited_for() if not attempt.sealed}
+        alive = {attempt.age for attempt in self._waited_for() if not attempt.state.is_sealed}
         return min((age for age in ages if age in alive and age not in self._revoking), default=None)
 
-    def _waited_for(self) -> list[Transaction]:
+    def _waited_for(self) -> list[Attempt]:
         """The attempts of this node that can still commit."""
-        attempts = [a for a in self._node.transactions.values() if isinstance(a, Transaction)]
-        return [a for a in attempts if not (a.over or a.is_dead)]
+        return [attempt for attempt in self._node.transactions.values() if attempt.can_commit]
 
     # -- acquiring -----------------------------------------------------------------------------------------
 
@@ -653,7 +654,9 @@ class NodeLeases:
             for user in users
             if user.age is not None and user.age < age and user.uses(listed) and user.not_after >= earliest
         }
-        return bool(ages) and any(a.age in ages for a in self._waited_for() if a is not ddl)
+        return bool(ages) and any(
+            a.age in ages for a in self._waited_for() if ddl is None or a is not ddl.attempt
+        )
 
     def _cap(self, number: int, used_ts: Timestamp) -> None:
         """Cap the returned leases, so that their users commit no later than the timestamp reported to the DDL (D4)."""
@@ -711,9 +714,9 @@ class NodeLeases:
             return False
         blocking = False
         for attempt in self._waited_for():
-            if attempt is ddl or attempt.age not in loses:
+            if (ddl is not None and attempt is ddl.attempt) or attempt.age not in loses:
                 continue
-            if loses[attempt.age] and not attempt.sealed:
+            if loses[attempt.age] and not attempt.state.is_sealed:
                 attempt.on_wound(CHANGED)
             else:
                 blocking = True
@@ -771,7 +774,7 @@ class NodeLeases:
         since_us = self._node.env.time.monotonic_us()
         self._revoking[txn.age] = None
         # A younger DDL may hold the version row and wait for this one, which no probe finds (K9).
-        txn.grace_us = 0
+        txn.waits.grace_us = 0
         try:
             # Wait until no older user is left. Renewals continue meanwhile, as the version row is unlocked (D9).
             while uses is not None:
@@ -807,12 +810,12 @@ class NodeLeases:
     async def _check_read_set(self, txn: Transaction, lease: CatalogLease, version: int) -> None:
         """Check that the DDL's read set is unchanged in `version`, the version that it replaces (D2, D9)."""
         if isinstance(lease, UserLease) and not lease.read_set_is_current():
-            raise txn.dead("the catalog changed while its own change was made")
+            raise txn.attempt.fail("the catalog changed while its own change was made")
         if version == lease.version:
             return
         newest = await self._load(self._node.snapshot(), version, lease.catalog)
         if lease.uses(write_set(lease.catalog, newest)):
-            raise txn.dead("the catalog changed before its own change of it")
+            raise txn.attempt.fail("the catalog changed before its own change of it")
 
     async def _wait_for_older(
         self, txn: Transaction, holder: NodeId, row: LeaseRow, uses: frozenset[LookupKey], since_us: int
@@ -899,7 +902,7 @@ class NodeLeases:
 
     def _check_lock_timeout(self, ddl: Transaction, since_us: int) -> None:
         waited_us = self._node.env.time.monotonic_us() - since_us
-        if ddl.lock_wait_us and waited_us >= ddl.lock_wait_us:
+        if ddl.waits.timeout_us and waited_us >= ddl.waits.timeout_us:
             raise LockTimeoutError(detail=WAITED_FOR_USERS)
 
 

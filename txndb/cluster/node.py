@@ -82,10 +82,11 @@ from txndb.scheduler import TENANT, Job
 from txndb.sql.session.session import Session
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn
-from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.attempt import Attempt
+from txndb.txn.coordinator import Transaction
 from txndb.txn.finishing import Finisher
-from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
+from txndb.txn.snapshots import SnapshotReads
 from txndb.txn.tracing import CALL
 from txndb.txn.upgrades import LostUpgrades
 from txndb.versions import Since
@@ -432,15 +433,15 @@ class Node:
         self._attempt_counter += 1
         return self._attempt_counter
 
-    def register(self, txn: Attempt) -> None:
-        self.transactions[txn.attempt] = txn
+    def register(self, attempt: Attempt) -> None:
+        self.transactions[attempt.meta.attempt] = attempt
 
-    def unregister(self, txn: Attempt) -> None:
-        self.transactions.pop(txn.attempt, None)
+    def unregister(self, attempt: Attempt) -> None:
+        self.transactions.pop(attempt.meta.attempt, None)
 
-    def finishing(self) -> list[asyncio.Task[Any]]:
+    def cleanups(self) -> list[asyncio.Task[None]]:
         """Return the tasks that release the locks of attempts that have ended on this node."""
-        return [txn.finishing for txn in self.transactions.values() if txn.finishing is not None]
+        return [attempt.cleanup for attempt in self.transactions.values() if attempt.cleanup is not None]
 
     def call_local(
         self, range_id: RangeId, request: api.Request, waiter: asyncio.Future[api.Response]
@@ -821,6 +822,8 @@ class Node:
         if self._store is not None:
             self._store.validate()
         self.sql.leases.validate()
+        for attempt in self.transactions.values():
+            attempt.validate()
 
 
 _ITEM_HANDLERS: dict[type, Any] = {

@@ -31,12 +31,16 @@ def on_probe(node: NodeRole, sender: NodeId, envelope: ProbeEnvelope) -> None:
             node.store.process_outputs(slot.replica)
         return
     txn = node.transactions.get(probe.target.attempt)
-    if txn is not None and txn.is_dead and txn.attempt == probe.holder:
+    if txn is not None and txn.wound is not None and txn.meta.attempt == probe.holder:
         # The holder is already aborted, but its client has not rolled back yet. Return the probe to its origin, which
         # then wounds the holder.
         returning_probe = replace(probe, target=probe.origin)
         send_probe(node, probe.origin.gateway, ProbeEnvelope(RangeId(0), returning_probe))
         return
-    route = node.sender.cache.find(txn.asked_key) if txn is not None and txn.asking else None
+    route = (
+        node.sender.cache.find(txn.waits.pending_key)
+        if txn is not None and txn.waits.pending_request
+        else None
+    )
     if route is not None:
         send_probe(node, node_of(route.leader), ProbeEnvelope(route.descriptor.range_id, probe))

@@ -18,7 +18,7 @@ from txndb.cluster.wire.messages import Item, Member
 from txndb.ids import NodeId
 from txndb.scheduler import Scheduler
 from txndb.txn.api import KV
-from txndb.txn.gateway import Attempt
+from txndb.txn.attempt import Attempt
 
 
 class Splitter(Protocol):

@@ -23,10 +23,10 @@ from txndb.sim.suspicion import SUSPICIOUS
 from txndb.sql.commands import concurrent_index
 from txndb.sql.ddl import backfill, garbage
 from txndb.sql.session.advisory import table as advisory
-from txndb.txn import commit
+from txndb.txn.commit import write_set
 
 SMALL: Final = (
-    Variant(commit, "ENTRY_WRITES_MAX", 1),
+    Variant(write_set, "ENTRY_WRITES_MAX", 1),
     Variant(locks, "POINTS_MAX", 1),
     Variant(locking_reads, "RUN_MIN", 2),
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
@@ -43,7 +43,7 @@ SMALL: Final = (
     Variant(advisory, "RENEW_S", advisory.RENEW_S / 3),
 )
 PAGES: Final = (
-    Variant(commit, "ENTRY_WRITES_MAX", 2),
+    Variant(write_set, "ENTRY_WRITES_MAX", 2),
     Variant(locks, "POINTS_MAX", 0),
 )
 """Added for every second small-scale seed: parts of two writes, which a new leader locks as pages."""

@@ -1,4 +1,4 @@
-"""The key-value API that SQL uses, implemented by `txndb.txn.coordinator` (and by test fakes).
+"""The key-value API that SQL uses, implemented by `txndb.txn.coordinator` and `txndb.txn.snapshots`.
 
 Keys are MVCC user keys (`txndb.encoding.keys`), values are opaque bytes. A scan's `program` is an opaque, deterministic
 filter over a pair's value, evaluated where the rows are: the node compiles it with the `ProgramCompiler` it was given.
@@ -15,7 +15,8 @@ from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
 from txndb.ids import Timestamp
-from txndb.limits import NodeLimits
+from txndb.limits import DEADLOCK_TIMEOUT_US, NodeLimits
+from txndb.ranges.api import WaitPolicy
 from txndb.ranges.lockitems import existence_key_of as existence_key_of
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
@@ -59,6 +60,25 @@ class LockMark(NamedTuple):
     exclusive: int = 0
     shared: int = 0
     spans: int = 0
+
+
+class LockWaits:
+    """How an attempt's lock requests wait, and which of them is waiting now."""
+
+    grace_us = DEADLOCK_TIMEOUT_US
+    """How long a request waits for a younger holder before it wounds it, unless they are deadlocked (rule K9)."""
+    no_wound = False
+    """READ COMMITTED sets this before its first request, to wait for other such transactions and not wound them."""
+    policy = WaitPolicy.BLOCK
+    request_count = 0
+    pending_request = 0
+    """The number of the unanswered lock request, or 0 if there is none."""
+    pending_key = b""
+    """The key by which that request was routed."""
+
+    def __init__(self, timeout_us: int) -> None:
+        self.timeout_us = timeout_us
+        """How long a request waits before it fails with 55P03, or 0 for no limit."""
 
 
 class Claim(enum.IntEnum):
@@ -144,25 +164,22 @@ class Validity(Protocol):
 class Txn(ReadView, Protocol):
     """One attempt of a read-write transaction. Writes are buffered here until `commit`."""
 
-    lock_wait_us: int
-    """A request for locks waits this long, then fails with `LockTimeoutError` (55P03); 0: no limit."""
-    grace_us: int
-    """It waits this long for a younger holder before it wounds it, unless they are deadlocked (rule K9)."""
-    no_wound: bool
-    """READ COMMITTED: wait for other such transactions instead of wounding them. Not to be set after a request."""
+    waits: LockWaits
     is_batch: bool
     """Whether it runs independent statements of several sessions. Splitting by load takes that into account."""
     is_retry: bool
     """Whether it has inherited the age of an earlier attempt."""
-    asking: int
-    """The number of its unanswered lock request, or 0 if there is none."""
     newest_locked: Timestamp
     """The newest version that `get` and `claim` have found since the caller last reset this."""
     writes: dict[bytes, bytes | None]
     """The write buffer, in which None deletes a key. Only `put` and `delete` may change it."""
 
     @property
-    def attempt(self) -> bytes:
+    def no_wound(self) -> bool:
+        """Whether the attempt waits for locks as READ COMMITTED does (`LockWaits.no_wound`)."""
+
+    @property
+    def attempt_id(self) -> bytes:
         """The id by which lock tables know the attempt."""
 
     @property
@@ -250,8 +267,8 @@ class Txn(ReadView, Protocol):
         """Raise `RetryError` if any lock was lost: to be awaited before a non-40001 error is sent (rule K4)."""
 
     async def commit(self) -> Timestamp:
-        """Commit; returns c (0 if nothing was written). After an error other than `OutcomeUnknownError` nothing of it
-        happened."""
+        """Commit, and return the commit timestamp, or 0 if nothing was written. After any error but
+        `OutcomeUnknownError`, the attempt has had no effect."""
 
     async def rollback(self) -> None:
         """Drop the attempt and its locks. Never raises for a lost connection; idempotent."""
@@ -275,7 +292,7 @@ class KV(Protocol):
         """Return the id of the range that probably holds a key, or 0 if none is known."""
 
     def begin(self, age: tuple[Timestamp, bytes] | None = None) -> Txn:
-        """Start an attempt; `age` is given when a transaction is replayed."""
+        """Start an attempt; `age` is given when a transaction is retried."""
 
     def snapshot(self, at: Timestamp | None = None) -> Snapshot:
         """A lock-free view: at `at` (AS OF SYSTEM TIME), else at a fresh timestamp with every earlier commit."""

@@ -16,6 +16,8 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any, Final
 
+import msgspec
+
 from txndb.errors import TxndbError, UnavailableError
 from txndb.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
@@ -29,33 +31,21 @@ TIMEOUT_US: Final = 2_000_000
 Work = Coroutine[Any, Any, Any]
 
 
-class Unfinished:
+class Unfinished(msgspec.Struct, kw_only=True, eq=False):
     """A parallel commit whose client has been answered."""
 
-    __slots__ = ("alone", "anchor", "at", "attempt", "done", "is_urgent", "open", "spans")
-
-    def __init__(
-        self,
-        attempt: AttemptId,
-        anchor: bytes,
-        at: Timestamp,
-        spans: list[SpanPair],
-        is_urgent: bool,
-        done: Callable[[], None],
-        alone: Callable[[], Work],
-    ) -> None:
-        self.attempt = attempt
-        self.anchor = anchor
-        self.at = at
-        self.spans = spans
-        self.is_urgent = is_urgent
-        """Whether others probably wait for its locks, so that its steps do not queue."""
-        self.done = done
-        """Called when every participant has resolved, unless `alone` has been."""
-        self.alone: Callable[[], Work] | None = alone
-        """Finishes it with requests of its own. None once that has begun."""
-        self.open = 0
-        """The number of its resolves that are queued or under way."""
+    attempt: AttemptId
+    anchor: bytes
+    commit_ts: Timestamp
+    spans: list[SpanPair]
+    is_urgent: bool
+    """Whether other transactions probably wait for its locks, so that its steps are not queued."""
+    on_finished: Callable[[], None]
+    """This is called when every participant has resolved, unless the commit is finished alone."""
+    finish_alone: Callable[[], Work]
+    """This finishes the commit with requests of its own."""
+    is_alone: bool = False
+    pending_resolves: int = 0
 
 
 Step = tuple[Unfinished, SpanPair | None]
@@ -79,7 +69,7 @@ class Finisher:
     def _enqueue(self, commit: Unfinished, span: SpanPair | None) -> None:
         route = self._sender.cache.find(commit.anchor if span is None else span[0])
         if route is None:
-            self._leave_alone(commit)
+            self._finish_alone(commit)
         elif commit.is_urgent:
             self._spawn(self._settle([(commit, span)]), "settle")
         elif (range_id := route.descriptor.range_id) in self._queues:
@@ -96,7 +86,10 @@ class Finisher:
 
     async def _settle(self, steps: list[Step]) -> None:
         request = api.Settle(
-            [api.Settlement(one.attempt, one.at, [] if span else flatten(one.spans)) for one, span in steps]
+            [
+                api.Settlement(commit.attempt, commit.commit_ts, [] if span else flatten(commit.spans))
+                for commit, span in steps
+            ]
         )
         first, span = steps[0]
         key = first.anchor if span is None else span[0]
@@ -110,27 +103,26 @@ class Finisher:
             if commit.attempt not in settled or (
                 span and not answer.start <= span[0] <= span[1] < answer.end
             ):
-                self._leave_alone(commit)
+                self._finish_alone(commit)
                 continue
             if span is None:
                 for other in commit.spans:
                     if not answer.start <= other[0] <= other[1] < answer.end:
-                        commit.open += 1
+                        commit.pending_resolves += 1
                         self._enqueue(commit, other)
             else:
-                commit.open -= 1
-            if not commit.open and commit.alone is not None:
-                commit.done()
+                commit.pending_resolves -= 1
+            if not commit.pending_resolves and not commit.is_alone:
+                commit.on_finished()
                 self.forget(commit.attempt, commit.anchor)
 
-    def _leave_alone(self, commit: Unfinished) -> None:
-        alone = commit.alone
-        commit.alone = None
-        if alone is not None:
-            self._spawn(alone(), "resolve")
+    def _finish_alone(self, commit: Unfinished) -> None:
+        if not commit.is_alone:
+            commit.is_alone = True
+            self._spawn(commit.finish_alone(), "resolve")
 
     def forget(self, attempt: AttemptId, anchor: bytes) -> None:
-        """Have the decision of an attempt that every participant has resolved forgotten soon."""
+        """Schedule the removal of a decision's participants, after all of them have resolved."""
         if not self._resolved:
             self._spawn(self._forget_all(), "forget")
         self._resolved.append((attempt, anchor))
@@ -147,5 +139,5 @@ class Finisher:
                 ranges.setdefault(route.descriptor.range_id, (anchor, []))[1].append(attempt)
         with suppress(UnavailableError):
             await gather(
-                [sender.send(key, api.ForgetMany(some), deadline_us) for key, some in ranges.values()]
+                [sender.send(key, api.ForgetMany(attempts), deadline_us) for key, attempts in ranges.values()]
             )

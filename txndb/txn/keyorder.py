@@ -21,39 +21,39 @@ PIECE_SAMPLES: Final = 128
 class KeyOrder:
     """A set of keys in sorted runs. A key may occur in several runs."""
 
-    __slots__ = ("_late", "_late_sorted", "_runs")
+    __slots__ = ("_is_open_run_sorted", "_open_run", "_runs")
 
     def __init__(self) -> None:
         self._runs: list[Sequence[bytes]] = []
         """The runs are tuples, because Python's garbage collector scans lists repeatedly."""
-        self._late: list[bytes] = []
-        self._late_sorted = True
+        self._open_run: list[bytes] = []
+        self._is_open_run_sorted = True
 
     def add(self, key: bytes) -> None:
         """Add a key. Duplicates are allowed."""
-        self._late.append(key)
-        self._late_sorted = False
-        if len(self._late) >= RUN_KEYS:
-            self._late.sort()
-            self._runs.append(tuple(self._late))
-            self._late = []
+        self._open_run.append(key)
+        self._is_open_run_sorted = False
+        if len(self._open_run) >= RUN_KEYS:
+            self._open_run.sort()
+            self._runs.append(tuple(self._open_run))
+            self._open_run = []
 
-    def _all(self) -> list[Sequence[bytes]]:
-        if not self._late_sorted:
-            self._late.sort()
-            self._late_sorted = True
-        return [*self._runs, self._late]
+    def _sorted_runs(self) -> list[Sequence[bytes]]:
+        if not self._is_open_run_sorted:
+            self._open_run.sort()
+            self._is_open_run_sorted = True
+        return [*self._runs, self._open_run]
 
     def between(self, low: bytes, high: bytes) -> list[bytes]:
         """Return the keys in [low, high), ascending and without duplicates."""
-        found: list[bytes] = []
-        for run in self._all():
-            found += run[bisect_left(run, low) : bisect_left(run, high)]
-        return _ascending(found)
+        keys: list[bytes] = []
+        for run in self._sorted_runs():
+            keys += run[bisect_left(run, low) : bisect_left(run, high)]
+        return _ascending(keys)
 
     def pieces(self) -> Iterator[list[bytes]]:
         """Yield all keys, ascending and without duplicates, in pieces of some thousands."""
-        runs = [run for run in self._all() if run]
+        runs = [run for run in self._sorted_runs() if run]
         samples = sorted(key for run in runs for key in run[SAMPLE_EVERY - 1 :: SAMPLE_EVERY])
         positions = [0] * len(runs)
         for cut in (*samples[PIECE_SAMPLES - 1 :: PIECE_SAMPLES], None):

@@ -1,6 +1,6 @@
 """Scans many spans with one request for each range.
 
-A request returns the first pages of some leading spans. What it leaves of a span, and every span that it cannot serve,
+A request returns the first pages of some leading spans. The rest of a span, and every span that it cannot serve,
 is read by an ordinary scan. So paging, own writes and failing programs are handled in one place.
 """
 
@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 from typing import Final, Protocol
 
 from txndb.errors import TxndbError
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import KeyValue, ScanOptions, Span, SpanBatch
+from txndb.txn.dispatch import RangeMoved
 from txndb.txn.gather import gather
 from txndb.txn.refilter import is_expression_error
 from txndb.txn.routing import Sender
@@ -26,7 +28,7 @@ Scan = Callable[..., AsyncIterator[list[KeyValue]]]
 
 
 class Source(Protocol):
-    """What a snapshot or a transaction provides for a scan of many spans."""
+    """The methods of a snapshot or a transaction that a scan of many spans uses."""
 
     @property
     def scan(self) -> Scan:
@@ -38,7 +40,7 @@ class Source(Protocol):
     async def first_pages(
         self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
     ) -> list[api.Rows]:
-        """Return the first pages of some leading spans, or nothing if the range has moved."""
+        """Return the first pages of some leading spans, or raise `RangeMoved`."""
 
 
 async def one_by_one(
@@ -86,33 +88,39 @@ class MultiSpanScan:
                         yield batch
                     return
             page = pages.pop(number, None)
-            left = options.limit
+            remaining = options.limit
             if page is not None and not source.has_writes_in(start, end):
                 numbers += [number] * len(page.rows)
                 pairs += page.rows
-                if not page.resume or 0 < left <= len(page.rows):
+                if not page.resume or 0 < remaining <= len(page.rows):
                     continue
-                start, end = (start, page.resume) if options.reverse else (page.resume, end)
-                left = left and left - len(page.rows)
+                if options.reverse:
+                    end = page.resume
+                else:
+                    start = page.resume
+                if remaining:
+                    remaining -= len(page.rows)
             if pairs:
                 yield numbers, pairs
                 numbers = []
                 pairs = []
-            async for rest in source.scan(start, end, **options._replace(limit=left)._asdict()):
+            async for rest in source.scan(start, end, **options._replace(limit=remaining)._asdict()):
                 yield [number] * len(rest), rest
         if pairs:
             yield numbers, pairs
 
     async def _request(self, first: int) -> bool:
-        """Ask for the spans from `first` on. Returns False if the program fails, perhaps for a row that is not seen."""
+        """Request the spans from `first` on. Return False if the program fails, perhaps on a row that the reader
+        cannot see.
+        """
         if first:
             await asyncio.sleep(0)  # a local request never suspends
         groups = await self._groups(first)
         try:
             if any(self._sender.may_be_remote(descriptor) for descriptor, _ in groups):
-                await gather([self._ask(*group) for group in groups])
+                await gather([self._request_from_range(*group) for group in groups])
             elif groups:
-                await self._ask(*groups[0])
+                await self._request_from_range(*groups[0])
         except TxndbError as error:
             if not self._options.program or not is_expression_error(error):
                 raise
@@ -120,10 +128,11 @@ class MultiSpanScan:
         self._ahead = min(LOOKED_AHEAD, 2 * len(self._pages) + 16)  # spans that get no page are sent again
         return True
 
-    async def _ask(self, descriptor: RangeDescriptor, numbers: list[int]) -> None:
+    async def _request_from_range(self, descriptor: RangeDescriptor, numbers: list[int]) -> None:
         spans = [self._spans[number] for number in numbers]
-        pages = await self._source.first_pages(descriptor, spans, self._options)
-        self._pages.update(zip(numbers, pages, strict=False))
+        with suppress(RangeMoved):  # An ordinary scan reads the span that gets no page.
+            pages = await self._source.first_pages(descriptor, spans, self._options)
+            self._pages.update(zip(numbers, pages, strict=False))
 
     async def _groups(self, first: int) -> list[tuple[RangeDescriptor, list[int]]]:
         """Group the coming spans by range. A range whose pages still wait is left out, which bounds the memory."""
@@ -149,4 +158,9 @@ class MultiSpanScan:
                 numbers.append(number)
             elif number == first:
                 return []
-        return [one for one in groups if one[1] and one[0].range_id not in waiting][: self._ranges_max]
+        ready = [
+            (descriptor, numbers)
+            for descriptor, numbers in groups
+            if numbers and descriptor.range_id not in waiting
+        ]
+        return ready[: self._ranges_max]

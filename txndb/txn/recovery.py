@@ -1,8 +1,8 @@
 """Resolves the participants of a decided attempt, and finds the outcome of an undecided one.
 
-Used by the coordinator after its own decisions, and by a node for attempts whose gateway is gone (rules M5–M8, R3, R5).
-A decided transaction is followed by key, never by range id: each answer names the interval it was applied to, and the
-walk goes on until the intervals cover every span.
+A gateway uses this for its own commits, and a leaseholder for attempts whose gateway is gone (rule M7). Participants
+are addressed by key and never by range id, because ranges split and merge. Each response names the interval that it
+applies to, and requests are sent until those intervals cover every written span (rule R3).
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from itertools import chain
 from txndb.errors import UnavailableError
 from txndb.ids import AttemptId, RangeId, Timestamp
 from txndb.ranges import api
+from txndb.txn.dispatch import expect, send_to_key
 from txndb.txn.gather import gather
 from txndb.txn.routing import Sender
 
@@ -31,47 +32,60 @@ def unflatten(participants: list[bytes]) -> list[SpanPair]:
     return list(zip(participants[::2], participants[1::2], strict=True))
 
 
-async def walk(
-    spans: list[SpanPair], covered: list[SpanPair], ask: Callable[[bytes], Awaitable[SpanPair | None]]
-) -> None:
-    """Call `ask` by key until the intervals it returns cover every span, whatever was split meanwhile (R3, R5).
+async def group_by_range(sender: Sender, spans: list[SpanPair], deadline_us: int) -> list[list[SpanPair]]:
+    """Group spans by the range of their first key."""
+    groups: dict[RangeId, list[SpanPair]] = {}
+    for span in spans:
+        descriptor = await sender.route(span[0], deadline_us)
+        groups.setdefault(descriptor.range_id, []).append(span)
+    return list(groups.values())
 
-    `covered` holds the intervals [start, end) that need no call, and is extended. `ask` returns None if the key moved.
+
+async def cover_spans(
+    spans: list[SpanPair], covered: list[SpanPair], send: Callable[[bytes], Awaitable[SpanPair]]
+) -> None:
+    """Call `send` by key until the intervals that it returns cover every span, however the ranges have split (R3, R5).
+
+    `covered` holds the intervals [start, end) that need no call, and is extended.
     """
     for first, last in spans:
         key = first
         while key <= last:
-            end = next((end for start, end in covered if start <= key < end), None)
-            if end is not None:
-                key = end
-                continue
-            answered = await ask(key)
-            if answered is not None:
-                covered.append(answered)
+            covered_end = next((end for start, end in covered if start <= key < end), None)
+            if covered_end is None:
+                covered.append(await send(key))
+            else:
+                key = covered_end
 
 
 async def resolve(
-    sender: Sender, attempt: AttemptId, at: Timestamp, spans: list[SpanPair], done: SpanPair, deadline_us: int
+    sender: Sender,
+    attempt: AttemptId,
+    commit_ts: Timestamp,
+    spans: list[SpanPair],
+    resolved: SpanPair,
+    deadline_us: int,
 ) -> None:
-    """Make every participant apply (`at` > 0) or drop (0) its prepared writes. `done`: [start, end) already resolved.
+    """Make every participant outside the interval `resolved` apply its prepared writes.
 
-    An unreachable participant delays only its own keys. Raises `UnavailableError` at the deadline; repeating
-    it is harmless.
+    An unreachable participant delays only its own keys. This raises `UnavailableError` at the deadline, and can be
+    repeated safely.
     """
 
-    async def ask(key: bytes) -> SpanPair | None:
-        response = await sender.send(key, api.Resolve(attempt, at, [key]), deadline_us)
-        if isinstance(response, api.Moved):
-            return None
-        if not isinstance(response, api.Resolved):
-            raise UnavailableError(f"a participant answered {type(response).__name__} to a resolve")
+    async def send(key: bytes) -> SpanPair:
+        request = api.Resolve(attempt, commit_ts, [key])
+        response = expect(await send_to_key(sender, key, request, deadline_us), api.Resolved)
         return response.start, response.end
 
-    covered = [done]
-    ranges: dict[RangeId, list[SpanPair]] = {}
-    for span in spans:
-        ranges.setdefault((await sender.route(span[0], deadline_us)).range_id, []).append(span)
-    await gather([walk(part, covered, ask) for part in ranges.values()])
+    covered = [resolved]
+    await gather(
+        [cover_spans(group, covered, send) for group in await group_by_range(sender, spans, deadline_us)]
+    )
+
+
+async def drop_prepared(sender: Sender, attempt: AttemptId, spans: list[SpanPair], deadline_us: int) -> None:
+    """Make every participant of an aborted attempt drop its prepared writes, by a resolve at timestamp 0."""
+    await resolve(sender, attempt, Timestamp(0), spans, (b"", b""), deadline_us)
 
 
 async def ask_outcome(
@@ -85,11 +99,13 @@ async def ask_outcome(
     while True:
         response = await sender.send(anchor, api.Recover(attempt, anchor, force), deadline_us)
         if isinstance(response, api.Undecided):
-            at = await fence(sender, attempt, response.keys, deadline_us)
-            if at is None:
+            commit_ts = await fence(sender, attempt, response.keys, deadline_us)
+            if commit_ts is None:
                 force = True
                 continue
-            decide = api.Decide(response.txn, anchor, at, flatten([(key, key) for key in response.keys]))
+            decide = api.Decide(
+                response.txn, anchor, commit_ts, flatten([(key, key) for key in response.keys])
+            )
             response = await sender.send(anchor, decide, deadline_us)
         if isinstance(response, api.Outcome):
             return response
@@ -100,35 +116,36 @@ async def ask_outcome(
 async def fence(sender: Sender, attempt: AttemptId, keys: list[bytes], deadline_us: int) -> Timestamp | None:
     """Return the commit timestamp of a parallel commit whose ascending `keys` are all prepared. Returns None once a
     fence holds, so that they never will be (M8)."""
-    at = Timestamp(0)
+    commit_ts = Timestamp(0)
     while keys:
         count = bisect_left(keys, (await sender.route(keys[0], deadline_us)).end)
         response = await sender.send(keys[0], api.Fence(attempt, keys[:count]), deadline_us)
         if isinstance(response, api.Fenced):
             return None
         if isinstance(response, api.Prepared):
-            at = max(at, response.bound)
+            commit_ts = max(commit_ts, response.bound)
             keys = keys[count:]
         elif not isinstance(response, api.Moved):
             raise UnavailableError(f"a participant answered {type(response).__name__} to a fence")
-    return at
+    return commit_ts
 
 
 async def finish_decided(
     sender: Sender,
     attempt: AttemptId,
     anchor: bytes,
-    at: Timestamp,
+    commit_ts: Timestamp,
     spans: list[SpanPair],
-    done: SpanPair,
     deadline_us: int,
 ) -> None:
-    """Resolve every participant of a committed attempt, then let the record lose its participants (M5)."""
-    await resolve(sender, attempt, at, spans, done, deadline_us)
-    while True:
-        response = await sender.send(anchor, api.Forget(attempt, anchor), deadline_us)
-        if not isinstance(response, api.Moved):
-            return
+    """Resolve every participant of a committed attempt, and then remove them from its decision record."""
+    await resolve(sender, attempt, commit_ts, spans, (b"", b""), deadline_us)
+    await forget(sender, attempt, anchor, deadline_us)
+
+
+async def forget(sender: Sender, attempt: AttemptId, anchor: bytes, deadline_us: int) -> None:
+    """Remove the participants from a decision record, after all of them have resolved (rule M5)."""
+    await send_to_key(sender, anchor, api.Forget(attempt, anchor), deadline_us)
 
 
 async def recover(
@@ -136,7 +153,7 @@ async def recover(
 ) -> api.Outcome:
     """Finish an abandoned prepared attempt, on behalf of the participant that holds `own`.
 
-    M6: "too old" is no verdict for a client, but it is for a participant that is still prepared. A COMMITTED record
+    For a participant that is still prepared, the outcome "too old to know" means aborted (M6). A COMMITTED record
     lists its participants until each has acknowledged its resolve (M5), and is not collected before. So an attempt that
     has no record and is still prepared somewhere never committed. Nor will it: the anchor's own prepare record is gone
     for good (while it exists, an outcome is recorded, however old the attempt).
@@ -144,7 +161,7 @@ async def recover(
     outcome = await ask_outcome(sender, attempt, anchor, deadline_us)
     if outcome.status == api.OutcomeStatus.COMMITTED:
         spans = unflatten(outcome.participants) or [own]
-        await finish_decided(sender, attempt, anchor, outcome.at, spans, (b"", b""), deadline_us)
+        await finish_decided(sender, attempt, anchor, outcome.at, spans, deadline_us)
     else:
-        await resolve(sender, attempt, Timestamp(0), [own], (b"", b""), deadline_us)
+        await drop_prepared(sender, attempt, [own], deadline_us)
     return outcome

@@ -1,7 +1,7 @@
 """Routes requests to leaseholders: a cache of range descriptors, and the sender that corrects it from responses.
 
 A stale route costs one answer: a leaseholder that does not hold what is asked answers `Moved` with the true descriptor
-(rule R3), a replica that does not lead answers with the leader it knows. What the cache does not know is looked up in
+(rule R3), a replica that does not lead answers with the leader it knows. A range that is not cached is looked up in
 the meta index, which lives in range 1 under `META + end key`.
 
 Invariants:
@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_left, bisect_right
 from collections.abc import Awaitable, Sequence
-from typing import Protocol
+from typing import NoReturn, Protocol
 
 import msgspec
 
@@ -100,10 +100,10 @@ class RangeCache:
             self._by_id.pop(other.descriptor.range_id, None)
         self._by_id[descriptor.range_id] = descriptor
         self.change_count += 1
-        known = leader in descriptor.config.electorate
+        is_leader_known = leader in descriptor.config.electorate
         first = bisect_right(self._ends, descriptor.start)
         replaced = slice(first, first + len(overlapping))
-        self._routes[replaced] = [Route(descriptor, leader if known else descriptor.replicas[0])]
+        self._routes[replaced] = [Route(descriptor, leader if is_leader_known else descriptor.replicas[0])]
         self._ends[replaced] = [descriptor.end]
 
     def of_range(self, range_id: RangeId) -> RangeDescriptor | None:
@@ -116,13 +116,13 @@ class RangeCache:
         return self._routes[position - 1].descriptor.start if position else KEY_MIN
 
     def _overlapping(self, descriptor: RangeDescriptor) -> list[Route]:
-        found: list[Route] = []
+        routes: list[Route] = []
         for position in range(bisect_right(self._ends, descriptor.start), len(self._routes)):
             route = self._routes[position]
             if route.descriptor.start >= descriptor.end:
                 break
-            found.append(route)
-        return found
+            routes.append(route)
+        return routes
 
     def descriptors(self) -> list[RangeDescriptor]:
         """All cached descriptors, in key order."""
@@ -137,16 +137,19 @@ class KvClient(Protocol):
     def call_local(
         self, range_id: RangeId, request: api.Request, waiter: asyncio.Future[api.Response]
     ) -> api.Response | None:
-        """Ask this node's replica; None: the answer goes to `waiter`."""
+        """Send a request to this node's replica. Return the response, or None if it will arrive in `waiter`."""
 
     def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
     ) -> Awaitable[tuple[api.Response, bool]]:
-        """Ask another node; (answer, whether it had to be sent more than once). Raises `UnavailableError`: from the
-        call itself if nothing is sent, and otherwise from the awaitable."""
+        """Send a request to another node. The result is the response, and whether the request was sent more than
+        once.
+
+        The call itself raises `UnavailableError` if nothing was sent. Later failures are raised by the awaitable.
+        """
 
     def ask_descriptors(self) -> None:
-        """Ask the other members for the descriptors of what they hold; they arrive in the cache, if ever."""
+        """Ask the other members for the descriptors of their replicas. Any replies are put into the cache."""
 
 
 class Transmissions:
@@ -171,15 +174,15 @@ _REFUSALS: dict[str, type[TxndbError]] = {
 }
 
 
-def raise_refusal(refused: api.Refused) -> None:
+def raise_refusal(refused: api.Refused) -> NoReturn:
     """Turn a leaseholder's refusal into the error it stands for."""
     if refused.detail == api.ANSWER_TOO_LARGE.detail:
         raise AnswerTooLargeError(refused.message)
     if refused.detail == api.CLOCKS_APART.detail:
         raise ClocksApartError(refused.message, detail=refused.detail)
-    known = _REFUSALS.get(refused.sqlstate)
-    if known is not None:
-        raise known(refused.message, detail=refused.detail)
+    error_class = _REFUSALS.get(refused.sqlstate)
+    if error_class is not None:
+        raise error_class(refused.message, detail=refused.detail)
     raise sql_error(refused.sqlstate, refused.message, detail=refused.detail)
 
 
@@ -207,46 +210,48 @@ class Sender:
 
     def cached(self, key: bytes) -> RangeDescriptor | None:
         """The descriptor of the range that holds `key`, if the cache knows one."""
-        found = self.cache.find(key)
-        return None if found is None else found.descriptor
+        route = self.cache.find(key)
+        return None if route is None else route.descriptor
 
     def sole_range(self, keys: Sequence[bytes]) -> RangeDescriptor | None:
         """The descriptor of a cached range that holds all of these keys, if there is one."""
-        found = self.cache.find(min(keys))
-        return found.descriptor if found is not None and max(keys) < found.descriptor.end else None
+        route = self.cache.find(min(keys))
+        return route.descriptor if route is not None and max(keys) < route.descriptor.end else None
 
     def group(self, keys: Sequence[bytes]) -> list[tuple[RangeDescriptor, Sequence[bytes]]]:
         """Cut ascending keys at the ends of the cached ranges. Returns nothing if one of them is not cached."""
         groups = []
         first = 0
         while first < len(keys):
-            found = self.cache.find(keys[first])
-            if found is None:
+            route = self.cache.find(keys[first])
+            if route is None:
                 return []
-            end = bisect_left(keys, found.descriptor.end, first)
-            groups.append((found.descriptor, keys[first:end]))
+            end = bisect_left(keys, route.descriptor.end, first)
+            groups.append((route.descriptor, keys[first:end]))
             first = end
         return groups
 
     async def route(self, key: bytes, deadline_us: int) -> RangeDescriptor:
         """The descriptor of the range that holds `key`, as far as known."""
-        found = self.cache.find(key)
-        while found is None:
+        route = self.cache.find(key)
+        while route is None:
             await self._look_up(key, deadline_us)
-            found = self.cache.find(key)
-        return found.descriptor
+            route = self.cache.find(key)
+        return route.descriptor
 
     def may_be_remote(self, descriptor: RangeDescriptor) -> bool:
         """Whether another node may be the one that answers for this range."""
         return any(node_of(replica) != self.client.node for replica in descriptor.replicas)
 
     async def send(
-        self, key: bytes, request: api.Request, deadline_us: int, sending: Transmissions | None = None
+        self, key: bytes, request: api.Request, deadline_us: int, transmissions: Transmissions | None = None
     ) -> api.Response:
-        """Send to the leaseholder of `key`'s range until there is an answer. `Moved` is an answer: the caller regroups,
-        and the cache is already corrected. Raises `UnavailableError` at the deadline, and what a leaseholder refuses.
+        """Send a request to the leaseholder of `key` until it answers. Raise `UnavailableError` at the deadline.
 
-        With `sending` a refusal is an answer too: only the caller knows what an earlier sending means then (M7)."""
+        `Moved` is returned after the cache has been corrected (`txndb.txn.dispatch`). A refusal is raised as its
+        error. With `transmissions` it is returned instead, because an earlier copy of the request may have succeeded
+        (rule M7).
+        """
         while True:
             route = self.cache.find(key)
             if route is None:
@@ -256,39 +261,43 @@ class Sender:
             try:
                 if node == self.client.node:
                     waiter: asyncio.Future[api.Response] = self._loop.create_future()
-                    if sending is not None:
-                        sending.copies += 1
+                    if transmissions is not None:
+                        transmissions.copies += 1
                     response = self.client.call_local(route.descriptor.range_id, request, waiter)
                     if response is None:
                         response = await waiter
-                    if sending is not None and type(response) is api.NotLeaseholder and not response.unknown:
-                        sending.copies -= 1
+                    if (
+                        transmissions is not None
+                        and type(response) is api.NotLeaseholder
+                        and not response.unknown
+                    ):
+                        transmissions.copies -= 1
                 else:
                     answer = self.client.call(node, route.descriptor.range_id, request, deadline_us)
-                    if sending is not None:
-                        sending.copies += 1
+                    if transmissions is not None:
+                        transmissions.copies += 1
                     response, repeated = await answer
-                    if repeated and sending is not None:
-                        sending.ambiguous = True
+                    if repeated and transmissions is not None:
+                        transmissions.ambiguous = True
             except UnavailableError:
-                if sending is not None:
-                    sending.ambiguous = True
-                await self._pause(route, deadline_us)
+                if transmissions is not None:
+                    transmissions.ambiguous = True
+                await self._back_off(route, deadline_us)
                 continue
             if type(response) not in _CORRECTIONS:
                 route.misses = 0
                 if (ranges := RANGES_READ.get()) is not None and isinstance(request, _READS):
                     ranges.add(route.descriptor.range_id)
                 return response
-            if sending is not None and isinstance(response, api.NotLeaseholder) and response.unknown:
-                sending.ambiguous = True
+            if transmissions is not None and isinstance(response, api.NotLeaseholder) and response.unknown:
+                transmissions.ambiguous = True
             if not await self._correct(route, response, deadline_us):
-                return response if sending is not None else raise_refused(response)
+                return response if transmissions is not None else raise_refused(response)
 
     async def describe(self, key: bytes, deadline_us: int, *, measure: bool = True) -> api.Description:
         """Ask the leaseholder of `key` to describe its range."""
         while True:
-            response = await self.send(key, api.Describe(key, measure), deadline_us)
+            response = await self.send(key, api.Describe(key, measure=measure), deadline_us)
             if isinstance(response, api.Description):
                 self.cache.insert(response.descriptor, response.leaseholder)
                 return response
@@ -296,35 +305,35 @@ class Sender:
     async def _correct(self, route: Route, response: api.Response, deadline_us: int) -> bool:
         """Update the route from a response, and return whether the request must be sent again."""
         if isinstance(response, api.NotLeaseholder):
-            told = response.descriptor
-            if told is not None and told.generation > route.descriptor.generation:
-                self.cache.insert(told, response.leader)
+            reported = response.descriptor
+            if reported is not None and reported.generation > route.descriptor.generation:
+                self.cache.insert(reported, response.leader)
                 if self.cache.find(route.descriptor.start) is not route:
                     return True
-            elsewhere = response.leader in route.descriptor.config.members
-            if elsewhere and response.leader != route.leader:
+            names_leader = response.leader in route.descriptor.config.members
+            if names_leader and response.leader != route.leader:
                 route.leader = response.leader
                 route.misses += 1
                 if route.misses <= 2:
                     return True
-            await self._pause(route, deadline_us, rotate=not elsewhere)
+            await self._back_off(route, deadline_us, rotate=not names_leader)
             return True
         if isinstance(response, api.Moved):
             for descriptor in response.descriptors:
                 self.cache.insert(descriptor)
             # A descriptor may be newer than the route and still older than a cached neighbour that it overlaps.
-            unheeded = (
+            is_route_unchanged = (
                 self.cache.find(route.descriptor.start) is route
                 and route.descriptor not in response.descriptors
             )
-            if not response.descriptors or unheeded:
-                await self._pause(route, deadline_us, rotate=False)
+            if not response.descriptors or is_route_unchanged:
+                await self._back_off(route, deadline_us, rotate=False)
             return False
         route.misses = 0
         return False
 
-    async def _pause(self, route: Route, deadline_us: int, rotate: bool = True) -> None:
-        """Wait a growing while before the next try; raises `UnavailableError` at the deadline."""
+    async def _back_off(self, route: Route, deadline_us: int, *, rotate: bool = True) -> None:
+        """Wait before the next try, longer after each miss. Raise `UnavailableError` at the deadline."""
         route.misses += 1
         if rotate:
             route.rotate()
@@ -350,10 +359,10 @@ class Sender:
         start = META + key + b"\0"
         while self.cache.find(key) is None:
             if self.cache.find(start) is None:  # the location of range 1 is not known yet
-                await self._rest(deadline_us, "the location of range 1 is not known yet")
+                await self._wait_for_descriptors(deadline_us, "the location of range 1 is not known yet")
                 continue
             at = self.clock.latest()
-            scan = api.SnapshotScan(at, start, META_END, 1, False, b"")
+            scan = api.SnapshotScan(at, start, META_END, limit=1, reverse=False, program=b"")
             try:
                 response: api.Response | None = await self.send(start, scan, deadline_us)
             except (SnapshotTooOldError, ClocksApartError):
@@ -365,11 +374,11 @@ class Sender:
                 if self.cache.find(key) is not None:
                     return
             # The index lags behind a split by a transaction or two.
-            await self._rest(deadline_us, f"the meta index has no range for key {key.hex()}")
+            await self._wait_for_descriptors(deadline_us, f"the meta index has no range for key {key.hex()}")
 
-    async def _rest(self, deadline_us: int, why: str) -> None:
+    async def _wait_for_descriptors(self, deadline_us: int, message: str) -> None:
         if self.clock.source.monotonic_us() > deadline_us:
-            raise UnavailableError(why)
+            raise UnavailableError(message)
         self._ask_members()
         await asyncio.sleep(RETRY_MAX_US / 1e6)
 

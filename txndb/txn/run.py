@@ -30,9 +30,9 @@ async def run(
     attempts = 0
     while True:
         txn = kv.begin(age)
-        # a DDL may wait for it (D2, D6), and no probe follows that wait
         age = txn.age
-        txn.grace_us = 0
+        # A DDL may wait for this transaction (D2, D6), and deadlock probes do not follow that wait.
+        txn.waits.grace_us = 0
         try:
             return await work(txn)
         except RetryError:

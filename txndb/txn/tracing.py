@@ -48,21 +48,24 @@ class StatementTrace(msgspec.Struct, frozen=True):
 
     @staticmethod
     def of(text: str, whole: Span, recorded: Iterable[Span]) -> StatementTrace:
-        """Select from all recorded spans the statement's requests, and their ranges' syncs during their log rounds."""
+        """Build a trace from the statement's requests, and from the disk syncs that their log entries waited for."""
         recorded = list(recorded)
-        calls = {one.call for one in recorded if one.statement == whole.statement and one.call}
-        own = [one for one in recorded if one.statement == whole.statement or one.call in calls]
+        calls = {span.call for span in recorded if span.statement == whole.statement and span.call}
+        own = [span for span in recorded if span.statement == whole.statement or span.call in calls]
         rounds: dict[int, list[Span]] = {}
-        for one in own:
-            if one.kind == LOG_ROUND:
-                rounds.setdefault(one.range_id, []).append(one)
+        for span in own:
+            if span.kind == LOG_ROUND:
+                rounds.setdefault(span.range_id, []).append(span)
         own += [
-            one
-            for one in recorded
-            if one.kind == SYNC
-            and any(r.start_us <= one.start_us < r.end_us for r in rounds.get(one.range_id, ()))
+            span
+            for span in recorded
+            if span.kind == SYNC
+            and any(
+                log_round.start_us <= span.start_us < log_round.end_us
+                for log_round in rounds.get(span.range_id, ())
+            )
         ]
-        return StatementTrace(text, [whole, *sorted(own, key=lambda one: one.start_us)])
+        return StatementTrace(text, [whole, *sorted(own, key=lambda span: span.start_us)])
 
     def place(self, span: Span) -> tuple[float, float]:
         """Where a span begins and ends, as shares of the statement's time."""
@@ -75,13 +78,13 @@ class StatementTrace(msgspec.Struct, frozen=True):
 
     def lines(self, width: int = 32) -> list[str]:
         """Draw the trace as lines of text."""
-        found = [f"Trace: {'at ms':>9} {'for ms':>9}"]
+        lines = [f"Trace: {'at ms':>9} {'for ms':>9}"]
         for span in self.spans:
             first, last = (min(int(share * width), width - 1) for share in self.place(span))
-            at_us = span.start_us - self.spans[0].start_us
-            for_us = span.end_us - span.start_us
-            times = f"{at_us / 1000:9.3f} {for_us / 1000:9.3f}"
-            found.append(
+            offset_us = span.start_us - self.spans[0].start_us
+            duration_us = span.end_us - span.start_us
+            times = f"{offset_us / 1000:9.3f} {duration_us / 1000:9.3f}"
+            lines.append(
                 f"node {span.node} {times} |{' ' * first + '#' * (last - first + 1):{width}}| {span.label}"
             )
-        return found
+        return lines

@@ -1,4 +1,4 @@
-"""Computes the locks that ROLLBACK TO SAVEPOINT releases at READ COMMITTED (rule K2).
+"""Downgrades the locks taken since a savepoint or, at READ COMMITTED, releases them (rule K2).
 
 A leaseholder merges the spans of one transaction, and may lock many neighbouring keys as one span. It therefore cannot
 tell which part was locked after a savepoint. The gateway names the spans to release, and leaves out every key and span
@@ -7,46 +7,114 @@ that the transaction had locked in the same mode before.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Sequence
 
-from txndb.ranges.lockitems import RUN_MIN
+from txndb.limits import GET_KEYS_MAX
+from txndb.ranges import api
+from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED
+from txndb.txn.api import LockMark, Span
+from txndb.txn.attempt import Attempt
+from txndb.txn.dispatch import split_locks
+from txndb.txn.footprint import NO_TOKEN, Locks
+from txndb.txn.gateway import Gateway
+from txndb.txn.routing import Sender
+from txndb.versions import Since
 
-Span = tuple[bytes, bytes]
-Locks = dict[bytes | Span, None]
-"""The keys and spans that a transaction has locked in one mode, in the order in which it first locked them."""
+
+async def downgrade_since(gateway: Gateway, attempt: Attempt, mark: LockMark) -> None:
+    """Implement `Txn.downgrade_locks`."""
+    if gateway.version_in_use < Since.LOCK_DOWNGRADES:
+        return
+    sender = gateway.sender
+    footprint = attempt.footprint
+    releases = attempt.waits.no_wound
+    exclusive = _pop_after(footprint.exclusive, mark.exclusive)
+    shared = _pop_after(footprint.shared, mark.shared)
+    keys = dict.fromkeys(lock for lock in exclusive + shared if isinstance(lock, bytes))
+    try:
+        await _send_downgrades(
+            sender, attempt, [(key, None) for key in keys if key not in footprint.exclusive], EXCLUSIVE
+        )
+        if releases and gateway.version_in_use >= Since.WAIT_POLICIES:
+            await _send_downgrades(
+                sender, attempt, spans_to_release(exclusive, footprint.exclusive), EXCLUSIVE
+            )
+            await _send_downgrades(sender, attempt, spans_to_release(shared, footprint.shared), SHARED)
+    except BaseException:
+        # An abandoned request might release locks that the attempt takes later.
+        attempt.fail("a rollback to a savepoint was cut short")
+        raise
+    if releases:
+        del footprint.spans[mark.spans :]
 
 
-def pop_after(locks: Locks, count: int) -> list[bytes | Span]:
+async def _send_downgrades(
+    sender: Sender, attempt: Attempt, locks: Sequence[api.Span], span_mode: int
+) -> None:
+    """Downgrade or release single keys, and release spans that are locked in `span_mode`.
+
+    Nothing is sent again if a range has moved, because a lock that stays is only stronger than it need be.
+    """
+    footprint = attempt.footprint
+    waits = attempt.waits
+    spans = [(start, end, NO_TOKEN) for start, end in locks]
+    for descriptor, part in await split_locks(sender, spans, sender.deadline_us()):
+        routing_key, _, _ = part[0]
+        if waits.no_wound:  # The range's entry may be left without a lock.
+            footprint.add_stray(routing_key)
+        for first in range(0, len(part), GET_KEYS_MAX):
+            waits.request_count += 1
+            request = api.DowngradeLocks(
+                attempt.meta,
+                footprint.token_for(descriptor),
+                number=waits.request_count,
+                shared=[],
+                freed=[],
+                spans=[],
+            )
+            for start, end, _ in part[first : first + GET_KEYS_MAX]:
+                if end is not None:
+                    request.spans.append((start, end, span_mode))
+                elif waits.no_wound and start not in footprint.shared:
+                    request.freed.append(start)
+                else:
+                    request.shared.append(start)
+            await sender.send(routing_key, request, sender.deadline_us())
+            await asyncio.sleep(0)
+
+
+def _pop_after(locks: Locks, count: int) -> list[bytes | Span]:
     """Remove and return all locks but the first `count`."""
     return [locks.popitem()[0] for _ in range(len(locks) - count)]
 
 
-def spans_to_release(undone: Sequence[bytes | Span], kept: Locks) -> list[Span]:
-    """The spans that may hold `undone` at a leaseholder, without the parts that `kept` needs."""
-    spans = [one for one in undone if isinstance(one, tuple)]
-    keys = [one for one in undone if isinstance(one, bytes)]
+def spans_to_release(undone: Sequence[bytes | Span], retained: Locks) -> list[Span]:
+    """Return the spans that may hold the locks `undone` at a leaseholder, without the parts that `retained` needs."""
+    spans = [lock for lock in undone if isinstance(lock, tuple)]
+    keys = [lock for lock in undone if isinstance(lock, bytes)]
     if len(keys) >= RUN_MIN:
         spans.append((min(keys), max(keys) + b"\0"))
     if not spans:
         return []
     return _subtract(
-        sorted(spans), sorted(one if isinstance(one, tuple) else (one, one + b"\0") for one in kept)
+        sorted(spans), sorted(lock if isinstance(lock, tuple) else (lock, lock + b"\0") for lock in retained)
     )
 
 
 def _subtract(spans: Iterable[Span], holes: Sequence[Span]) -> list[Span]:
     """The parts of `spans` that lie in none of `holes`. Both are sorted."""
-    left: list[Span] = []
-    at = 0
+    remainder: list[Span] = []
+    hole_index = 0
     reached = b""
     for start, end in spans:
         reached = max(reached, start)
-        while at < len(holes) and holes[at][0] < end:
-            if reached < holes[at][0]:
-                left.append((reached, holes[at][0]))
-            reached = max(reached, holes[at][1])
-            at += 1
+        while hole_index < len(holes) and holes[hole_index][0] < end:
+            if reached < holes[hole_index][0]:
+                remainder.append((reached, holes[hole_index][0]))
+            reached = max(reached, holes[hole_index][1])
+            hole_index += 1
         if reached < end:
-            left.append((reached, end))
+            remainder.append((reached, end))
             reached = end
-    return left
+    return remainder

@@ -10,62 +10,82 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from txndb.txn.api import Lock
+
 KEYS_MAX: Final = 64
 """The most shared reads that one transaction remembers."""
 RETRIES_MAX: Final = 1024
 """The most lost transactions that one node remembers."""
 CREDIT_MAX: Final = 8
+_NO_KEYS: Final[frozenset[bytes]] = frozenset()
 
 LostUpgrades = dict[bytes, frozenset[bytes]]
-"""By the id in a transaction's age, the keys that it had upgraded when it lost."""
+"""The keys that each aborted attempt had upgraded, by the id in its age, which its retry shares."""
 
 
-class Upgrading:
-    """The base of a transaction that tracks its upgrades. Most never read with a shared lock, and pay nothing."""
+class UpgradeTracker:
+    """Tracks the lock upgrades of one attempt."""
 
-    _read_by: dict[bytes, UpgradeHistory | None] | None = None
-    """The keys that it has read with a shared lock and not yet upgraded, each with the statement that read it."""
-    _upgraded: tuple[tuple[bytes, UpgradeHistory | None], ...] = ()
-    _foreseen: frozenset[bytes] = frozenset()
-    """The keys that it reads with an exclusive lock, since it will probably write them."""
+    __slots__ = ("_age_id", "_expected_writes", "_lost_upgrades", "_shared_reads", "_upgraded")
 
-    def note_read(self, keys: Sequence[bytes], history: UpgradeHistory | None = None) -> None:
+    def __init__(self, lost_upgrades: LostUpgrades, age_id: bytes) -> None:
+        self._lost_upgrades = lost_upgrades
+        self._age_id = age_id
+        self._shared_reads: dict[bytes, UpgradeHistory | None] = {}
+        """The keys that were read with a shared lock and not yet upgraded, each with the statement that read it."""
+        self._upgraded: list[tuple[bytes, UpgradeHistory | None]] = []
+        self._expected_writes = lost_upgrades.pop(age_id, _NO_KEYS)
+        """The keys that are read with an exclusive lock, because they will probably be written."""
+
+    def choose_lock(self, keys: Sequence[bytes], requested: Lock) -> Lock:
+        """Note that keys are about to be read, and return the lock to take on them."""
+        if requested >= Lock.EXCLUSIVE:
+            self.note_writes(keys)
+            return requested
+        self.note_reads(keys)
+        if self._expected_writes and not self._expected_writes.isdisjoint(keys):
+            return Lock.EXCLUSIVE
+        return requested
+
+    def note_reads(self, keys: Sequence[bytes], history: UpgradeHistory | None = None) -> None:
         """Note that keys are read without the intent to write them."""
-        if self._read_by is None:
-            self._read_by = {}
-        if len(self._read_by) + len(keys) <= KEYS_MAX:
+        if len(self._shared_reads) + len(keys) <= KEYS_MAX:
             for key in keys:
-                self._read_by.setdefault(key, history)
+                self._shared_reads.setdefault(key, history)
 
-    def foresee(self, key: bytes) -> None:
-        """Have reads of this key lock it exclusively."""
-        if len(self._foreseen) < KEYS_MAX:
-            self._foreseen |= {key}
+    def expect_write(self, key: bytes) -> None:
+        """Make reads of this key lock it exclusively."""
+        if len(self._expected_writes) < KEYS_MAX:
+            self._expected_writes |= {key}
 
-    def _note_upgrades(self, keys: Collection[bytes]) -> None:
+    def note_writes(self, keys: Collection[bytes]) -> None:
         """Note that keys are about to be locked for a write."""
-        read_by = self._read_by or {}
-        for key in keys:
-            if key in read_by:
-                history = read_by.pop(key)
-                self._upgraded += ((key, history),)
-                if history is not None and history.credit:
-                    history.credit = min(history.credit + 2, CREDIT_MAX)
+        if not self._shared_reads:
+            return
+        for key in filter(self._shared_reads.__contains__, keys):
+            history = self._shared_reads.pop(key)
+            self._upgraded.append((key, history))
+            if history is not None and history.credit:
+                history.credit = min(history.credit + 2, CREDIT_MAX)
 
-    def _note_loss(self, lost: LostUpgrades, age_id: bytes) -> None:
-        """Remember the upgrades of an attempt that has lost its locks."""
-        if self._upgraded or self._foreseen:
-            lost[age_id] = self._foreseen.union(key for key, _ in self._upgraded)
-            if len(lost) > RETRIES_MAX:
-                del lost[next(iter(lost))]
+    def note_abort(self) -> None:
+        """Pass the upgrades of an attempt that has lost its locks on to its retry and to its statements."""
+        lost_upgrades = self._lost_upgrades
+        if self._upgraded or self._expected_writes:
+            lost_upgrades[self._age_id] = self._expected_writes.union(key for key, _ in self._upgraded)
+            if len(lost_upgrades) > RETRIES_MAX:
+                del lost_upgrades[next(iter(lost_upgrades))]
         for _, history in self._upgraded:
             if history is not None:
                 history.credit = CREDIT_MAX
 
 
 class UpgradeHistory:
-    """Whether the rows that one statement reads are updated afterwards. It counts only after a transaction has lost
-    over that, and as long as at least about half of them are."""
+    """Predicts whether the rows that one statement reads are updated afterwards.
+
+    The prediction starts when such an upgrade has cost a transaction its locks, and lasts while about half of the
+    reads are followed by an update.
+    """
 
     __slots__ = ("credit",)
 
@@ -73,9 +93,9 @@ class UpgradeHistory:
         self.credit = 0
         """How many more reads lock exclusively, unless upgrades follow."""
 
-    def before_read(self, txn: Upgrading, key: bytes) -> None:
+    def before_read(self, tracker: UpgradeTracker, key: bytes) -> None:
         """Note that the statement is about to read a key with a shared lock."""
-        txn.note_read((key,), self)
+        tracker.note_reads((key,), self)
         if self.credit:
             self.credit -= 1
-            txn.foresee(key)
+            tracker.expect_write(key)

@@ -15,6 +15,7 @@ from typing import Final
 
 from txndb.errors import LimitError
 from txndb.limits import GET_KEYS_MAX, NodeLimits
+from txndb.txn.api import KeyValue, Predicate, Span
 from txndb.txn.keyorder import RUN_KEYS, KeyOrder
 
 
@@ -31,10 +32,12 @@ _Previous = bytes | None | _Unwritten
 class WriteBuffer:
     """The buffered writes of one attempt. A savepoint is identified by the number of savepoints below it."""
 
-    __slots__ = ("_limits", "_order", "_savepoints", "size_bytes", "writes")
+    __slots__ = ("_limits", "_order", "_savepoints", "expected_absent", "size_bytes", "writes")
 
     def __init__(self, limits: NodeLimits) -> None:
         self.writes: dict[bytes, bytes | None] = {}
+        self.expected_absent: list[bytes] = []
+        """The keys that must have no stored value at the commit."""
         self.size_bytes = 0
         self._limits = limits
         self._savepoints: list[dict[bytes, _Previous]] = []
@@ -84,6 +87,24 @@ class WriteBuffer:
         """Return the written keys in [low, high), ascending."""
         writes = self.writes
         return [key for key in self._ordered().between(low, high) if key in writes] if writes else []
+
+    def overlay(
+        self,
+        rows: list[KeyValue],
+        span: Span,
+        predicate: Predicate | None,
+        *,
+        reverse: bool,
+        savepoint: int | None = None,
+    ) -> list[KeyValue]:
+        """Apply the writes in `span`, as they are now or were at a savepoint, to a page of a filtered scan."""
+        merged = dict(rows)
+        for key, value in self.values_at(savepoint, self.keys_between(*span)).items():
+            if value is None or (predicate is not None and not predicate(value)):
+                merged.pop(key, None)
+            else:
+                merged[key] = value
+        return sorted(merged.items(), reverse=reverse)
 
     async def sorted_keys(self) -> Sequence[bytes]:
         """Return the written keys, ascending. This yields to other tasks while it sorts."""

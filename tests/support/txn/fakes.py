@@ -21,10 +21,11 @@ from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.state import UNBOUNDED
 from txndb.txn.api import ProgramCompiler
-from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.attempt import Attempt
+from txndb.txn.coordinator import Transaction
 from txndb.txn.finishing import Finisher
-from txndb.txn.gateway import Attempt
 from txndb.txn.routing import RangeCache, Sender
+from txndb.txn.snapshots import SnapshotReads
 from txndb.txn.upgrades import LostUpgrades
 
 START_US = 1_000_000_000
@@ -220,14 +221,15 @@ class FakeGateway:
         self._counter += 1
         return self._counter
 
-    def register(self, txn: Attempt) -> None:
-        self.living[txn.attempt] = txn
+    def register(self, attempt: Attempt) -> None:
+        self.living[attempt.meta.attempt] = attempt
 
-    def unregister(self, txn: Attempt) -> None:
-        self.living.pop(txn.attempt, None)
+    def unregister(self, attempt: Attempt) -> None:
+        attempt.validate()
+        self.living.pop(attempt.meta.attempt, None)
 
-    def finishing(self) -> list[asyncio.Task[Any]]:
-        return [txn.finishing for txn in self.living.values() if txn.finishing is not None]
+    def cleanups(self) -> list[asyncio.Task[None]]:
+        return [attempt.cleanup for attempt in self.living.values() if attempt.cleanup is not None]
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(work, name=name)

@@ -250,7 +250,6 @@ class BackgroundTasks:
                 decision.anchor,
                 decision.at,
                 spans,
-                done=(b"", b""),
                 deadline_us=deadline_us,
             )
         except UnavailableError as error:

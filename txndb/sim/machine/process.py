@@ -24,6 +24,7 @@ from txndb.ranges.leaseholder import Handle
 from txndb.ranges.replica import Replica
 from txndb.sim.machine.cuts import CUTS
 from txndb.sim.machine.host import Parts, SimEnvironment, SqlSession
+from txndb.sim.watchers.attempts import WatchedNode
 from txndb.sim.watchers.log_size import LogSizeWatch
 from txndb.sim.watchers.moments import PollSchedule
 from txndb.sim.watchers.placement import shared_machine
@@ -199,7 +200,7 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
         locality=env.host.locality,
         new_replica=new_replica,
     )
-    return await Node.open(env, options)
+    return await WatchedNode.open(env, options)
 
 
 def node_parts(*, real_periods: bool = False) -> Parts:

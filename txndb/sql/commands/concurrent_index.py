@@ -33,7 +33,7 @@ async def ddl_context(session: Session, block: Block, what: str) -> DdlContext:
     """Return the context for DDL in the transaction of `block`."""
     txn = block.write_txn(what)
     # DDL locks whole tables, and would starve if it waited as READ COMMITTED writers do, without queueing.
-    txn.no_wound = False
+    txn.waits.no_wound = False
     x = session.context.exec_context(block, await block.tracking_catalog(), ())
     services = session.services
     run_plan = partial(_run_plan, session, block)

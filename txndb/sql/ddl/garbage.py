@@ -104,7 +104,7 @@ async def _collect_chunk(kv: KV, row_key: bytes) -> int | None:
     row records where the next chunk begins, so that a scan does not read the tombstones left so far."""
 
     async def delete(txn: Txn) -> int | None:
-        txn.lock_wait_us = WAIT_US
+        txn.waits.timeout_us = WAIT_US
         (row,) = await txn.get([row_key], Lock.EXCLUSIVE)  # a running backfill holds this lock
         if row is None:
             return None

@@ -89,7 +89,7 @@ class JobRegistry:
         """Claim a job, unless it has stopped being adoptable."""
 
         async def take(txn: Txn) -> Claim | None:
-            txn.lock_wait_us = _ADOPTION_WAIT_US
+            txn.waits.timeout_us = _ADOPTION_WAIT_US
             record = await read_active(txn, job_id)
             if record is None or not self.is_adoptable(record):
                 return None

@@ -93,10 +93,10 @@ class BackendStatus:
         )
         if block is not None and (txn := block.txn) is not None:
             report.transaction_us = physical_us(txn.start)
-            report.attempt = txn.attempt
+            report.attempt = txn.attempt_id
             report.age = txn.age[0]
             report.no_wound = txn.no_wound
-            report.asking = txn.asking
+            report.asking = txn.waits.pending_request
             report.defining = block.own_ddl and block is not self._transactions.current
         elif block is not None:
             report.transaction_us = block.time_us + UNIX_EPOCH_US if block.time_us else guard.began_us
@@ -111,7 +111,11 @@ class BackendStatus:
         """Return the lock request that the session is waiting on under READ COMMITTED, if any."""
         block = self._open_block()
         txn = block.txn if block is not None else None
-        return (txn.attempt, txn.asking) if txn is not None and txn.no_wound and txn.asking else None
+        return (
+            (txn.attempt_id, txn.waits.pending_request)
+            if txn is not None and txn.no_wound and txn.waits.pending_request
+            else None
+        )
 
     def interrupt(self, error: TxndbError) -> None:
         """End the running statement with `error`."""

@@ -172,8 +172,8 @@ class Block:
         """Set the lock timeout (0 selects the node's limit) and how long to wait before wounding a holder (rule K9)."""
         self.lock_wait_us = lock_wait_us
         if self.txn is not None:
-            self.txn.lock_wait_us = lock_wait_us or self.services.kv.limits.lock_wait_us
-            self.txn.grace_us = grace_us
+            self.txn.waits.timeout_us = lock_wait_us or self.services.kv.limits.lock_wait_us
+            self.txn.waits.grace_us = grace_us
 
     @property
     def is_sealed(self) -> bool:
@@ -229,7 +229,7 @@ class Block:
             self.reads_committed = (
                 level in WEAK_LEVELS and self.services.kv.version_in_use >= Since.READ_COMMITTED
             )
-            self.txn.no_wound = self.reads_committed
+            self.txn.waits.no_wound = self.reads_committed
 
     def set_read_only(self, read_only: bool) -> None:
         """Set READ ONLY or READ WRITE after a query or a savepoint. Raise 25001 where PostgreSQL refuses it."""

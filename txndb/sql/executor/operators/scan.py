@@ -27,7 +27,8 @@ from txndb.sql.executor.operators.bucket_merge import SPANS_AT_ONCE, BucketMerge
 from txndb.sql.executor.scan_spec import Program
 from txndb.sql.executor.sizes import BATCH_BYTES
 from txndb.txn.api import Lock, ScanOptions, Span, SpanBatch
-from txndb.txn.upgrades import UpgradeHistory, Upgrading
+from txndb.txn.coordinator import Transaction
+from txndb.txn.upgrades import UpgradeHistory
 
 T = TypeVar("T")
 Values = Callable[[Any, Sequence[Any], Any], Row]
@@ -118,8 +119,8 @@ class PointScan(Operator):
         key = self.bounds.key((), x.params, x.env)
         if key is None:
             return []
-        if self.lock < Lock.EXCLUSIVE and isinstance(x.view, Upgrading):
-            self.upgrades.before_read(x.view, key)
+        if self.lock < Lock.EXCLUSIVE and isinstance(x.view, Transaction):
+            self.upgrades.before_read(x.view.attempt.upgrades, key)
         (value,) = await x.view.get([key], self.lock)
         if value is None:
             return []

@@ -130,7 +130,7 @@ class Batch(ABC):
         """
         del self._members[member]
         if member.age is None and (txn := self._block.txn) is not None:
-            member.age = txn.age[0], txn.attempt + len(self._members).to_bytes(2)
+            member.age = txn.age[0], txn.attempt_id + len(self._members).to_bytes(2)
 
     def _send_alone(self, member: Member) -> None:
         self._remove(member)
@@ -202,7 +202,7 @@ class WriteBatch(Batch):
         super().__init__(queue, members, block)
         assert block.txn is not None
         self._txn: Txn = block.txn
-        self._txn.no_wound = members[0].no_wound
+        self._txn.waits.no_wound = members[0].no_wound
         self._txn.is_batch = len(members) > 1 and queue.services.kv.version_in_use >= Since.LOCKS_WITH_COMMIT
         self._values: dict[bytes, bytes | None] = {}
         """The values of the keys that were read, after the writes of the members that have finished."""

@@ -1,0 +1,127 @@
+"""Each commit protocol passes through the phases that the table of transitions and the manual describe."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.txn.fakes import run
+from txndb.errors import InternalError, TxndbError
+from txndb.ranges import api
+from txndb.sim.run import Request, run_seed
+from txndb.txn import state
+from txndb.txn.commit import write_set
+from txndb.txn.state import TRANSITIONS, CommitProtocol, CommitState, Phase
+from txndb.versions import BINARY_VERSION
+
+MANUAL = Path(__file__).parents[2] / "docs/architecture/transactions.md"
+
+
+def commit(reads, writes, disturb=None):
+    """Commit a transaction whose keys are the given letters, and return its state. The ranges meet at "m"."""
+    states = []
+
+    async def scenario(gateway):
+        gateway.version_in_use = BINARY_VERSION
+        txn = gateway.begin()
+        states.append(txn.attempt.state)
+        await txn.get([key.encode() for key in reads])
+        for key in writes:
+            txn.put(key.encode(), b"1")
+        if disturb is not None:
+            disturb(gateway)
+        with suppress(TxndbError):
+            await txn.commit()
+
+    run(scenario)
+    states[0].validate()
+    return states[0]
+
+
+def phases_of(commit_state):
+    return " ".join(phase for phase, _ in commit_state._history[1:])
+
+
+@pytest.mark.parametrize(
+    ("reads", "writes", "protocol", "phases"),
+    [
+        ("", "", "read_only", "committed"),
+        ("b", "", "read_only", "locking validating committed"),
+        ("b", "b", "one_phase", "locking deciding committed"),
+        ("", "b", "one_phase", "locking in_doubt committed"),
+        ("b", "bp", "parallel", "locking in_doubt commit_wait committed"),
+        ("c", "bp", "two_phase", "locking preparing validating deciding committed"),
+        ("", "bcd", "staged", "locking preparing validating deciding committed"),
+    ],
+)
+def test_reads_and_writes_determine_the_protocol(monkeypatch, reads, writes, protocol, phases):
+    monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 2)
+    monkeypatch.setattr("txndb.clock.Clock.wait_us_until_past", lambda clock, timestamp: 0)
+    final = commit(reads, writes)
+    assert (final.protocol, phases_of(final)) == (protocol, phases)
+    assert final.is_sealed == bool(writes)
+
+
+def test_declined_commit_restarts_and_takes_its_locks_first():
+    final = commit("", "b", lambda gateway: gateway.holders.script(api.OnePhase, 1, api.Declined()))
+    assert phases_of(final) == "locking in_doubt declined restarting locking deciding committed"
+
+
+def test_outcome_is_unknown_if_the_anchor_does_not_answer():
+    def silence_anchor(gateway):
+        gateway.is_away(api.OnePhase, 1)
+        gateway.is_away(api.Recover, 1)
+
+    assert phases_of(commit("b", "b", silence_anchor)) == "locking deciding unknown"
+
+
+def test_attempt_is_unsealed_when_it_chooses_its_protocol_again():
+    commit_state = CommitState()
+    commit_state.enter(Phase.LOCKING)
+    commit_state.enter(Phase.DECIDING, CommitProtocol.ONE_PHASE)
+    assert commit_state.is_sealed
+    commit_state.enter(Phase.LOCKING, CommitProtocol.UNCHOSEN)
+    commit_state.enter(Phase.PREPARING, CommitProtocol.TWO_PHASE)
+    assert not commit_state.is_sealed
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "preparing:two_phase deciding:two_phase",
+        "in_doubt:one_phase commit_wait:parallel",
+        "in_doubt:parallel commit_wait:parallel aborted:parallel",
+        "aborted:unchosen locking:unchosen",
+    ],
+)
+def test_validate_rejects_a_step_that_the_table_lacks(steps):
+    commit_state = CommitState()
+    commit_state.enter(Phase.LOCKING)
+    for step in steps.split():
+        commit_state.validate()
+        phase, protocol = step.split(":")
+        commit_state.enter(Phase(phase), CommitProtocol(protocol))
+    with pytest.raises(InternalError, match="illegal commit transition"):
+        commit_state.validate()
+
+
+def test_simulator_checks_the_last_transition_of_short_attempts(monkeypatch):
+    last_step = (Phase.DECIDING, Phase.COMMITTED, CommitProtocol.ONE_PHASE)
+    monkeypatch.setattr(state, "_LEGAL_STEPS", state._LEGAL_STEPS - {last_step})
+    report, _ = run_seed(Request(seconds=0.5), 1)
+    assert "illegal commit transition from DECIDING" in report.violation
+
+
+def table_rows():
+    for sources, target, protocols, cause in TRANSITIONS:
+        protocol_names = ", ".join(protocol.name for protocol in protocols)
+        if len(protocols) == len(CommitProtocol):
+            protocol_names = "any"
+        yield f"| {', '.join(source.name for source in sources)} | {target.name} | {protocol_names} | {cause} |"
+
+
+def test_manual_shows_the_table_of_transitions():
+    table = MANUAL.read_text("utf-8").partition("| From | To | Protocol | Cause |\n|---|---|---|---|\n")[2]
+    assert table.partition("\n\n")[0].splitlines() == list(table_rows())

@@ -1,0 +1,115 @@
+"""The data of one attempt of a read-write transaction, which its lock requests, its commit and its node share.
+
+Invariant: an attempt that has lost a lock stays wounded, and every later error gives the first reason (rule K7).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TypeVar
+
+from txndb.errors import InternalError, RetryError
+from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.limits import NodeLimits
+from txndb.ranges import api
+from txndb.txn.api import LockWaits, Validity
+from txndb.txn.dispatch import unexpected_response
+from txndb.txn.footprint import LockFootprint
+from txndb.txn.state import CommitState
+from txndb.txn.upgrades import UpgradeTracker
+from txndb.txn.write_buffer import WriteBuffer
+
+ResponseT = TypeVar("ResponseT", bound=api.Response)
+
+
+class TimestampBounds:
+    """The limits on an attempt's commit timestamp."""
+
+    newest_seen = Timestamp(0)
+    """The newest version that was read or overwritten. The commit timestamp must be higher (rule T5)."""
+    not_before = Timestamp(0)
+    validity: Validity | None = None
+    """The catalog lease, whose end moves while it is renewed (rule D3)."""
+
+    @property
+    def not_after(self) -> Timestamp:
+        """The highest permitted commit timestamp (rule D1)."""
+        return TIMESTAMP_MAX if self.validity is None else self.validity.not_after
+
+    def observe(self, version: Timestamp) -> None:
+        """Order the commit after a version."""
+        if version > self.newest_seen:
+            self.newest_seen = version
+
+
+class Attempt:
+    """One attempt. If its commit restarts, the same object continues under the id of the successor."""
+
+    def __init__(self, meta: api.TxnMeta, limits: NodeLimits, upgrades: UpgradeTracker) -> None:
+        self.meta = meta
+        self.age = (meta.age_ts, meta.age_id)
+        self.state = CommitState()
+        self.buffer = WriteBuffer(limits)
+        self.footprint = LockFootprint()
+        self.bounds = TimestampBounds()
+        self.waits = LockWaits(limits.lock_wait_us)
+        self.upgrades = upgrades
+        self.wound: api.Wounded | None = None
+        """The reason why the attempt can only be rolled back."""
+        self.cleanup: asyncio.Task[None] | None = None
+        """The task that releases the locks after the attempt has ended."""
+
+    @property
+    def can_commit(self) -> bool:
+        """Whether the attempt is still running, and is not known to have lost a lock."""
+        return self.wound is None and not self.state.has_ended
+
+    def on_wound(self, reason: str, key: bytes = b"", winner: bytes = b"") -> None:
+        """Record a wound notice, so that the next request fails. A sealed attempt ignores it (rule M7)."""
+        if self.can_commit and not self.state.is_sealed:
+            self.wound = api.Wounded(reason, key, winner)
+
+    def check_not_wounded(self) -> None:
+        """Raise `RetryError` if the attempt is known to have lost a lock."""
+        if self.wound is not None:
+            raise self.fail(self.wound.reason)
+
+    def fail(self, reason: str, key: bytes = b"", winner: bytes = b"") -> RetryError:
+        """Mark the attempt as wounded, and return the error to raise."""
+        if self.wound is None:
+            self.wound = api.Wounded(reason, key, winner)
+        self.upgrades.note_abort()
+        detail = f"Reason: {self.wound.reason}."
+        if self.wound.winner:
+            detail += f" The other transaction: {self.wound.winner.hex()}."
+        error = RetryError(
+            "could not serialize access: the transaction lost its locks",
+            detail=detail,
+            hint="Retry the transaction.",
+        )
+        error.key = self.wound.key
+        return error
+
+    def expect(self, response: api.Response, expected: type[ResponseT]) -> ResponseT:
+        """Like `dispatch.expect`, but fail the attempt if the response says that it was wounded."""
+        if isinstance(response, expected):
+            return response
+        if isinstance(response, api.Wounded):
+            raise self.fail(response.reason, response.key, response.winner)
+        raise unexpected_response(response, expected)
+
+    def check_catalog_lease(self, commit_ts: Timestamp) -> None:
+        """Fail the attempt if the schema that it used may have changed by `commit_ts` (rule D1)."""
+        if commit_ts > self.bounds.not_after:
+            raise self.fail("its catalog lease ended before its commit timestamp")
+
+    def validate(self) -> None:
+        """Raise `InternalError` if the attempt's state is illegal."""
+        state = self.state
+        state.validate()
+        if self.cleanup is not None and not state.has_ended:
+            raise InternalError(f"an attempt releases its locks in the phase {state.phase.name}")
+        if state.is_sealed and not self.buffer.writes:
+            raise InternalError(f"an attempt without writes uses the protocol {state.protocol.name}")
+        if state.may_have_committed and self.waits.pending_request:
+            raise InternalError(f"an attempt waits for a lock in the phase {state.phase.name}")

@@ -1,0 +1,109 @@
+"""Resolves an attempt's prepared writes and releases its locks in the background, after its client has the outcome.
+
+If a range does not answer, the gateway unregisters the attempt anyway. The leaseholders then recover it (rule M7).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Final
+
+from txndb.errors import UnavailableError
+from txndb.ids import Timestamp
+from txndb.ranges import api
+from txndb.txn import compat, held_locks, recovery
+from txndb.txn.attempt import Attempt
+from txndb.txn.commit.participants import Participants
+from txndb.txn.commit.write_set import WriteSet
+from txndb.txn.dispatch import expect, send_to_key
+from txndb.txn.finishing import Unfinished
+from txndb.txn.gateway import Gateway
+from txndb.txn.gather import gather
+from txndb.txn.state import CommitProtocol
+
+TIMEOUT_US: Final = 600_000_000
+
+
+class Cleanup:
+    """The work that remains for an ended attempt that has sent prepares."""
+
+    def __init__(
+        self, gateway: Gateway, attempt: Attempt, write_set: WriteSet, participants: Participants
+    ) -> None:
+        self._gateway = gateway
+        self._sender = gateway.sender
+        self._attempt = attempt
+        self._write_set = write_set
+        self._participants = participants
+
+    def after_recorded_commit(self, outcome: api.Outcome) -> None:
+        """Start to resolve the participants of a commit that the anchor has recorded."""
+        self._attempt.cleanup = self._gateway.spawn(self._resolve_and_release(outcome), "resolve")
+
+    def after_implicit_commit(self, commit_ts: Timestamp) -> None:
+        """Start to record and resolve a parallel commit, which so far is committed only by its prepares."""
+        attempt = self._attempt
+        unfinished = Unfinished(
+            attempt=attempt.meta.attempt,
+            anchor=self._write_set.anchor,
+            commit_ts=commit_ts,
+            spans=self._participants.prepared,
+            is_urgent=bool(attempt.footprint.contended_key),
+            on_finished=partial(self._gateway.unregister, attempt),
+            finish_alone=partial(self._record_and_resolve, commit_ts),
+        )
+        self._gateway.finisher.finish(unfinished)
+
+    def after_abort(self) -> None:
+        """Start to record the abort and drop the prepared writes. Other locks do not wait for the anchor."""
+        self._attempt.cleanup = self._gateway.spawn(self._drop_and_release(), "abort")
+
+    @contextmanager
+    def _unregister_afterwards(self) -> Iterator[None]:
+        try:
+            with suppress(UnavailableError):
+                yield
+        finally:
+            self._gateway.unregister(self._attempt)
+
+    async def _resolve_and_release(self, outcome: api.Outcome) -> None:
+        with self._unregister_afterwards():
+            steps = [self._resolve(outcome, self._sender.deadline_us(TIMEOUT_US))]
+            # A parallel commit has no locks outside its participants.
+            if self._attempt.state.protocol is not CommitProtocol.PARALLEL:
+                steps.append(held_locks.release(self._sender, self._attempt, self._write_set.keys))
+            await gather(steps)
+
+    async def _record_and_resolve(self, commit_ts: Timestamp) -> None:
+        """Record a parallel commit first: recovery would abort it if a prepare record were missing (rule M8)."""
+        deadline_us = self._sender.deadline_us(TIMEOUT_US)
+        with self._unregister_afterwards():
+            request = self._participants.decision(commit_ts)
+            outcome = expect(
+                await send_to_key(self._sender, request.anchor, request, deadline_us), api.Outcome
+            )
+            if outcome.status == api.OutcomeStatus.COMMITTED:
+                await self._resolve(outcome, deadline_us)
+
+    async def _resolve(self, outcome: api.Outcome, deadline_us: int) -> None:
+        attempt_id = self._attempt.meta.attempt
+        resolved = (outcome.start, outcome.end)
+        await recovery.resolve(
+            self._sender, attempt_id, outcome.at, self._participants.sent, resolved, deadline_us
+        )
+        await compat.forget_decision(self._gateway, attempt_id, self._write_set.anchor, deadline_us)
+
+    async def _drop_and_release(self) -> None:
+        with self._unregister_afterwards():
+            await gather(
+                [self._drop_prepared(), held_locks.release(self._sender, self._attempt, self._write_set.keys)]
+            )
+
+    async def _drop_prepared(self) -> None:
+        deadline_us = self._sender.deadline_us(TIMEOUT_US)
+        attempt_id = self._attempt.meta.attempt
+        outcome = await recovery.ask_outcome(self._sender, attempt_id, self._write_set.anchor, deadline_us)
+        if outcome.status == api.OutcomeStatus.ABORTED:
+            await recovery.drop_prepared(self._sender, attempt_id, self._participants.sent, deadline_us)

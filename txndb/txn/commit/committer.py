@@ -1,0 +1,365 @@
+"""Chooses the protocol of a commit, and takes the attempt through its phases (`txndb.txn.state`).
+
+See Corbett et al., "Spanner" (OSDI 2012), §4.2.1, Gray and Lamport, "Consensus on Transaction Commit" (2006), and for
+parallel commits Taft et al., "CockroachDB" (SIGMOD 2020), §3.1.1.
+
+A small commit lets its 1PC or its prepares take the missing write locks. If one of them is declined, the attempt is
+recorded as aborted, so that no delayed duplicate can commit it. A successor then takes over the locks, and waits for
+the missing ones with nothing prepared.
+
+Each request has a deadline. The commit as a whole has none, because a large one takes minutes.
+
+Invariant: once a request that may commit the attempt was sent, the caller learns only the recorded outcome (rule M7),
+or that all prepares of a parallel commit are applied (rule M8).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from operator import itemgetter
+from typing import NoReturn
+
+from msgspec.structs import replace
+
+from txndb.errors import OutcomeUnknownError, TxndbError
+from txndb.ids import Timestamp
+from txndb.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.txn import held_locks, optimistic_scan, recovery
+from txndb.txn.api import Lock
+from txndb.txn.attempt import Attempt
+from txndb.txn.commit.anchor import AnchorClient
+from txndb.txn.commit.cleanup import Cleanup
+from txndb.txn.commit.participants import Participants
+from txndb.txn.commit.signals import AlreadyCommitted, LocksNotTaken, key_exists
+from txndb.txn.commit.write_set import WriteSet
+from txndb.txn.dispatch import RangeMoved
+from txndb.txn.gateway import Gateway, must_be_bounded, new_attempt_id
+from txndb.txn.locking import Locker, StoredValues
+from txndb.txn.state import CommitProtocol, Phase
+from txndb.versions import Since
+
+_without_token = itemgetter(0, 1)
+
+
+async def commit(locker: Locker, *, is_batch: bool) -> Timestamp:
+    """Commit the locker's attempt. Return the commit timestamp, or 0 if the attempt wrote nothing."""
+    gateway = locker.gateway
+    attempt = locker.attempt
+    buffer = attempt.buffer
+    footprint = attempt.footprint
+    attempt.check_not_wounded()
+    commit_ts = Timestamp(0)
+    if buffer.writes:
+        write_set = await _collect_writes(gateway, attempt)
+        commit_ts = await Committer(locker, write_set, is_batch=is_batch).run()
+    elif footprint.spans or footprint.optimistic_pages or buffer.expected_absent:
+        await _commit_read_only(locker)
+    else:
+        attempt.check_catalog_lease(gateway.clock.latest())
+        attempt.state.enter(Phase.COMMITTED, CommitProtocol.READ_ONLY)
+        gateway.unregister(attempt)
+    if footprint.stray_keys:
+        gateway.spawn(held_locks.release_strays(gateway.sender, attempt), "release")
+    return commit_ts
+
+
+async def _collect_writes(gateway: Gateway, attempt: Attempt) -> WriteSet:
+    try:
+        must_be_bounded(gateway)
+        sorted_keys = await attempt.buffer.sorted_keys()
+    except (TxndbError, asyncio.CancelledError):
+        _end_unprepared(gateway, attempt, Phase.ABORTED)
+        raise
+    return WriteSet(attempt.buffer.writes, sorted_keys, attempt.footprint.contended_key)
+
+
+async def _commit_read_only(locker: Locker) -> None:
+    gateway = locker.gateway
+    attempt = locker.attempt
+    attempt.state.enter(Phase.LOCKING)
+    try:
+        must_be_bounded(gateway)
+        if attempt.buffer.expected_absent:
+            await _check_absent(locker, attempt.buffer.expected_absent)
+            attempt.check_not_wounded()
+        read_ts = _candidate_timestamp(gateway, attempt)
+        attempt.check_catalog_lease(read_ts)
+        # There is no commit wait, but this node's later timestamps must still be higher (D4).
+        gateway.clock.observe(read_ts)
+        attempt.state.enter(Phase.VALIDATING, CommitProtocol.READ_ONLY)
+        await _validate_reads(gateway, attempt, read_ts)
+    except (TxndbError, asyncio.CancelledError):
+        _end_unprepared(gateway, attempt, Phase.ABORTED)
+        raise
+    _end_unprepared(gateway, attempt, Phase.COMMITTED)
+
+
+def _end_unprepared(gateway: Gateway, attempt: Attempt, phase: Phase) -> None:
+    attempt.state.enter(phase)
+    held_locks.release_in_background(gateway, attempt)
+
+
+async def _check_absent(locker: Locker, keys: Sequence[bytes]) -> None:
+    """Lock keys exclusively, and raise `KeyExistsError` if one has a stored value."""
+    stored_values: StoredValues = {}
+    await locker.lock_keys(keys, Lock.EXCLUSIVE, read_into=stored_values)
+    if any(value is not None for value in stored_values.values()):
+        raise key_exists()
+
+
+def _candidate_timestamp(gateway: Gateway, attempt: Attempt) -> Timestamp:
+    """Propose a timestamp above everything that was read, because each range knows only its own versions (rule T5)."""
+    clock = gateway.clock
+    bounds = attempt.bounds
+    return max(clock.latest(), clock.now(), Timestamp(bounds.newest_seen + 1), bounds.not_before)
+
+
+async def _validate_reads(gateway: Gateway, attempt: Attempt, commit_ts: Timestamp) -> None:
+    await held_locks.validate_reads(gateway.sender, attempt, commit_ts)
+    await optimistic_scan.validate(gateway.sender, attempt, commit_ts)
+
+
+class Committer:
+    """Commits an attempt that has writes."""
+
+    def __init__(self, locker: Locker, write_set: WriteSet, *, is_batch: bool) -> None:
+        self._locker = locker
+        self._gateway = locker.gateway
+        self._attempt = locker.attempt
+        self._state = locker.attempt.state
+        self._write_set = write_set
+        self._is_batch = is_batch
+        self._begin()
+
+    def _begin(self) -> None:
+        """Start the commit of the attempt, or of its successor."""
+        self._state.enter(Phase.LOCKING, CommitProtocol.UNCHOSEN)
+        self._anchor = AnchorClient(self._gateway, self._attempt, self._write_set.anchor)
+        self._participants = Participants(
+            self._gateway.sender, self._attempt, self._write_set, self._anchor.transmissions
+        )
+
+    async def run(self) -> Timestamp:
+        """Return the commit timestamp, or raise. In both cases the attempt has ended."""
+        try:
+            if self._write_set.is_small and self._gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
+                await self._defer_locks()
+            else:
+                await self._take_locks()
+            try:
+                outcome = await self._run_protocol()
+            except LocksNotTaken:
+                outcome = await self._restart()
+        except OutcomeUnknownError:
+            raise
+        except (TxndbError, asyncio.CancelledError) as error:
+            outcome = await self._outcome_despite(error)
+        return self._report(outcome)
+
+    # --- locking
+
+    async def _take_locks(self) -> None:
+        """Lock all written keys before anything is prepared, so that no prepared attempt waits (rule K2)."""
+        self._write_set.unlocked_keys = []
+        self._write_set.absent_keys = []
+        if expected_absent := self._attempt.buffer.expected_absent:
+            await _check_absent(self._locker, expected_absent)
+        await self._locker.lock_for_write(self._write_set.keys)
+
+    async def _defer_locks(self) -> None:
+        """Leave the missing locks on written keys to the 1PC or the prepares."""
+        buffer = self._attempt.buffer
+        write_set = self._write_set
+        if buffer.expected_absent:
+            write_set.absent_keys = list(filter(buffer.writes.__contains__, buffer.expected_absent))
+            if len(write_set.absent_keys) < len(buffer.expected_absent):  # The other keys count as reads.
+                await _check_absent(
+                    self._locker, [key for key in buffer.expected_absent if key not in buffer.writes]
+                )
+        write_set.unlocked_keys = self._attempt.footprint.not_exclusive(write_set.keys)
+
+    async def _restart(self) -> api.Outcome:
+        """Abort the attempt and commit its successor, unless a delayed duplicate has committed the attempt itself."""
+        gateway = self._gateway
+        sender = gateway.sender
+        attempt = self._attempt
+        self._state.enter(Phase.DECLINED)
+        successor = replace(attempt.meta, attempt=new_attempt_id(gateway, gateway.clock.now()))
+        await held_locks.transfer(sender, attempt, successor)
+        outcome = await self._anchor.ask_outcome()
+        if not self._anchor.proves_abort(outcome):
+            return outcome
+
+        self._state.enter(Phase.RESTARTING)
+        if self._anchor.cancel_deferred:
+            raise asyncio.CancelledError
+        spans = self._participants.sent or [(key, key) for key in self._write_set.keys]
+        await recovery.drop_prepared(sender, attempt.meta.attempt, spans, sender.deadline_us())
+        await held_locks.release(sender, attempt, self._write_set.keys)
+
+        gateway.unregister(attempt)
+        attempt.meta = successor
+        attempt.footprint.forget_empty_entries()  # Only the entries with locks have passed to the successor.
+        gateway.register(attempt)
+        self._begin()
+        await self._take_locks()
+        return await self._run_protocol()
+
+    # --- the protocols
+
+    async def _run_protocol(self) -> api.Outcome:
+        """Run the cheapest protocol that the attempt allows."""
+        candidate_ts = _candidate_timestamp(self._gateway, self._attempt)
+        # A leaseholder checks this too, but might first wait for the timestamp with the locks held (T2).
+        self._attempt.check_catalog_lease(candidate_ts)
+        if (descriptor := await self._range_for_one_phase()) is not None:
+            try:
+                return await self._one_phase(descriptor, candidate_ts)
+            except RangeMoved:
+                if self._write_set.unlocked_keys:
+                    raise LocksNotTaken from None
+                self._state.enter(Phase.LOCKING, CommitProtocol.UNCHOSEN)
+        try:
+            if self._can_be_parallel():
+                return await self._parallel()
+            return await self._two_phase()
+        except AlreadyCommitted as committed:
+            return committed.outcome
+
+    async def _range_for_one_phase(self) -> RangeDescriptor | None:
+        """Return the range that can commit the attempt with one log entry, if there is one (rule M2)."""
+        footprint = self._attempt.footprint
+        write_set = self._write_set
+        keys = write_set.keys
+        sender = self._gateway.sender
+        if len(footprint.spans) > CHECKED_LOCKS_MAX or footprint.optimistic_pages:
+            return None
+        descriptor = sender.cached(keys[0]) or await sender.route(keys[0], sender.deadline_us())
+        if keys[-1] >= descriptor.end or not footprint.lies_within(descriptor):
+            return None
+        return descriptor if write_set.is_small or write_set.fits_one_entry(keys) else None
+
+    async def _one_phase(self, descriptor: RangeDescriptor, candidate_ts: Timestamp) -> api.Outcome:
+        attempt = self._attempt
+        write_set = self._write_set
+        request = api.OnePhase(
+            txn=attempt.meta,
+            token=attempt.footprint.token_for(descriptor),
+            locks=list(map(_without_token, attempt.footprint.spans)),
+            writes=write_set.writes_of(write_set.keys),
+            anchor=write_set.anchor,
+            candidate=candidate_ts,
+            not_before=attempt.bounds.not_before,
+            not_after=attempt.bounds.not_after,
+            unlocked=write_set.unlocked_keys,
+            absent=write_set.absent_keys,
+            is_batch=self._is_batch,
+        )
+        attempt.check_not_wounded()
+        # Without a token that the attempt could lose, nothing stops a delayed duplicate of a refused request.
+        self._state.enter(Phase.DECIDING if request.token else Phase.IN_DOUBT, CommitProtocol.ONE_PHASE)
+        return await self._anchor.commit_in_one_phase(request)
+
+    def _can_be_parallel(self) -> bool:
+        """Return whether the commit is small and writes everything that it has read, so that it needs no validation."""
+        if not self._write_set.is_small or self._gateway.version_in_use < Since.PARALLEL_COMMITS:
+            return False
+        footprint = self._attempt.footprint
+        writes = self._attempt.buffer.writes
+        for start, end, _ in footprint.spans:
+            if end is not None or start not in writes:
+                return False
+        return not footprint.optimistic_pages
+
+    async def _parallel(self) -> api.Outcome:
+        self._attempt.check_not_wounded()
+        self._state.enter(Phase.IN_DOUBT, CommitProtocol.PARALLEL)
+        commit_ts = await self._participants.prepare(_candidate_timestamp(self._gateway, self._attempt))
+        self._state.enter(Phase.COMMIT_WAIT)
+        return await self._commit_wait(commit_ts)
+
+    async def _commit_wait(self, commit_ts: Timestamp) -> api.Outcome:
+        """Wait until `commit_ts` has passed (rule T3). If this node's clock cannot tell, the anchor waits instead."""
+        clock = self._gateway.clock
+        while clock.within_bound() and (wait_us := clock.wait_us_until_past(commit_ts)) <= FUTURE_US_MAX:
+            if wait_us <= 0:
+                return api.Outcome(api.OutcomeStatus.COMMITTED, commit_ts, [])
+            await asyncio.sleep(wait_us / 1e6)
+        return await self._anchor.ask_outcome()
+
+    async def _two_phase(self) -> api.Outcome:
+        attempt = self._attempt
+        candidate_ts = _candidate_timestamp(self._gateway, attempt)
+        is_staged = (
+            not self._write_set.is_small
+            and self._gateway.version_in_use >= Since.STAGED_COMMITS
+            and await self._participants.needs_staging()
+        )
+        self._state.enter(Phase.PREPARING, CommitProtocol.STAGED if is_staged else CommitProtocol.TWO_PHASE)
+        commit_ts = max(await self._participants.prepare(candidate_ts), attempt.bounds.not_before)
+
+        self._state.enter(Phase.VALIDATING)
+        await _validate_reads(self._gateway, attempt, commit_ts)
+        attempt.check_catalog_lease(commit_ts)
+        attempt.check_not_wounded()
+
+        self._state.enter(Phase.DECIDING)
+        return await self._anchor.decide(self._participants.decision(commit_ts))
+
+    # --- ending
+
+    async def _outcome_despite(self, error: BaseException) -> api.Outcome:
+        """Return the recorded outcome if the attempt may have committed despite `error`. Otherwise abort and raise."""
+        anchor = self._anchor
+        final_phase = Phase.ABORTED
+        if anchor.transmissions.copies:
+            if self._state.is_in_doubt:
+                anchor.defer_cancellation(error)
+                outcome = await anchor.ask_outcome()
+                if not anchor.proves_abort(outcome):
+                    return outcome
+            elif self._state.phase is Phase.DECIDING and isinstance(error, asyncio.CancelledError):
+                final_phase = Phase.UNKNOWN  # Only a shutdown interrupts this phase.
+        if self._participants.sent:
+            self._state.enter(final_phase)
+            self._cleanup().after_abort()
+        else:
+            _end_unprepared(self._gateway, self._attempt, final_phase)
+        self._raise(error)
+
+    def _report(self, outcome: api.Outcome) -> Timestamp:
+        """End the attempt with its outcome, and start the cleanup."""
+        state = self._state
+        has_participants = bool(self._participants.prepared) or state.protocol is CommitProtocol.PARALLEL
+        if outcome.status == api.OutcomeStatus.COMMITTED:
+            is_implicit = state.phase is Phase.COMMIT_WAIT
+            state.enter(Phase.COMMITTED)
+            self._gateway.clock.observe(outcome.at)
+            if is_implicit:
+                self._cleanup().after_implicit_commit(outcome.at)
+            elif has_participants:
+                self._cleanup().after_recorded_commit(outcome)
+            else:
+                self._gateway.unregister(self._attempt)
+            return outcome.at
+        if outcome.status == api.OutcomeStatus.ABORTED:
+            state.enter(Phase.ABORTED)
+            self._gateway.unregister(self._attempt)
+            if has_participants:
+                self._cleanup().after_abort()
+            self._raise(self._attempt.fail("it was aborted while its commit was under way"))
+        state.enter(Phase.UNKNOWN)
+        self._gateway.unregister(self._attempt)
+        raise OutcomeUnknownError("the outcome of the commit is no longer recorded")
+
+    def _raise(self, error: BaseException) -> NoReturn:
+        """Raise the error of an aborted attempt. A deferred cancellation comes first, or the caller might retry."""
+        if self._anchor.cancel_deferred and not isinstance(error, asyncio.CancelledError):
+            raise asyncio.CancelledError from error
+        raise error
+
+    def _cleanup(self) -> Cleanup:
+        return Cleanup(self._gateway, self._attempt, self._write_set, self._participants)

@@ -1,0 +1,94 @@
+"""The gateway's record of the locks that an attempt holds.
+
+Invariant: every span that was read or locked is recorded with the token under which it was locked. A lock that was lost
+is therefore noticed, even after its range has split (rules K1 and R3).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import filterfalse
+from typing import Final, NamedTuple
+
+from txndb.ids import RangeId, Token
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.txn.api import LockMark, Span
+
+LockedSpan = tuple[bytes, bytes | None, Token]
+"""(start, end, token), where the end is None for a single key."""
+Locks = dict[bytes | Span, None]
+"""The keys and spans that are locked in one mode, in the order in which they were first locked."""
+NO_TOKEN: Final = Token(b"")
+
+
+class OptimisticPage(NamedTuple):
+    """A page that was scanned without a lock on [start, end), with its filter and the keys that matched."""
+
+    start: bytes
+    end: bytes
+    program: bytes
+    matched_keys: frozenset[bytes]
+
+
+class LockFootprint:
+    """Everything that one attempt has locked or must validate. This class sends no requests."""
+
+    __slots__ = ("_tokens", "contended_key", "exclusive", "optimistic_pages", "shared", "spans", "stray_keys")
+
+    def __init__(self) -> None:
+        self.spans: list[LockedSpan] = []
+        self.exclusive: Locks = {}
+        """The exclusive locks, which need not be requested again."""
+        self.shared: Locks = {}
+        """The shared locks. Only READ COMMITTED records them, because only it releases them at a savepoint."""
+        self.optimistic_pages: list[OptimisticPage] = []
+        self.stray_keys: dict[bytes, None] = {}
+        """Keys whose range may have a lock table entry that `spans` does not lead to. Such an entry is left by a
+        request that was abandoned, or that locked nothing."""
+        self.contended_key = b""
+        """The last key for whose lock the attempt had to wait, if any."""
+        self._tokens: dict[RangeId, tuple[int, Token]] = {}
+        """A cache of each range's generation and token."""
+
+    def token_for(self, descriptor: RangeDescriptor) -> Token:
+        """Return the token of any span that is locked in a range, or `NO_TOKEN` if there is none."""
+        cached = self._tokens.get(descriptor.range_id)
+        if cached is not None and cached[0] == descriptor.generation:
+            return cached[1]
+        for start, end, token in self.spans:
+            reaches_range = start >= descriptor.start if end is None else end > descriptor.start
+            if reaches_range and start < descriptor.end:
+                self._tokens[descriptor.range_id] = (descriptor.generation, token)
+                return token
+        return NO_TOKEN
+
+    def add(self, descriptor: RangeDescriptor, token: Token, spans: Iterable[api.Span]) -> None:
+        """Record spans that a range has locked under a token."""
+        self._tokens[descriptor.range_id] = (descriptor.generation, token)
+        for start, end in spans:
+            self.spans.append((start, end, token))
+
+    def add_stray(self, key: bytes) -> None:
+        """Note that the range of `key` needs a release at the end, even if no span is locked there."""
+        self.stray_keys[key] = None
+
+    def forget_empty_entries(self) -> None:
+        """Forget the tokens under which no span is locked."""
+        self._tokens.clear()
+
+    def not_exclusive(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Return the keys that are not known to be locked exclusively."""
+        return list(filterfalse(self.exclusive.__contains__, keys))
+
+    def lies_within(self, descriptor: RangeDescriptor) -> bool:
+        """Return whether one range contains all locked spans."""
+        for start, end, _ in self.spans:
+            leaves_range = start >= descriptor.end if end is None else end > descriptor.end
+            if leaves_range or start < descriptor.start:
+                return False
+        return True
+
+    def mark(self) -> LockMark:
+        """Return the current position in the sequence of locks, for a savepoint."""
+        return LockMark(len(self.exclusive), len(self.shared), len(self.spans))

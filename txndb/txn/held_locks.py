@@ -1,0 +1,121 @@
+"""Requests about the locks that an attempt already holds: validating, transferring and releasing them."""
+
+from __future__ import annotations
+
+import asyncio
+from bisect import bisect_left
+from collections.abc import Sequence
+from contextlib import suppress
+
+from txndb.errors import UnavailableError
+from txndb.ids import Timestamp
+from txndb.limits import CHECKED_LOCKS_MAX
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.txn.attempt import Attempt
+from txndb.txn.dispatch import always, split_and_send, split_locks, unless_moved
+from txndb.txn.footprint import NO_TOKEN, LockedSpan
+from txndb.txn.gateway import Gateway
+from txndb.txn.gather import gather
+from txndb.txn.routing import Sender
+
+
+async def confirm(sender: Sender, attempt: Attempt) -> None:
+    """Raise `RetryError` if any range has lost one of the attempt's locks (rule K4)."""
+    deadline_us = sender.deadline_us()
+
+    async def send(descriptor: RangeDescriptor, spans: Sequence[LockedSpan]) -> None:
+        await _validate_in_range(sender, attempt, spans, Timestamp(0), deadline_us)
+
+    await split_and_send(sender, list(attempt.footprint.spans), split_locks, send, deadline_us=deadline_us)
+
+
+async def validate_reads(sender: Sender, attempt: Attempt, commit_ts: Timestamp) -> None:
+    """Confirm the locks on everything that was read and not written, and forbid writes there up to `commit_ts` (M4)."""
+    locked_spans = attempt.footprint.spans
+    writes = attempt.buffer.writes
+    read_spans: list[LockedSpan] = []
+    for first in range(0, len(locked_spans), CHECKED_LOCKS_MAX):
+        if first:
+            await asyncio.sleep(0)  # A bulk load has hundreds of thousands of locks.
+        page = locked_spans[first : first + CHECKED_LOCKS_MAX]
+        read_spans += [
+            (start, end, token) for start, end, token in page if end is not None or start not in writes
+        ]
+
+    async def send(descriptor: RangeDescriptor, spans: Sequence[LockedSpan]) -> None:
+        await _validate_in_range(sender, attempt, spans, commit_ts, sender.deadline_us())
+
+    await split_and_send(sender, read_spans, split_locks, send, concurrent_if=always)
+
+
+async def _validate_in_range(
+    sender: Sender, attempt: Attempt, spans: Sequence[LockedSpan], read_ts: Timestamp, deadline_us: int
+) -> None:
+    for first in range(0, len(spans), CHECKED_LOCKS_MAX):
+        if first:
+            await asyncio.sleep(0)
+        key, _, token = spans[first]
+        page = [(start, end) for start, end, _ in spans[first : first + CHECKED_LOCKS_MAX]]
+        request = api.Validate(attempt.meta, token, page, read_ts)
+        attempt.expect(await sender.send(key, request, deadline_us), api.Ok)
+
+
+async def transfer(sender: Sender, attempt: Attempt, successor: api.TxnMeta) -> None:
+    """Have every range pass the attempt's locks and token to `successor` when the attempt ends."""
+    deadline_us = sender.deadline_us()
+
+    async def send(descriptor: RangeDescriptor, spans: Sequence[LockedSpan]) -> None:
+        _, _, token = spans[0]
+        request = api.TransferLocks(
+            attempt=attempt.meta.attempt,
+            token=token,
+            start=min(start for start, _, _ in spans),
+            end=max(end or start + b"\0" for start, end, _ in spans),
+            successor=successor,
+        )
+        unless_moved(await sender.send(request.start, request, deadline_us))
+
+    await split_and_send(
+        sender, attempt.footprint.spans, split_locks, send, deadline_us=deadline_us, concurrent_if=always
+    )
+
+
+async def release(sender: Sender, attempt: Attempt, written_keys: Sequence[bytes] = ()) -> None:
+    """Release all locks, except in the ranges of the sorted `written_keys`, where a resolve releases them.
+
+    If a range does not answer, `UnavailableError` is raised after the others have answered.
+    """
+    deadline_us = sender.deadline_us()
+    requests = []
+    for descriptor, spans in await split_locks(sender, attempt.footprint.spans, deadline_us):
+        position = bisect_left(written_keys, descriptor.start)
+        if position == len(written_keys) or written_keys[position] >= descriptor.end:
+            key, _, token = spans[0]
+            requests.append(api.Release(attempt.meta, token, key))
+    requests += [api.Release(attempt.meta, NO_TOKEN, key) for key in attempt.footprint.stray_keys]
+    await gather([sender.send(request.key, request, deadline_us) for request in requests])
+
+
+async def release_strays(sender: Sender, attempt: Attempt) -> None:
+    """Remove the lock table entries that a commit does not reach (`LockFootprint.stray_keys`)."""
+    deadline_us = sender.deadline_us()
+    for key in attempt.footprint.stray_keys:
+        await sender.send(key, api.Release(attempt.meta, NO_TOKEN, key), deadline_us)
+
+
+def release_in_background(gateway: Gateway, attempt: Attempt) -> None:
+    """Release the locks of an attempt that has ended with nothing prepared, and then unregister it."""
+    if attempt.footprint.spans or attempt.footprint.stray_keys:
+        attempt.cleanup = gateway.spawn(_release_and_unregister(gateway, attempt), "release")
+    else:
+        gateway.unregister(attempt)
+
+
+async def _release_and_unregister(gateway: Gateway, attempt: Attempt) -> None:
+    try:
+        # A leaseholder that misses the release asks the gateway about the attempt later (K5).
+        with suppress(UnavailableError):
+            await release(gateway.sender, attempt)
+    finally:
+        gateway.unregister(attempt)

@@ -1,0 +1,34 @@
+"""Writes directly to keys that no other transaction can see yet, such as the entries of a new index."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from txndb.ids import Timestamp
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.txn import compat
+from txndb.txn.attempt import Attempt
+from txndb.txn.dispatch import split_and_send, split_writes
+from txndb.txn.gateway import Gateway, must_be_bounded
+
+
+async def ingest(
+    gateway: Gateway, attempt: Attempt, writes: Sequence[api.Write], at: Timestamp | None
+) -> None:
+    """Store `writes` at the timestamp `at`, or at a new one. The attempt then commits above it (rule T5)."""
+    attempt.check_not_wounded()
+    must_be_bounded(gateway)
+    sender = gateway.sender
+    write_ts = at or compat.ingest_timestamp(gateway)
+    deadline_us = sender.deadline_us()
+
+    async def send(descriptor: RangeDescriptor, part: Sequence[api.Write]) -> None:
+        token = compat.ingest_token(attempt.footprint, descriptor, write_ts)
+        first_key, _ = part[0]
+        response = await sender.send(
+            first_key, api.Ingest(attempt.meta, token, list(part), write_ts), deadline_us
+        )
+        attempt.bounds.observe(attempt.expect(response, api.Prepared).bound)
+
+    await split_and_send(sender, list(writes), split_writes, send, deadline_us=deadline_us)

@@ -1,0 +1,193 @@
+"""Acquires the locks of an attempt, and records them in its footprint.
+
+An attempt has only one lock request in flight at a time, because deadlock detection follows that request (rule K9).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from functools import partial
+from itertools import repeat
+from typing import Final
+
+from txndb.errors import AnswerTooLargeError, LimitError, LockTimeoutError, UnavailableError
+from txndb.ids import Timestamp, Token
+from txndb.limits import GET_KEYS_MAX
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of, without_existence_keys
+from txndb.txn import compat
+from txndb.txn.api import Lock, Span
+from txndb.txn.attempt import Attempt
+from txndb.txn.dispatch import send_to_first_range, split_and_send, split_keys
+from txndb.txn.gateway import Gateway
+
+MANY_KEYS_WAIT_US: Final = 20_000
+"""How long a READ COMMITTED transaction waits for several keys to be free at once. Then it locks them in halves: other
+transactions do not queue behind it, so that moment may never come."""
+
+StoredValues = dict[bytes, bytes | None]
+
+
+def lock_mode(lock: Lock) -> int:
+    """Return the lock table's mode for a row that is read with `lock`."""
+    return EXCLUSIVE if lock >= Lock.EXCLUSIVE else SHARED
+
+
+def with_existence_keys(keys: Iterable[bytes]) -> list[bytes]:
+    """Return the keys, each followed by its existence key."""
+    return [locked_key for key in keys for locked_key in (key, existence_key_of(key))]
+
+
+class Locker:
+    """Sends the lock requests of one attempt."""
+
+    __slots__ = ("attempt", "gateway", "newest_locked")
+
+    def __init__(self, gateway: Gateway, attempt: Attempt) -> None:
+        self.gateway = gateway
+        self.attempt = attempt
+        self.newest_locked = Timestamp(0)
+        """The newest version among the single keys that were locked and read."""
+
+    async def lock_for_write(self, keys: Sequence[bytes]) -> None:
+        """Lock keys exclusively without reading them."""
+        attempt = self.attempt
+        attempt.check_not_wounded()
+        attempt.upgrades.note_writes(keys)
+        for first in range(0, len(keys), GET_KEYS_MAX):
+            if first:
+                await asyncio.sleep(0)
+            if missing_keys := attempt.footprint.not_exclusive(keys[first : first + GET_KEYS_MAX]):
+                await self.lock_keys(missing_keys, Lock.EXCLUSIVE)
+
+    async def lock_keys(
+        self, keys: Sequence[bytes], lock: Lock, *, read_into: StoredValues | None = None
+    ) -> None:
+        """Lock keys, and add their stored values to `read_into` if that is given.
+
+        The keys are sent in pages, because one request for a whole bulk load would delay the leaseholder's heartbeats.
+        """
+        keys = list(dict.fromkeys(keys))
+        if lock is Lock.UPDATE:
+            keys = with_existence_keys(keys)
+        sender = self.gateway.sender
+        deadline_us = sender.deadline_us()
+        send = partial(self._lock_in_range, lock, read_into, deadline_us)
+        for first in range(0, len(keys), GET_KEYS_MAX):
+            if first:
+                await asyncio.sleep(0)
+            page = keys[first : first + GET_KEYS_MAX]
+            await split_and_send(sender, page, split_keys, send, deadline_us=deadline_us)
+
+    async def _lock_in_range(
+        self,
+        lock: Lock,
+        read_into: StoredValues | None,
+        deadline_us: int,
+        descriptor: RangeDescriptor,
+        keys: Sequence[bytes],
+    ) -> None:
+        attempt = self.attempt
+        waits = attempt.waits
+        row_keys = without_existence_keys(keys) if lock is Lock.UPDATE else keys
+        waits_briefly = waits.no_wound and len(row_keys) > 1 and waits.policy == api.WaitPolicy.BLOCK
+        request = api.Get(
+            txn=attempt.meta,
+            token=attempt.footprint.token_for(descriptor),
+            keys=list(keys),
+            mode=lock_mode(lock),
+            want_values=read_into is not None,
+            wait_us=MANY_KEYS_WAIT_US if waits_briefly else waits.timeout_us,
+            no_wound=waits.no_wound,
+            wait_policy=waits.policy,
+            grace_us=waits.grace_us,
+        )
+        try:
+            response = attempt.expect(await self.send(keys[0], request, deadline_us), api.Values)
+        except (AnswerTooLargeError, LockTimeoutError) as error:
+            if len(row_keys) == 1 or not (waits_briefly or isinstance(error, AnswerTooLargeError)):
+                raise
+            sender = self.gateway.sender
+            middle = keys.index(row_keys[len(row_keys) // 2])
+            for half in (keys[:middle], keys[middle:]):
+                send = partial(self._lock_in_range, lock, read_into, sender.deadline_us())
+                await split_and_send(sender, half, split_keys, send)
+            return
+        # The prepare checks the keys that are only written, so the first and the last suffice to locate the locks.
+        recorded_keys = row_keys if read_into is not None else dict.fromkeys((keys[0], keys[-1]))
+        self.record_spans(descriptor, response.token, zip(recorded_keys, repeat(None)))
+        self.record_mode(keys, request.mode)
+        if response.waited:
+            attempt.footprint.contended_key = keys[0]
+        if read_into is not None:
+            self.record_version(response.newest)
+            read_into.update(zip(keys, response.values, strict=True))
+
+    async def lock_span(self, start: bytes, end: bytes) -> None:
+        """Lock [start, end) exclusively, range by range."""
+        while start < end:
+            start = await send_to_first_range(self.gateway.sender, (start, end), self._lock_span_in_range)
+
+    async def _lock_span_in_range(self, descriptor: RangeDescriptor, start: bytes, end: bytes) -> bytes:
+        """Lock a span that lies in one range, and return its end."""
+        attempt = self.attempt
+        attempt.check_not_wounded()
+        request = api.LockSpan(
+            txn=attempt.meta,
+            token=attempt.footprint.token_for(descriptor),
+            start=start,
+            end=end,
+            wait_us=attempt.waits.timeout_us,
+            wait_policy=attempt.waits.policy,
+            grace_us=attempt.waits.grace_us,
+        )
+        response = await self.send(start, request, self.gateway.sender.deadline_us())
+        self.record_spans(descriptor, attempt.expect(response, api.Values).token, [(start, end)])
+        self.record_mode([(start, end)], EXCLUSIVE)
+        return end
+
+    async def send(self, key: bytes, request: compat.LockRequest, deadline_us: int) -> api.Response:
+        """Send a lock request. If it is abandoned, the leaseholder may still queue or grant it."""
+        gateway = self.gateway
+        request = compat.adapt_lock_request(gateway.version_in_use, request)
+        waits = self.attempt.waits
+        waits.request_count += 1
+        waits.pending_request = waits.request_count
+        waits.pending_key = key
+        try:
+            return await gateway.sender.send(key, request, deadline_us)
+        except (asyncio.CancelledError, UnavailableError, AnswerTooLargeError):
+            self.attempt.footprint.add_stray(key)
+            raise
+        finally:
+            waits.pending_request = 0
+
+    def record_spans(self, descriptor: RangeDescriptor, token: bytes, spans: Iterable[api.Span]) -> None:
+        """Record granted spans. A new token means that the range has lost the attempt's earlier locks (rule K1)."""
+        footprint = self.attempt.footprint
+        earlier_token = footprint.token_for(descriptor)
+        if earlier_token and earlier_token != token:
+            raise self.attempt.fail("its locks in one range were lost")
+        footprint.add(descriptor, Token(token), spans)
+        locks_max = self.gateway.limits.transaction_locks
+        if len(footprint.spans) > locks_max:
+            raise LimitError(
+                f"a transaction may hold at most {locks_max} locks",
+                hint="Split it into several transactions, or read with BEGIN READ ONLY, which locks nothing.",
+            )
+
+    def record_mode(self, locks: Sequence[bytes | Span], mode: int) -> None:
+        """Record the mode of granted locks, so that they are not requested again and a savepoint can release them."""
+        attempt = self.attempt
+        if mode == EXCLUSIVE:
+            attempt.footprint.exclusive.update(dict.fromkeys(locks))
+        elif attempt.waits.no_wound:
+            attempt.footprint.shared.update(dict.fromkeys(locks))
+
+    def record_version(self, version: Timestamp) -> None:
+        """Record the newest version among keys that were locked and read."""
+        if version > self.newest_locked:
+            self.newest_locked = version
+            self.attempt.bounds.observe(version)

@@ -1,0 +1,193 @@
+"""Scans under locks. The span that is read is locked shared, and the returned rows exclusively if the caller asks."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+
+from msgspec.structs import replace
+
+from txndb.errors import TxndbError
+from txndb.limits import LOCKED_SPANS_MAX
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of
+from txndb.txn import optimistic_scan
+from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
+from txndb.txn.dispatch import send_to_first_range
+from txndb.txn.footprint import OptimisticPage
+from txndb.txn.locking import Locker, lock_mode, with_existence_keys
+from txndb.txn.multispan import MultiSpanScan, one_by_one
+from txndb.txn.refilter import compile_filter, is_expression_error, refiltered
+from txndb.versions import Since
+
+
+class LockingScanner:
+    """Scans the newest rows for one attempt, with its buffered writes overlaid."""
+
+    def __init__(self, locker: Locker, *, is_retry: bool) -> None:
+        self._locker = locker
+        self._gateway = locker.gateway
+        self._attempt = locker.attempt
+        self._is_retry = is_retry
+
+    async def scan(
+        self,
+        start: bytes,
+        end: bytes,
+        *,
+        lock: Lock = Lock.SHARED,
+        limit: int = 0,
+        reverse: bool = False,
+        program: bytes = b"",
+    ) -> AsyncIterator[list[KeyValue]]:
+        """Implement `ReadView.scan`."""
+        attempt = self._attempt
+        sender = self._gateway.sender
+        remaining = limit
+        buffered_count = 0
+
+        async def read_page(
+            descriptor: RangeDescriptor, low: bytes, high: bytes
+        ) -> tuple[RangeDescriptor, api.Scan, api.Rows]:
+            nonlocal buffered_count
+            buffered_count = len(attempt.buffer.keys_between(low, high))
+            page_limit = remaining + buffered_count if remaining else 0  # Each buffered write may hide a row.
+            options = ScanOptions(lock, page_limit, reverse, program)
+            request = self._make_request(descriptor, [(low, high)], options)
+            response = await self._locker.send(low, request, sender.deadline_us())
+            return descriptor, request, attempt.expect(response, api.Rows)
+
+        while start < end:
+            attempt.check_not_wounded()
+            try:
+                descriptor, request, page = await send_to_first_range(
+                    sender, (start, end), read_page, reverse=reverse
+                )
+            except TxndbError as error:
+                if not program or not is_expression_error(error):
+                    raise
+                async for rows in self._filter_at_gateway(
+                    start, end, ScanOptions(lock, remaining, reverse, program)
+                ):
+                    yield rows
+                return
+            covered = page.covered(request.start, request.end, reverse=reverse)
+            self._record_page(descriptor, request, page, covered)
+            if reverse:
+                end = covered[0]
+            else:
+                start = covered[1]
+            rows = page.rows
+            if buffered_count:
+                predicate = compile_filter(self._gateway.compile_program, program)
+                rows = attempt.buffer.overlay(rows, covered, predicate, reverse=reverse)
+            if remaining:
+                rows = rows[:remaining]
+                remaining -= len(rows)
+            if rows:
+                if lock is Lock.UPDATE:
+                    await self._locker.lock_for_write([existence_key_of(key) for key, _ in rows])
+                yield rows
+            if limit and remaining <= 0:
+                return
+            if start < end:
+                await asyncio.sleep(0)
+
+    async def _filter_at_gateway(
+        self, start: bytes, end: bytes, options: ScanOptions
+    ) -> AsyncIterator[list[KeyValue]]:
+        """Continue a scan whose program has failed at a leaseholder (`txndb.txn.refilter`)."""
+        pages = self.scan(start, end, reverse=options.reverse)
+        async for rows in refiltered(pages, self._gateway.compile_program(options.program), options.limit):
+            if options.lock >= Lock.EXCLUSIVE:
+                keys = [key for key, _ in rows]
+                await self._locker.lock_for_write(
+                    with_existence_keys(keys) if options.lock is Lock.UPDATE else keys
+                )
+            yield rows
+
+    def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
+        """Implement `ReadView.scan_spans`, one range at a time.
+
+        Each span gets its own request if the scan may be optimistic. So it does at READ COMMITTED, where a request for
+        many spans would wait until all are free at once.
+        """
+        needs_separate_requests = self._attempt.waits.no_wound or _searches_rows_to_write(options)
+        if needs_separate_requests or self._gateway.version_in_use < Since.MULTI_SPAN_SCANS:
+            return one_by_one(self.scan, spans, options)
+        return MultiSpanScan(self, self._gateway.sender, spans, options, parallel=False).batches()
+
+    async def first_pages(
+        self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
+    ) -> list[api.Rows]:
+        """Lock and return the first pages of some leading spans."""
+        request = self._make_request(descriptor, spans, options)
+        response = await self._locker.send(request.start, request, self._gateway.sender.deadline_us())
+        first_page = self._attempt.expect(response, api.Rows)
+        pages = [first_page, *(replace(page, token=first_page.token) for page in first_page.more)]
+        for span, page in zip(spans, pages, strict=False):
+            self._record_page(descriptor, request, page, page.covered(*span, reverse=options.reverse))
+        if options.lock is Lock.UPDATE:
+            await self._locker.lock_for_write(
+                [existence_key_of(key) for page in pages for key, _ in page.rows]
+            )
+        return pages
+
+    def has_writes_in(self, start: bytes, end: bytes) -> bool:
+        """Return whether buffered writes must be overlaid on [start, end)."""
+        return bool(self._attempt.buffer.keys_between(start, end))
+
+    def _make_request(self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions) -> api.Scan:
+        attempt = self._attempt
+        attempt.check_not_wounded()
+        start, end = spans[0]
+        return api.Scan(
+            txn=attempt.meta,
+            token=attempt.footprint.token_for(descriptor),
+            start=start,
+            end=end,
+            mode=lock_mode(options.lock),
+            limit=options.limit,
+            reverse=options.reverse,
+            program=options.program,
+            wait_us=attempt.waits.timeout_us,
+            no_wound=attempt.waits.no_wound,
+            allow_optimistic=_searches_rows_to_write(options) and self._may_be_optimistic(),
+            wait_policy=attempt.waits.policy,
+            more=tuple(spans[1:LOCKED_SPANS_MAX]),
+            grace_us=attempt.waits.grace_us,
+        )
+
+    def _may_be_optimistic(self) -> bool:
+        return (
+            not self._is_retry
+            and not self._attempt.waits.no_wound
+            and len(self._attempt.footprint.optimistic_pages) < optimistic_scan.PAGES_MAX
+            and self._gateway.version_in_use >= Since.OPTIMISTIC_SCANS
+        )
+
+    def _record_page(
+        self, descriptor: RangeDescriptor, request: api.Scan, page: api.Rows, covered: Span
+    ) -> None:
+        """Record what a scan has locked. For an optimistic page, that is only the rows."""
+        locker = self._locker
+        footprint = self._attempt.footprint
+        self._attempt.bounds.observe(page.newest)
+        if request.mode == EXCLUSIVE:  # The row locks have the span's token, and are lost only with it (K1).
+            locker.record_mode([key for key, _ in page.rows], EXCLUSIVE)
+        if not page.is_optimistic:
+            locker.record_spans(descriptor, page.token, [covered])
+            locker.record_mode([covered], SHARED)
+            return
+        matched_keys = frozenset(key for key, _ in page.rows)
+        footprint.optimistic_pages.append(OptimisticPage(*covered, request.program, matched_keys))
+        if page.rows:
+            locker.record_spans(descriptor, page.token, [(key, None) for key, _ in page.rows])
+        else:
+            footprint.add_stray(covered[0])
+
+
+def _searches_rows_to_write(options: ScanOptions) -> bool:
+    """Return whether the scan has a filter and locks the matching rows exclusively."""
+    return bool(options.program) and options.lock >= Lock.EXCLUSIVE
