@@ -39,7 +39,7 @@ async def member(number, certificates):
 @pytest.mark.parametrize(
     ("make_certificate", "reason"),
     [
-        (None, "speaks no TLS"),
+        (None, "does not use TLS"),
         (lambda authority: new_client(authority, "root", 1), "not a node's"),
         (lambda authority: new_node(authority, (), -0.5), "has expired"),
         (lambda _: new_node(new_authority(1), (), 1), "unable to get local issuer"),

@@ -69,7 +69,7 @@ def test_certificates_and_rules_with_bom_and_crlf_are_accepted(certs, encoding):
         (lambda d: (d / "monitoring.token").touch(0o600), "at least 16"),
         (
             lambda d: [shutil.copy(d / f"client.root.{x}", d / f"node.{x}") for x in ("crt", "key")],
-            "as a node's",
+            "not a valid node certificate",
         ),
     ],
 )

@@ -211,7 +211,9 @@ def test_certificates_and_hba_rules_are_reloaded_without_a_restart(secured):
     with client.connect(secured.url()) as before:
         save(secured.certs, {"node.crt": renewed["node.crt"], "hba.conf": b"host all"})
         assert logged_in_user(secured.url()) == logged_in_user(secured.url()) == "ann"
-        assert secured.log().count("is not the key of") == secured.log().count("the rules stay") == 1
+        assert (
+            secured.log().count("is not the key of") == secured.log().count("keeping the previous rules") == 1
+        )
         save(secured.certs, {**renewed, "hba.conf": f"host all postgres all trust{RULES}".encode()})
         assert (
             logged_in_user(secured.url(host="new.invalid", hostaddr="127.0.0.1", channel_binding="require"))

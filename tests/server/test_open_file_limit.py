@@ -63,7 +63,7 @@ def _fill_all_listeners(stack: contextlib.ExitStack, info: ReadyInfo) -> None:
 
 def test_idle_connections_do_not_exhaust_file_descriptors(tmp_path: Path) -> None:
     with _node(tmp_path, f"-n {FILES}") as node, contextlib.ExitStack() as stack:
-        assert f"room for {CONNECTIONS} SQL connections" in node.log_path.read_text()
+        assert f"SQL connections are limited to {CONNECTIONS}:" in node.log_path.read_text()
         clients = [
             stack.enter_context(psycopg.connect(node.url, autocommit=True)) for _ in range(CONNECTIONS)
         ]
@@ -85,7 +85,7 @@ def test_node_raises_its_soft_limit_on_open_files_as_needed(tmp_path: Path) -> N
         assert int(files) == min(
             needed + descriptors.FURTHER_PEERS, resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         )
-        assert "room for" not in node.log_path.read_text()
+        assert "connections are limited" not in node.log_path.read_text()
 
 
 def test_node_refuses_to_start_if_the_open_file_limit_is_too_low(tmp_path: Path) -> None:

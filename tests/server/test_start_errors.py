@@ -64,7 +64,7 @@ def test_corrupt_addresses_file_is_reported_with_a_hint(tmp_path: Path, content:
     (tmp_path / "addresses").write_bytes(content)
     with pytest.raises(StoreError, match="addresses is damaged: ") as caught:
         data.addresses()
-    assert "remove the file" in caught.value.hint
+    assert "Remove the file" in caught.value.hint
     data.close()
 
 
@@ -131,8 +131,8 @@ def test_port_in_use_is_detected_before_the_cluster_is_initialized(tmp_path: Pat
         (("--advertise", "db..example:7433"), '"db..example" is not the name of a host'),
         (("--advertise", "x" * 70), "is not the name of a host"),
         (("--advertise", "::1"), "is not the name of a host"),
-        (("--advertise", ":7433"), "is not an address that others can dial"),
-        (("--advertise", "db:0"), "is not an address that others can dial"),
+        (("--advertise", ":7433"), "is not an address that other nodes can connect to"),
+        (("--advertise", "db:0"), "is not an address that other nodes can connect to"),
     ],
 )
 def test_malformed_option_fails_with_a_one_line_error(

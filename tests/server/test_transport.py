@@ -200,11 +200,11 @@ def test_full_send_queue_drops_frames_and_counts_them() -> None:
 @pytest.mark.parametrize(
     ("hello", "error"),
     [
-        (Hello(VERSION + 1, CLUSTER, 7, 1, 1), f"version {VERSION + 1} is not spoken here"),
+        (Hello(VERSION + 1, CLUSTER, 7, 1, 1), f"version {VERSION + 1} is not supported"),
         (Hello(VERSION, b"other", 7, 1, 1), "node 7 belongs to cluster"),
         (Hello(VERSION, CLUSTER, 7, 1, 3), "this is node 1, not node 3"),
-        (Hello(VERSION, CLUSTER, 1, 1, 1), "node id 1 is this node's own"),
-        (Hello(VERSION, CLUSTER, 2, 4, 1), "incarnation 4 of node 2 is dead"),
+        (Hello(VERSION, CLUSTER, 1, 1, 1), "node id 1 is invalid or belongs to this node"),
+        (Hello(VERSION, CLUSTER, 2, 4, 1), "incarnation 4 of node 2 is outdated"),
     ],
 )
 def test_invalid_handshake_is_rejected_with_a_reason(hello: Hello, error: str) -> None:

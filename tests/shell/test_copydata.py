@@ -47,7 +47,7 @@ def test_windows_1252_data_requires_the_encoding_option() -> None:
     assert refused.exit_code == 1
     assert refused.stderr.splitlines() == [
         'ERROR:  invalid byte sequence for encoding "UTF8": 0xeb 0x0a 0x32',
-        "HINT:  Data in another encoding needs its name: COPY … WITH (ENCODING 'WIN1252').",
+        "HINT:  If the data is not UTF-8, specify its encoding: COPY … WITH (ENCODING 'WIN1252').",
         "CONTEXT:  COPY t, line 2",
         "SQLSTATE: 22021",
     ]
@@ -62,7 +62,11 @@ def test_windows_1252_data_requires_the_encoding_option() -> None:
             "FORMAT csv, ENCODING 'LATIN1'",
             "the data is marked as UTF-16 text, and the statement says it is LATIN1",
         ),
-        (b"\xff\xfea\0b", "FORMAT csv", "the data is marked as UTF-16 text, and holds something else"),
+        (
+            b"\xff\xfea\0b",
+            "FORMAT csv",
+            "the data is marked as UTF-16 text, but is not valid in that encoding",
+        ),
     ],
 )
 def test_wrong_or_missing_byte_order_mark_gives_a_specific_error(

@@ -48,7 +48,7 @@ def test_correct_toy_database_passes_under_all_faults(seed: int, workload: str) 
         ("lost-update", "cycle", "ring"),
         ("lost-update", "register", "not linearizable"),
         ("torn", "cycle", "ring"),
-        ("stale-read", "bank", "known before"),
+        ("stale-read", "bank", "an earlier operation had seen"),
         ("stale-read", "register", "not linearizable"),
     ],
 )

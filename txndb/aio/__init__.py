@@ -1,4 +1,4 @@
-"""The driver for asyncio: the names of the PEP 249 driver, with `await` before what runs, fetches or closes."""
+"""The asyncio driver. It mirrors the PEP 249 driver, but calls that execute, fetch or close must be awaited."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Cursors for asyncio. Their methods mean what those of `txndb.Cursor` mean."""
+"""Cursors for asyncio. Their methods work like those of `txndb.Cursor`."""
 
 from __future__ import annotations
 

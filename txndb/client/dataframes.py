@@ -26,13 +26,14 @@ _DIGITS_256 = 76
 _DAY_US: Final = 86_400_000_000
 _CAST_ONLY: Final = frozenset((16, 17, 20, 21, 23, 25, 700, 701, 1042, 1043))
 _DAYS: Final = (-730_118, 2_921_938)
-"""The days from 2000 to the second and to the last but one of Python's dates, which it can hold in any time zone."""
+"""The range of dates, in days since 2000, that Python can hold in every time zone: all but its first and last date."""
 _DATETIMES: Final = {
     1082: (10_957, *_DAYS),
     1083: (0, 0, _DAY_US - 1),
     **dict.fromkeys((1114, _TIMESTAMPTZ), tuple(days * _DAY_US for days in (10_957, *_DAYS))),
 }
-"""For each type: what turns a node's integer into Arrow's, and the lowest and highest one that the driver loads."""
+"""For each type: the offset from a node's integer to Arrow's, and the lowest and highest value that the driver loads.
+"""
 _ARROW: Final = {
     **{16: "bool", 17: "binary", 20: "int64", 21: "int16", 23: "int32", 26: "uint32"},
     **{700: "float32", 701: "float64", 1082: "date32", 1083: "time64[us]", 1114: "timestamp[us]"},
@@ -49,7 +50,7 @@ def _library(name: str, extra: str) -> Any:
         return importlib.import_module(name)
     except ImportError as error:
         raise NotSupportedError(
-            f"this needs {name}: pip install 'txndb[{extra}]'", sqlstate=SqlState.FEATURE_NOT_SUPPORTED
+            f"this call needs {name}: pip install 'txndb[{extra}]'", sqlstate=SqlState.FEATURE_NOT_SUPPORTED
         ) from error
 
 
@@ -66,7 +67,7 @@ def data_frame(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders
         load = loader(oid) if oid in _PANDAS else loaders.of(oid)
         series[at] = pandas.Series(_values(rows, at, load), dtype=_PANDAS.get(oid, "object"))
     frame = pandas.DataFrame(series)
-    frame.columns = [column.name for column in columns]  # two may have the same name
+    frame.columns = [column.name for column in columns]  # two columns may have the same name
     return frame
 
 
@@ -131,7 +132,7 @@ def _decimal_type(arrow: Any, typmod: int, numbers: list[Any]) -> Any:
     """Return a decimal type with the declared precision and scale if Arrow supports them, or one that fits the
     values."""
     if not all(number.is_finite() for number in numbers):
-        raise ValueError("its decimals have neither NaN nor infinity")
+        raise ValueError("Arrow decimals cannot represent NaN or infinity")
     precision, scale = precision_and_scale(typmod)
     if typmod < 0 or not 0 <= scale <= precision <= _DIGITS_256:
         scale = max((-number.as_tuple().exponent for number in numbers), default=0)
@@ -141,8 +142,9 @@ def _decimal_type(arrow: Any, typmod: int, numbers: list[Any]) -> Any:
 
 
 def converted_table(columns: tuple[Column, ...], internal: Any) -> Any:
-    """Return what `arrow_table` would, from an Arrow table of a node's internal values and without making rows. Return
-    None if a type or a value needs the rows."""
+    """Convert an Arrow table of a node's internal values directly to the result of `arrow_table`. Return None if a
+    type or value can only be converted row by row.
+    """
     arrow = _library("pyarrow", "arrow")
     compute = _library("pyarrow.compute", "arrow")
     try:
@@ -169,7 +171,8 @@ def _converted(arrow: Any, compute: Any, column: Column, values: Any) -> Any:
 
 def _type_of_decimal_texts(arrow: Any, compute: Any, typmod: int, texts: Any) -> Any:
     """Return the type of numerics that are written like 1234E-2, from the longest text with each scale. A sign counts
-    as a digit here, so a precision above the usual one needs the rows."""
+    as a digit here, so this raises `ValueError` above 128-bit precision, and the caller converts row by row.
+    """
     scales = compute.list_element(compute.split_pattern(texts, "E-"), 1)
     widths = arrow.table({"scale": scales, "length": compute.find_substring(texts, "E")}).drop_null()
     longest = widths.group_by("scale", use_threads=False).aggregate([("length", "max")]).to_pylist()

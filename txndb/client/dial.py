@@ -122,7 +122,7 @@ class TcpDialer:
         return f"{self._target.user}@{host}:{port}/{self._target.database}"
 
     async def open(self, settings: dict[str, str], waiter: Waiter) -> Wire:
-        """Log in to the first host that answers. If none does, raise the most telling error."""
+        """Log in to the first host that answers. If none does, raise the most informative error."""
         hosts = self._target.hosts
         failure: Error | None = None
         for offset in range(len(hosts)):

@@ -143,5 +143,5 @@ def lost(message: str, sqlstate: str = SqlState.CONNECTION_FAILURE) -> Operation
 
 def unknown_outcome(error: OperationalError) -> OperationalError:
     """Return the error for a COMMIT whose response was lost with the connection."""
-    unknown = "the connection was lost during COMMIT: committed or not is unknown"
+    unknown = "the connection was lost during COMMIT: the transaction may or may not have committed"
     return OperationalError(unknown, sqlstate=SqlState.TRANSACTION_RESOLUTION_UNKNOWN, detail=error.message)

@@ -19,7 +19,7 @@ RawRow = list[bytes | None]
 
 
 class HandedRows:
-    """Stands for the list of a result's raw rows. `encode` makes the DataRow messages of rows."""
+    """A lazy substitute for the list of a result's raw rows. `encode` converts rows to DataRow messages."""
 
     def __init__(self, rows: ArrowRows, encode: Callable[[Any], bytes]) -> None:
         self.table = rows.table

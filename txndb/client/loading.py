@@ -34,7 +34,7 @@ def _load_date(raw: bytes) -> datetime.date:
         return datetime.date.fromisoformat(raw.decode())
     except ValueError:
         raise DataError(
-            f"no Python date means {raw.decode()}", sqlstate=SqlState.DATETIME_FIELD_OVERFLOW
+            f'date "{raw.decode()}" is out of range for Python', sqlstate=SqlState.DATETIME_FIELD_OVERFLOW
         ) from None
 
 
@@ -43,7 +43,8 @@ def _load_timestamp(raw: bytes) -> datetime.datetime:
         return datetime.datetime.fromisoformat(raw.decode())
     except ValueError:
         raise DataError(
-            f"no Python datetime means {raw.decode()}", sqlstate=SqlState.DATETIME_FIELD_OVERFLOW
+            f'timestamp "{raw.decode()}" is out of range for Python',
+            sqlstate=SqlState.DATETIME_FIELD_OVERFLOW,
         ) from None
 
 
@@ -58,7 +59,7 @@ def interval_parts(raw: bytes) -> tuple[int, int, int]:
     found = _INTERVAL.match(raw.decode())
     if found is None:
         raise DataError(
-            f"{raw.decode()} is not an interval in the style postgres",
+            f'cannot parse interval "{raw.decode()}": IntervalStyle must be postgres',
             sqlstate=SqlState.INTERVAL_FIELD_OVERFLOW,
         )
     years, months, days, sign, hours, minutes, seconds, fraction = found.groups("0")
@@ -75,13 +76,15 @@ def _load_interval(raw: bytes) -> datetime.timedelta:
         return datetime.timedelta(years * 365 + (months - years * 12) * 30 + days, microseconds=clock_us)
     except OverflowError:
         raise DataError(
-            f"no Python timedelta means {raw.decode()}", sqlstate=SqlState.INTERVAL_FIELD_OVERFLOW
+            f'interval "{raw.decode()}" is out of range for Python', sqlstate=SqlState.INTERVAL_FIELD_OVERFLOW
         ) from None
 
 
 def _load_time(raw: bytes) -> datetime.time:
     if raw.startswith(b"24"):
-        raise DataError(f"no Python time means {raw.decode()}", sqlstate=SqlState.DATETIME_FIELD_OVERFLOW)
+        raise DataError(
+            f'time "{raw.decode()}" is out of range for Python', sqlstate=SqlState.DATETIME_FIELD_OVERFLOW
+        )
     return datetime.time.fromisoformat(raw.decode())
 
 

@@ -56,7 +56,8 @@ class Login:
             raise _unbound()
         if code not in (_CLEAR, _MD5, _SASL, _SASL_CONTINUE):
             raise NotSupportedError(
-                f"the server asks for authentication method {code}", sqlstate=SqlState.FEATURE_NOT_SUPPORTED
+                f"the server asks for authentication method {code}, which this driver does not support",
+                sqlstate=SqlState.FEATURE_NOT_SUPPORTED,
             )
         if not self._password:
             raise InterfaceError(

@@ -18,16 +18,17 @@ _PIECE: Final = re.compile(
 
 
 def place(sql: str, style: str, parameters: Parameters) -> tuple[str, Sequence[Any]]:
-    """The statement with $n, and the values in that order."""
+    """Convert a statement's placeholders to $n, and return it with its values in that order."""
     text, sources = convert(sql, style, len(parameters) > 0 and not isinstance(parameters, Mapping))
     return text, arrange(sources, parameters)
 
 
 @lru_cache(maxsize=1024)
 def convert(sql: str, style: str, positional: bool = True) -> tuple[str, tuple[str | None, ...]]:
-    """The statement with $n, and where each parameter comes from: a name, or None for the next of a sequence.
+    """Convert a statement's placeholders to $n, and return it with the source of each parameter: a name, or None for
+    the next of a sequence.
 
-    Quoted strings are left alone, but for %% in pyformat, which means % there too. `style` is pyformat or qmark; a
+    Quoted strings are left alone, except for %% in pyformat, which means % there too. `style` is pyformat or qmark; a
     pyformat statement without any percent placeholder but with question marks is read as qmark, if there are
     `positional` values: otherwise they are operators of JSONB.
     """

@@ -136,7 +136,9 @@ class ProtocolSession:
             await self.close()
 
     async def cancel(self) -> None:
-        """End the running statement with 57014; the exception to invariant 3."""
+        """Cancel the running statement with 57014. Unlike other methods, this may be called while the session is in
+        use.
+        """
         self.must_be_open()
         await self.wire.cancel()
 
@@ -195,7 +197,8 @@ class ProtocolSession:
             try:
                 await self.wire.roundtrip(_ROLLBACK)
             except errors.OperationalError:
-                if not (self.wire.closed and self.reconnects):  # else the loss has rolled back
+                # Otherwise losing the connection has already rolled back.
+                if not (self.wire.closed and self.reconnects):
                     raise
 
     def must_be_open(self) -> None:
@@ -231,7 +234,9 @@ class ProtocolSession:
                 self.lost = inside
 
     def _begin(self, wire: Wire) -> tuple[bytes, int]:
-        """The BEGIN to send ahead, and how many ReadyForQuery it adds."""
+        """Return the BEGIN message to prepend, if one is needed, and the number of ReadyForQuery messages that it
+        adds.
+        """
         if self.autocommit or wire.status != "I":
             return b"", 0
         return self._begin_message, 1

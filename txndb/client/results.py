@@ -53,7 +53,7 @@ class Results(Generic[C]):
 
     @property
     def description(self) -> Description | None:
-        """Seven items a column (name, type OID, None, size, precision, scale, None), or None without a result set."""
+        """Seven items per column (name, type OID, None, size, precision, scale, None), or None without a result set."""
         if self._columns is None:
             return None
         return tuple(_describe(column) for column in self._columns)
@@ -114,7 +114,8 @@ class Results(Generic[C]):
         self._tag = answer.tag
         self._columns = answer.columns
         if answer.columns is not None:
-            loaders = getattr(self._open(), "loaders", None) or Loaders()  # a program's own wrapper has none
+            # An application's connection wrapper may have no loaders.
+            loaders = getattr(self._open(), "loaders", None) or Loaders()
             self._loaders = [loaders.of(column.type_oid) for column in answer.columns]
             self._rowcount = len(answer.rows)
         else:
@@ -138,7 +139,7 @@ class Results(Generic[C]):
     def _must_have_rows(self) -> tuple[Column, ...]:
         self._open()
         if self._columns is None:
-            raise ProgrammingError("the last statement gave no rows")
+            raise ProgrammingError("the last statement did not return a result set")
         return self._columns
 
     def _take(self, count: int | None = None) -> list[list[bytes | None]]:

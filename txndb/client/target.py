@@ -62,7 +62,7 @@ def parse_target(target: str | os.PathLike[str] | None) -> Target:
         )
     try:
         return Target(path=os.path.realpath(text))
-    except ValueError as error:  # a zero, or half of a surrogate pair
+    except ValueError as error:  # a NUL character or a lone surrogate
         raise InterfaceError(f"{text!r} cannot be a directory: {error}") from None
 
 

@@ -37,7 +37,7 @@ class Waiter(Protocol):
 class BlockingWaiter:
     """The `Waiter` that blocks a thread."""
 
-    blocks = not WINDOWS  # There, Ctrl-C would not end a blocked call.
+    blocks = not WINDOWS  # On Windows, Ctrl-C would not end a blocked call.
     interrupts: tuple[type[BaseException], ...] = (KeyboardInterrupt,)
 
     async def ready(self, sock: socket.socket, events: int, timeout_s: float | None) -> int:
@@ -61,4 +61,4 @@ def finish(steps: Steps[T]) -> T:
         result: T = end.value
         return result
     steps.close()
-    raise AssertionError("a blocking call has suspended")
+    raise AssertionError("a coroutine of the blocking driver suspended unexpectedly")

@@ -91,7 +91,8 @@ class Wire:
         self.notices: list[dict[str, str]] = []
         self.notifications: list[backend.NotificationResponse] = []
         self.handed: deque[Any] = deque()
-        """The `HandedRows` of an embedded node whose turn among its messages is still to come."""
+        """The `HandedRows` that an embedded node has passed directly, and whose marker message has not been read yet.
+        """
         self._key = (0, 0)
         self._copying: _ResultReader | None = None
         """The reader of a running COPY … TO STDOUT. Any other request would receive that COPY's messages."""
@@ -151,7 +152,7 @@ class Wire:
         return bool(poll(sock, READABLE, 0))
 
     async def cancel(self) -> None:
-        """Ask the server, over another connection, to end what runs here with 57014."""
+        """Cancel this connection's running statement with 57014, by a request over a second connection."""
         transport = await self._waiter.call(self._dial, Transport.close)
         with transport.sock as sock:
             sock.sendall(transport.sealed(frontend.cancel_request(*self._key)))
@@ -393,7 +394,7 @@ class Wire:
         return self._copying
 
     def is_copying(self, copy: object) -> bool:
-        """Whether that COPY is half read."""
+        """Return whether `copy` is the COPY that is currently being read."""
         return self._copying is copy
 
     async def read_copy_chunk(self, copy: object) -> bytes | None:

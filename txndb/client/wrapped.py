@@ -28,9 +28,7 @@ class Range(msgspec.Struct, Generic[T], frozen=True):
 
     def __post_init__(self) -> None:
         if self.bounds not in ("[)", "[]", "(]", "()"):
-            raise DataError(
-                f"{self.bounds!r} are not the bounds of a range", sqlstate=SqlState.DATA_EXCEPTION
-            )
+            raise DataError(f"invalid range bounds {self.bounds!r}", sqlstate=SqlState.DATA_EXCEPTION)
 
 
 class Multirange(list[Range[T]]):

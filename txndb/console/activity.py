@@ -16,7 +16,9 @@ _SESSION_STATES: Final = {"active": "busy", "idle": "quiet"}
 
 
 class ActivityPages:
-    """Renders the pages. `log` holds this node's most recent log lines, which other nodes may ask for."""
+    """Renders the pages of sessions and logs. `log` holds this node's most recent log lines, which other nodes may
+    ask for.
+    """
 
     def __init__(self, node: Node, log: Iterable[str]) -> None:
         self._node = node

@@ -88,7 +88,7 @@ def _start_key(catalog: Catalog, one: RangeDescriptor) -> Html:
 
 
 class DataPages:
-    """Renders the pages from what the leaders of ranges report, and from this node's range cache."""
+    """Renders the pages of tables, ranges and columnar copies from leaders' reports and this node's range cache."""
 
     def __init__(self, node: Node, reader: CatalogReader) -> None:
         self._node = node

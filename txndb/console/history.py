@@ -1,4 +1,4 @@
-"""The last hour of each node's figures, in memory.
+"""The last hour of each node's metrics, in memory.
 
 Every node takes a sample of itself at each multiple of five seconds of its clock, so that the samples of different
 nodes cover the same interval and can be added. It also sends the sample to two other nodes. Its history therefore
@@ -28,7 +28,7 @@ from txndb.txn.gather import gather
 Metrics = Callable[[], dict[str, float]]
 SAMPLE_US: Final = 5_000_000
 SAMPLES_MAX: Final = 3_660_000_000 // SAMPLE_US
-"""An hour, and a minute more because a chart ends at a whole step."""
+"""The number of samples kept per node: one hour, plus a minute because a chart ends at a whole step."""
 COPIES: Final = 2
 _GRACE_US: Final = 1_000_000
 """A chart leaves out an interval that ended less than this long ago, as some nodes may not have sampled it yet."""
@@ -155,7 +155,9 @@ class History:
             await gather([node.member_calls.ask(one, _KEEP, (node.node, sample), bool) for one in keepers])
 
     def _copy_holders(self) -> list[NodeId]:
-        """Choose the next members by id, on other machines where there are any."""
+        """Choose the members that store copies of this node's samples: the next ones by id, preferably on other
+        machines.
+        """
         own = self._node.node
         machines = {one.node: machine_of_member(one) for one in reachable(self._node)}
         here = machines.pop(own, None)

@@ -61,7 +61,7 @@ class JobsPage:
         )
 
     async def _running_in_sessions(self) -> Html:
-        """List the work of a cluster whose version has no job records, where it lasts as long as its session."""
+        """List the jobs that run inside sessions, for cluster versions without job records."""
         rows = []
         for one in (await self._node.sql.services.sessions.survey()).sessions:
             started = (

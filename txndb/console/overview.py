@@ -49,7 +49,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     memory_bytes: int
     free_bytes: int
     led_bytes: int
-    """The size of the ranges that it leads."""
+    """The total size of the ranges that the node leads."""
 
 
 class _Figure(NamedTuple):

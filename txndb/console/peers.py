@@ -1,4 +1,4 @@
-"""Asks the consoles of all nodes a question. A page shows the answers that come, and names the nodes that gave none.
+"""Sends a request to the consoles of all nodes. A page shows the replies, and lists the nodes that did not reply.
 
 A node that is known to be silent or to run an older version is not asked, so only one that has just stopped can delay
 a page, by the timeout of a member call.
@@ -61,7 +61,7 @@ def reachable(node: Node) -> list[Member]:
 
 
 async def ask_all(node: Node, subject: str, question: object, answer: type[T]) -> Answers[T]:
-    """Ask all nodes at once."""
+    """Send a request to all reachable nodes concurrently, and collect their answers."""
     asked = [one.node for one in reachable(node)]
     answers = await gather([node.member_calls.ask(one, subject, question, answer) for one in asked])
     by_node = {one: told for one, told in zip(asked, answers, strict=True) if told is not None}

@@ -51,7 +51,7 @@ class _Statement:
         self.counts = StatementCounts()
         self.failures = 0
         self.plans: list[tuple[int, NodeId, StatementKey]] = []
-        """Where there is a plan, with the number of calls there."""
+        """(call count, node, statement key) for each node and role that has a plan of the statement."""
 
     def add(self, node: NodeId, entry: _Entry) -> None:
         self.counts.add(entry.succeeded)
@@ -79,7 +79,7 @@ def _plan_text(plan: Plan) -> str:
 
 
 class StatementPages:
-    """Renders the pages, and answers the other nodes' requests for them."""
+    """Renders the statement pages, and serves this node's statistics, plans and traces to other nodes."""
 
     def __init__(self, node: Node, reader: CatalogReader) -> None:
         self._node = node

@@ -18,7 +18,7 @@ from txndb.console.units import counted, duration
 from txndb.txn.tracing import CALL, LOG_ROUND, STATEMENT, SYNC, Span, StatementTrace
 
 CLUSTER: Final = 0
-"""The lane of what concerns no single node."""
+"""The timeline lane for events that concern no single node."""
 SLOW_US_MIN: Final = 100_000
 SLOW_FACTOR: Final = 10
 """A statement is slow if it takes this many times the run's median, and at least `SLOW_US_MIN`."""
@@ -81,7 +81,7 @@ class Statement(msgspec.Struct):
     is_slow: bool = False
     steps: list[Step] = []
     waited_for: str = ""
-    """Where most of its time went."""
+    """A description of where the statement spent most of its time."""
     causes: list[int] = []
     """The indexes of the marks that may have delayed it or made it fail."""
 
@@ -147,8 +147,9 @@ class Timeline:
         )
 
     def _causes(self, statement: Statement, spans: Sequence[Span]) -> list[int]:
-        """Choose the marks that overlap a statement longest. The end of its gateway comes first. An election counts if
-        it concerns a range that the statement used, and a short fault if it hit a node that worked for it."""
+        """Choose the marks that overlap a statement longest. The death of its gateway ranks first. An election counts
+        if it concerns a range that the statement used, and a short fault if it hit a node that worked for it.
+        """
         lanes = {statement.lane, *(self.lanes[span.node] for span in spans)}
         ranges = {span.range_id for span in spans}
         found = []
@@ -181,7 +182,7 @@ class _SpanIndex:
                 self._by_owner[span.statement or span.call].append(span)
 
     def of(self, statement: Statement) -> list[Span]:
-        """Return the statement's spans, cut off at its end: what it left running delayed no client."""
+        """Return a statement's spans, truncated at its end, because later work did not delay the client."""
         own = self._by_owner[statement.number]
         found = own + [
             span for call in {one.call: None for one in own if one.call} for span in self._by_owner[call]

@@ -388,7 +388,7 @@ def _startup_parameters(body: bytes) -> dict[str, str]:
         raise ValueError("no terminator")
     parts = body[4:-1].split(b"\0")
     if parts.pop() != b"" or len(parts) % 2:
-        raise ValueError("a name without a value")
+        raise ValueError("a startup parameter has no value")
     texts = [part.decode() for part in parts]
     return dict(zip(texts[::2], texts[1::2], strict=True))
 

@@ -157,10 +157,10 @@ def start(
     if data_dir is None and store != "memory":
         raise click.UsageError("--data DIR is required (or --store memory, which keeps nothing).")
     if cache is not None and store == "memory":
-        raise click.UsageError("--cache is for --store rocksdb.")
+        raise click.UsageError("--cache requires --store rocksdb.")
     if processes != "1" and store == "memory":
         raise click.UsageError(
-            "--processes is for --store rocksdb, where a restarted process finds its data."
+            "--processes requires --store rocksdb, so that a restarted process keeps its data."
         )
     try:
         count = configs.parse_processes(processes)

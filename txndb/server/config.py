@@ -128,7 +128,7 @@ def parse_advertise(text: str) -> str:
     except ProtocolError as e:
         raise ConfigError(f"--advertise: {e.message}") from None
     if port == 0 or text.startswith(":") or not text:
-        raise ConfigError(f'--advertise: "{text}" is not an address that others can dial')
+        raise ConfigError(f'--advertise: "{text}" is not an address that other nodes can connect to')
     return text
 
 

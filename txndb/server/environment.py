@@ -44,7 +44,7 @@ WORKER_NICENESS: Final = 5
 LAST_LINES: Final[deque[str]] = deque(maxlen=1000)
 """The most recent lines of this process's log."""
 log_prefix = ""
-"""Tells apart the lines of the processes that share a log."""
+"""The prefix that identifies this process in a log that several processes share."""
 
 
 def stderr_event(message: str) -> None:

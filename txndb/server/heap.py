@@ -12,7 +12,7 @@ from typing import Final
 from txndb.platform import heap_trimmer, resident_bytes
 
 TRIM_INTERVAL_S: Final = 20.0
-"""A trim may stall the node for a tenth of a second if there is much to release."""
+"""The interval between heap trims. A trim may stall the node for a tenth of a second if there is much to release."""
 TRIM_INTERVAL_MAX_S: Final = 60.0
 """The interval grows to this while trims release little."""
 GROWTH_BYTES: Final = 32 * 1024 * 1024

@@ -115,7 +115,7 @@ def make_app(source: HttpSource, local: bool = True) -> Starlette:
     """Build the application with all pages. `local` says that the listener is on loopback."""
 
     async def healthz(_: Request) -> Response:
-        why = source.trouble() if source.serving() else "the node starts or stops"
+        why = source.trouble() if source.serving() else "the node is starting or stopping"
         if why:
             return PlainTextResponse(f"not serving: {why}\n", 503)
         return PlainTextResponse("".join(f"warning: {text}\n" for text in source.warnings()) or "ok\n")

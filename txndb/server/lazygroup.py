@@ -12,7 +12,7 @@ Commands = dict[str, tuple[str, str, str]]
 
 
 class LazyGroup(click.Group):
-    """Lists its commands without importing them."""
+    """A Click group that lists its commands without importing them."""
 
     def __init__(self, *args: Any, commands_by_name: Commands, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)

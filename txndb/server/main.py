@@ -57,8 +57,10 @@ EXIT_CANNOT_START: Final = 1
 EXIT_INTERRUPTED: Final = 130
 SWITCH_INTERVAL_S: Final = 0.0005
 THREADS_PAUSE_S: Final = 0.00001
-"""A loop that releases the GIL only for socket calls takes it back before a waiting thread has woken. That also
-restarts the thread's switch interval, so it can wait for many turns. Any real sleep lets it in."""
+"""How long the event loop sleeps to let worker threads run. A loop that releases the GIL only for socket calls takes
+it back before a waiting thread has woken. That also restarts the thread's switch interval, so it can wait for many
+turns. Any real sleep lets it in.
+"""
 DECOMMISSION_GRACE_S: Final = 1.0
 
 
@@ -152,7 +154,8 @@ class NodeProcess:
         config = self.config
         if config.init and not config.join:
             raise ConfigError(
-                "--init needs --join", hint="Name all nodes: they are asked whether a cluster exists."
+                "--init needs --join",
+                hint="List all nodes in --join. They are asked whether a cluster already exists.",
             )
         source = make_time_source(config.clock)
         self._limits = descriptors.fit(config.limits, stderr_event)
@@ -323,7 +326,7 @@ class NodeProcess:
             own |= {f"localhost:{port}", f"127.0.0.1:{port}"}
         others = [address for address in self.config.join if address not in own]
         if self.config.join and not others and not node.cluster_id and not self.config.init:
-            hint = "Name a member of the cluster, or leave --join out to found a new one."
+            hint = "Name a member of the cluster, or leave --join out to create a new cluster."
             raise ConfigError(f"--join {self.config.join[0]} is this node's own address", hint=hint)
         return others
 
@@ -448,7 +451,7 @@ def run_node(
 def run_service(
     service: Callable[[], Coroutine[Any, Any, None]], new_loop: Callable[[], asyncio.AbstractEventLoop]
 ) -> tuple[int, str]:
-    """Run a node or a supervisor to its end, with the result of `run_node`."""
+    """Run a node or a supervisor until it ends. Return the exit code and a one-line reason, like `run_node`."""
     log_to_stderr()
     umask = os.umask(0o077)  # RocksDB has no option for the mode of its files
     try:

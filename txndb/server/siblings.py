@@ -17,7 +17,7 @@ _METRICS: Final = "metrics"
 
 
 class Siblings:
-    """Asks and answers the other nodes of this machine."""
+    """Exchanges cancel requests and metrics with the other node processes of this machine."""
 
     def __init__(self, node: Node, pg: PgServer, metrics: Callable[[], dict[str, float]]) -> None:
         self._node = node

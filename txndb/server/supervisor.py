@@ -243,7 +243,9 @@ class Supervisor:
         )
 
     def _config_of(self, worker: Worker, shared: ServerConfig, rpc: Listener) -> ServerConfig:
-        """Process N listens N - 1 ports above those that --rpc and --advertise name, or else at a free port."""
+        """Return a worker's configuration. Process N listens N - 1 ports above those that --rpc and --advertise name,
+        or else at a free port.
+        """
         offset = worker.number - 1
         if not offset:
             return shared
@@ -312,7 +314,9 @@ def _address_above(host: str, port: int, offset: int) -> str:
 def run_machine(
     config: ServerConfig, processes: int | None, announce: Callable[[ReadyInfo], None]
 ) -> tuple[int, str]:
-    """Run so many nodes, or one for each core, with the result of `txndb.server.main.run_node`."""
+    """Run the given number of nodes, or one per core. Return an exit code and reason like
+    `txndb.server.main.run_node`.
+    """
 
     has_failed = False
 

@@ -10,7 +10,7 @@ Three sources of the error (rule T1):
 Invariants: 1. `monotonic_us` never steps and counts suspended time. 2. A source never reports less than the error it
 can vouch for: not knowing is `UNBOUNDED_US`, never zero.
 
-It does not compare itself with E: `Clock.within_bound` does. Driven by the clock of one node.
+`Clock.within_bound` compares the error with the cluster's bound. Driven by the clock of one node.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def make_time_source(spec: str) -> SystemTime:
         if kernel.error_us() == UNBOUNDED_US:
             raise StoreError(
                 "--clock kernel: the kernel does not say that its clock is synchronised",
-                hint="Run a time daemon, or vouch for a bound with --clock fixed:MICROSECONDS.",
+                hint="Run a time daemon, or set the maximum clock error with --clock fixed:MICROSECONDS.",
             )
         return SystemTime(None, kernel)
     kind, _, value = spec.partition(":")

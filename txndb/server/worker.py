@@ -25,14 +25,14 @@ if TYPE_CHECKING:
 
 
 class Status(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a worker tells its supervisor. One field is set."""
+    """A status message from a worker to its supervisor. One field is set."""
 
     rpc: str = ""
     """The worker has locked its directory, and peers reach it at this address."""
     ready: ReadyInfo | None = None
     is_stopping: bool = False
     is_drained: bool = False
-    """Its clients have left. It serves its ranges until the supervisor closes the socket."""
+    """Whether the worker's clients have disconnected. It serves its ranges until the supervisor closes the socket."""
     is_decommissioned: bool = False
     failure: str = ""
 

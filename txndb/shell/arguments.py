@@ -30,7 +30,7 @@ def _value(reference: str, variables: Mapping[str, str]) -> str:
 
 
 def substitute(sql: str, variables: Mapping[str, str]) -> str:
-    """The statement with values for :name, :'name' and :"name", outside its quotes and comments."""
+    """Replace :name, :'name' and :"name" by the variables' values, outside quotes and comments."""
     if not variables:
         return sql
     for piece in reversed([piece for piece in pieces(sql) if piece.kind == "variable"]):

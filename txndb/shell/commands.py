@@ -109,7 +109,7 @@ def _set(runner: Runner, argument: str) -> None:
     name, *parts = words(argument, runner.variables)
     value = "".join(parts)
     if not re.fullmatch(r"\w+", name):
-        raise CommandError(f"{name} is no name for a variable")
+        raise CommandError(f"invalid variable name: {name}")
     if name == "ON_ERROR_STOP":
         switch(value, False)
     elif name == "AUTOCOMMIT":
@@ -129,7 +129,7 @@ def _path(runner: Runner, argument: str) -> str:
 
 def _include(runner: Runner, argument: str, *, relative: bool = False) -> None:
     if not argument:
-        raise CommandError("which file?")
+        raise CommandError("a file name is required")
     try:
         runner.run_file(
             os.path.join(os.path.dirname(runner.script.name) if relative else "", _path(runner, argument))
@@ -140,7 +140,7 @@ def _include(runner: Runner, argument: str, *, relative: bool = False) -> None:
 
 def _restrict(runner: Runner, argument: str) -> None:
     if not argument:
-        raise CommandError("with which key?")
+        raise CommandError("a key is required")
     runner.restriction = argument
 
 
@@ -153,7 +153,7 @@ def _unrestrict(runner: Runner, argument: str) -> None:
 def _encoding(runner: Runner, argument: str) -> None:
     if not argument:
         runner.display.echo("UTF8\n")
-    elif argument.upper() not in ("UTF8", "UTF-8", "SQL_ASCII"):  # pg_dump writes the last before a \connect
+    elif argument.upper() not in ("UTF8", "UTF-8", "SQL_ASCII"):  # pg_dump sets SQL_ASCII before a \connect
         raise CommandError("the shell reads and writes UTF8 only")
 
 
@@ -222,7 +222,7 @@ def _connect(runner: Runner, argument: str) -> None:
         database = re.sub(r"\\(.)", r"\1", named[1] or named[2] or "")
     try:
         if any(more):
-            raise Error("another host is given as a URL: \\c txndb://host:port/database")
+            raise Error("to connect to another host, use a URL: \\c txndb://host:port/database")
         if "://" in database and not named:
             made = log_in(database, autocommit=runner.conn.autocommit)
         else:
@@ -267,16 +267,16 @@ COMMANDS: Final = {
     "\\dn": Command(partial(describe.listing, describe.SCHEMAS), "[PATTERN]", "schemas"),
     "\\du": Command(partial(describe.listing, describe.ROLES), "[PATTERN]", "roles"),
     "\\dp": Command(describe.list_privileges, "[PATTERN]", "privileges and policies"),
-    "\\z": Command(describe.list_privileges, "[PATTERN]", "the same"),
+    "\\z": Command(describe.list_privileges, "[PATTERN]", "same as \\dp"),
     "\\l": Command(partial(describe.listing, describe.DATABASES), "[PATTERN]", "databases"),
     "\\c": Command(_connect, "[DATABASE [USER] | URL]", "reconnect"),
     "\\password": Command(_password, "[ROLE]", "change a password"),
-    "\\conninfo": Command(_conninfo, "", "where this is connected"),
+    "\\conninfo": Command(_conninfo, "", "show the current connection"),
     "\\encoding": Command(_encoding, "", "the encoding of the shell"),
-    "\\x": Command(_expand, "[on|off|auto]", "one column a line; auto: if a row is too wide"),
+    "\\x": Command(_expand, "[on|off|auto]", "one column per line; auto: if a row is too wide"),
     "\\pset": Command(_pset, "[OPTION [VALUE]]", "how results look, and whether they are paged"),
     "\\timing": Command(_timing, "[on|off]", "how long each statement took"),
-    "\\o": Command(_output, "[FILE]", "send results to a file, or no longer"),
+    "\\o": Command(_output, "[FILE]", "send results to a file, or back to standard output"),
     "\\echo": Command(_echo, "[-n] TEXT", "print"),
     "\\set": Command(_set, "[NAME [VALUE]]", "a variable, for :NAME, :'NAME' and :\"NAME\""),
     "\\unset": Command(_unset, "NAME", "forget a variable"),
@@ -284,9 +284,9 @@ COMMANDS: Final = {
     "\\i": Command(_include, "FILE", "run a file"),
     "\\ir": Command(partial(_include, relative=True), "FILE", "run a file beside the running script"),
     "\\e": Command(_edit, "[FILE]", "edit the statement or a file, and run it"),
-    "\\watch": Command(_watch, "[SECONDS] [count=N]", "run the statement again and again"),
+    "\\watch": Command(_watch, "[SECONDS] [count=N]", "run the statement repeatedly"),
     "\\restrict": Command(_restrict, "KEY", "refuse backslash commands"),
-    "\\unrestrict": Command(_unrestrict, "KEY", "allow them again"),
+    "\\unrestrict": Command(_unrestrict, "KEY", "allow backslash commands again"),
     "\\?": Command(_help, "", "this help (also: help)"),
     "\\q": Command(_quit, "", "leave (also: exit, quit, Ctrl-D)"),
 }

@@ -63,7 +63,7 @@ def _as_utf8(pieces: Iterator[bytes], name: str, codec: str) -> Iterator[bytes]:
             yield decoder.decode(piece).encode()
         decoder.decode(b"", final=True)
     except UnicodeError:
-        message = f"the data is marked as {name} text, and holds something else"
+        message = f"the data is marked as {name} text, but is not valid in that encoding"
         raise DataError(message, sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE) from None
 
 
@@ -73,6 +73,6 @@ def _must_agree(sql: str, name: str) -> None:
     if declared is not None and declared[1].lower().replace("-", "") not in ("utf8", "unicode"):
         raise DataError(
             f"the data is marked as {name} text, and the statement says it is {declared[1]}",
-            hint="Leave out ENCODING: the mark is enough.",
+            hint="Omit ENCODING: the file's byte-order mark determines the encoding.",
             sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE,
         )

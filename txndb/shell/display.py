@@ -92,7 +92,7 @@ class Display:
         """Change an option. A switch without a value is toggled."""
         if name not in PrintOptions.__struct_fields__:
             raise CommandError(
-                f"unknown option {name}: there are {', '.join(PrintOptions.__struct_fields__)}"
+                f"unknown option {name}: expected one of {', '.join(PrintOptions.__struct_fields__)}"
             )
         now = getattr(self.options, name)
         if isinstance(now, bool):
@@ -106,7 +106,7 @@ class Display:
             if name == "format":
                 value = "table" if value == "aligned" else value
                 if value not in FORMATS:
-                    raise CommandError(f"unknown format {value}: there are {', '.join(FORMATS)}")
+                    raise CommandError(f"unknown format {value}: expected one of {', '.join(FORMATS)}")
             setattr(self.options, name, value)
 
 

@@ -49,7 +49,8 @@ def _cluster(url: str | None) -> Iterator[Connection]:
         fail(f"{error.message}. {error.hint}".strip(), 1)
     except KeyboardInterrupt:
         fail(
-            "Interrupted. The cluster goes on by itself; the same command shows how far it is.", _INTERRUPTED
+            "Interrupted. The cluster continues the work; repeat the command to see its progress.",
+            _INTERRUPTED,
         )
 
 
@@ -67,7 +68,7 @@ def _watch(conn: Connection, node: int, what: str, is_over: Callable[[NodeRow], 
         task, most, said, since_s = bar.add_task(""), 1, "", time.monotonic()
         while not is_over(member := next(one for one in _members(conn) if one.node_id == node)):
             if member.membership == "active":
-                fail(f"node {node} is active again: it was called back, or restarted.", 1)
+                fail(f"node {node} is active again: it was recommissioned or restarted.", 1)
             left = getattr(member, what)
             most, state = max(most, left), f"node {node} is {member.membership}, {what} left: {left}"
             bar.update(task, description=state, completed=most - left, total=most)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _TABLES_NAMED: Final = 20
 _WARNING: Final = """\
-A transaction over several ranges may be left in part, and indexes may disagree with their tables.
+A transaction over several ranges may be partially applied, and indexes may disagree with their tables.
 Check the data afterwards, or restore a backup instead. The lost nodes can never come back."""
 
 
@@ -108,7 +108,7 @@ def _print_findings(recovery: QuorumRecovery) -> bool:
         newest = datetime.fromtimestamp(physical_us(one.newest_ts) / 1e6, UTC)
         click.echo(f"{_describe_range(recovery, one.descriptor)} has no quorum.")
         click.echo(
-            f"  Its newest commit here is of {newest:%Y-%m-%d %H:%M:%S.%f} UTC; later ones may be missing."
+            f"  Its newest commit here is from {newest:%Y-%m-%d %H:%M:%S.%f} UTC; later ones may be missing."
         )
         if one.unapplied_count or one.prepared_count:
             click.echo(

@@ -139,7 +139,7 @@ class Runner:
             return self.run(sql, file_data(sql, self._data_file))
         data = copy_lines(self.script)
         done = self.run(sql, data)
-        deque(data, maxlen=0)  # invariant 3
+        deque(data, maxlen=0)  # skip unread COPY data, so that it is not run as SQL
         return done
 
     def fail(self, message: str, lines_down: int = 0) -> None:
@@ -193,7 +193,9 @@ class Runner:
                 self._tag(self.conn.copy_in(sql, sample))
             except DataError as error:
                 if error.sqlstate == SqlState.CHARACTER_NOT_IN_REPERTOIRE and not error.hint:
-                    error.hint = "Data in another encoding needs its name: COPY … WITH (ENCODING 'WIN1252')."
+                    error.hint = (
+                        "If the data is not UTF-8, specify its encoding: COPY … WITH (ENCODING 'WIN1252')."
+                    )
                 error.hint = error.hint or sample.delimiter_hint(sql, error)
                 raise
         elif sink is not None:

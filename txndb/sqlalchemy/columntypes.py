@@ -44,7 +44,7 @@ class _Float(types.Float[Any]):
 
 
 class _AlreadyParsed:
-    """The driver parses JSON itself, with the engine's `json_deserializer`."""
+    """A JSON type without a result processor, because the driver parses JSON with the engine's `json_deserializer`."""
 
     def result_processor(self, dialect: Dialect, coltype: object) -> Any:
         return None

@@ -91,4 +91,6 @@ def _engine_of(source: Any) -> Any:
 
 def _must_not_autocommit(connection: Connection) -> None:
     if connection.connection.autocommit:
-        raise ArgumentError("run_transaction cannot replay with AUTOCOMMIT: what has run would run twice")
+        raise ArgumentError(
+            "run_transaction cannot retry with AUTOCOMMIT: committed statements would run twice"
+        )

@@ -51,7 +51,8 @@ def _host(text: str) -> x509.GeneralName:
         if _HOST.fullmatch(name := text.encode("idna").decode()):
             return x509.DNSName(name)
     raise FileError(
-        f"{text!r} is neither a host name nor an IP address", hint="Give each by itself, without a port."
+        f"{text!r} is neither a host name nor an IP address",
+        hint="Give each host as a separate argument, without a port.",
     )
 
 

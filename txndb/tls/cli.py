@@ -69,7 +69,9 @@ def _write_certificate(authority: CertificateChain, files: dict[str, bytes], out
     if not trusted.exists():
         files = {"ca.crt": as_pem(authority.chain), **files}
     elif authority.chain[0] not in read_certificates(trusted):
-        raise FileError(f"{trusted} is of another authority", hint="Append this one's ca.crt to it first.")
+        raise FileError(
+            f"{trusted} belongs to another authority", hint="Append this authority's ca.crt to it first."
+        )
     _write(out, files)
 
 

@@ -50,7 +50,7 @@ def read_key(path: Path, password: str = "") -> PrivateKeyTypes:
     try:
         return load(data, password.encode())
     except (ValueError, UnsupportedAlgorithm):
-        raise FileError(f"the password does not open {path}") from None
+        raise FileError(f"the password does not decrypt {path}") from None
 
 
 def as_pem(certificates: list[x509.Certificate]) -> bytes:
@@ -81,7 +81,7 @@ class CertificateChain:
         lock = serialization.BestAvailableEncryption(password)
         with (
             tempfile.TemporaryDirectory() as directory
-        ):  # Windows lets nobody else open a NamedTemporaryFile.
+        ):  # On Windows, a NamedTemporaryFile cannot be opened twice.
             file = Path(directory, "identity.pem")
             file.write_bytes(
                 self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, lock) + as_pem(self.chain)

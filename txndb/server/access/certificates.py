@@ -50,7 +50,7 @@ class MutualTls:
 
     def __init__(self, own: CertificateChain, roots: bytes) -> None:
         self.roots, self.key, self.chain = roots, own.key_bytes(), as_pem(own.chain)
-        """These three are in PEM, for gRPC."""
+        """`roots`, `key` and `chain` are in PEM format, for gRPC."""
         self.listening = _context(own, roots, ssl.CERT_REQUIRED, "h2")
         self.dialling = _context(own, roots, ssl.CERT_REQUIRED, "h2", dials=True)
 
@@ -80,7 +80,7 @@ class Certificates:
             self.peers.self_test()
         except OSError as error:
             raise FileError(
-                f"{directory / 'node.crt'} does not pass as a node's: {reason_of(error)}",
+                f"{directory / 'node.crt'} is not a valid node certificate: {reason_of(error)}",
                 hint=f"It must be signed by ca.crt, for servers and clients, with the DNS name {NODE_NAME}.",
             ) from None
         if (directory / "server.crt").exists():

@@ -38,7 +38,7 @@ class ReloadingFile(Generic[T]):
                 self._value = self._make()
             except FileError as error:
                 if error.message != self._last_error:
-                    self._event(f"{error.message}; the {self._what} stay as they were")
+                    self._event(f"{error.message}; keeping the previous {self._what}")
                 self._last_error, self._retry_s = error.message, time.monotonic() + RETRY_S
             else:
                 self._last_error = ""

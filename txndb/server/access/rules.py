@@ -109,7 +109,7 @@ def parse_rules(text: str, source: str) -> list[Rule]:
         except ValueError as error:
             raise FileError(f"{source}, line {number}: {error}") from None
     if not rules:
-        raise FileError(f"{source} has no host line: nobody could log in")
+        raise FileError(f"{source} has no host line, so no client could log in")
     return rules
 
 
@@ -133,7 +133,7 @@ def _rule(fields: list[str]) -> Rule:
     network = None if address == "all" else _network(_unquote(address), mask)
     method, *options = map(_unquote, rest)
     if method not in _METHODS:
-        raise ValueError(f'the method "{method}" is none of {", ".join(_METHODS)}')
+        raise ValueError(f'the method "{method}" is not one of {", ".join(_METHODS)}')
     clientcert = ""
     for option in options:
         if option not in ("clientcert=verify-ca", "clientcert=verify-full"):

@@ -1,6 +1,6 @@
 """The server's half of SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC 7677), without I/O.
 
-The library scramp cannot serve: it refuses the empty user name that libpq sends.
+The library scramp is unsuitable, because it refuses the empty user name that libpq sends.
 """
 
 from __future__ import annotations

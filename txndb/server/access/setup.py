@@ -56,7 +56,7 @@ class Access:
             root = await authenticator.find("root")
             if root is not None and root.verifier is None:
                 self._event(
-                    "root has no password yet. Where the authority is, run: txndb cert client root; txndb sql "
+                    "root has no password yet. On the machine with the CA key, run: txndb cert client root; txndb sql "
                     f"'txndb://root@{address}?sslmode=verify-ca&sslrootcert=certs/ca.crt"
                     "&sslcert=certs/client.root.crt&sslkey=certs/client.root.key' -e '\\password'"
                 )

@@ -95,7 +95,8 @@ class WebLogin:
                 login = await authenticator.find(client.user)
         except TimeoutError:
             raise sql_error(
-                SqlState.CANNOT_CONNECT_NOW, "roles cannot be read now; monitoring still gets /status"
+                SqlState.CANNOT_CONNECT_NOW,
+                "roles cannot be read now; /status is still available with the monitoring token or certificate",
             ) from None
         if method == "password":
             verifier = authenticator.verifier_of(client.user, login)

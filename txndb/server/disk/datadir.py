@@ -35,7 +35,9 @@ _OURS: Final = frozenset(
 """The names that may be in a data directory. File systems create lost+found in a fresh volume."""
 
 
-_ADDRESSES_HINT: Final = "Give --sql, --rpc and --http as they were, and remove the file."
+_ADDRESSES_HINT: Final = (
+    "Remove the file, and pass the node's previous addresses with --sql, --rpc and --http."
+)
 
 
 class DataDir:

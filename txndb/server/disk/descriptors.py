@@ -22,15 +22,16 @@ from txndb.limits import (
 from txndb.platform import raise_open_files_limit
 
 _ENGINE: Final = 300
-"""Tables that RocksDB keeps open (`txndb.storage.rocks`), those it is writing, and its logs."""
+"""File descriptors for the tables that RocksDB keeps open (`txndb.storage.rocks`), those it is writing, and its logs.
+"""
 _LOG: Final = 64
-"""Segments of the Raft log."""
+"""File descriptors for the segments of the Raft log."""
 _PROCESS: Final = 64
-"""The interpreter, event loop, gRPC and listeners: about 30."""
+"""File descriptors for the interpreter, event loop, gRPC and listeners, which use about 30."""
 _PEERS: Final = 64
 """Each peer needs two connections for frames and one for calls; this is enough for about twenty peers."""
 FURTHER_PEERS: Final = 9_000
-"""This is room for a thousand peers. It is taken only if the hard limit allows it."""
+"""Extra file descriptors for up to a thousand peers, requested only if the hard limit allows."""
 _SPLICED: Final = 3
 """A connection that is spliced to gRPC needs the caller's socket and both ends of the internal connection."""
 
@@ -57,5 +58,8 @@ def fit(limits: NodeLimits, event: Callable[[str], None]) -> NodeLimits:
             hint=f"Raise the limit (ulimit -n, LimitNOFILE=) to {wanted}.",
         )
     if connections < limits.connections:
-        event(f"room for {connections} SQL connections: this process may open {files} files, not {wanted}")
+        event(
+            f"SQL connections are limited to {connections}: this process may open only {files} files, but needs "
+            f"{wanted}"
+        )
     return msgspec.structs.replace(limits, connections=connections)

@@ -65,7 +65,7 @@ class DirectoryLocation:
 
 
 def _write(path: Path, data: bytes) -> None:
-    """Write a file under a name of its own and rename it, so that two writers do not disturb each other."""
+    """Write a file under a unique temporary name and rename it, so that two writers do not disturb each other."""
     for missing in reversed([parent for parent in path.parents if not parent.exists()]):
         missing.mkdir(0o700, exist_ok=True)
         sync_directory(missing.parent)
@@ -89,6 +89,6 @@ def open_location(address: str, limits: NodeLimits = NodeLimits()) -> Location:
     if not path.is_absolute() or "\0" in str(path):
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE,
-            "the location of a backup is an absolute path on the node, or s3://bucket/prefix",
+            "the location of a backup must be an absolute path on the node, or s3://bucket/prefix",
         )
     return DirectoryLocation(path)

@@ -49,7 +49,9 @@ class MachineDir:
         return [number for number in numbers if not self._is_decommissioned(number)]
 
     def numbers(self, processes: int) -> list[int]:
-        """Return the numbers of so many processes. Raises `StoreError` if that would leave data unserved."""
+        """Return the process numbers for a start with `processes` processes. Raises `StoreError` if a process that
+        has data would be left out.
+        """
         stored = self.stored()
         if not stored:
             hint = "To use this machine again, start it with an empty data directory and --join."

@@ -9,7 +9,7 @@ FREE_BYTES: Final = 1 << 40
 
 
 class MemoryFile:
-    """One file; every handle of a name shares its bytes."""
+    """An in-memory file. All handles to it share its bytes."""
 
     def __init__(self, data: bytearray) -> None:
         self._data = data
@@ -33,7 +33,7 @@ class MemoryFile:
 
 
 class MemoryDisk:
-    """One directory's files, by name."""
+    """An in-memory directory of files."""
 
     def __init__(self) -> None:
         self._files: dict[str, bytearray] = {}

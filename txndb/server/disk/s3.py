@@ -105,7 +105,7 @@ class S3Location:
             hint = "Credentials, region and endpoint come from the AWS_… variables in the node's environment."
             raise sql_error(
                 SqlState.INVALID_PARAMETER_VALUE,
-                "a location in S3 is s3://bucket/prefix, without options",
+                "a location in S3 must be s3://bucket/prefix, without options",
                 hint=hint,
             )
         try:
@@ -128,7 +128,8 @@ class S3Location:
                 config={"endpoint": endpoint} if endpoint else None,
                 client_options={
                     "allow_http": endpoint.lower().startswith("http:"),
-                    "timeout": timedelta(microseconds=limits.s3_request_us, seconds=1),  # `_request` is first
+                    # Longer, so that `_request` times out first.
+                    "timeout": timedelta(microseconds=limits.s3_request_us, seconds=1),
                 },
                 retry_config={"max_retries": 0},
             )

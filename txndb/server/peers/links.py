@@ -138,7 +138,7 @@ class _Outgoing(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         try:
             if self.welcome.done():
-                raise ProtocolError("a listener sent more than its answer to the hello")
+                raise ProtocolError("the peer sent unexpected data after its handshake reply")
             for frame in self._reader.feed(data):
                 self.welcome.set_result(decode_welcome(frame))
                 break
@@ -318,7 +318,7 @@ class Peer:
             if welcome.error:
                 raise ProtocolError(welcome.error)
             if welcome.node != self.node:
-                raise ProtocolError(f"node {welcome.node} answers there, not node {self.node}")
+                raise ProtocolError(f"expected node {self.node} at this address, found node {welcome.node}")
         except BaseException:
             if connection.transport is not None:
                 connection.transport.abort()
@@ -439,7 +439,7 @@ class IncomingRegistry:
         """Return why a hello is refused, or "" if it is acceptable."""
         local = self.local
         if hello.version != VERSION:
-            return f"peer protocol version {hello.version} is not spoken here, {VERSION} is"
+            return f"peer protocol version {hello.version} is not supported, expected version {VERSION}"
         if local is None:
             return _STARTING
         if hello.cluster_id != local.cluster_id:
@@ -450,10 +450,13 @@ class IncomingRegistry:
         if hello.to != local.node:
             return f"this is node {local.node}, not node {hello.to}"
         if hello.node == local.node or hello.node <= 0:
-            return f"node id {hello.node} is this node's own or none"
+            return f"node id {hello.node} is invalid or belongs to this node"
         known = self._incarnations.get(NodeId(hello.node), 0)
         if hello.incarnation < known:
-            return f"incarnation {hello.incarnation} of node {hello.node} is dead, {known} was seen"
+            return (
+                f"incarnation {hello.incarnation} of node {hello.node} is outdated: incarnation {known} has already "
+                "connected"
+            )
         return ""
 
     def add_unidentified(self, connection: Incoming) -> None:

@@ -170,7 +170,9 @@ class RpcServer:
         try:
             head = msgspec.msgpack.decode(Chain().open(await anext(messages)), type=SnapshotHead)
             if self.receiver is None or head.cluster_id != self.cluster_id or head.to != self.node:
-                raise UnavailableError(f"this is not node {head.to} of that cluster")
+                raise UnavailableError(
+                    f"the snapshot is for node {head.to}, but reached a different node or cluster"
+                )
             answer = await self.receiver.on_snapshot(NodeId(head.sender), head.header, messages)
             reply = encode_answer(answer)
         except (msgspec.DecodeError, UnicodeDecodeError, StopAsyncIteration) as e:
@@ -317,7 +319,7 @@ class RpcClient:
         detail = str(error.details() or "")[:500]
         if "CERTIFICATE_VERIFY_FAILED" in detail:
             return UnavailableError(
-                f"the certificate of {address} has expired or is of another authority", detail=detail
+                f"the certificate of {address} has expired or was issued by another authority", detail=detail
             )
         how = " with TLS" if self._certificates else ""
         return UnavailableError(f"{_NO_ANSWER} at {address}{how}", detail=detail)

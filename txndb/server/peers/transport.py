@@ -75,7 +75,7 @@ class _Splice(asyncio.Protocol):
             made = TlsLayer(
                 made,
                 Tunnel(self._tls, NODE_NAME),
-                partial(log.warning, "TLS to this node's own gRPC server: %s"),
+                partial(log.warning, "TLS to this node's own gRPC server failed: %s"),
             )
             made.data_received(b"")
         self.attach(made)
@@ -144,15 +144,17 @@ class _Unidentified(asyncio.Protocol):
         elif self._seen.startswith(HTTP2_MAGIC):
             self._owner.splice(self._transport, self._seen)
         elif self._seen.startswith(HANDSHAKE):
-            self._owner.refuse(self._transport, "it speaks TLS, and this node has no --certs")
+            self._owner.refuse(self._transport, "the peer uses TLS, and this node has no --certs")
         else:
-            self._owner.event("closed a connection to the --rpc address that is neither a peer's nor gRPC")
+            self._owner.event(
+                "closed a connection to the --rpc address: it uses neither the peer protocol nor gRPC"
+            )
             self._transport.abort()
 
     def _encrypt(self, transport: asyncio.Transport, certificates: Certificates, data: bytes) -> None:
         refuse = partial(self._owner.refuse, transport)
         if not data.startswith(HANDSHAKE):
-            refuse("it speaks no TLS, and this node has --certs")
+            refuse("the peer does not use TLS, and this node has --certs")
             return
         self._transport = layer = TlsLayer(
             transport, Tunnel(certificates.peers.listening), refuse, _check_node_certificate

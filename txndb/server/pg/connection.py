@@ -70,7 +70,7 @@ MESSAGES_PER_TURN: Final = 8
 """A connection yields to the node's other work after this many messages, because a pipeline may have thousands."""
 
 QUORUM_CHECK_S: Final = 5.0
-"""A login that takes this long is told if the quorum is lost, before clients give up after their usual 10 s."""
+"""After this long, a waiting login fails with a clear error if the quorum is lost. Clients usually give up at 10 s."""
 _INTERNAL_ERROR: Final = "internal error; the node's log has the details"
 
 log = logging.getLogger(__name__)
@@ -184,7 +184,9 @@ class PgConnection:
         if task.cancelled():
             last = ShutdownError("terminating connection due to administrator command")
         elif task.exception() is not None:
-            log.error("connection %d ended by a fault", self.process_id, exc_info=task.exception())
+            log.error(
+                "connection %d closed after an internal error", self.process_id, exc_info=task.exception()
+            )
             last = InternalError(_INTERNAL_ERROR)
         self.stream.hang_up(b"" if last is None else error_response(last, "FATAL"))
 
@@ -240,7 +242,7 @@ class PgConnection:
             except (
                 TxndbError
             ) as error:  # the rollback found no quorum; its locks expire with the gateway's entry
-                log.warning("connection %d: rollback at its end failed: %s", self.process_id, error)
+                log.warning("connection %d: rollback on disconnect failed: %s", self.process_id, error)
             finally:
                 if self.process_id:
                     self._server.unregister(self.process_id)
@@ -357,7 +359,7 @@ class PgConnection:
                     if not stream.is_held:
                         await self._wait_while_idle(bound)
                         continue
-                    stream.wake()  # The idle timeout starts when the hold ends.
+                    stream.wake()  # The idle timeout starts when the stream is released.
                 self._is_idle = bound is None
                 await stream.wait()
                 self._is_idle = False
@@ -437,7 +439,7 @@ class PgConnection:
         limits = self._limits
         if len(self._statements) >= limits.prepared_statements and name not in self._statements:
             for ended in [known for known in self._statements if not self._session.is_prepared(known)]:
-                del self._statements[ended]  # by DEALLOCATE or DISCARD
+                del self._statements[ended]  # it was removed by DEALLOCATE or DISCARD
         if len(self._statements) >= limits.prepared_statements and name not in self._statements:
             raise LimitError(f"more than {limits.prepared_statements} prepared statements")
         prepared = await self._session.prepare(name, message.sql, message.param_oids)

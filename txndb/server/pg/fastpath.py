@@ -45,7 +45,7 @@ class FastPath:
         self._finish = finish
         self._sql = ""
         self._message_count = 0
-        """The statement is one Query, or Bind, Execute and Sync, with or without a Describe."""
+        """The number of messages in the statement: 1 for Query, 3 for Bind, Execute and Sync, and 4 with Describe."""
         self._max_rows = 0
         self._shape: Shape | None = None
 
@@ -144,7 +144,7 @@ class FastPath:
         try:
             self._finish(answer)
         except Exception:
-            log.exception("an answer could not be sent")
+            log.exception("could not send the response to a batched statement")
             self._stream.hang_up()
         self._stream.release(count)
 

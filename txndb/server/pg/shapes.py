@@ -80,7 +80,7 @@ class CodecCache:
         ] = {}
 
     def any_reads_names(self, oids: Iterable[int]) -> bool:
-        """Whether one of the types is written with names of a session's catalog."""
+        """Return whether the text form of any of these types depends on the session's catalog, as an enum's does."""
         return any(map(self._types.bound, oids))
 
     def shape(

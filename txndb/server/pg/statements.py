@@ -27,7 +27,7 @@ class Statement:
         self.sql = sql
         self.prepared = prepared
         self.reads_names = codecs.any_reads_names(prepared.param_oids)
-        """Whether a parameter is written with names of the catalog, as an enum is."""
+        """Whether decoding a parameter needs the catalog, as an enum does."""
         self._codecs = codecs
         self._decoders: tuple[Decoder, ...] = ()
         self._shape: Shape | None = None

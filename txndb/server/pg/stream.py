@@ -31,7 +31,7 @@ from txndb.tls.tunnel import HANDSHAKE
 QUEUE_MESSAGES_MAX: Final = 4096
 """COPY often sends a short message for each row, and parsing a full queue of them would stall the node."""
 COPY_BYTES_MAX: Final = 64 * 1024
-"""Reading pauses sooner for CopyData, whose joined messages may be tens of thousands."""
+"""The lower queue limit for CopyData, because one joined message may stand for tens of thousands of small ones."""
 QUEUE_BYTES_MAX: Final = 1024 * 1024
 
 log = logging.getLogger(__name__)
@@ -53,7 +53,9 @@ class StreamConsumer(Protocol):
         """Called when the connection is lost."""
 
     def take_messages(self) -> bool:
-        """Called when messages have arrived. It returns True if it has held the stream, and needs no waking."""
+        """Called when messages arrive. Return True if they are being handled outside the task, which then need not
+        wake.
+        """
 
     def before_wait(self) -> None:
         """Called before each wait for a message. It raises `GoneError` to end the connection."""
@@ -100,12 +102,12 @@ class PgStream(asyncio.Protocol):
     def _check_liveness(self, sock: socket.socket) -> None:
         assert self._transport is not None
         if silence.has_vanished(sock):
-            log.warning("connection %d: the client has vanished", self._consumer.process_id)
+            log.warning("connection %d: the client's machine stopped responding", self._consumer.process_id)
             self._transport.abort()
         else:
             self._schedule_liveness_check(sock)
 
-    # in
+    # input
 
     def data_received(self, data: bytes) -> None:
         if self.gone:
@@ -135,7 +137,7 @@ class PgStream(asyncio.Protocol):
             waiter.resume_task()
 
     def release(self, handled: int) -> None:
-        """End a hold, in which this many messages were handled. Wake the consumer if it has anything to do."""
+        """Clear `is_held` and drop `handled` messages from the queue. Wake the consumer if it has anything to do."""
         self.is_held = False
         queue = self.queue
         for _ in range(handled):
@@ -230,7 +232,7 @@ class PgStream(asyncio.Protocol):
         except TimeoutError:
             raise error from None
 
-    # out
+    # output
 
     def complete(self, tag: str) -> None:
         """Queue the completion of a statement, which can be withdrawn until it is sent."""
@@ -270,7 +272,10 @@ class PgStream(asyncio.Protocol):
                     await self._drained
                     self._drained = None
         except TimeoutError:
-            log.warning("connection %d: the client does not read its answer", self._consumer.process_id)
+            log.warning(
+                "connection %d: disconnecting a client that stopped reading its results",
+                self._consumer.process_id,
+            )
             assert self._transport is not None
             self._transport.abort()
             raise GoneError from None
