@@ -182,7 +182,7 @@ class AnswerTooLargeError(LimitError):
 
 
 class DiskFullError(TxndbError, sqlstate=SqlState.DISK_FULL):
-    """The store has no room left for proposals; reads go on."""
+    """The disk is too full to accept writes. Reads still work."""
 
 
 class OverloadedError(TxndbError, sqlstate=SqlState.INSUFFICIENT_RESOURCES, retryable=True):

@@ -31,7 +31,9 @@ CURSOR_ROWS_MAX: Final = 1_000_000
 HASHED_CTIDS_MAX: Final = 1_000_000
 """The most rows without an integer key whose ctid a session remembers."""
 HASHED_CTIDS_KEPT: Final = 20_000
-"""Beyond this number, the next transaction that reads a ctid forgets the earlier ones."""
+"""Once a session remembers more hashed ctids than this, the next transaction that reads a ctid forgets the earlier
+ones.
+"""
 
 STATEMENT_MEMORY_BYTES: Final = 128 * 1024 * 1024
 """The approximate memory for one statement's sorts, joins and aggregates. Further rows spill to a temporary file."""
@@ -51,7 +53,7 @@ APPLY_BYTES_MAX: Final = 128 * 1024
 APPLY_ENTRIES_MAX: Final = 64
 """The most entries applied at once. A replica catching up on small entries would stall its node for seconds."""
 COMMIT_NOTICE_US: Final = 10_000
-"""An idle leader tells followers of a new commit index after this long, when no append carried it."""
+"""An idle leader announces a new commit index after this long, if no append has carried it."""
 GATHER_US: Final = 10_000
 """A leader keeps one append in flight while round trips are shorter than this. Over longer ones it pipelines."""
 BULK_US: Final = 20_000
@@ -116,7 +118,7 @@ EXPORTED_SNAPSHOTS_MAX: Final = 100
 """The most snapshots that one transaction may export. Every report of its session lists them."""
 GC_EVERY_US: Final = 60_000_000
 OUTCOME_TTL_US: Final = 600 * 1_000_000
-"""How long outcome records are kept; a query about an older attempt is answered "too old" (rule M6)."""
+"""How long outcome records are kept; an outcome lookup for an older attempt is answered "too old" (rule M6)."""
 OUTCOME_TTLS_MAX: Final = 24
 """A range keeps outcome records for up to this many TTLs while an older transaction that may still commit holds locks
 in it.
@@ -144,7 +146,7 @@ and its users' timestamps are up to one bound ahead, so a lease of three bounds 
 # connections
 CONNECTIONS_MAX: Final = 1000
 CANCELS_MAX: Final = 16
-"""Extra connections accepted beyond those that are or may be logged in, because a cancel request needs its own."""
+"""The extra connections accepted beyond the session and login limits, so that cancel requests can get through."""
 HTTP_CONNECTIONS_MAX: Final = 32
 RPC_CONNECTIONS_MAX: Final = 32
 """The most connections to a node's gRPC server. Each calling member and each tool needs one."""

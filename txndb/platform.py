@@ -185,7 +185,7 @@ def host_id() -> str:
 READABLE: Final = 1
 WRITABLE: Final = 4
 HUNG_UP: Final = 16
-"""These three are the events of poll(2), which Windows lacks."""
+"""`READABLE`, `WRITABLE` and `HUNG_UP` are the event bits of poll(2), which Windows does not define."""
 INTERRUPTIBLE_S: Final = 0.2
 """On Windows, Ctrl-C does not end a wait for a socket, so a wait there consists of steps of this length."""
 KEEPALIVE_IDLE: Final = "TCP_KEEPALIVE" if MACOS else "TCP_KEEPIDLE"

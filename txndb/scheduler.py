@@ -75,7 +75,7 @@ class Tenant:
         self.scheduler = scheduler
         self.share = share
         self.queue_length_max = self.queue_delay_us_max = 0
-        """The bounds at which new statements are refused, or 0 for none."""
+        """The queue length and delay at which new statements are refused, or 0 for no limit."""
         self.virtual_time = 0.0
         self.allowed_us = 0
         """The earliest time at which the tenant's processor limit allows another step."""
@@ -202,7 +202,9 @@ class Scheduler:
             self._tenants = {key: one for key, one in self._tenants.items() if one in kept}
 
     def may_run(self, tenant: Tenant) -> bool:
-        """Whether a job may take a step without waiting. A tenant that is behind the others may exceed the slice."""
+        """Whether a job may take a step without waiting. A tenant that has had less time than the others may exceed
+        the slice.
+        """
         if tenant.lock_holders or tenant.others or (tenant.remote_scans and tenant.is_congested()):
             return False
         if tenant.share.limit_percent and tenant.allowed_us > self.now_us():

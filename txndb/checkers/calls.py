@@ -22,7 +22,7 @@ class HistoryError(Exception):
 
 
 def frozen(value: Any) -> Any:
-    """The value with its lists as tuples and its objects as sorted tuples of pairs, so that it can be hashed."""
+    """Return a hashable form of a value: lists become tuples, and objects become sorted tuples of pairs."""
     if isinstance(value, list | tuple):
         return tuple(frozen(item) for item in value)
     if isinstance(value, dict):

@@ -40,7 +40,9 @@ from txndb.checkers.calls import frozen_calls
 from txndb.checkers.history import Call
 
 Step = Callable[[Any, Call], tuple[bool, Hashable]]
-"""(state, call) -> (whether the call's result fits, next state). For an unknown outcome `call.returned` is None."""
+"""A model's transition function: (state, call) -> (whether the call's result is possible, next state). For an unknown
+outcome, `call.returned` is None.
+"""
 
 Pure = Callable[[Call], bool]
 """A function that returns whether a call is read-only in every state."""
@@ -383,7 +385,7 @@ class _Search:
         return i, state, only
 
     def _after(self, i: int) -> int:
-        """The call to try after i, or the first one after -1; -1 if there is none."""
+        """Return the call to try after call `i` (the first call if `i` is -1), or -1 if there is none."""
         if self.entries.next[0] == -1:
             return -1
         rank = 0

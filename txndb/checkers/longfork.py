@@ -10,7 +10,7 @@ history: that is what parallel snapshot isolation allows and snapshot isolation 
 
 Only committed reads are checked; a write of unknown outcome may or may not appear. Reads need not be of the same
 keys: they are compared in those they share. Reading a failed write is `G1a`, and reading a value that was never
-written is `unwritten-read`. The verdict is unknown when a key is written twice, for then "seen" and "not seen" no
+written is `unwritten-read`. The verdict is unknown when a key is written twice, because then "seen" and "not seen" no
 longer tell states apart.
 """
 

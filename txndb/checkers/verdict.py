@@ -14,7 +14,7 @@ import msgspec
 
 
 class Anomaly(msgspec.Struct, frozen=True):
-    """One proof that a history breaks its model."""
+    """A violation of the model, with the evidence for it."""
 
     kind: str
     """The anomaly's name, from the literature if it has one there: `G0`, `G-single-item`, `lost-update`,

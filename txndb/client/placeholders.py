@@ -70,7 +70,7 @@ def _place(piece: Piece, style: str, sources: list[str | None], numbers: dict[st
 
 
 def arrange(sources: tuple[str | None, ...], parameters: Parameters) -> Sequence[Any]:
-    """The values in the order of $1, $2, …"""
+    """Return the parameter values in the order $1, $2 and so on."""
     if isinstance(parameters, Mapping):
         missing = [name for name in sources if name is not None and name not in parameters]
         if missing:

@@ -1,4 +1,4 @@
-"""Reads that need a quorum. They run in the background, so that a page can go on with their last result."""
+"""Reads that need a quorum. They run in the background, so that a page can be rendered from their last result."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class BackgroundRead:
         self._task: asyncio.Task[None] | None = None
 
     async def refresh(self) -> None:
-        """Start the read and wait a moment for it, unless an earlier page has started it and it still runs."""
+        """Start the read and wait briefly for it, unless it is still running for an earlier request."""
         if self._task is None or self._task.done():
             self._task = self._node.spawn(self._run(), "console read")
             await asyncio.wait([self._task], timeout=_WAIT_S)

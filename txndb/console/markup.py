@@ -32,7 +32,7 @@ def tag(element: str, *children: object, **attributes: object) -> Html:
 
 
 def state(text: str, kind: str) -> Html:
-    """Build a label whose color is that of `kind`: good, warning, bad, busy or quiet."""
+    """Build a label colored by `kind`: good, warning, bad, busy or quiet."""
     return tag("span", text, class_=f"state {kind}")
 
 

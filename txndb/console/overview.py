@@ -22,7 +22,7 @@ from txndb.ids import NodeId
 
 _REPORT: Final = "console overview"
 _WINDOWS: Final = {"5m": ("5 min", 300, 5), "15m": ("15 min", 900, 10), "1h": ("1 hour", 3600, 30)}
-"""The label, the length and the step of each window, in seconds."""
+"""The chart windows, each as (label, length in seconds, step in seconds)."""
 _VIEWS: Final = {"cluster": "Cluster", "node": "By node"}
 _STATES: Final = {
     "dead": "bad",

@@ -49,7 +49,7 @@ _HELP: Final = "Click a statement to see its steps. Drag over the lanes to zoom 
 
 
 class Mark(msgspec.Struct):
-    """A fault, an election or another event on a lane. An instant ends when it starts."""
+    """A fault, an election or another event on a lane. For an instantaneous event, start and end are equal."""
 
     lane: int
     kind: str

@@ -82,7 +82,7 @@ _NAN_KEY: Final = b"\x38" + b"\xff" * 8
 _SMALL_MAX: Final = 1024
 _TWO: Final = struct.Struct(">BH").pack
 _THREE: Final = struct.Struct(">I").pack
-"""These pack a whole element at once, with the tag in the most significant byte."""
+"""Packs a three-byte integer element at once, with the tag in the most significant byte."""
 _FOUR: Final = struct.Struct(">BI").pack
 
 Encoder = Callable[[Sequence[Any]], bytes]

@@ -74,7 +74,7 @@ class Startup(msgspec.Struct, frozen=True):
 
 
 class Password(msgspec.Struct, frozen=True):
-    """Any of PasswordMessage, SASLInitialResponse, SASLResponse: which one depends on what was asked."""
+    """A PasswordMessage, SASLInitialResponse or SASLResponse, depending on the server's authentication request."""
 
     data: bytes
 
@@ -94,7 +94,9 @@ class Parse(msgspec.Struct, frozen=True):
 
 
 class Bind(msgspec.Struct, frozen=True):
-    """Make a portal of a statement. Formats: none = all text, one = for all, else one each."""
+    """Creates a portal from a statement. No format codes mean all text, one applies to all values, and otherwise each
+    value has its own.
+    """
 
     portal: str
     statement: str
@@ -129,7 +131,7 @@ class Sync(msgspec.Struct, frozen=True):
 
 
 class Flush(msgspec.Struct, frozen=True):
-    """Send what is buffered."""
+    """Asks the server to send its buffered responses."""
 
 
 class CopyData(msgspec.Struct, frozen=True):

@@ -168,7 +168,7 @@ class Raft:
         silent = newborn or hard_state.term == 0
         self._sticky_until_us = now_us if silent else now_us + options.election_min_us
         self._heard_us = now_us
-        """When a leader was last heard."""
+        """The time of the last message from a leader."""
         self._votes: dict[ReplicaId, bool] = {}
         self._init_leadership()
         self._init_outputs()
@@ -353,8 +353,9 @@ class Raft:
             self.bulk_due_us = NEVER_US
 
     def silent(self, now_us: int) -> list[ReplicaId]:
-        """Return the replicas whose silence may soon cost the group its leader: a follower's leader, or a leader's
-        silent peers if no quorum is active."""
+        """Return the replicas that have been silent for so long that the leader may soon be lost. For a follower that
+        is its leader. For a leader without an active quorum, it is the silent peers.
+        """
         self._advance_now(now_us)
         if self._quiesced:
             return []
@@ -414,8 +415,8 @@ class Raft:
                 self._send(PreVote(voter, self.id, self.term + 1, self.last_index, self._last_term))
 
     def _may_campaign(self) -> bool:
-        """Return whether this replica may campaign. One that an uncommitted configuration removes still may, because it
-        could be the only one with its entries.
+        """Return whether this replica may campaign. A replica that an uncommitted configuration removes still may,
+        because it could be the only one with its entries.
 
         Its own vote does not count then (dissertation §4.2.2, figure 4.6).
         """
@@ -604,7 +605,7 @@ class Raft:
         self._sends_due = True
         return index
 
-    # -- the leader: what it sends -----------------------------------------------------------------------------------
+    # -- the leader: outgoing messages ------------------------------------------------------------------------------
 
     def _emit_leader_messages(self) -> None:
         """Emit the leader's pending messages. `ready()` calls this when the LogView holds the whole log."""
@@ -631,7 +632,7 @@ class Raft:
             self._emit_heartbeats()
 
     def _emit_appends(self, peer: Progress) -> bool:
-        """Send what the peer lacks, as far as its window allows.
+        """Send the entries that the peer lacks, as far as its window allows.
 
         Returns False for an up-to-date peer, because no append then carries the commit index to it. (A paused peer
         learns the index when sending resumes.)

@@ -19,7 +19,7 @@ from txndb.server.config import ConfigError
 METHOD: Final = "founding"
 EMPTY: Final = b"empty"
 FOUNDER: Final = b"founder"
-"""The answers of an empty node: FOUNDER if it has `--init`, EMPTY if not."""
+"""An empty node's replies to a probe: FOUNDER if it has `--init`, and otherwise EMPTY."""
 
 
 async def should_bootstrap(transport: Transport, others: Sequence[str], event: Callable[[str], None]) -> bool:

@@ -1,4 +1,4 @@
-"""The default of `--cache`."""
+"""Computes the default size of the block cache (`--cache`)."""
 
 from __future__ import annotations
 

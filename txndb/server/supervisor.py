@@ -54,7 +54,7 @@ RESTART_MAX_S: Final = 10.0
 
 
 class Worker:
-    """One of the machine's processes, over all its restarts."""
+    """One node process of the machine. The object persists across restarts of the process."""
 
     def __init__(self, number: int, on_change: Callable[[], None], *, is_first: bool) -> None:
         self.number = number

@@ -42,7 +42,7 @@ class PrintOptions(msgspec.Struct):
 
     @property
     def style(self) -> str:
-        """The one of `FORMATS` that is in effect."""
+        """The output format in effect, one of `FORMATS`."""
         return "vertical" if self.expanded == "on" else self.format
 
     @property

@@ -211,7 +211,7 @@ class CanaryResult(msgspec.Struct, frozen=True):
 
     @property
     def median(self) -> float | None:
-        """Median seeds to a catch; None if it was never caught."""
+        """The median number of seeds per catch, or None if the canary was never caught."""
         return statistics.median(self.distances) if self.distances else None
 
 

@@ -243,7 +243,7 @@ class Client(RecordingClient):
         behavior: ClientBehavior | None = None,
         locking: bool = False,
     ) -> None:
-        """With `locking`, all reads take locks, so that no clock error can affect them."""
+        """Create a client. With `locking`, all reads take locks, so that no clock error can affect them."""
         super().__init__(number, rng, history, count, clients=clients, locking=locking)
         self._hosts = hosts
         self._timeout_us = timeout_us

@@ -149,7 +149,7 @@ CLOCK_BEYOND_WEIGHT: Final = 5
 
 
 NEEDS_VICTIM: Final = frozenset({"lose", "half_lost", "rot", "misdirect"})
-"""Faults that cost a machine its synced data; there is one such machine in a run."""
+"""Faults that destroy a machine's synced data. At most one machine per run suffers them."""
 MOVED: Final = "moved"
 """The fault that moves a data directory to another host. That raises the clock error bound, which needs every member
 (rule T1), so no run with it loses a machine. It is drawn from its own stream, and only for real nodes.

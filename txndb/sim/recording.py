@@ -64,7 +64,7 @@ class _Observer:
         self._leaderless_us: dict[int, int] = {}
         """When each range lost that leader, if it has."""
         self._campaigns_us: dict[tuple[int, int], int] = {}
-        """Since when a machine has been campaigning for a range."""
+        """The time when each machine began campaigning for each range."""
 
     @property
     def now_us(self) -> int:

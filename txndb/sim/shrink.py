@@ -1,12 +1,12 @@
 """Making a failing run smaller: fewer faults, a shorter time, fewer clients and nodes, more reliable networks and
 disks.
 
-The approach is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002) over
-the recorded schedule: leave out halves, quarters and so on down to single faults, and keep what still fails. That works
-because each fault has a random stream of its own. Then every other option is replaced by its mildest value, one at a
-time. All of it is repeated until a whole round changes nothing, or the time is over.
+The approach is delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002)
+over the recorded schedule: leave out halves, quarters and so on down to single faults, and keep what still fails.
+That works because each fault has a random stream of its own. Then every other option is replaced by its mildest
+value, one at a time. All of it is repeated until a whole round changes nothing, or the time is over.
 
-Invariant: what `shrink` returns was run, and failed in the same manner (`signature`) as what it was given.
+Invariant: the options that `shrink` returns were run, and failed in the same manner (`signature`) as the original.
 """
 
 from __future__ import annotations

@@ -46,13 +46,15 @@ PAGES: Final = (
     Variant(write_set, "ENTRY_WRITES_MAX", 2),
     Variant(locks, "POINTS_MAX", 0),
 )
-"""Added for every second small-scale seed: parts of two writes, which a new leader locks as pages."""
+"""Extra patches for every second small-scale seed: writes are prepared two at a time, and a new leader locks them as
+pages.
+"""
 PIECES: Final = (
     Variant(snapshots, "CHUNK_BYTES", 1_000),
     Variant(receiving, "GATHERED_BYTES_MAX", 0),
     Variant(sending, "RESUMED_CHUNKS_MIN", 1),
 )
-"""For odd seeds: snapshots of many chunks, which are written in place and resume after an interruption."""
+"""Patches for odd seeds: snapshots have many chunks, are written in place, and resume after an interruption."""
 ONE_IN: Final = 3
 """One in this many seeds runs at the small scale."""
 FEW_PROBES: Final = (Variant(failure_detector, "PROBES", 1),)

@@ -1,6 +1,6 @@
 """SQLAlchemy's URLs as arguments of `txndb.connect`.
 
-SQLAlchemy reads a URL before any dialect sees it, and allows one port: in `a,b:7432` it is that of all hosts. Hosts
+SQLAlchemy reads a URL before any dialect sees it, and allows one port: in `a,b:7432` it applies to all hosts. Hosts
 with different ports are written `?host=a:1&host=b:2`.
 """
 

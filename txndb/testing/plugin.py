@@ -31,7 +31,7 @@ NODES: Final = 3
 STORY_LINES: Final = 30
 _SEED = pytest.StashKey[int]()
 _STORY = pytest.StashKey[Sequence[str]]()
-"""The end of a cluster's story, saved in case its fixture closes before the report is made."""
+"""The stash key for a cluster's last events, saved in case its fixture closes before the report is made."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

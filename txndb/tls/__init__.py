@@ -1,1 +1,1 @@
-"""Certificates and TLS, for the node and the driver alike. The cryptography is that of OpenSSL."""
+"""Certificates and TLS for both the node and the driver. OpenSSL provides the cryptography."""

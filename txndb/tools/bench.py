@@ -124,7 +124,7 @@ class Workload(Protocol):
         """Create and fill the tables."""
 
     def transaction(self, client: Client) -> Callable[[], None]:
-        """Prepare what is needed on a client; the returned function runs one transaction once."""
+        """Prepare the statements on a client, and return a function that runs one transaction."""
 
 
 def is_txndb(connection: BenchConnection) -> bool:
@@ -284,7 +284,7 @@ def make_workload(name: str) -> Workload:
 
 
 def run_bench(name: str, urls: Sequence[str], clients: int, seconds: float, rows: int) -> BenchResult:
-    """Load, warm up, measure. Clients are spread over the URLs."""
+    """Load the tables, warm up, and measure a workload. Clients are spread over the URLs."""
     workload = make_workload(name)
     try:
         with closing(open_connection(urls[0])) as connection:

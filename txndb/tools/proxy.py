@@ -182,7 +182,7 @@ class _Pipe:
             self._pass(data)
 
     def _arrive(self) -> None:
-        data = self._late.popleft()  # the oldest: timers overtake each other when a delay gets shorter
+        data = self._late.popleft()  # take the oldest, because timers fire out of order when a delay shrinks
         self._timers = [timer for timer in self._timers if timer.when() > asyncio.get_running_loop().time()]
         self._pass(data)
 

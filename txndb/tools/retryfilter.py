@@ -116,7 +116,7 @@ class _Messages:
 
 
 class RetryFilter:
-    """The filter of one connection."""
+    """Injects serialization failures into one connection."""
 
     def __init__(self, plan: FailurePlan) -> None:
         self._plan = plan

@@ -79,7 +79,7 @@ _DEFINITIONS: Final = (
 )
 _DEFINING: Final = 0.35
 _EXPECTED: Final = (SqlState.UNIQUE_VIOLATION, SqlState.CHECK_VIOLATION)
-"""Expected errors: two MERGEs of one key at READ COMMITTED, and the amount that the domain bans."""
+"""Expected errors: two MERGEs of one key at READ COMMITTED, and an amount that violates the domain's check."""
 _WRONG: Final = (
     "SELECT e::text FROM books.entry e, books.total t WHERE (stamp, state, (copy).n, upper(span), e.n <> banned) "
     "IS DISTINCT FROM (books.stamp(), enum_last(state), e.n, e.n, true) "
@@ -89,7 +89,7 @@ _WRONG: Final = (
 
 
 class Books:
-    """The schema and its operations, with their own random stream."""
+    """The schema `books` and its operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng

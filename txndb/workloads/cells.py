@@ -59,7 +59,7 @@ class Plain:
 
 
 class Named:
-    """A register per row; reads and updates find it by a name that is indexed."""
+    """A table with one register per row, which reads and updates find through an indexed name."""
 
     def __init__(self, name: str) -> None:
         self.name = name

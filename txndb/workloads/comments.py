@@ -5,7 +5,7 @@ transaction. If one comment's insertion ended before another's began, no reader 
 Serializability alone allows it (the "causal reverse"); strict serializability does not. Jepsen's workload of this
 name found the anomaly in CockroachDB.
 
-Targets: commit wait and clock bounds (T1, T2, T3), snapshots that one of the ranges does not honour (S1).
+It tests commit wait and clock bounds (T1, T2, T3), snapshots that one of the ranges does not honour (S1).
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A counter is the sum of its shards, which lie in different ranges, so a read is 
 one UPDATE, an INSERT … ON CONFLICT DO UPDATE, or a read (at times FOR UPDATE) and a write back in a transaction. A
 read must lie between the sums of the acknowledged additions and of all attempted ones.
 
-Targets: lost updates (K1, K2, M4), commits applied twice (C2, M6), torn reads and stale ones (S1, L2).
+It looks for lost updates (K1, K2, M4), commits applied twice (C2, M6), torn reads and stale ones (S1, L2).
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ _PAUSE_S: Final = 0.2
 
 
 class ForeignKeyTables:
-    """The tables and their operations, with their own random stream."""
+    """The parent and child tables and their operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng

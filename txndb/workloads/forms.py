@@ -27,7 +27,7 @@ _BY_FLOAT: Final = "SELECT k, f::text FROM forms WHERE f = 0 ORDER BY k"
 
 
 class Forms:
-    """The table and its operations, with their own random stream."""
+    """The table `forms` and its operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng

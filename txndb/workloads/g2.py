@@ -1,12 +1,13 @@
 """G2: two transactions check for a row, find none, and each insert one where the other has looked.
 
 For every key two clients run the same transaction: select from two tables all rows of the key with a predicate; if
-there are none, insert one, the first client into table a, the second into table b. Serializably at most one of
-them succeeds. Both succeeding is an anti-dependency cycle over a *predicate* (Adya's G2): neither read a row that
-the other changed, so only locks on spans – of the primary key, of an index, of a whole table – can forbid it.
+there are none, insert one, the first client into table a, the second into table b. Serializably at most one of them
+succeeds. Both succeeding is an anti-dependency cycle over a *predicate* (Adya's G2): neither read a row that the
+other changed, so only locks on spans – of the primary key, of an index, of a whole table – can forbid it.
 
 How the predicate is evaluated is drawn per seed: by the primary key's prefix, through an index on a column that is
-not a key, or by a scan of the whole table. Targets: phantoms (K2), spans not validated at the commit timestamp (M4).
+not a key, or by a scan of the whole table. The workload looks for phantoms (K2), spans not validated at the commit
+timestamp (M4).
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from txndb.workloads.verdicts import findings
 _FINAL_GROUPS_MAX: Final = 150
 _TABLES: Final = 3
 _RECENT: Final = 2
-"""How many of the latest groups readers look at."""
+"""The number of most recent groups that readers choose from."""
 _BURST_MAX: Final = 4
 """The most reads in a burst. A fork is visible only for the duration of a commit."""
 

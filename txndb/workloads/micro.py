@@ -33,7 +33,7 @@ PAST: Final = "BEGIN AS OF SYSTEM TIME '-{}ms'"
 
 
 class ActiveKeys:
-    """Keys in use: a few at a time, each retired after a number of writes."""
+    """The few keys that are currently in use. Each is retired after a number of writes."""
 
     def __init__(self, live: int, writes_max: int) -> None:
         self._live = list(range(live))

@@ -1,12 +1,11 @@
 """Monotonic: every addition is one more than the largest number so far, wherever that number lies.
 
-A transaction reads the maximum over several tables – a backward scan of an index each – and inserts the next
-number into one of them. Numbers are therefore given in the order of commits: two additions never get one number (a
-phantom that the scan's lock missed, a lost update), and one that began after another ended gets a larger one (a
-stale read under lock). A read sees all numbers up to some largest, without gaps, and none that is older than what
-was known.
+A transaction reads the maximum over several tables – a backward scan of an index each – and inserts the next number
+into one of them. Numbers are therefore given in the order of commits: two additions never get one number (a phantom
+that the scan's lock missed, a lost update), and one that began after another ended gets a larger one (a stale read
+under lock). A read sees all numbers up to some largest, without gaps, and none that is older than what was known.
 
-Targets: phantoms (K2), reads of a stale leaseholder (L2, L4), read locks not validated at the end (M4).
+It looks for phantoms (K2), reads of a stale leaseholder (L2, L4), read locks not validated at the end (M4).
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ A writer inserts the subkeys 0, 1, 2 … of a key, each in a transaction of its 
 reader asks for them in reverse, each in a transaction of its own: a reader that sees a later subkey must see all
 earlier ones.
 
-Targets: commits visible at one range before what was acknowledged earlier is visible at another – commit wait left
-out (T3), timestamps above a node's own clock (T2), a new leaseholder that reads below what was committed (L1).
+It looks for commits that become visible before an earlier commit in another range. Possible causes are commit wait
+left out (T3), timestamps above a node's own clock (T2), a new leaseholder that reads below what was committed (L1).
 """
 
 from __future__ import annotations

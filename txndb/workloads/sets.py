@@ -6,8 +6,8 @@ acknowledged, may never be missing later (stale reads, lost writes, phantoms tha
 through the primary key, through a secondary index, or count on both; additions are single statements, ON CONFLICT DO
 NOTHING, several rows at once, or rows put in behind a savepoint that undid others.
 
-Targets: acknowledged writes lost to crashes and changes of leader (C1, C3, L1, T4), splits that forget rows (R1, R3),
-index entries that differ from rows.
+The workloads look for acknowledged writes lost to crashes and changes of leader (C1, C3, L1, T4), splits that forget
+rows (R1, R3), index entries that differ from rows.
 """
 
 from __future__ import annotations

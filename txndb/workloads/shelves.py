@@ -37,7 +37,7 @@ _GIVE_BACK: Final = (
 
 
 class Shelves:
-    """The table and its operations, with their own random stream."""
+    """The partitioned table `shelves` and its operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng

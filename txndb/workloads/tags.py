@@ -63,7 +63,7 @@ _COLLATED_LOOKS: Final = (
 
 
 class Tags:
-    """The table and its operations, with their own random stream."""
+    """The table `tags` and its operations, with their own random stream."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng

@@ -1,8 +1,8 @@
 """Unique ids: the database hands out each number once, to any client at any node.
 
-It uses SERIAL and IDENTITY columns, which have no unique constraint so that only the sequence keeps them distinct, and
-`nextval` itself. Nodes receive blocks of numbers. A node that crashes loses its block, and must not use another node's.
-Targets: a lost or repeated sequence advance (C1, C2, K1), and a block used after a restart.
+It uses SERIAL and IDENTITY columns, which have no unique constraint so that only the sequence keeps them distinct,
+and `nextval` itself. Nodes receive blocks of numbers. A node that crashes loses its block, and must not use another
+node's. The workload looks for a lost or repeated sequence advance (C1, C2, K1), and a block used after a restart.
 """
 
 from __future__ import annotations

@@ -52,18 +52,18 @@ def _because(kind: int, a: str, b: str, reason: tuple[Any, ...], first: Txn) -> 
 
 
 def steps(txn: Txn) -> str:
-    """The steps of a transaction in one line, shortened."""
+    """Format a transaction's steps on one line, truncated if there are many."""
     return "; ".join(steps_of(txn)) + ("" if txn.status == "ok" else f" ({txn.status})")
 
 
 def steps_of(txn: Txn) -> list[str]:
-    """The first steps of a transaction, and how many more there are."""
+    """Format the first steps of a transaction, followed by a count of the others."""
     shown = [step(mop) for mop in txn.mops[:STEPS_MAX]]
     return shown if len(txn.mops) <= STEPS_MAX else [*shown, f"… {len(txn.mops) - STEPS_MAX} more"]
 
 
 def step(mop: Mop) -> str:
-    """One step, as `r x [1 2]`, `append x 3`, `w x 4`."""
+    """Format one step, such as `r x [1 2]`, `append x 3` or `w x 4`."""
     if mop.f != "r":
         return f"{mop.f} {show(mop.key)} {show(mop.value)}"
     if not isinstance(mop.value, list | tuple):

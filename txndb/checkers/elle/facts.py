@@ -27,7 +27,7 @@ class Writer(msgspec.Struct, frozen=True):
 
     node: int
     final: bool
-    """Whether it is the last value the transaction wrote to that key: the version it installed."""
+    """Whether this is the transaction's last write to the key, and so the version that it installed."""
 
 
 class Facts:

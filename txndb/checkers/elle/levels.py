@@ -13,13 +13,13 @@
                     │
              read_uncommitted
 
-A level that is ruled out takes with it every level above it. `repeatable_read` is Adya's PL-2.99 (no cycle with an
+A level that is ruled out also rules out every level above it. `repeatable_read` is Adya's PL-2.99 (no cycle with an
 anti-dependency on an item), neither above nor below `snapshot_isolation`: write skew breaks the one, not the other.
 
 *The level that still holds*, which a verdict names, is the first of `CHAIN` that the history does not contradict and
-that it could have contradicted: without invocations a history has no real time and cannot speak for strict
-serializability, and where no process ran two transactions it cannot speak for sessions. When nothing is left it is
-`none`.
+that it could have contradicted: without invocations a history has no real time and cannot establish strict
+serializability, and where no process ran two transactions it cannot establish session guarantees. When nothing is
+left it is `none`.
 
 Why snapshot isolation is ruled out by every cycle without two adjacent rw: give each transaction a start and a commit.
 Under snapshot isolation ww and wr mean "committed before the other started", rw means "started before the other
@@ -52,7 +52,7 @@ BELOW: dict[str, tuple[str, ...]] = {
     READ_COMMITTED: (READ_UNCOMMITTED,),
     READ_UNCOMMITTED: (),
 }
-"""Each level, strongest first, with those directly below it."""
+"""The levels, strongest first, each mapped to the levels directly below it."""
 
 CHAIN = (
     STRICT,

@@ -1,6 +1,6 @@
 """Infers dependencies from lists, where a read shows the order of all appends. Source: Elle §4 ("traceability") and §6.
 
-Appends keep what is there, so of two correct reads of a key one is a prefix of the other, and the longest read *is* the
+Appends never overwrite, so of two correct reads of a key one is a prefix of the other, and the longest read *is* the
 version order of the key. From it follow:
 
 1. ww: from the writer of an element to the writer of the next.
@@ -9,7 +9,7 @@ version order of the key. From it follow:
 3. rw: from a reader to the writer of the element after the last it saw.
 4. Unread committed appends follow all read ones: rw from readers of the longest version to each such
    append, ww from the last seen writer to it. If a transaction of unknown outcome was seen, all appends
-   count, for it committed as a whole; but only as rw, since a dirty read would show it too and then a claim of G0
+   count, as it committed as a whole; but only as rw, since a dirty read would show it too and then a claim of G0
    would be false.
 5. A transaction that reads after its own append knows what lay below it: it read that version.
 

@@ -54,7 +54,7 @@ class RegisterKey:
         self.key = key
         self.touches: list[Touch] = []
         self.reads: list[tuple[int, Hashable]] = []
-        """Every read, as (node, value), also those after a write."""
+        """All reads as (node, value), including those after the reader's own write."""
         self.initial: Hashable = None
         self.has_initial = True
         """Whether the initial value is known."""

@@ -52,7 +52,7 @@ class Txns(msgspec.Struct):
 
     @property
     def timed(self) -> bool:
-        """Whether the history has invocations: without them there is no real-time order to judge."""
+        """Whether the history has invocations, which are needed to check real-time order."""
         return any(txn.invoked is not None for txn in self.all)
 
 

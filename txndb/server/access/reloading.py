@@ -11,7 +11,9 @@ from txndb.tls.text import FileError, stamp
 
 T = TypeVar("T")
 RETRY_S: Final = 1.0
-"""A failed load is retried because unchanged files can become valid, as when a certificate's validity begins."""
+"""The delay before a failed load is retried. This is needed because unchanged files can become valid, as when a
+certificate's validity begins.
+"""
 
 
 class ReloadingFile(Generic[T]):

@@ -26,7 +26,9 @@ from txndb.tls.tunnel import Tunnel
 MONITORING: Final = "monitoring"
 LOOKUP_S: Final = 5.0
 ITERATIONS_MAX: Final = 100_000
-"""Iterations are limited because the node hashes the password here, and a role may choose its own verifier."""
+"""The most SCRAM iterations for an HTTP login. The node hashes the password itself, and a role may choose its own
+verifier, so the work must be bounded.
+"""
 _MONITORING_PATHS: Final = ("/metrics", "/status")
 
 

@@ -460,7 +460,7 @@ class PgConnection:
         return None
 
     async def _bind_with_names(self, message: frontend.Bind) -> None:
-        """Bind parameters such as enum labels against the current catalog, not that of the time of Parse."""
+        """Bind parameters such as enum labels against the current catalog, which may have changed since Parse."""
         assert self._session is not None
         async with self._session.current_names():
             self._bind(message)

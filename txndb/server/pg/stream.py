@@ -29,7 +29,9 @@ from txndb.sql.types.encodings import Encoding
 from txndb.tls.tunnel import HANDSHAKE
 
 QUEUE_MESSAGES_MAX: Final = 4096
-"""COPY often sends a short message for each row, and parsing a full queue of them would stall the node."""
+"""The most queued messages. COPY often sends a short message for each row, and parsing a full queue of them would
+stall the node.
+"""
 COPY_BYTES_MAX: Final = 64 * 1024
 """The lower queue limit for CopyData, because one joined message may stand for tens of thousands of small ones."""
 QUEUE_BYTES_MAX: Final = 1024 * 1024

@@ -89,7 +89,7 @@ class Incarnation:
         return self.loop.create_task(coro, context=self.context.copy())
 
     def watch_death(self, callback: Callable[[], None]) -> int:
-        """Call back (outside of the process) when it is killed; returns a key for `unwatch_death`."""
+        """Register a callback, run outside the process, for when it is killed. Return a key for `unwatch_death`."""
         self._death_key += 1
         self.on_death[self._death_key] = callback
         return self._death_key

@@ -110,7 +110,7 @@ class Network:
         canaries: tuple[str, ...] = (),
         calls: Random | None = None,
     ) -> None:
-        """`calls` decides which calls and replies are lost. Without it, none are."""
+        """Create a network. The generator `calls` decides which calls and replies are lost. Without it, none are."""
         self._calls = calls
         self.keeps_calls = False
         """Whether the loss of calls is suspended."""
@@ -198,7 +198,7 @@ class Network:
         return int(delay)
 
     def detect_us(self) -> int:
-        """Draw how long a silent death of a connection goes unnoticed."""
+        """Return a random delay until a silently broken connection is noticed."""
         low = self.options.detect_min_us
         high = self.options.detect_max_us
         return low + self.rng.randrange(high - low + 1)
@@ -522,7 +522,7 @@ class SimTransport:
         answer: asyncio.Future[bytes],
         what: str,
     ) -> None:
-        """Run a handler as this process and carry its answer, or its error, back to the caller."""
+        """Run a handler in this process's context, and send its result or error back to the caller."""
         task = self.incarnation.spawn(handler)
         task.add_done_callback(
             lambda done: self._reply(caller, done, answer, what), context=self.incarnation.context
@@ -542,7 +542,7 @@ class SimTransport:
         self.answer(caller, reply, answer)
 
     def answer(self, caller: SimTransport, reply: bytes, answer: asyncio.Future[bytes]) -> None:
-        """Carry an answer back to the caller, who waits for `answer`."""
+        """Send a reply back over the network, to complete the caller's future `answer`."""
         network = self.network
         if network.is_blocked(self.machine, caller.machine) or network.loses_call():
             return

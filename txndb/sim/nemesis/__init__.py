@@ -1,10 +1,11 @@
 """The nemesis: applies the seed's faults to the world, and later undoes them.
 
 Every fault is a function that does its damage, waits, and repairs it. Faults overlap, since each runs as a task of
-its own, and each has a random stream of its own, so that leaving one out changes no other. Afterwards `heal` leaves
-nothing broken but what is gone for good.
+its own, and each has a random stream of its own, so that leaving one out changes no other. Afterwards `heal` repairs
+everything except permanently lost machines.
 
-`scene` is what faults act upon; `processes`, `links`, `elections`, `disks` and `clocks` hold the faults, by subject.
+`scene` gives faults access to the world; `processes`, `links`, `elections`, `disks` and `clocks` hold the faults, by
+subject.
 """
 
 from __future__ import annotations

@@ -42,8 +42,9 @@ async def short_reigns(scene: Scene) -> None:
 
 
 async def first_commit(scene: Scene) -> None:
-    """Reproduce the Raft paper's Figure 8: silence two leaders of a range at their elections, and a third at its first
-    commit. The next leader must have what the third has committed."""
+    """Reproduce the Raft paper's Figure 8: silence two leaders of a range at their elections, and a third at its
+    first commit. The next leader must have the third leader's committed entries.
+    """
     range_id = _any_range(scene)
     silent: list[Link] = []
     term = 0

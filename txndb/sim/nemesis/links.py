@@ -123,7 +123,7 @@ async def slow(scene: Scene) -> None:
 
 
 async def clog(scene: Scene) -> None:
-    """Some links hold everything back for a while, then deliver it at once."""
+    """Hold back all messages on some links for a while, and then deliver them at once."""
     _clog(scene, [link for link in _around(scene, scene.any_host()) if scene.rng.random() < 0.5])
 
 

@@ -87,7 +87,7 @@ async def rolling(scene: Scene) -> None:
 
 
 async def blackout(scene: Scene) -> None:
-    """All machines lose power at once."""
+    """Cut the power of all machines at once, and restart them later."""
     for host in scene.hosts:
         host.power_off()
     await scene.wait(scene.options.fault_lasts_us // 2)
@@ -97,7 +97,7 @@ async def blackout(scene: Scene) -> None:
 
 
 async def region_down(scene: Scene) -> None:
-    """All machines of one region lose power at once."""
+    """Cut the power of all machines in one region, and restart them later."""
     hosts = scene.any_region()
     for host in hosts:
         host.power_off()
@@ -144,7 +144,7 @@ async def _power_lost_within(
 
 
 async def power_torn(scene: Scene) -> None:
-    """Power is lost while a flush of several sectors is in the page cache and not yet on the medium: it may be torn."""
+    """Cut the power while a flush of several sectors is not yet synced, so that it may be torn."""
     host = scene.any_host()
     host.disk.crash_in_long_sync = True
     for _ in range(_LOOKS_MAX):
@@ -179,7 +179,7 @@ async def _power_lost_at_next_install(scene: Scene) -> None:
 
 
 async def lose(scene: Scene) -> None:
-    """A machine is destroyed. It never returns, or comes back empty, and then only under a new node id (rule P7)."""
+    """Destroy a machine. It never returns, or comes back empty, and then only under a new node id (rule P7)."""
     host = scene.victim()
     host.power_off()
     scene.note(f"n{host.machine} is lost with all its data")

@@ -65,7 +65,7 @@ class BackupActor:
         except SqlError as error:
             if (
                 error.code != SqlState.INVALID_PARAMETER_VALUE
-            ):  # a gateway's clock was ahead: the chain begins after that moment
+            ):  # a gateway's clock was ahead, so the backup chain starts after the timestamp
                 raise
 
     async def _compare(

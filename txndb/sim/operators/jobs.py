@@ -33,7 +33,7 @@ _KEY: Final = f"encryption_key = '{'5a' * 32}'"
 _UPDATE: Final = "UPDATE live SET v = v + 1"
 _FAULTS: Final = ("kill", "kill", *["pause"] * 5, "pause_and_cancel", "hang_up")
 _EXCUSED: Final = (SqlState.DISK_FULL, SqlState.LOCK_NOT_AVAILABLE)
-"""A job may fail for a full disk, or for the lock timeout of its statement."""
+"""The errors with which a job may legitimately fail: a full disk, or its statement's lock timeout."""
 
 
 class _Job(msgspec.Struct):
@@ -88,7 +88,7 @@ class JobActor:
             except TxndbError as error:
                 if (
                     error.code != SqlState.SNAPSHOT_TOO_OLD
-                ):  # between regions, a backup may take longer than versions are held
+                ):  # with latency between regions, a backup may outlast the versions that it reads
                     raise
                 await self._run(rng, full)
 

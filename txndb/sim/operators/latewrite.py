@@ -57,8 +57,8 @@ class LateWrite:
             await early.open()
             # Only a statement whose plan is cached leaves the locking to its commit.
             await late.execute(insert, (2 * number, 0))
-            # Wait until that is resolved. Its recovery would take longer than versions are kept, and a range declines
-            # a prepare that is so old.
+            # Wait until that write is resolved. Recovering it would take longer than versions are kept, and a range
+            # rejects a prepare of that age.
             await late.execute("SELECT k FROM late.rows")
             async with asyncio.TaskGroup() as group:
                 with away(absent, self._hosts, self._trace, cut_off=True):

@@ -43,7 +43,7 @@ STOP_S: Final = 15.0
 """A graceful stop may take this long; then the process is killed, as a service manager does."""
 SPLITS_MAX: Final = 12
 SPLIT_CLIENT, SCHEMA_CLIENT, PAST_CLIENT, SHARD_CLIENT = 20_000, 30_000, 40_000, 50_000
-"""Numbers of the operator's clients."""
+"""The client numbers that the operator's actions use."""
 
 
 class Operator:

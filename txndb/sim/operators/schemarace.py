@@ -31,7 +31,7 @@ _COLUMNS: Final = (
     "WHERE column_name LIKE 'raced%' ORDER BY table_name, column_name"
 )
 HOSTS_MIN: Final = 3
-"""With fewer hosts, the absence of one loses the quorum."""
+"""The fewest hosts for a race. With fewer, isolating one would lose the quorum."""
 _TIMEOUT_US: Final = 30_000_000
 _RETRY_S: Final = 0.02
 LEASES: Final = 2.0

@@ -250,7 +250,7 @@ class WatchedReplica(Replica):
         self._promises.parallel.on_proposal(self._name, command)
         holder = self.leaseholder
         fixing = OnePhaseCommand | PrepareCommand | DecideCommand | IngestCommand | FixBoundCommand
-        staged = isinstance(command, PrepareCommand) and command.bound == UNBOUNDED  # bounded afterwards
+        staged = isinstance(command, PrepareCommand) and command.bound == UNBOUNDED  # its bound is set later
         if holder is not None and isinstance(command, fixing) and not staged:
             at = command.bound if isinstance(command, PrepareCommand | FixBoundCommand) else command.at
             self._promises.on_use(self._name, holder, at)
@@ -314,7 +314,7 @@ class WatchedReplica(Replica):
         assert right is not None and state is not None
         born = RangeState.load(state.engine, right.range_id)
         applied = born.max_applied_ts if born is not None else Timestamp(0)
-        if born is not None:  # it may have records from this very batch
+        if born is not None:  # the new range may already have records from this batch
             self._promises.parallel.on_applied(self._name, born, {})
         self._promises.on_split(self._name, self.range_id, right.range_id, self._known, applied)
         super()._on_split(leaseholder, effect)

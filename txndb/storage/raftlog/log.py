@@ -107,7 +107,7 @@ class Segment:
 
 
 class PendingFlush:
-    """One flush between `begin_flush` and `end_flush`. Only `run` may be called in another thread."""
+    """A flush in progress, between `begin_flush` and `end_flush`. Only `run` may be called in another thread."""
 
     def __init__(self, log: RaftLog, number: int, segment: Segment, offset: int, data: bytes) -> None:
         self.number = number
@@ -234,7 +234,7 @@ class RaftLog:
         return ReplicaLog(range_id, replica_id, self._queue, self)
 
     def _begin(self, recovered: recovery.Recovered | None, replay: recovery.Replay) -> None:
-        """Write the tail (nothing, in a new log) as the first flush of a new segment, durably."""
+        """Durably write the recovered tail, which is empty for a new log, as the first flush of a new segment."""
         numbers = recovery.segment_numbers(self.disk)
         body = b""
         count = 0

@@ -233,7 +233,7 @@ class Fleet:
     # --- inspection
 
     def numbers(self, *states: NodeState) -> list[int]:
-        """The nodes in these states; all that are not gone if none is named."""
+        """Return the numbers of the nodes in these states, by default all that are not permanently stopped."""
         wanted = states or tuple(state for state in NodeState if state is not NodeState.GONE)
         return [member.number for member in self._members.values() if member.state in wanted]
 

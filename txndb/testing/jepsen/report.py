@@ -18,7 +18,7 @@ from txndb.testing.jepsen.client import UnknownOutcome
 from txndb.testing.jepsen.nemesis import JournalEntry
 
 FINAL_PROCESS: Final = 1_000_000
-"""The process that reads everything at the end."""
+"""The process number of the client that makes the final read."""
 
 
 class RoundReport(msgspec.Struct, frozen=True):
