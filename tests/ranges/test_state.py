@@ -32,7 +32,7 @@ from txndb.ranges.command import (
     encode_command,
 )
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
-from txndb.ranges.state import RAFT_INITIAL_INDEX, RangeState, Verdict, bootstrap_batch
+from txndb.ranges.state import RAFT_INITIAL_INDEX, RangeState, Verdict, apply_entries, bootstrap_batch
 from txndb.sim.broken import without
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
@@ -42,7 +42,7 @@ LETTERS = [bytes([letter]) for letter in b"bcdefgh"]
 
 
 def apply(state: RangeState, entries: Sequence[Entry]) -> list[Verdict]:
-    effects = state.apply(entries)
+    effects = apply_entries(state, entries)
     return [effect.verdict for effect in effects]
 
 
@@ -277,7 +277,7 @@ def test_R1_a_replica_added_behind_a_split_takes_the_left_half_only() -> None:
     engine = newborn()
     state = load(engine)
     entries = [entry(0, prepare), entry(1, commit), entry(2, split)]
-    effects = state.apply(entries)
+    effects = apply_entries(state, entries)
     assert effects[2].verdict is Verdict.APPLIED and effects[2].right is None, "nothing is born here"
     assert RangeState.load(engine, RangeId(2)) is None
     assert state.descriptor.end == b"m" and state.prepares[attempt(1)].writes == [(b"b", b"1")]
@@ -312,7 +312,7 @@ def collect_all(
     while True:
         assert len(looked) < pieces_max, "outcome GC does not come to an end"
         engine.given = 0
-        (effect,) = state.apply([entry(index, command)])
+        (effect,) = apply_entries(state, [entry(index, command)])
         looked.append(engine.given)
         index += 1
         if not effect.resume:
@@ -425,5 +425,5 @@ def test_a_growing_table_does_not_run_out_of_replica_ids(mergeable: bool, sequen
     moved = Config((REPLICA, make_replica_id(NodeId(2), 4000)))
     split = SplitCommand(TERM, 2, b"m", RangeId(2), (REPLICA, make_replica_id(NodeId(2), 1)), mergeable)
     entries = [Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_CONFIG, moved.encode()), entry(1, split)]
-    right = load(newborn()).apply(entries)[-1].right
+    right = apply_entries(load(newborn()), entries)[-1].right
     assert right is not None and right.next_sequence == sequence

@@ -8,6 +8,7 @@ from tests.support.ranges.state import TERM, attempt, entry, load, meta, newborn
 from txndb.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import AbortCommand, PrepareCommand
+from txndb.ranges.state import apply_entries
 from txndb.sim.watchers.parallel import ParallelCommits
 
 GATEWAY, OTHER = 1, 2
@@ -28,6 +29,6 @@ def test_only_its_gateway_may_abort_a_prepared_commit(sender: int, asked_before:
             watcher.on_request(sender, api.Recover(attempt(1), b"b", True))
         watcher.on_proposal("n1", command)
         prepared = dict(state.prepares)
-        state.apply([entry(index, command)])
+        apply_entries(state, [entry(index, command)])
         watcher.on_applied("n1", state, prepared)
     assert ["is aborted by recovery" in text for text in problems] == ([] if sender == GATEWAY else [True])

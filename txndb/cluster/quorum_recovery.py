@@ -25,7 +25,7 @@ from txndb.limits import APPLY_BYTES_MAX
 from txndb.raft import quorum
 from txndb.raft.types import KIND_CONFIG, Config
 from txndb.ranges.descriptor import RangeDescriptor, node_of
-from txndb.ranges.state import RangeState, Verdict
+from txndb.ranges.state import RangeState, Verdict, apply_entries
 from txndb.sql.catalog import descriptors
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, descriptor_key, encode_counter
 from txndb.storage import mvcc
@@ -196,7 +196,9 @@ class QuorumRecovery:
         log.set_hard_state(term + LEAP, 0, commit)
         self._flush()
         while state.applied_index < log.last_index():
-            effects = state.apply(log.entries(state.applied_index + 1, log.last_index() + 1, APPLY_BYTES_MAX))
+            effects = apply_entries(
+                state, log.entries(state.applied_index + 1, log.last_index() + 1, APPLY_BYTES_MAX)
+            )
             if effects[-1].verdict is Verdict.NO_NEIGHBOUR:
                 raise StoreError(f"range {state.range_id} was merged with one that this store does not hold")
         descriptor = state.descriptor.with_config(Config((state.replica_id,)))

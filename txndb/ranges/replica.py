@@ -53,7 +53,7 @@ from txndb.ranges.outputs import (
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
-from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState, Verdict
+from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState, Verdict, apply_entries
 
 QUIESCE_TICKS = 40
 """A range may quiesce after this many ticks of its store without a request or an entry."""
@@ -285,7 +285,7 @@ class Replica:
         if state is None:
             raise InternalError(f"range {self.range_id}: entries to apply before a snapshot")
         generation = state.descriptor.generation
-        effects = state.apply(entries)
+        effects = apply_entries(state, entries)
         leaseholder = self.leaseholder
         for effect in effects:
             if effect.verdict is Verdict.NO_NEIGHBOUR:

@@ -9,7 +9,8 @@ from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.encoding.keys import TABLES, data_span, prefix_end
 from txndb.errors import SnapshotTooOldError
 from txndb.ranges import keys
-from txndb.ranges.state import RangeState
+from txndb.ranges.command import OutcomeGcCommand
+from txndb.ranges.state import apply, maintenance
 from txndb.sql.backup.protected_timestamps import ProtectedTimestamp, ProtectedTimestamps
 from txndb.sql.catalog.store import garbage_span
 from txndb.storage import mvcc
@@ -123,8 +124,8 @@ def test_old_cluster_version_deletes_a_large_table_key_by_key() -> None:
 
 
 def test_commit_outcomes_are_scanned_for_gc_once_per_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
-    walks, walk = [], RangeState._on_outcome_gc
-    monkeypatch.setattr(RangeState, "_on_outcome_gc", lambda *args: walks.append(1) or walk(*args))
+    walks, walk = [], maintenance.apply_outcome_gc
+    monkeypatch.setitem(apply._HANDLERS, OutcomeGcCommand, lambda *args: walks.append(1) or walk(*args))
     world = with_table(LeaseWorld(started=1))
     span = keys.outcome_span(TABLES, prefix_end(TABLES))
     assert list(world.node(1).engine.iterate(*span))

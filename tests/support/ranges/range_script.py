@@ -59,7 +59,7 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.handover import decode_handover
 from txndb.ranges.leaseholder import Handover, Leaseholder
 from txndb.ranges.outputs import NotifyWounded, SendProbe, SendResponse, WakeIn
-from txndb.ranges.state import RangeState, bootstrap_batch
+from txndb.ranges.state import RangeState, apply_entries, bootstrap_batch
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 
@@ -127,7 +127,7 @@ class ScriptRange:
     def lead(self, handover: Handover | None) -> None:
         """Become leader of the present term, its no-op applied."""
         entry = Entry(self.appended, self.term, KIND_NORMAL, b"")
-        self.state.apply([entry])
+        apply_entries(self.state, [entry])
         script = self.script
         self.leaseholder = Leaseholder(
             self, self.out, self.state, script.clock, self.term, lambda program: lambda value: True
@@ -500,7 +500,7 @@ class RangeScript:
         commands, at.log = at.log[:count], at.log[count:]
         entries = [log_entry(at.appended + 1 + i, at.term, each) for i, each in enumerate(commands)]
         at.appended += count
-        effects = at.state.apply(entries)
+        effects = apply_entries(at.state, entries)
         for effect in effects:
             if effect.verdict:
                 self.say(f"verdict {effect.verdict.name}")
@@ -530,7 +530,7 @@ class RangeScript:
         at.log = []
         for each in commands:
             at.appended += 1
-            at.state.apply([log_entry(at.appended, at.term, each)])
+            apply_entries(at.state, [log_entry(at.appended, at.term, each)])
         at.term += 1
         at.appended += 1
         at.lead(handover)

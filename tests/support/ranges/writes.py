@@ -18,5 +18,5 @@ def begun() -> RangeScript:
 def write(script: RangeScript, key: bytes, value: bytes | None, at: Timestamp) -> None:
     """What an applied command does."""
     batch = WriteBatch()
-    script.at.state._write_versions(batch, [(key, value)], at)
+    script.at.state.write_versions(batch, [(key, value)], at)
     script.engine.write(batch)

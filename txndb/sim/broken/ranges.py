@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
 
 import msgspec
 
 from txndb.clock import Clock
-from txndb.ids import TIMESTAMP_MAX, ReplicaId, Timestamp
+from txndb.ids import TIMESTAMP_MAX, AttemptId, ReplicaId, Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import api
 from txndb.ranges.command import Command
@@ -26,7 +28,7 @@ from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item
 from txndb.ranges.locks import LockEntry, LockTable, Waiter
 from txndb.ranges.outputs import Handle
 from txndb.ranges.replica import Replica
-from txndb.ranges.state import Effect, RangeState
+from txndb.ranges.state import Effect, RangeState, apply, splits_merges
 from txndb.sim.broken.variants import Variant
 from txndb.storage.engine import WriteBatch
 
@@ -37,8 +39,8 @@ _on_validate = LockingReads.on_validate
 _begin_commit = Locking.begin_commit
 _open = LockTable.open
 _wound_conflicting = LockTable._wound_conflicting
-_apply_command = RangeState._apply_command
-_put_right_half = RangeState._put_right_half
+_apply_command = apply._apply_command
+_put_right_half = splits_merges._put_right_half
 
 
 def _snapshot_leaves_no_trace(self: Timestamps, request: api.SnapshotRequest, handle: Handle) -> Reply | None:
@@ -68,14 +70,27 @@ def _prepare_at_any_time(self: Commits, request: api.Prepare, handle: Handle) ->
     return _on_prepare(self, msgspec.structs.replace(request, not_after=TIMESTAMP_MAX), handle)
 
 
-def _outcome_unseen(self: Any, call: Any, *arguments: Any) -> Any:
-    """C2: whatever outcome is recorded, this call finds none."""
-    state: Any = self if isinstance(self, RangeState) else self._state
-    state.outcome = lambda attempt, anchor: None
+@contextmanager
+def _outcomes_hidden(state: RangeState) -> Iterator[None]:
+    state.outcome = lambda attempt, anchor: None  # type: ignore[method-assign]
     try:
-        return call(self, *arguments)
+        yield
     finally:
         del state.outcome
+
+
+def _reply_ignoring_outcome(
+    self: Outcomes, attempt: AttemptId, anchor: bytes, handle: Handle
+) -> Reply | None:
+    """C2: the leaseholder does not find a recorded outcome."""
+    with _outcomes_hidden(self._state):
+        return _reply_if_decided(self, attempt, anchor, handle)
+
+
+def _apply_ignoring_outcome(state: RangeState, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
+    """C2: a command applies although its attempt has a recorded outcome."""
+    with _outcomes_hidden(state):
+        return _apply_command(state, batch, entry, command)
 
 
 def _still_wounded(self: Locking, entry: LockEntry, bound: Timestamp, request: api.CommitRequest) -> None:
@@ -99,19 +114,19 @@ def _wound_at_first_only(self: LockTable, request: Waiter) -> bool:
     return any(holder is not request.entry for holder, _ in self._holders(request))
 
 
-def _apply_anything(self: RangeState, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
+def _apply_anything(state: RangeState, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
     """C1: a command is applied whatever its term and generation."""
-    return self._handlers[type(command)](batch, entry, command)
+    return apply._HANDLERS[type(command)](state, batch, entry, command)
 
 
 def _right_half_knows_nothing(
-    self: RangeState, batch: WriteBatch, right: RangeDescriptor, replica_id: ReplicaId
+    state: RangeState, batch: WriteBatch, right: RangeDescriptor, replica_id: ReplicaId
 ) -> None:
     """T4: the right half of a split begins without `max_applied_ts`."""
-    known = self.max_applied_ts
-    self.max_applied_ts = Timestamp(0)
-    _put_right_half(self, batch, right, replica_id)
-    self.max_applied_ts = known
+    known = state.max_applied_ts
+    state.max_applied_ts = Timestamp(0)
+    _put_right_half(state, batch, right, replica_id)
+    state.max_applied_ts = known
 
 
 def _lock_rows_only(start: bytes, end: bytes, page: api.Rows, mode: int) -> list[Item]:
@@ -133,7 +148,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
             lambda self, at, entry, handles, response: self._finish(entry, handles, response),
         )
     ],
-    "T4": [Variant(RangeState, "_put_right_half", _right_half_knows_nothing)],
+    "T4": [Variant(splits_merges, "_put_right_half", _right_half_knows_nothing)],
     "T5": [
         Variant(
             Timestamps,
@@ -148,14 +163,10 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "L1-locks": [Variant(takeover, "_lock_prepared_writes", lambda state, locks, skip: None)],
     "L2": [Variant(Leaseholder, "_may_answer", lambda self: True)],
     "L4": [Variant(Replica, "_handover_of", lambda self, term: self.handover)],
-    "C1": [Variant(RangeState, "_apply_command", _apply_anything)],
+    "C1": [Variant(apply, "_apply_command", _apply_anything)],
     "C2": [
-        Variant(
-            Outcomes, "reply_if_decided", lambda self, *rest: _outcome_unseen(self, _reply_if_decided, *rest)
-        ),
-        Variant(
-            RangeState, "_apply_command", lambda self, *rest: _outcome_unseen(self, _apply_command, *rest)
-        ),
+        Variant(Outcomes, "reply_if_decided", _reply_ignoring_outcome),
+        Variant(apply, "_apply_command", _apply_ignoring_outcome),
     ],
     "C3": [Variant(Locking, "begin_commit", _still_wounded)],
     "K1": [Variant(LockTable, "open", _open_ignoring_token)],

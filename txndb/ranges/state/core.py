@@ -1,0 +1,236 @@
+"""One replica's applied state, and the basic changes of which commands are composed.
+
+A method that takes a batch changes the state in memory at once, and adds the same change to the batch. Only the
+application of log entries may call such methods, or replicas would diverge. Recovery from a lost quorum is the one
+exception.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import chain
+
+from txndb.errors import InternalError
+from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
+from txndb.raft.types import Config
+from txndb.ranges import keys
+from txndb.ranges.api import Write, key_of
+from txndb.ranges.deadspans import DeadSpans
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.pages import PageCache
+from txndb.ranges.sizes import SizeSketch
+from txndb.ranges.state.prepared import PreparedAttempt
+from txndb.ranges.state.records import (
+    Applied,
+    DecisionRecord,
+    OutcomeRecord,
+    RangeSettings,
+    encode_record,
+    read_applied,
+    read_decision,
+    read_outcome,
+    read_prepare,
+    read_settings,
+)
+from txndb.storage import mvcc
+from txndb.storage.engine import Engine, WriteBatch
+
+WRITTEN_APART_MAX = 64
+"""A write of more keys than this invalidates the caches for the whole span around them, not key by key."""
+
+
+class RangeState:
+    """One replica's applied state, with its prepare and unfinished decision records in memory."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        replica_id: ReplicaId,
+        settings: RangeSettings,
+        applied: Applied,
+    ) -> None:
+        self.engine = engine
+        self.replica_id = replica_id
+        self.descriptor = settings.descriptor
+        self.range_id = settings.descriptor.range_id
+        self.outcome_gc_ts = settings.outcome_gc_ts
+        self.gc_threshold = settings.gc_threshold
+        self.closed_ts = settings.closed_ts
+        self.freeze = settings.freeze
+        self.applied_index = applied.index
+        self.applied_term = applied.term
+        self.max_applied_ts = applied.max_applied_ts
+        self.prepares: dict[bytes, PreparedAttempt] = {}
+        self.dead = DeadSpans()
+        """The spans in which scans have found only deleted rows."""
+        self.pages = PageCache()
+        self.measured_bytes = 0
+        """The size of all pairs at the last measurement."""
+        self.unmeasured_bytes = 0
+        """The bytes applied since then. It is negative while there is no need to measure again."""
+        self.size_bytes = 0
+        """The size shown to operators: the measured size plus everything applied since."""
+        self.sketch = SizeSketch()
+        self.right_sketches: dict[RangeId, SizeSketch] = {}
+        """The sketches of right halves, until the store opens their replicas."""
+        self._fresh_outcomes: dict[bytes, OutcomeRecord] = {}
+        """The outcomes in the batch that is being built, by key. The engine does not show them yet."""
+        self.decisions: dict[bytes, DecisionRecord] = {}
+        self._load_records()
+
+    def _load_records(self) -> None:
+        prefix = keys.prepare_prefix(self.range_id)
+        for key, value in self.engine.iterate(prefix, keys.prefix_end(prefix)):
+            record = read_prepare(value)
+            prepared = self.prepares.setdefault(record.txn.attempt, PreparedAttempt(record))
+            number = keys.decode_prepare_part(key)
+            if number == keys.BOUND_PART:
+                prepared.fix(record.bound)
+            else:
+                prepared.add(number, record.writes)
+        prefix = keys.decision_prefix(self.range_id)
+        for _, value in self.engine.iterate(prefix, keys.prefix_end(prefix)):
+            decision = read_decision(value)
+            self.decisions[decision.attempt] = decision
+
+    @classmethod
+    def load(cls, engine: Engine, range_id: RangeId) -> RangeState | None:
+        """Read a range's state; None where this store holds no initialised replica of it."""
+        settings = engine.get(keys.settings_key(range_id))
+        applied = engine.get(keys.applied_key(range_id))
+        replica = engine.get(keys.replica_key(range_id))
+        if settings is None or applied is None or replica is None:
+            return None
+        return cls(
+            engine,
+            ReplicaId(int.from_bytes(replica, "big")),
+            read_settings(settings),
+            read_applied(applied),
+        )
+
+    # -- changes - ------------------------------------------------------------------------------------------
+
+    def write_out(self, batch: WriteBatch, index: int) -> None:
+        applied = Applied(index, self.applied_term, self.max_applied_ts)
+        batch.put(keys.applied_key(self.range_id), encode_record(applied))
+        self.engine.write(batch)
+        self.unmeasured_bytes += batch.bytes
+        self.size_bytes += batch.bytes
+        self.sketch.unplaced_bytes += batch.bytes
+        self._fresh_outcomes.clear()
+
+    def _settings(self) -> RangeSettings:
+        return RangeSettings(
+            self.descriptor, self.outcome_gc_ts, self.gc_threshold, self.closed_ts, self.freeze
+        )
+
+    def put_settings(self, batch: WriteBatch) -> None:
+        batch.put(keys.settings_key(self.range_id), encode_record(self._settings()))
+
+    def set_descriptor(self, batch: WriteBatch, descriptor: RangeDescriptor) -> None:
+        """Replace the descriptor as of this batch (G7)."""
+        self.descriptor = descriptor
+        self.put_settings(batch)
+
+    def set_config(self, batch: WriteBatch, config: Config) -> None:
+        if config != self.descriptor.config:
+            self.set_descriptor(batch, self.descriptor.with_config(config))
+
+    def write_versions(self, batch: WriteBatch, writes: Sequence[Write], at: Timestamp) -> None:
+        if writes:
+            keys = list(map(key_of, writes))
+            self.invalidate_caches(min(keys), max(keys), keys if len(keys) <= WRITTEN_APART_MAX else None)
+            mvcc.write_all(batch, writes, at)
+        if at > self.max_applied_ts:
+            self.max_applied_ts = at  # replicated, so that every later leader goes above it (T4)
+
+    def invalidate_caches(self, lowest: bytes, highest: bytes, written: list[bytes] | None = None) -> None:
+        """Invalidate dead spans and cached pages for the `written` keys, or for all from `lowest` to `highest`."""
+        # Rule C1 rejects such a command. A write outside the range would never be seen again.
+        if lowest < self.descriptor.start or highest >= self.descriptor.end:
+            raise InternalError(f"range {self.range_id}: a write lies outside the range's boundaries")
+        if written is not None:
+            for key in written if self.dead.spans else ():
+                self.dead.on_write(key)
+            for key in written if self.pages.starts else ():
+                self.pages.on_write(key)
+        else:
+            self.dead.on_writes(lowest, highest)
+            self.pages.on_writes(lowest, highest)
+
+    # -- transaction records -------------------------------------------------------------------------------
+
+    def outcome(self, attempt: AttemptId, anchor: bytes) -> OutcomeRecord | None:
+        """The recorded outcome of an attempt anchored here."""
+        key = keys.outcome_key(anchor, attempt)
+        fresh = self._fresh_outcomes.get(key)
+        if fresh is not None:
+            return fresh
+        value = self.engine.get(key)
+        return None if value is None else read_outcome(value)
+
+    def too_old(self, attempt: AttemptId) -> bool:
+        """Whether the attempt is so old that its outcome may have been collected (rule M6)."""
+        return attempt_start(attempt) < self.outcome_gc_ts
+
+    def put_outcome(
+        self, batch: WriteBatch, attempt: AttemptId, anchor: bytes, record: OutcomeRecord
+    ) -> None:
+        key = keys.outcome_key(anchor, attempt)
+        batch.put(key, encode_record(record))
+        self._fresh_outcomes[key] = record
+
+    def drop_prepare(self, batch: WriteBatch, attempt: AttemptId) -> PreparedAttempt | None:
+        prepared = self.prepares.pop(attempt, None)
+        if prepared is not None:
+            for number in prepared.parts:
+                batch.delete(keys.prepare_key(self.range_id, attempt, number))
+            self.drop_bound(batch, attempt, prepared)
+        return prepared
+
+    def drop_bound(self, batch: WriteBatch, attempt: AttemptId, prepared: PreparedAttempt) -> None:
+        if prepared.is_complete:
+            batch.delete(keys.prepare_key(self.range_id, attempt, keys.BOUND_PART))
+
+    def put_part(self, batch: WriteBatch, range_id: RangeId, prepared: PreparedAttempt, number: int) -> None:
+        record = prepared.record(prepared.parts[number])
+        batch.put(keys.prepare_key(range_id, prepared.txn.attempt, number), encode_record(record))
+
+    def unprepared(self, attempt: AttemptId, wanted: list[bytes]) -> list[bytes]:
+        """Return those of the keys that the attempt has not prepared here."""
+        prepared = self.prepares.get(attempt)
+        held = {key for key, _ in prepared.writes} if prepared is not None else ()
+        return [key for key in wanted if key not in held]
+
+    def undecided(self, attempt: AttemptId) -> PreparedAttempt | None:
+        """Return the anchor's record of a parallel commit, whose client may already know that it committed (M8)."""
+        prepared = self.prepares.get(attempt)
+        return prepared if prepared is not None and prepared.listed_keys else None
+
+    # -- snapshots ------ ----------------------------------------------------------------------------------
+
+    def spans(self) -> list[tuple[bytes, bytes]]:
+        """The engine spans that a snapshot of this range carries, apart from the applied state."""
+        return keys.replicated_spans(self.descriptor)
+
+    def pairs(self) -> Iterator[tuple[bytes, bytes]]:
+        """Return a stable view of everything that replicas must agree on. The settings are encoded again, because each
+        release stores the fields that it knows."""
+        header = encode_record((self._settings(), self.applied_index, self.applied_term, self.max_applied_ts))
+        return chain([(b"", header)], *[self.engine.iterate(start, end) for start, end in self.spans()])
+
+    def validate(self) -> None:
+        """Raise `InternalError` if an invariant of the module docstring does not hold."""
+        if self.freeze is not None and (self.prepares or self.decisions):
+            raise InternalError(f"invariant 5: range {self.range_id} is frozen with a transaction in it")
+        for record in self.prepares.values():
+            for key, _ in record.writes:
+                if not self.descriptor.contains(key):
+                    raise InternalError(
+                        f"invariant 4: range {self.range_id} has a prepared key outside of it"
+                    )
+        stored = self.engine.get(keys.applied_key(self.range_id))
+        if stored is None or read_applied(stored).index != self.applied_index:
+            raise InternalError(
+                f"range {self.range_id}: the stored applied index is not {self.applied_index}"
+            )

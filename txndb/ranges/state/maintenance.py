@@ -1,0 +1,101 @@
+"""Applies the commands for closed timestamps, checksums and garbage collection."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from txndb.encoding.keys import data_span
+from txndb.ids import AttemptId, Timestamp
+from txndb.raft.types import Entry
+from txndb.ranges import keys
+from txndb.ranges.command import ChecksumCommand, ClearCommand, CloseCommand, GcCommand, OutcomeGcCommand
+from txndb.ranges.sizes import SizeSketch
+from txndb.ranges.state.core import RangeState
+from txndb.ranges.state.effects import Effect, Verdict
+from txndb.ranges.state.records import read_outcome
+from txndb.storage import mvcc
+from txndb.storage.engine import WriteBatch
+
+
+def apply_close(state: RangeState, batch: WriteBatch, entry: Entry, command: CloseCommand) -> Effect:
+    state.closed_ts = max(state.closed_ts, command.at)
+    state.put_settings(batch)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+
+def apply_checksum(state: RangeState, batch: WriteBatch, entry: Entry, command: ChecksumCommand) -> Effect:
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, pairs=state.pairs())
+
+
+def _raise_gc_threshold(state: RangeState, batch: WriteBatch, threshold: Timestamp) -> None:
+    if threshold > state.gc_threshold:
+        state.gc_threshold = threshold
+        state.put_settings(batch)
+
+
+def apply_clear(state: RangeState, batch: WriteBatch, entry: Entry, command: ClearCommand) -> Effect:
+    _raise_gc_threshold(state, batch, command.threshold)
+    batch.delete_range(*data_span(command.start, command.end))
+    state.dead.on_writes(command.start, command.end)
+    state.pages.on_writes(command.start, command.end)
+    state.sketch = SizeSketch()
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+
+def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcCommand) -> Effect:
+    _raise_gc_threshold(state, batch, command.threshold)
+    page = mvcc.gc(
+        state.engine,
+        batch,
+        command.start,
+        command.end,
+        command.threshold,
+        rows_max=command.rows_max,
+        examined_max=command.examined_max,
+    )
+    if page.removed:
+        state.sketch = SizeSketch()
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=page.resume_key or b"")
+
+
+def apply_outcome_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: OutcomeGcCommand) -> Effect:
+    if command.before > state.outcome_gc_ts:
+        state.outcome_gc_ts = command.before
+        state.put_settings(batch)
+    before = command.before.to_bytes(8, "big")
+    resume = after = b""
+    for examined, (key, value) in enumerate(_outcomes_from(state, command, before), 1):
+        if key[-16:-8] < before:
+            record = read_outcome(value)
+            # An unresolved decision stays (M5), and so does an outcome that may just have been asked for (M7).
+            if not record.participants and record.at < command.before:
+                batch.delete(key)
+        if examined >= command.records_max:
+            resume, after = keys.decode_outcome_key(key)
+            break
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=resume, resume_after=after)
+
+
+def _outcomes_from(
+    state: RangeState, command: OutcomeGcCommand, before: bytes
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the outcome records that a batch may examine. A key ends in its attempt's 16 bytes, which begin with
+    the start timestamp. Only one or two records that are too young are yielded per anchor: the rest are younger
+    still, and a row that is written constantly has a million of them."""
+    start, end = keys.outcome_span(command.start, command.end)
+    if command.after:
+        start = keys.outcome_key(command.start, AttemptId(command.after)) + b"\0"
+    young_anchor = None
+    while start:
+        seek = b""
+        for pair in state.engine.iterate(start, end):
+            yield pair
+            key = pair[0]
+            if key[-16:-8] < before:
+                continue
+            # Seek only at an anchor's second young record, because a single step is cheaper than a seek.
+            if key[:-16] == young_anchor:
+                seek = keys.outcome_span(keys.decode_outcome_key(key)[0] + b"\0", command.end)[0]
+                break
+            young_anchor = key[:-16]
+        start = seek

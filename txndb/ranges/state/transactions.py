@@ -1,0 +1,212 @@
+"""Applies the commands of transactions: commits, prepares, outcomes, resolves and ingests."""
+
+from __future__ import annotations
+
+from txndb.ids import Timestamp
+from txndb.raft.types import Entry
+from txndb.ranges import keys
+from txndb.ranges.api import OutcomeStatus
+from txndb.ranges.command import (
+    AbortCommand,
+    DecideCommand,
+    FenceCommand,
+    FixBoundCommand,
+    ForgetCommand,
+    ForgetManyCommand,
+    IngestCommand,
+    OnePhaseCommand,
+    PrepareCommand,
+    ResolveCommand,
+    SettleCommand,
+)
+from txndb.ranges.state.core import RangeState
+from txndb.ranges.state.effects import Effect, Verdict
+from txndb.ranges.state.prepared import PreparedAttempt
+from txndb.ranges.state.records import DecisionRecord, OutcomeRecord, encode_record
+from txndb.storage.engine import WriteBatch
+
+
+def apply_one_phase(state: RangeState, batch: WriteBatch, entry: Entry, command: OnePhaseCommand) -> Effect:
+    existing = state.outcome(command.attempt, command.anchor)
+    if existing is not None:
+        return Effect(entry.index, entry.term, command, Verdict.OUTCOME_EXISTS, existing)
+    if state.too_old(command.attempt):
+        return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
+    state.write_versions(batch, command.writes, command.at)
+    record = OutcomeRecord(OutcomeStatus.COMMITTED, command.at, [])
+    state.put_outcome(batch, command.attempt, command.anchor, record)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
+
+
+def apply_prepare(state: RangeState, batch: WriteBatch, entry: Entry, command: PrepareCommand) -> Effect:
+    attempt = command.txn.attempt
+    existing = _outcome_against(state, command)
+    if existing is not None:
+        return Effect(entry.index, entry.term, command, Verdict.OUTCOME_EXISTS, existing)
+    if state.too_old(attempt):
+        return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
+    prepared = state.prepares.get(attempt)
+    if prepared is None:
+        prepared = state.prepares[attempt] = PreparedAttempt(command)
+        missing = command.writes
+        number = 0
+    else:
+        missing = prepared.missing(command.writes)
+        number = max(prepared.parts) + 1  # derived from stored parts, as after a restart
+    if missing:
+        prepared.add(number, missing)
+        state.put_part(batch, state.range_id, prepared, number)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+
+def _outcome_against(state: RangeState, command: PrepareCommand) -> OutcomeRecord | None:
+    """Return the outcome at the anchor, or the fence at a written key, that refuses a prepare."""
+    attempt = command.txn.attempt
+    if not command.parallel:
+        return state.outcome(attempt, command.anchor) if state.descriptor.contains(command.anchor) else None
+    for key, _ in command.writes:
+        outcome = state.outcome(attempt, key)
+        if outcome is not None:
+            return outcome
+    return None
+
+
+def apply_fence(state: RangeState, batch: WriteBatch, entry: Entry, command: FenceCommand) -> Effect:
+    """A fence is stored as an ABORTED outcome under the fenced key. So it follows the key through splits and
+    merges, and is collected only when `outcome_gc_ts` refuses the prepare instead (M8)."""
+    attempt = command.attempt
+    key = command.key
+    if not state.unprepared(attempt, [key]):
+        return Effect(entry.index, entry.term, command, Verdict.PREPARED)
+    if not state.too_old(attempt) and state.outcome(attempt, key) is None:
+        state.put_outcome(batch, attempt, key, OutcomeRecord(OutcomeStatus.ABORTED, Timestamp(0), []))
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+
+def apply_ingest(state: RangeState, batch: WriteBatch, entry: Entry, command: IngestCommand) -> Effect:
+    if command.versions and command.at <= state.gc_threshold:
+        # A deletion that came after it may have been collected: the row would be back.
+        return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
+    state.write_versions(batch, command.writes, command.at)
+    if command.versions:
+        state.invalidate_caches(command.lowest, command.highest)
+        batch.add(command.versions, len(entry.data))
+        state.sketch.place(command.lowest, len(entry.data))
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+
+def apply_fix_bound(state: RangeState, batch: WriteBatch, entry: Entry, command: FixBoundCommand) -> Effect:
+    prepared = state.prepares.get(command.attempt)
+    if prepared is None:
+        return Effect(entry.index, entry.term, command, Verdict.NO_RECORD)
+    if not prepared.is_complete:
+        prepared.fix(command.bound)
+        record = prepared.record([])
+        batch.put(keys.prepare_key(state.range_id, command.attempt, keys.BOUND_PART), encode_record(record))
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+
+def apply_decide(state: RangeState, batch: WriteBatch, entry: Entry, command: DecideCommand) -> Effect:
+    existing = state.outcome(command.attempt, command.anchor)
+    if existing is not None:
+        return Effect(entry.index, entry.term, command, Verdict.OUTCOME_EXISTS, existing)
+    if command.attempt not in state.prepares:
+        return Effect(entry.index, entry.term, command, Verdict.NO_RECORD)
+    record = OutcomeRecord(OutcomeStatus.COMMITTED, command.at, command.participants)
+    state.put_outcome(batch, command.attempt, command.anchor, record)
+    decision = DecisionRecord(command.attempt, command.anchor, command.at, command.participants)
+    state.decisions[command.attempt] = decision
+    batch.put(keys.decision_key(state.range_id, command.attempt), encode_record(decision))
+    if len(state.prepares[command.attempt].parts) == 1:  # several parts are resolved one by one
+        prepared = state.drop_prepare(batch, command.attempt)
+        if prepared is not None:
+            state.write_versions(batch, prepared.writes, command.at)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
+
+
+def apply_abort(state: RangeState, batch: WriteBatch, entry: Entry, command: AbortCommand) -> Effect:
+    existing = state.outcome(command.attempt, command.anchor)
+    if existing is not None:
+        return Effect(entry.index, entry.term, command, Verdict.OUTCOME_EXISTS, existing)
+    if state.too_old(command.attempt) and command.attempt not in state.prepares:
+        return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
+    if not command.force and state.undecided(command.attempt) is not None:
+        return Effect(entry.index, entry.term, command, Verdict.PREPARED)
+    # An attempt that is still prepared at its anchor is undecided, however old, and cannot be decided without that
+    # record (M6).
+    record = OutcomeRecord(OutcomeStatus.ABORTED, Timestamp(0), [])
+    state.put_outcome(batch, command.attempt, command.anchor, record)
+    state.drop_prepare(batch, command.attempt)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
+
+
+def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: ResolveCommand) -> Effect:
+    """Resolve one part. The effect's `resume` is the lowest key of the remaining parts."""
+    prepared = state.prepares.get(command.attempt)
+    if prepared is None:
+        return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+    number = prepared.part_of(command.key, command.key + b"\0") if command.key else None
+    if number is None:
+        number = prepared.lowest_part()
+    writes = prepared.parts.pop(number)
+    batch.delete(keys.prepare_key(state.range_id, command.attempt, number))
+    if command.at:
+        state.write_versions(batch, writes, command.at)
+    resume = b""
+    if prepared.parts:
+        resume = prepared.first_key()
+    else:
+        del state.prepares[command.attempt]
+        state.drop_bound(batch, command.attempt, prepared)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=resume, part=writes)
+
+
+def apply_settle(state: RangeState, batch: WriteBatch, entry: Entry, command: SettleCommand) -> Effect:
+    settled = []
+    for settlement in command.settlements:
+        prepared = state.prepares.get(settlement.attempt)
+        if prepared is None:
+            continue
+        if settlement.participants:
+            decide = DecideCommand(
+                term=0,
+                generation=0,
+                attempt=settlement.attempt,
+                at=settlement.at,
+                anchor=prepared.anchor,
+                participants=settlement.participants,
+            )
+            apply_decide(state, batch, entry, decide)
+        else:
+            apply_resolve(
+                state,
+                batch,
+                entry,
+                ResolveCommand(term=0, generation=0, attempt=settlement.attempt, at=settlement.at),
+            )
+        if settlement.attempt not in state.prepares:
+            settled.append(settlement)
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, settled=settled)
+
+
+def apply_forget(state: RangeState, batch: WriteBatch, entry: Entry, command: ForgetCommand) -> Effect:
+    existing = state.outcome(command.attempt, command.anchor)
+    if existing is not None and existing.participants:
+        settled = OutcomeRecord(existing.status, existing.at, [])
+        state.put_outcome(batch, command.attempt, command.anchor, settled)
+    if state.decisions.pop(command.attempt, None) is not None:
+        batch.delete(keys.decision_key(state.range_id, command.attempt))
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+
+
+def apply_forget_many(
+    state: RangeState, batch: WriteBatch, entry: Entry, command: ForgetManyCommand
+) -> Effect:
+    for attempt in command.attempts:
+        decision = state.decisions.pop(attempt, None)
+        if decision is not None:
+            state.put_outcome(
+                batch, attempt, decision.anchor, OutcomeRecord(OutcomeStatus.COMMITTED, decision.at, [])
+            )
+            batch.delete(keys.decision_key(state.range_id, attempt))
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
