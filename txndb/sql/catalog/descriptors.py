@@ -341,7 +341,7 @@ class KeyPart(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.column or self.text or self.expression.text
 
 
-class Datum(msgspec.Struct, frozen=True, omit_defaults=True):
+class BoundDatum(msgspec.Struct, frozen=True, omit_defaults=True):
     """A value in a bound, stored as a row of one column; or NULL, MINVALUE or MAXVALUE."""
 
     stored: bytes = b""
@@ -351,8 +351,8 @@ class Datum(msgspec.Struct, frozen=True, omit_defaults=True):
 class PartitionBound(msgspec.Struct, frozen=True, omit_defaults=True):
     """A partition's bound: a list (`values`), a range (from `values` to below `upper`), a hash, or DEFAULT."""
 
-    values: tuple[Datum, ...] = ()
-    upper: tuple[Datum, ...] = ()
+    values: tuple[BoundDatum, ...] = ()
+    upper: tuple[BoundDatum, ...] = ()
     modulus: int = 0
     remainder: int = 0
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from txndb.encoding.rows import row_codec
-from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc, column_type
+from txndb.sql.catalog.descriptors import BoundDatum, PartitionBound, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.types import sort_key
@@ -24,11 +24,11 @@ def key_types(table: TableDesc) -> list[SqlType]:
     return list(map(column_type, table.partition_key))
 
 
-def datum_of(type_: SqlType, value: Any) -> Datum:
-    return Datum(word="NULL") if value is None else Datum(row_codec([type_.row_kind])[0]((value,)))
+def datum_of(type_: SqlType, value: Any) -> BoundDatum:
+    return BoundDatum(word="NULL") if value is None else BoundDatum(row_codec([type_.row_kind])[0]((value,)))
 
 
-def datum_value(type_: SqlType, datum: Datum) -> Any:
+def datum_value(type_: SqlType, datum: BoundDatum) -> Any:
     return None if datum.word else row_codec([type_.row_kind])[1](datum.stored)[0]
 
 
@@ -52,7 +52,7 @@ class PartitionBounds:
                 self.hashed.setdefault(bound.modulus, {})[bound.remainder] = child.id
             elif bound.is_default:
                 self.default = child.id
-            elif Datum(word="NULL") in bound.values:
+            elif BoundDatum(word="NULL") in bound.values:
                 self._null = child.id
         self._spans.sort()
         self._lows = [low for low, _, _ in self._spans]
@@ -61,7 +61,7 @@ class PartitionBounds:
         pairs = zip(self._forms, values, strict=False)
         return tuple([(0, value if form is None else form(value)) for form, value in pairs])
 
-    def _end(self, datums: Sequence[Datum]) -> Point:
+    def _end(self, datums: Sequence[BoundDatum]) -> Point:
         values = [datum_value(t, d) for t, d in zip(self.types, datums, strict=True) if not d.word]
         return (*self._point(values), *(_ENDLESS[datum.word] for datum in datums if datum.word))
 
@@ -109,7 +109,7 @@ class PartitionBounds:
         for modulus, some in self.hashed.items():
             least = min(modulus, bound.modulus)
             found += [one for rest, one in some.items() if rest % least == bound.remainder % least]
-        return found[0] if found else self._null if Datum(word="NULL") in bound.values else 0
+        return found[0] if found else self._null if BoundDatum(word="NULL") in bound.values else 0
 
 
 def _after(point: Point) -> Point:

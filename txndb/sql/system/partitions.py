@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from txndb.sql.binder.printing import definition_sql
-from txndb.sql.catalog.descriptors import Datum, PartitionBound, TableDesc
+from txndb.sql.catalog.descriptors import BoundDatum, PartitionBound, TableDesc
 from txndb.sql.catalog.inheritance import ancestors_of, children_of, parent_index, parents_of, visible_columns
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.partition_bounds import bounds_of, datum_value, key_types
@@ -68,12 +68,12 @@ def _key_definition(context: CatalogContext, oid: int) -> str | None:
     return f"{table.strategy.upper()} ({', '.join(_key_texts(context, table))})"
 
 
-def _literals(env: Any, parent: TableDesc, datums: Sequence[Datum]) -> list[str]:
+def _literals(env: Any, parent: TableDesc, datums: Sequence[BoundDatum]) -> list[str]:
     types = key_types(parent)
     return [datum.word or _literal(env, types[at % len(types)], datum) for at, datum in enumerate(datums)]
 
 
-def _literal(env: Any, type_: SqlType, datum: Datum) -> str:
+def _literal(env: Any, type_: SqlType, datum: BoundDatum) -> str:
     value = datum_value(type_, datum)
     if type_.oid == BOOL.oid:
         return "true" if value else "false"

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.dml import bind_default
 from txndb.sql.binder.expressions import start_of
-from txndb.sql.catalog.descriptors import ColumnDesc, Datum, KeyPart, PartitionBound, TableDesc
+from txndb.sql.catalog.descriptors import BoundDatum, ColumnDesc, KeyPart, PartitionBound, TableDesc
 from txndb.sql.catalog.inheritance import table_of
 from txndb.sql.catalog.partition_bounds import bounds_of, datum_of
 from txndb.sql.ddl.context import DdlContext
@@ -139,16 +139,16 @@ async def bound_of(c: DdlContext, parent: TableDesc, name: str, node: ForValues)
     return made
 
 
-async def _end(c: DdlContext, parent: TableDesc, exprs: Sequence[ast.Expr]) -> tuple[Datum, ...]:
+async def _end(c: DdlContext, parent: TableDesc, exprs: Sequence[ast.Expr]) -> tuple[BoundDatum, ...]:
     if len(exprs) != len(parent.partition_key):
         raise sql_error(
             SqlState.INVALID_TABLE_DEFINITION,
             "FROM and TO need one value for each column of the partition key",
         )
-    made: list[Datum] = []
+    made: list[BoundDatum] = []
     for part, expr in zip(parent.partition_key, exprs, strict=True):
         if isinstance(expr, ast.ColumnRef) and expr.parts in (("minvalue",), ("maxvalue",)):
-            datum = Datum(word=expr.parts[0].upper())
+            datum = BoundDatum(word=expr.parts[0].upper())
         else:
             datum = await _datum(c, parent, part, expr)
         if datum.word == "NULL":
@@ -163,7 +163,7 @@ async def _end(c: DdlContext, parent: TableDesc, exprs: Sequence[ast.Expr]) -> t
     return tuple(made)
 
 
-async def _datum(c: DdlContext, parent: TableDesc, part: KeyPart, expr: ast.Expr) -> Datum:
+async def _datum(c: DdlContext, parent: TableDesc, part: KeyPart, expr: ast.Expr) -> BoundDatum:
     for node in nodes_in(expr):
         if isinstance(node, ast.ColumnRef):
             raise FeatureNotSupportedError("a partition's bound cannot name a column", position=node.pos)
