@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.rows import part_decoder
 
 OBJECT_BYTES: Final = 40
@@ -28,7 +29,7 @@ class ColumnSpec(NamedTuple):
 
     slot: int
     kind: str
-    missing: Any
+    missing: Datum
 
 
 class DecodedColumns:
@@ -37,24 +38,24 @@ class DecodedColumns:
     __slots__ = ("bytes", "columns")
 
     def __init__(self) -> None:
-        self.columns: dict[str, tuple[Any, ...]] = {}
+        self.columns: dict[str, tuple[Datum, ...]] = {}
         self.bytes = 0
 
 
-ColumnReader = Callable[[bytes, DecodedColumns], list[tuple[Any, ...]]]
+ColumnReader = Callable[[bytes, DecodedColumns], list[tuple[Datum, ...]]]
 
 
 def column_reader(specs: Sequence[ColumnSpec], kinds: Sequence[str]) -> ColumnReader:
     """Return a function that extracts the columns `specs` from a page of rows of `kinds`, and caches them."""
     names = list(map(repr, specs))  # unlike equality, repr distinguishes 1.0 from 1.00
     width = max([spec.slot + 1 for spec in specs], default=0)
-    defaults: list[Any] = [None] * width
+    defaults: list[Datum] = [None] * width
     for spec in specs:
         defaults[spec.slot] = str(spec.missing) if type(spec.missing) is Decimal else spec.missing
     stored = ["str" if kind == "decimal" else kind for kind in kinds]
     parts = part_decoder(stored, defaults, {spec.slot for spec in specs})
 
-    def read(page: bytes, decoded: DecodedColumns) -> list[tuple[Any, ...]]:
+    def read(page: bytes, decoded: DecodedColumns) -> list[tuple[Datum, ...]]:
         known = decoded.columns
         try:
             return list(map(known.__getitem__, names))
@@ -71,7 +72,7 @@ def column_reader(specs: Sequence[ColumnSpec], kinds: Sequence[str]) -> ColumnRe
     return read
 
 
-def _column(values: tuple[Any, ...], kind: str, page_bytes: int) -> tuple[tuple[Any, ...], int]:
+def _column(values: tuple[Datum, ...], kind: str, page_bytes: int) -> tuple[tuple[Datum, ...], int]:
     """Convert the stored values of a column, and estimate their memory."""
     if kind in ("int", "bool", "float"):
         return values, OBJECT_BYTES * len(values)
@@ -88,7 +89,7 @@ def _column(values: tuple[Any, ...], kind: str, page_bytes: int) -> tuple[tuple[
 @lru_cache(maxsize=256)
 def columns_decoder(
     kinds: tuple[str, ...], slots: tuple[int, ...]
-) -> Callable[[bytes], list[tuple[Any, ...]]]:
+) -> Callable[[bytes], list[tuple[Datum, ...]]]:
     """Return a function that converts a columnar response to rows of `kinds`.
 
     The response is an array of the row count followed by the columns at `slots`. All other columns are set to None.
@@ -97,7 +98,7 @@ def columns_decoder(
     unpack = msgspec.msgpack.Decoder(tuple[types]).decode  # type: ignore[valid-type]
     nulls: list[Any] = [repeat(None)] * len(kinds)
 
-    def decode(data: bytes) -> list[tuple[Any, ...]]:
+    def decode(data: bytes) -> list[tuple[Datum, ...]]:
         count, *given = unpack(data)
         if not given:
             return [(None,) * len(kinds)] * count

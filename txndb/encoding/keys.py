@@ -42,6 +42,7 @@ from decimal import Decimal
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
+from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.ids import TIMESTAMP_MAX
 
@@ -85,9 +86,9 @@ _THREE: Final = struct.Struct(">I").pack
 """Packs a three-byte integer element at once, with the tag in the most significant byte."""
 _FOUR: Final = struct.Struct(">BI").pack
 
-Encoder = Callable[[Sequence[Any]], bytes]
-Decoder = Callable[[bytes, int], tuple[Any, ...]]
-Form = Callable[[Any], Any]
+Encoder = Callable[[Sequence[Datum]], bytes]
+Decoder = Callable[[bytes, int], tuple[Datum, ...]]
+Form = Callable[[Datum], Datum]
 """A function that converts a value to the sortable representation that is stored in keys."""
 
 
@@ -170,7 +171,7 @@ def encode_uuid(value: bytes) -> bytes:
     return b"\x58" + value
 
 
-_ENCODERS: Final[dict[str, Callable[[Any], bytes]]] = {
+_ENCODERS: Final[dict[str, Callable[[Datum], bytes]]] = {
     "bool": encode_bool,
     "int": encode_int,
     "float": encode_float,
@@ -229,12 +230,12 @@ def keys_encoder(
     padded: Sequence[bool],
     forms: Sequence[Form | None] = (),
     sharding: Sharding | None = None,
-) -> Callable[[Sequence[Sequence[Any]]], list[bytes]]:
+) -> Callable[[Sequence[Sequence[Datum]]], list[bytes]]:
     """Like `key_encoder`, but the generated function encodes many rows in one call."""
     lines = _tuple_source(kinds, descending, positions, padded, forms)
     text = ["def encode(rows):", "  keys = []", "  add = keys.append", "  for values in rows:"]
     text += [*lines, f"    add({_joined(kinds, sharding)})", "  return keys"]
-    encode: Callable[[Sequence[Sequence[Any]]], list[bytes]] = define(
+    encode: Callable[[Sequence[Sequence[Datum]]], list[bytes]] = define(
         "\n".join(text), _scope(prefix, forms, sharding), "encode"
     )
     return encode
@@ -305,7 +306,7 @@ def _element_source(name: str, kind: str, desc: bool) -> list[str]:
     return lines
 
 
-def encode_key(kinds: Sequence[str], values: Sequence[Any], descending: Sequence[bool] = ()) -> bytes:
+def encode_key(kinds: Sequence[str], values: Sequence[Datum], descending: Sequence[bool] = ()) -> bytes:
     """Encode one tuple as a key, without generating code. Hot paths should use a `key_encoder` instead."""
     flags = tuple(descending) or (False,) * len(kinds)
     parts = []
@@ -319,7 +320,7 @@ def key_decoder(descending: Sequence[bool]) -> Decoder:
     """Return a function `(key, offset) -> values` that decodes one element for each entry of `descending`."""
     flags = tuple(descending)
 
-    def decode(key: bytes, offset: int = 0) -> tuple[Any, ...]:
+    def decode(key: bytes, offset: int = 0) -> tuple[Datum, ...]:
         values = []
         for desc in flags:
             value, offset = decode_element(key, offset, desc)
@@ -329,14 +330,14 @@ def key_decoder(descending: Sequence[bool]) -> Decoder:
     return decode
 
 
-def decode_key(key: bytes, descending: Sequence[bool], offset: int = 0) -> tuple[Any, ...]:
+def decode_key(key: bytes, descending: Sequence[bool], offset: int = 0) -> tuple[Datum, ...]:
     """Decode a key's elements from `offset` on. Each is a bool, int, float, Decimal, str, bytes (also for a uuid) or
     None.
     """
     return key_decoder(descending)(key, offset)
 
 
-def decode_element(key: bytes, offset: int, desc: bool = False) -> tuple[Any, int]:
+def decode_element(key: bytes, offset: int, desc: bool = False) -> tuple[Datum, int]:
     """Decode the element at `offset`, and return its value and end offset. Raises `ValueError` if it is invalid."""
     if offset >= len(key):
         raise ValueError(f"the key has no element at offset {offset}")

@@ -19,6 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray, Interval, with_bounds
 from txndb.errors import CorruptionError
@@ -41,11 +42,11 @@ ROW_KINDS: Final = (
 SQL layer decodes.
 """
 
-RowEncoder = Callable[[Sequence[Any]], bytes]
-RowDecoder = Callable[[bytes], tuple[Any, ...]]
+RowEncoder = Callable[[Sequence[Datum]], bytes]
+RowDecoder = Callable[[bytes], tuple[Datum, ...]]
 
 
-def row_codec(kinds: Sequence[str], defaults: Sequence[Any] = ()) -> tuple[RowEncoder, RowDecoder]:
+def row_codec(kinds: Sequence[str], defaults: Sequence[Datum] = ()) -> tuple[RowEncoder, RowDecoder]:
     """Return (encode, decode) for rows of `kinds`. `defaults[i]` is the value of column i in rows that were written
     before the column was added, and is None if not given.
     """
@@ -71,7 +72,7 @@ def is_plain(kind: str) -> bool:
     return kind not in ("interval", "record") and not kind.endswith("[]")
 
 
-def reader(kind: str) -> Callable[[Any], Any] | None:
+def reader(kind: str) -> Callable[[Any], Datum] | None:
     """Return the function that converts a decoded non-NULL field to its value, or None if it needs none."""
     if kind.endswith("[]"):
         return _array_reader(kind.removesuffix("[]"))
@@ -84,19 +85,19 @@ def _read_interval(value: Any) -> Interval:
     return Interval(*value)
 
 
-def _array_reader(kind: str) -> Callable[[Any], Any]:
+def _array_reader(kind: str) -> Callable[[Any], Datum]:
     read_item = reader(kind)
 
-    def read_items(items: list[Any], read_one: Callable[[Any], Any]) -> list[Any]:
+    def read_items(items: list[Any], read_one: Callable[[Any], Datum]) -> list[Datum]:
         return [
             None if i is None else read_items(i, read_one) if _is_inner(i, kind) else read_one(i)
             for i in items
         ]
 
-    def read(value: Any) -> list[Any]:
+    def read(value: Any) -> list[Datum]:
         if type(value) is dict:
             return with_bounds(read(value["items"]), value["lower"])
-        found: list[Any] = value if read_item is None else read_items(value, read_item)
+        found: list[Datum] = value if read_item is None else read_items(value, read_item)
         return found
 
     return read
@@ -107,7 +108,7 @@ def _is_inner(item: Any, kind: str) -> bool:
     return type(item) is list and not (kind == "interval" and type(item[0]) is int)
 
 
-def written(value: Any) -> Any:
+def written(value: Datum) -> Any:
     """Convert a value to a form that msgpack can encode."""
     return {"lower": value.lower, "items": list(value)} if type(value) is BoundedArray else value
 
@@ -134,17 +135,17 @@ rows_apart: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 """Splits a page into its rows, without decoding them."""
 
 
-def page_decoder(kinds: Sequence[str], decode: RowDecoder) -> Callable[[bytes], list[tuple[Any, ...]]]:
+def page_decoder(kinds: Sequence[str], decode: RowDecoder) -> Callable[[bytes], list[tuple[Datum, ...]]]:
     """Return a decoder for pages made by `join_rows`. `decode` is the decoder for a single row."""
     types = tuple(map(_page_type, kinds))
     whole = msgspec.msgpack.Decoder(list[tuple[types]]).decode  # type: ignore[valid-type]
 
-    def decode_single(page: bytes) -> list[tuple[Any, ...]]:
+    def decode_single(page: bytes) -> list[tuple[Datum, ...]]:
         return [decode(bytes(row)) for row in rows_apart(page)]
 
-    def decode_page(page: bytes) -> list[tuple[Any, ...]]:
+    def decode_page(page: bytes) -> list[tuple[Datum, ...]]:
         try:
-            rows: list[tuple[Any, ...]] = whole(page)
+            rows: list[tuple[Datum, ...]] = whole(page)
         except msgspec.ValidationError:  # some rows predate an added column, or hold an unusual array
             rows = decode_single(page)
         return rows
@@ -171,18 +172,18 @@ def pays_to_skip(kinds: Sequence[str], wanted: Collection[int]) -> bool:
 
 @lru_cache(maxsize=256)
 def narrow_decoder(
-    kinds: tuple[str, ...], defaults: tuple[Any, ...], wanted: frozenset[int]
-) -> Callable[[bytes], list[tuple[Any, ...]]]:
+    kinds: tuple[str, ...], defaults: tuple[Datum, ...], wanted: frozenset[int]
+) -> Callable[[bytes], list[tuple[Datum, ...]]]:
     """Like `page_decoder`, but columns that are not in `wanted` are decoded as None."""
     cells = [f"r.c{slot}" if slot in wanted else "None" for slot in range(len(kinds))]
     source = f"def decode(page): return [({', '.join(cells)},) for r in parts(page)]"
     scope: dict[str, Any] = {"parts": part_decoder(kinds, defaults, wanted)}
-    decode: Callable[[bytes], list[tuple[Any, ...]]] = define(source, scope, "decode")
+    decode: Callable[[bytes], list[tuple[Datum, ...]]] = define(source, scope, "decode")
     return decode
 
 
 def part_decoder(
-    kinds: Sequence[str], defaults: Sequence[Any], wanted: Collection[int]
+    kinds: Sequence[str], defaults: Sequence[Datum], wanted: Collection[int]
 ) -> Callable[[bytes], list[Any]]:
     """Return a page decoder that decodes only the wanted columns, into objects with the attributes c0, c1 and so on."""
     row = part_type(kinds, defaults, wanted)
@@ -190,7 +191,7 @@ def part_decoder(
     return decode
 
 
-def part_type(kinds: Sequence[str], defaults: Sequence[Any], wanted: Collection[int]) -> type:
+def part_type(kinds: Sequence[str], defaults: Sequence[Datum], wanted: Collection[int]) -> type:
     """Return a msgspec struct type that decodes only the wanted columns of a row."""
     fields: list[tuple[str, Any, Any]] = []
     for slot, kind in enumerate(kinds[: max(wanted, default=-1) + 1]):
@@ -208,7 +209,7 @@ def _make_encoder(kinds: Sequence[str]) -> RowEncoder:
     arrays = [i for i, kind in enumerate(kinds) if kind.endswith("[]")]
     count = len(kinds)
 
-    def encode(row: Sequence[Any]) -> bytes:
+    def encode(row: Sequence[Datum]) -> bytes:
         if len(row) != count:
             raise ValueError(f"row has {len(row)} columns, but the table has {count}")
         return pack_row(row)
@@ -222,7 +223,7 @@ def _make_encoder(kinds: Sequence[str]) -> RowEncoder:
     return encode_changed
 
 
-def _make_decoder(kinds: Sequence[str], missing: tuple[Any, ...]) -> RowDecoder:
+def _make_decoder(kinds: Sequence[str], missing: tuple[Datum, ...]) -> RowDecoder:
     """Generate a row decoder. It decodes untyped and then converts the few Decimals, which is faster than typed
     decoding, where the values would be built twice.
     """
@@ -237,10 +238,10 @@ def _make_decoder(kinds: Sequence[str], missing: tuple[Any, ...]) -> RowDecoder:
     lines += _conversion_lines(kinds)
     lines.append("    return tuple(row)")
 
-    def decode_short(row: list[Any]) -> tuple[Any, ...]:
+    def decode_short(row: list[Datum]) -> tuple[Datum, ...]:
         if len(row) > count:
             raise CorruptionError(f"stored row has {len(row)} columns, but the table has only {count}")
-        filled: list[Any] = row + list(missing[len(row) :])
+        filled: list[Datum] = row + list(missing[len(row) :])
         for i, kind in enumerate(kinds):
             if kind == "dropped":
                 filled[i] = None

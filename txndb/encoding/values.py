@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 import msgspec
+
+from txndb.datum import Datum
 
 
 class Interval(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -16,7 +17,7 @@ class Interval(msgspec.Struct, frozen=True, array_like=True, gc=False):
     microseconds: int = 0
 
 
-class BoundedArray(list[Any]):
+class BoundedArray(list[Datum]):
     """An array with a lower bound other than 1. `lower` holds the first subscript of each dimension."""
 
     __slots__ = ("lower",)
@@ -27,7 +28,7 @@ class BoundedArray(list[Any]):
         return f"with_bounds({list(self)!r}, {self.lower})"
 
 
-def with_bounds(items: list[Any], lower: Sequence[int]) -> list[Any]:
+def with_bounds(items: list[Datum], lower: Sequence[int]) -> list[Datum]:
     """Return an array with these lower bounds. It is a plain list in the usual case that all of them are 1."""
     if not items or all(bound == 1 for bound in lower):
         return items

@@ -7,6 +7,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.keys import index_prefix, prefix_end
 from txndb.errors import ColumnarError
 from txndb.ids import Timestamp
@@ -41,7 +42,7 @@ class CopiedColumn(msgspec.Struct, frozen=True, array_like=True):
     position: int
     kind: str
     duckdb_type: str
-    missing: Any
+    missing: Datum
     """The stored form of its value in rows that were written before it was added."""
 
 

@@ -9,8 +9,8 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.sql.catalog.descriptors import CheckDesc, ColumnDesc, IndexDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 
@@ -91,7 +91,7 @@ def positions_in(other: TableDesc, table: TableDesc, positions: Iterable[int]) -
     return tuple(columns[table.column_at(position).name].position for position in positions)
 
 
-def reshaper(source: TableDesc, target: TableDesc) -> Callable[[Sequence[Any]], tuple[Any, ...]]:
+def reshaper(source: TableDesc, target: TableDesc) -> Callable[[Sequence[Datum]], tuple[Datum, ...]]:
     """Return a function that converts rows between tables of a hierarchy. Missing columns become NULL."""
     theirs = visible_columns(source)
     known = {

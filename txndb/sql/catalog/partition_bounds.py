@@ -6,6 +6,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.encoding.rows import row_codec
 from txndb.sql.catalog.descriptors import BoundDatum, PartitionBound, TableDesc, column_type
 from txndb.sql.catalog.inheritance import children_of
@@ -24,11 +25,11 @@ def key_types(table: TableDesc) -> list[SqlType]:
     return list(map(column_type, table.partition_key))
 
 
-def datum_of(type_: SqlType, value: Any) -> BoundDatum:
+def datum_of(type_: SqlType, value: Datum) -> BoundDatum:
     return BoundDatum(word="NULL") if value is None else BoundDatum(row_codec([type_.row_kind])[0]((value,)))
 
 
-def datum_value(type_: SqlType, datum: BoundDatum) -> Any:
+def datum_value(type_: SqlType, datum: BoundDatum) -> Datum:
     return None if datum.word else row_codec([type_.row_kind])[1](datum.stored)[0]
 
 
@@ -57,7 +58,7 @@ class PartitionBounds:
         self._spans.sort()
         self._lows = [low for low, _, _ in self._spans]
 
-    def _point(self, values: Sequence[Any]) -> Point:
+    def _point(self, values: Sequence[Datum]) -> Point:
         pairs = zip(self._forms, values, strict=False)
         return tuple([(0, value if form is None else form(value)) for form, value in pairs])
 
@@ -76,7 +77,7 @@ class PartitionBounds:
         found = [*(one for _, _, one in self._spans), *hashed, self._null, self.default]
         return tuple(dict.fromkeys(filter(None, found)))
 
-    def find(self, key: Sequence[Any]) -> int:
+    def find(self, key: Sequence[Datum]) -> int:
         """Return the partition for a key, or 0 if there is none."""
         if self.strategy == "hash":
             number = partition_hash(self.types, key)
@@ -90,7 +91,7 @@ class PartitionBounds:
     def _within(self, start: Point, end: Point) -> list[int]:
         return [one for low, high, one in self._spans if low < end and start < high]
 
-    def may_hold(self, operator: str, value: Any) -> set[int]:
+    def may_hold(self, operator: str, value: Datum) -> set[int]:
         """Return the partitions that may hold a key whose first part satisfies `operator` against `value`."""
         if value is None:
             return set()

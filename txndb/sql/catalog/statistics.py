@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.types.core import JSONB, TSVECTOR, SqlType
 from txndb.sql.types.ordering import compares
@@ -21,10 +22,10 @@ class ColumnStatistics(msgspec.Struct, frozen=True, eq=False):
     """The number of distinct values other than NULL. As in PostgreSQL, a negative number is a fraction of the rows."""
     width: int
     """The average size of a value in bytes."""
-    common_values: tuple[Any, ...] = ()
+    common_values: tuple[Datum, ...] = ()
     common_frequencies: tuple[float, ...] = ()
     """The fraction of all rows that has each common value."""
-    histogram: tuple[Any, ...] = ()
+    histogram: tuple[Datum, ...] = ()
     """Ascending bounds that divide the other values into groups of equal size. For a type without an order, this is a
     sample of those values."""
     correlation: float | None = None

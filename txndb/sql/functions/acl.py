@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Builtin, Function, Operator
 from txndb.sql.types.core import ACLITEM, BOOL, array_of
@@ -14,7 +15,7 @@ _NAME: Final = r'("(?:[^"]|"")*"|[^="/]*)'
 _ITEM: Final = re.compile(rf"{_NAME}=((?:[arwdDxtXUCTc]\*?)*)/{_NAME}")
 
 
-def split_item(item: object) -> tuple[str, list[str], str]:
+def split_item(item: Datum) -> tuple[str, list[str], str]:
     """Return the grantee, the privileges and the grantor. A privilege is a letter, with * for the grant option."""
     found = _ITEM.fullmatch(str(item))
     if found is None:
@@ -27,12 +28,12 @@ def split_item(item: object) -> tuple[str, list[str], str]:
     return grantee, re.findall(r"\w\*?", found[2]), grantor
 
 
-def _grants(item: object) -> tuple[tuple[str, str], set[str]]:
+def _grants(item: Datum) -> tuple[tuple[str, str], set[str]]:
     grantee, privileges, grantor = split_item(item)
     return (grantee, grantor), {*privileges, *(one[0] for one in privileges)}
 
 
-def _contains(items: list[Any], item: str) -> bool:
+def _contains(items: list[Datum], item: str) -> bool:
     roles, wanted = _grants(item)
     return any(known == roles and wanted <= held for known, held in map(_grants, items))
 

@@ -6,8 +6,9 @@ import operator as op
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.functions.definition import (
     Aggregate,
     Builtin,
@@ -68,7 +69,7 @@ def _sums() -> Iterator[Aggregate]:
     yield reduction("sum", INTERVAL, interval.add)
 
 
-def _average_integers(state: list[Any], value: int) -> list[Any]:
+def _average_integers(state: list[Datum], value: int) -> list[Datum]:
     state[0] += 1
     state[1] += value
     return state
@@ -77,13 +78,13 @@ def _average_integers(state: list[Any], value: int) -> list[Any]:
 def _averages() -> Iterator[Aggregate]:
     """The state of an average is [count, sum]."""
 
-    def step(add: Callable[[Any, Any], Any]) -> Implementation:
+    def step(add: Callable[[Datum, Datum], Datum]) -> Implementation:
         return lambda state, value: [state[0] + 1, add(state[1], value)]
 
-    def combine(add: Callable[[Any, Any], Any]) -> Implementation:
+    def combine(add: Callable[[Datum, Datum], Datum]) -> Implementation:
         return lambda a, b: [a[0] + b[0], add(a[1], b[1])]
 
-    def final(divide: Callable[[Any, int], Any]) -> Implementation:
+    def final(divide: Callable[[Datum, int], Datum]) -> Implementation:
         return lambda state: divide(state[1], state[0]) if state[0] else None
 
     exact = partial(Aggregate, "avg", final=final(lambda a, b: decimals.divide(Decimal(a), Decimal(b))))
@@ -103,10 +104,10 @@ def _averages() -> Iterator[Aggregate]:
 def _extreme_step(smallest: bool, types: Types) -> Implementation:
     key = sort_key(types[0])
 
-    def natural(state: Any, value: Any) -> Any:
+    def natural(state: Datum, value: Datum) -> Datum:
         return value if state is None or (value < state if smallest else value > state) else state
 
-    def keyed(state: Any, value: Any) -> Any:
+    def keyed(state: Datum, value: Datum) -> Datum:
         if state is None or key is None:
             return value
         # The later one wins among equal values that are written differently, such as 1.0 and 1.00.
@@ -123,7 +124,7 @@ def _extremes(name: str, smallest: bool) -> Iterator[Aggregate]:
         yield Aggregate(name, (t,), t, step, combine=combine)
 
 
-def _string_step(state: list[Any] | None, value: Any, delimiter: Any) -> list[Any] | None:
+def _string_step(state: list[Datum] | None, value: Datum, delimiter: Datum) -> list[Datum] | None:
     if value is None:
         return state
     if state is None:

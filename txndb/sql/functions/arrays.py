@@ -11,8 +11,9 @@ import math
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import (
@@ -64,22 +65,22 @@ def _by_equality(fn: Implementation) -> Generic:
     return Generic(specialize)
 
 
-def _contains(key: Key, a: list[Any], b: list[Any]) -> bool:
+def _contains(key: Key, a: list[Datum], b: list[Datum]) -> bool:
     """Implement a @> b. No array contains a NULL."""
     wanted = set(map(key, elements(b)))
     return None not in wanted and wanted.issubset(map(key, elements(a)))
 
 
-def _overlaps(key: Key, a: list[Any], b: list[Any]) -> bool:
+def _overlaps(key: Key, a: list[Datum], b: list[Datum]) -> bool:
     return not (set(map(key, elements(a))) - {None}).isdisjoint(map(key, elements(b)))
 
 
-def depth(value: Any) -> int:
+def depth(value: Datum) -> int:
     """Return the number of dimensions."""
     return len(shape(value))
 
 
-def concatenate(a: list[Any] | None, b: list[Any] | None) -> list[Any] | None:
+def concatenate(a: list[Datum] | None, b: list[Datum] | None) -> list[Datum] | None:
     """Implement array || array. Their depths may differ by one, and NULL counts as an empty array."""
     if a is None or b is None:
         return b if a is None else a
@@ -107,12 +108,12 @@ def concatenate(a: list[Any] | None, b: list[Any] | None) -> list[Any] | None:
     raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "cannot concatenate incompatible arrays", detail=detail)
 
 
-def _dimensions(value: list[Any]) -> tuple[tuple[int, int], ...]:
+def _dimensions(value: list[Datum]) -> tuple[tuple[int, int], ...]:
     """Return the lower bound and the size of each dimension."""
     return tuple(zip(lower_bounds(value), shape(value), strict=True))
 
 
-def accumulated(items: list[Any] | None) -> list[Any] | None:
+def accumulated(items: list[Datum] | None) -> list[Datum] | None:
     """Combine arrays as array_agg and ARRAY(subquery) do. None of them may be NULL or empty."""
     if items is None:
         return None
@@ -125,7 +126,7 @@ def accumulated(items: list[Any] | None) -> list[Any] | None:
     return array_of_arrays(items)
 
 
-def array_of_arrays(items: list[Any]) -> list[Any]:
+def array_of_arrays(items: list[Datum]) -> list[Datum]:
     """Implement ARRAY[…] over arrays, which must all have the same dimensions."""
     shapes = {_dimensions(item or []) for item in items}
     if len(shapes) > 1:
@@ -134,37 +135,37 @@ def array_of_arrays(items: list[Any]) -> list[Any]:
     return with_bounds([list(item) for item in items], (1, *lower_bounds(items[0]))) if any(items) else []
 
 
-def append(a: list[Any] | None, item: Any) -> list[Any]:
+def append(a: list[Datum] | None, item: Datum) -> list[Datum]:
     made = [*_flat(a), item]
     return with_bounds(made, lower_bounds(a)) if type(a) is BoundedArray else made
 
 
-def prepend(item: Any, b: list[Any] | None) -> list[Any]:
+def prepend(item: Datum, b: list[Datum] | None) -> list[Datum]:
     made = [item, *_flat(b)]
     return with_bounds(made, lower_bounds(b)) if type(b) is BoundedArray else made
 
 
-def _flat(value: list[Any] | None) -> list[Any]:
+def _flat(value: list[Datum] | None) -> list[Datum]:
     """Check that an element can be added to the array. NULL counts as an empty array."""
     if value and isinstance(value[0], list):
         raise sql_error(SqlState.DATA_EXCEPTION, "argument must be empty or one-dimensional array")
     return value or []
 
 
-def _per_dimension(pick: Callable[[int, int], int], value: list[Any], dimension: int) -> int | None:
+def _per_dimension(pick: Callable[[int, int], int], value: list[Datum], dimension: int) -> int | None:
     found = _dimensions(value)
     return pick(*found[dimension - 1]) if 1 <= dimension <= len(found) else None
 
 
-def _dimensions_text(value: list[Any]) -> str | None:
+def _dimensions_text(value: list[Datum]) -> str | None:
     return "".join(f"[{low}:{low + size - 1}]" for low, size in _dimensions(value)) or None
 
 
-def element(value: list[Any], *subscripts: int) -> Any:
+def element(value: list[Datum], *subscripts: int) -> Datum:
     """Return a[i][j]…, or NULL if a subscript is out of bounds or their number is wrong."""
     if len(subscripts) != depth(value):
         return None
-    found: Any = value
+    found: Datum = value
     for subscript, low in zip(subscripts, lower_bounds(value), strict=True):
         if not low <= subscript < low + len(found):
             return None
@@ -188,20 +189,20 @@ def _slice_bounds(
     return found
 
 
-def _own_bounds(value: list[Any]) -> list[tuple[int | None, int | None]]:
+def _own_bounds(value: list[Datum]) -> list[tuple[int | None, int | None]]:
     return [(low, low + size - 1) for low, size in zip(lower_bounds(value), shape(value), strict=True)]
 
 
 @lru_cache(maxsize=256)
-def slicer(pattern: Pattern) -> Callable[..., list[Any]]:
+def slicer(pattern: Pattern) -> Callable[..., list[Datum]]:
     """Make the function for a[l:u]…, which clips the slice to the array and numbers it from 1."""
 
-    def cut(value: Any, bounds: list[tuple[int, int]]) -> list[Any]:
+    def cut(value: Datum, bounds: list[tuple[int, int]]) -> list[Datum]:
         (start, end), *rest = bounds
         items = value[start:end]
         return [cut(item, rest) for item in items] if rest else list(items)
 
-    def part(value: list[Any], *given: int) -> list[Any]:
+    def part(value: list[Datum], *given: int) -> list[Datum]:
         own = _own_bounds(value)
         if len(pattern) > len(own):
             return []
@@ -220,7 +221,7 @@ def slicer(pattern: Pattern) -> Callable[..., list[Any]]:
     return part
 
 
-def _extended(value: list[Any], low: int, high: int) -> tuple[list[Any], int]:
+def _extended(value: list[Datum], low: int, high: int) -> tuple[list[Datum], int]:
     """Pad a one-dimensional array with NULLs to cover `low` to `high`. Also return its new lower bound."""
     first = lower_bounds(value)[0]
     size = max(high, first + len(value) - 1) - min(low, first) + 1
@@ -233,7 +234,7 @@ def _extended(value: list[Any], low: int, high: int) -> tuple[list[Any], int]:
     return [None] * before + list(value) + [None] * after, min(low, first)
 
 
-def set_element(value: list[Any] | None, item: Any, *subscripts: int | None) -> list[Any]:
+def set_element(value: list[Datum] | None, item: Datum, *subscripts: int | None) -> list[Datum]:
     """Implement `a[i][j]… = item`."""
     wanted = [subscript for subscript in subscripts if subscript is not None]
     if len(wanted) < len(subscripts):
@@ -256,12 +257,12 @@ def set_element(value: list[Any] | None, item: Any, *subscripts: int | None) -> 
     )
 
 
-def _within(value: list[Any], subscripts: list[int]) -> bool:
+def _within(value: list[Datum], subscripts: list[int]) -> bool:
     bounds = zip(subscripts, lower_bounds(value), shape(value), strict=True)
     return all(low <= at < low + size for at, low, size in bounds)
 
 
-def _replaced(value: Any, path: list[int], item: Any) -> Any:
+def _replaced(value: Datum, path: list[int], item: Datum) -> Datum:
     if not path:
         return item
     at, *rest = path
@@ -269,10 +270,10 @@ def _replaced(value: Any, path: list[int], item: Any) -> Any:
 
 
 @lru_cache(maxsize=256)
-def slice_setter(pattern: Pattern) -> Callable[..., list[Any] | None]:
+def slice_setter(pattern: Pattern) -> Callable[..., list[Datum] | None]:
     """Make the function for `a[l:u]… = items`. Assigning NULL changes nothing."""
 
-    def put(value: list[Any] | None, items: list[Any] | None, *given: int | None) -> list[Any] | None:
+    def put(value: list[Datum] | None, items: list[Datum] | None, *given: int | None) -> list[Datum] | None:
         if items is None:
             return value
         numbers = [number for number in given if number is not None]
@@ -314,14 +315,14 @@ def slice_setter(pattern: Pattern) -> Callable[..., list[Any] | None]:
     return put
 
 
-def _shaped(items: Iterator[Any], sizes: Sequence[int]) -> list[Any]:
+def _shaped(items: Iterator[Datum], sizes: Sequence[int]) -> list[Datum]:
     """Arrange elements that are in storage order into an array of these sizes."""
     if len(sizes) == 1:
         return list(itertools.islice(items, sizes[0]))
     return [_shaped(items, sizes[1:]) for _ in range(sizes[0])]
 
 
-def fill(item: Any, sizes: list[int] | None, lower: list[int] | None = _ONE) -> list[Any]:
+def fill(item: Datum, sizes: list[int] | None, lower: list[int] | None = _ONE) -> list[Datum]:
     """Implement array_fill(x, dimensions [, lower bounds])."""
     if sizes is None or lower is None:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "dimension array or low bound array cannot be null")
@@ -342,7 +343,7 @@ def fill(item: Any, sizes: list[int] | None, lower: list[int] | None = _ONE) -> 
     return with_bounds(_shaped(itertools.repeat(item), sizes), (1,) if lower is _ONE else lower)
 
 
-def trim(value: list[Any], count: int) -> list[Any]:
+def trim(value: list[Datum], count: int) -> list[Datum]:
     if not 0 <= count <= len(value):
         raise sql_error(
             SqlState.ARRAY_SUBSCRIPT_ERROR, f"number of elements to trim must be between 0 and {len(value)}"
@@ -350,7 +351,7 @@ def trim(value: list[Any], count: int) -> list[Any]:
     return list(value[: len(value) - count])
 
 
-def _position(key: Key, value: list[Any] | None, item: Any, start: int | None = 1) -> int | None:
+def _position(key: Key, value: list[Datum] | None, item: Datum, start: int | None = 1) -> int | None:
     """Implement array_position, which finds NULL like any other value."""
     if not value:
         return None
@@ -369,7 +370,7 @@ def _position(key: Key, value: list[Any] | None, item: Any, start: int | None = 
     return next((at + low for at in range(first, len(value)) if key(value[at]) == wanted), None)
 
 
-def _positions(key: Key, value: list[Any] | None, item: Any) -> list[int] | None:
+def _positions(key: Key, value: list[Datum] | None, item: Datum) -> list[int] | None:
     if not value:
         return None if value is None else []
     if isinstance(value[0], list):
@@ -381,16 +382,16 @@ def _positions(key: Key, value: list[Any] | None, item: Any) -> list[int] | None
     return [at for at, have in enumerate(value, lower_bounds(value)[0]) if key(have) == wanted]
 
 
-def _replace(key: Key, value: list[Any] | None, old: Any, new: Any) -> list[Any] | None:
+def _replace(key: Key, value: list[Datum] | None, old: Datum, new: Datum) -> list[Datum] | None:
     wanted = key(old)
 
-    def replace(items: list[Any]) -> list[Any]:
+    def replace(items: list[Datum]) -> list[Datum]:
         return [replace(i) if type(i) is list else new if key(i) == wanted else i for i in items]
 
     return value and with_bounds(replace(value), lower_bounds(value))
 
 
-def _remove(key: Key, value: list[Any] | None, item: Any) -> list[Any] | None:
+def _remove(key: Key, value: list[Datum] | None, item: Datum) -> list[Datum] | None:
     if value and isinstance(value[0], list):
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "removing elements from multidimensional arrays is not supported"
@@ -399,7 +400,9 @@ def _remove(key: Key, value: list[Any] | None, item: Any) -> list[Any] | None:
     return value and with_bounds([have for have in value if key(have) != wanted], lower_bounds(value))
 
 
-def _join(types: Types, ctx: EvalContext, value: Any, separator: str | None, null: str | None = None) -> Any:
+def _join(
+    types: Types, ctx: EvalContext, value: Datum, separator: str | None, null: str | None = None
+) -> Datum:
     if value is None or separator is None:
         return None
     show = text_formatter(element_of(types[0]) or TEXT, ctx)
@@ -407,7 +410,7 @@ def _join(types: Types, ctx: EvalContext, value: Any, separator: str | None, nul
     return strings.join(separator, [t for t in texts if t is not None])
 
 
-def _width_bucket(types: Types, value: Any, thresholds: list[Any]) -> int:
+def _width_bucket(types: Types, value: Datum, thresholds: list[Datum]) -> int:
     if None in thresholds:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "thresholds array must not contain NULLs")
     if thresholds and isinstance(thresholds[0], list):
@@ -417,7 +420,7 @@ def _width_bucket(types: Types, value: Any, thresholds: list[Any]) -> int:
 
 
 def _subscripts(
-    types: Types, value: list[Any], dimension: int, reverse: bool = False
+    types: Types, value: list[Datum], dimension: int, reverse: bool = False
 ) -> Iterator[tuple[int]]:
     if 1 <= dimension <= depth(value):
         low, size = _dimensions(value)[dimension - 1]

@@ -8,6 +8,7 @@ from functools import partial
 from itertools import permutations
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.sql.functions.definition import (
     Builtin,
     Function,
@@ -48,14 +49,14 @@ from txndb.sql.types.nested.records import check_similar
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import record_key, sort_key
 
-Test = Callable[[Any, Any], bool]
+Test = Callable[[Datum, Datum], bool]
 
 WORDS: Final = {"=": "eq", "<>": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
 _TYPES: Final = [type_by_oid(oid) for oid, one in DEFINITIONS.items() if one.comparisons]
 _KEY_SOURCES: Final = {BPCHAR: "{}.rstrip(' ')", INTERVAL: "interval_key({})"}
 
 
-def _keyed(test: Test, left: Callable[[Any], Any], right: Callable[[Any], Any]) -> Test:
+def _keyed(test: Test, left: Callable[[Datum], Any], right: Callable[[Datum], Any]) -> Test:
     return lambda a, b: test(left(a), right(b))
 
 
@@ -64,7 +65,7 @@ def _compare_arrays(test: Test, types: Types) -> Implementation:
     return _keyed(test, key, key)
 
 
-def compare_records(test: Test, key: Implementation, a: tuple[Any, ...], b: tuple[Any, ...]) -> bool:
+def compare_records(test: Test, key: Implementation, a: tuple[Datum, ...], b: tuple[Datum, ...]) -> bool:
     check_similar(a, b)  # Sort keys of different types cannot be compared.
     return test(key(a), key(b))
 
@@ -113,7 +114,7 @@ def _operators(symbol: str, word: str) -> Iterator[Operator]:
     yield from _with_timestamptz(symbol, test, TIMESTAMP, arithmetic.timestamp_as_timestamptz)
 
 
-def _count_nulls(*values: Any) -> int:
+def _count_nulls(*values: Datum) -> int:
     return sum(value is None for value in values)
 
 

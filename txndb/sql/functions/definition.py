@@ -12,18 +12,19 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Any, Literal
 
+from txndb.datum import Datum
 from txndb.sql.types.casts import find_cast
 from txndb.sql.types.core import TEXT, SqlType
 
 Types = tuple[SqlType, ...]
-Implementation = Callable[..., Any]
+Implementation = Callable[..., Datum]
 
 
-def identity(value: Any) -> Any:
+def identity(value: Datum) -> Datum:
     return value
 
 
-def swapped(fn: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+def swapped(fn: Callable[[Datum, Datum], Datum]) -> Callable[[Datum, Datum], Datum]:
     """Return the commutator of a binary operator."""
     return lambda a, b: fn(b, a)
 
@@ -139,7 +140,7 @@ class Aggregate(Builtin):
     step: Implementation
     _: KW_ONLY
     init: Callable[[], Any] = lambda: None
-    final: Callable[[Any], Any] = identity
+    final: Callable[[Any], Datum] = identity
     combine: Implementation | None = None
     """Merges the states of two disjoint sets of rows. An aggregate that depends on the order of rows has none."""
     prepare: str = ""
@@ -171,18 +172,18 @@ class CatalogFunction(Function):
     """Whether a stable function needs its statement to have a transaction of its own (rule B4)."""
 
 
-def skip_null(merge: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+def skip_null(merge: Callable[[Datum, Datum], Datum]) -> Callable[[Datum, Datum], Datum]:
     """Make a `step` or `combine` function for an aggregate whose state is None until it has seen a row."""
     return lambda a, b: b if a is None else a if b is None else merge(a, b)
 
 
-def reduction(name: str, type_: SqlType, merge: Callable[[Any, Any], Any]) -> Aggregate:
+def reduction(name: str, type_: SqlType, merge: Callable[[Datum, Datum], Datum]) -> Aggregate:
     """Declare an aggregate that reduces its input with an associative function."""
     step = skip_null(merge)
     return Aggregate(name, (type_,), type_, step, combine=step)
 
 
-def collect(state: list[Any] | None, value: Any) -> list[Any]:
+def collect(state: list[Datum] | None, value: Datum) -> list[Datum]:
     """The `step` function of aggregates that keep all their input."""
     if state is None:
         return [value]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from functools import partial
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, skip_null
 from txndb.sql.types import embeddings
@@ -31,7 +31,7 @@ def _signs(value: bytes) -> str:
     return "".join("01"[one > 0] for one in embeddings.to_array(value))
 
 
-def _add_to_mean(state: list[Any] | None, value: bytes) -> list[Any]:
+def _add_to_mean(state: list[Datum] | None, value: bytes) -> list[Datum]:
     """The state is the number of vectors, and their sum in double precision."""
     total = load(value).astype(float)
     if state is None:
@@ -40,7 +40,7 @@ def _add_to_mean(state: list[Any] | None, value: bytes) -> list[Any]:
     return [state[0] + 1, (total + embeddings.numpy().frombuffer(state[1])).tobytes()]
 
 
-def _mean(name: str, state: list[Any] | None) -> bytes | None:
+def _mean(name: str, state: list[Datum] | None) -> bytes | None:
     return None if state is None else make(embeddings.numpy().frombuffer(state[1]) / state[0], name)
 
 

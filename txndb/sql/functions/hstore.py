@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from json.encoder import encode_basestring
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import (
     Builtin,
@@ -42,25 +43,25 @@ def assign(value: str | None, item: str | None, key: str | None) -> str:
     return make([(key, item), *load(value or "{}").items()])
 
 
-def _fetch_all(value: str, keys: list[Any]) -> list[Any]:
-    pairs: dict[Any, Any] = load(value)
+def _fetch_all(value: str, keys: list[Datum]) -> list[Datum]:
+    pairs: dict[Datum, Datum] = load(value)
 
-    def items(part: list[Any]) -> list[Any]:
+    def items(part: list[Datum]) -> list[Datum]:
         return [items(key) if isinstance(key, list) else pairs.get(key) for key in part]
 
     return items(keys)
 
 
-def _keys(keys: Any) -> set[str]:
+def _keys(keys: Datum) -> set[str]:
     return {key for key in elements([keys]) if key is not None}
 
 
-def _select(value: str, keys: Any, *, wanted: bool = True) -> str:
+def _select(value: str, keys: Datum, *, wanted: bool = True) -> str:
     given = _keys(keys)
     return make(pair for pair in load(value).items() if (pair[0] in given) is wanted)
 
 
-def _without(value: str, keys: Any) -> str:
+def _without(value: str, keys: Datum) -> str:
     return _select(value, keys, wanted=False)
 
 
@@ -72,11 +73,11 @@ def _flat(value: str) -> list[str | None]:
     return [text for pair in load(value).items() for text in pair]
 
 
-def _matrix(value: str) -> list[Any]:
+def _matrix(value: str) -> list[Datum]:
     return list(map(list, load(value).items()))
 
 
-def _of_arrays(keys: list[Any] | None, items: list[Any] | None) -> str | None:
+def _of_arrays(keys: list[Datum] | None, items: list[Datum] | None) -> str | None:
     if keys is None:
         return None
     if any(isinstance(one, list) for one in (*keys[:1], *(items or ())[:1])):
@@ -86,12 +87,12 @@ def _of_arrays(keys: list[Any] | None, items: list[Any] | None) -> str | None:
     return make(zip(keys, items or [None] * len(keys), strict=True))
 
 
-def _of_record(ctx: EvalContext, row: tuple[Any, ...]) -> str:
+def _of_record(ctx: EvalContext, row: tuple[Datum, ...]) -> str:
     fields = zip(field_names(row), field_types(row), row, strict=True)
     return make((name, None if v is None else text_formatter(type_, ctx)(v)) for name, type_, v in fields)
 
 
-def _populate(types: Types, ctx: EvalContext, row: tuple[Any, ...] | None, value: str | None) -> Any:
+def _populate(types: Types, ctx: EvalContext, row: tuple[Datum, ...] | None, value: str | None) -> Datum:
     """Return the row with the fields that the hstore has."""
     if types[0].kind != "record" or (row is None and types[0].category != "C"):
         raise sql_error(SqlState.DATATYPE_MISMATCH, "first argument must be a rowtype")
@@ -103,7 +104,7 @@ def _populate(types: Types, ctx: EvalContext, row: tuple[Any, ...] | None, value
     )
     pairs = load(value)
 
-    def field(name: str, type_: SqlType, old: Any) -> Any:
+    def field(name: str, type_: SqlType, old: Datum) -> Datum:
         return pairs.get(name, old) if (text := pairs.get(name)) is None else text_parser(type_)(text, ctx)
 
     return class_of(fields)(

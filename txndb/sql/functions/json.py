@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.functions import json_build as build
 from txndb.sql.functions.definition import (
     Aggregate,
@@ -39,17 +40,17 @@ from txndb.sql.types.json import access, path, text
 _session = partial(Function, needs="session")
 
 
-def _each(convert: Implementation, value: str) -> Iterator[tuple[Any, ...]]:
+def _each(convert: Implementation, value: str) -> Iterator[tuple[Datum, ...]]:
     access.must_be("{", value, "deconstruct" if access.opening(value) == "[" else "call json_each on")
     return ((key, convert(inner)) for key, inner in access.members(value))
 
 
-def _elements(convert: Implementation, value: str) -> Iterator[tuple[Any, ...]]:
+def _elements(convert: Implementation, value: str) -> Iterator[tuple[Datum, ...]]:
     access.must_be("[", value, "extract elements from")
     return zip(map(convert, access.items(value)))
 
 
-def _keys(value: str) -> Iterator[tuple[Any, ...]]:
+def _keys(value: str) -> Iterator[tuple[Datum, ...]]:
     access.must_be("{", value, "call json_object_keys on")
     return ((key,) for key, _ in access.members(value))
 
@@ -58,7 +59,7 @@ def _as_text(fn: Implementation) -> Implementation:
     return lambda *args: access.json_plain(fn(*args))
 
 
-def _extract(follow: Implementation, value: str, *steps: str) -> Any:
+def _extract(follow: Implementation, value: str, *steps: str) -> Datum:
     return follow(value, list(steps))
 
 

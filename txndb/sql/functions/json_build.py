@@ -9,8 +9,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from json.encoder import encode_basestring
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Types
 from txndb.sql.types import hstore
@@ -36,7 +37,7 @@ from txndb.sql.types.nested.records import field_names, field_types
 from txndb.sql.types.textio import text_formatter
 from txndb.sqlstate import SqlState
 
-Writer = Callable[[Any], str]
+Writer = Callable[[Datum], str]
 Finish = Callable[[str], str]
 JSON_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?(?:[eE][+-]?[0-9]+)?\Z", re.ASCII)
 _STAMP: Final = re.compile(r"(\S+) ([0-9:.]++)([+-][0-9]{2})?(:[0-9]{2})?(.*)\Z", re.ASCII)
@@ -81,14 +82,14 @@ def _iso(text: str) -> str:
 
 
 def _array_writer(write: Writer) -> Writer:
-    def write_array(value: list[Any]) -> str:
+    def write_array(value: list[Datum]) -> str:
         parts = ["null" if i is None else write_array(i) if isinstance(i, list) else write(i) for i in value]
         return "[" + ",".join(parts) + "]"
 
     return write_array
 
 
-def write_row(value: tuple[Any, ...], ctx: EvalContext, separator: str) -> str:
+def write_row(value: tuple[Datum, ...], ctx: EvalContext, separator: str) -> str:
     parts = [
         f"{encode_basestring(name)}:{'null' if item is None else writer(type_, ctx)(item)}"
         for name, type_, item in zip(field_names(value), field_types(value), value, strict=True)
@@ -96,30 +97,30 @@ def write_row(value: tuple[Any, ...], ctx: EvalContext, separator: str) -> str:
     return "{" + separator.join(parts) + "}"
 
 
-def write(sql_type: SqlType, value: Any, ctx: EvalContext) -> str:
+def write(sql_type: SqlType, value: Datum, ctx: EvalContext) -> str:
     return "null" if value is None else writer(sql_type, ctx)(value)
 
 
-def to_json(finish: Finish, types: Types, ctx: EvalContext, value: Any) -> str:
+def to_json(finish: Finish, types: Types, ctx: EvalContext, value: Datum) -> str:
     return finish(writer(types[0], ctx)(value))
 
 
-def row_to_json(ctx: EvalContext, value: tuple[Any, ...], pretty: bool = False) -> str:
+def row_to_json(ctx: EvalContext, value: tuple[Datum, ...], pretty: bool = False) -> str:
     return write_row(value, ctx, ",\n " if pretty else ",")
 
 
-def array_to_json(types: Types, ctx: EvalContext, value: list[Any], pretty: bool = False) -> str:
+def array_to_json(types: Types, ctx: EvalContext, value: list[Datum], pretty: bool = False) -> str:
     show = writer(types[0], ctx)
     if not pretty or not value:
         return show(value)
     return "[" + ",\n ".join("null" if item is None else show([item])[1:-1] for item in value) + "]"
 
 
-def build_array(finish: Finish, types: Types, ctx: EvalContext, *values: Any) -> str:
+def build_array(finish: Finish, types: Types, ctx: EvalContext, *values: Datum) -> str:
     return finish("[" + ", ".join([write(t, v, ctx) for t, v in zip(types, values, strict=True)]) + "]")
 
 
-def _key_text(sql_type: SqlType, value: Any, ctx: EvalContext, position: int = 0) -> str:
+def _key_text(sql_type: SqlType, value: Datum, ctx: EvalContext, position: int = 0) -> str:
     if value is None and position:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE,
@@ -139,7 +140,7 @@ def _key_text(sql_type: SqlType, value: Any, ctx: EvalContext, position: int = 0
     return encode_basestring(text_formatter(sql_type, ctx)(value))
 
 
-def build_object(type_name: str, finish: Finish, types: Types, ctx: EvalContext, *values: Any) -> str:
+def build_object(type_name: str, finish: Finish, types: Types, ctx: EvalContext, *values: Datum) -> str:
     if len(values) % 2:
         hint = f"The arguments of {type_name}_build_object() must consist of alternating keys and values."
         raise sql_error(
@@ -152,7 +153,7 @@ def build_object(type_name: str, finish: Finish, types: Types, ctx: EvalContext,
     return finish("{" + ", ".join(parts) + "}")
 
 
-def object_of_texts(finish: Finish, keys: list[Any], values: list[Any] | None = None) -> str:
+def object_of_texts(finish: Finish, keys: list[Datum], values: list[Datum] | None = None) -> str:
     """Implement json_object(pairs) and json_object(keys, values)."""
     if values is None:
         pairs = _pairs(keys)
@@ -171,7 +172,7 @@ def object_of_texts(finish: Finish, keys: list[Any], values: list[Any] | None = 
     return finish("{" + ", ".join(texts) + "}")
 
 
-def _pairs(items: list[Any]) -> list[tuple[Any, Any]]:
+def _pairs(items: list[Datum]) -> list[tuple[Datum, Datum]]:
     if items and isinstance(items[0], list):
         if len(items[0]) != 2 or isinstance(items[0][0], list):
             raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "array must have two columns")
@@ -181,13 +182,13 @@ def _pairs(items: list[Any]) -> list[tuple[Any, Any]]:
     return list(zip(items[::2], items[1::2], strict=True))
 
 
-def item_text(types: Types, ctx: EvalContext, value: Any) -> str:
+def item_text(types: Types, ctx: EvalContext, value: Datum) -> str:
     """Write an item of json_agg. Arrays and rows start on a new line, unless they come first."""
     line = "\n " if types[0].kind in ("array", "record") and value is not None else ""
     return line + write(types[0], value, ctx)
 
 
-def pair_text(types: Types, ctx: EvalContext, key: Any, value: Any) -> str:
+def pair_text(types: Types, ctx: EvalContext, key: Datum, value: Datum) -> str:
     """Write an item of json_object_agg."""
     return f"{_key_text(types[0], key, ctx)} : {write(types[1], value, ctx)}"
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import JSON, JSONB, SqlType, element_of
@@ -23,7 +24,7 @@ ROW_FUNCTIONS: Final = {
 """The argument type of each function, and whether the argument is an array of rows."""
 
 
-def read_value(sql_type: SqlType, text: str, ctx: EvalContext, old: Any = None) -> Any:
+def read_value(sql_type: SqlType, text: str, ctx: EvalContext, old: Datum = None) -> Datum:
     """The SQL value of a JSON value's text. A row keeps the fields of `old` that the text does not have."""
     if text.strip(" \t\n\r") == "null":
         return None
@@ -65,7 +66,7 @@ def populated_rows(
     return [(populated(name, made, ctx, base, item),) for item in items(text)]
 
 
-def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Any], tuple[int, ...]]:
+def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Datum], tuple[int, ...]]:
     """The values, and the length of each dimension."""
     found = list(items(text))
     if not found or any(opening(item) != "[" for item in found) or element.oid in (JSON.oid, JSONB.oid):
@@ -82,18 +83,18 @@ def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Any
 
 def row_reader(
     name: str, columns: Sequence[tuple[str, SqlType]]
-) -> Callable[[EvalContext, str], list[tuple[Any, ...]]]:
+) -> Callable[[EvalContext, str], list[tuple[Datum, ...]]]:
     """The function of that name for the columns that a query defines."""
     _, several = ROW_FUNCTIONS[name]
 
-    def row(ctx: EvalContext, text: str) -> tuple[Any, ...]:
+    def row(ctx: EvalContext, text: str) -> tuple[Datum, ...]:
         must_be("{", text, f"call {name} on")
         given = dict(members(text))
         return tuple(
             read_value(type_, given[column], ctx) if column in given else None for column, type_ in columns
         )
 
-    def rows(ctx: EvalContext, text: str) -> list[tuple[Any, ...]]:
+    def rows(ctx: EvalContext, text: str) -> list[tuple[Datum, ...]]:
         if not several:
             return [row(ctx, text)]
         must_be("[", text, f"call {name} on")

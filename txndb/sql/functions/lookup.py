@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import lru_cache, partial
 from typing import Any, Final, TypeVar
 
+from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.functions.comparison import WORDS, compare_records
 from txndb.sql.functions.definition import (
@@ -156,7 +157,7 @@ def resolve_variadic(name: str, arg_types: Sequence[SqlType]) -> Function:
     def with_count(count: int) -> Function:
         return _specialize(_choose(name, (*fixed, *[repeated] * count), overloads))
 
-    def call(ctx: EvalContext, *values: Any) -> Any:
+    def call(ctx: EvalContext, *values: Datum) -> Datum:
         given = values[:-1]
         items = values[-1]
         if items is not None or name == "format":
@@ -253,10 +254,10 @@ def _distinct(name: str, equal: Operator) -> Operator:
     fn = equal.fn
     negated = name == _DISTINCT[0]
 
-    def compare(a: Any, b: Any) -> bool:
+    def compare(a: Datum, b: Datum) -> bool:
         return (a is b if a is None or b is None else fn(a, b)) is not negated
 
-    def compare_in_session(ctx: EvalContext, a: Any, b: Any) -> bool:
+    def compare_in_session(ctx: EvalContext, a: Datum, b: Datum) -> bool:
         return (a is b if a is None or b is None else fn(ctx, a, b)) is not negated
 
     source = None

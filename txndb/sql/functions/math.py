@@ -6,8 +6,9 @@ import math
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.arithmetic import range_checked
 from txndb.sql.functions.definition import Builtin, Function, Implementation
@@ -103,10 +104,12 @@ def factorial(value: int) -> Decimal:
     return decimals.product(1, value + 1)
 
 
-def _width_bucket(fraction: Callable[[Any, Any, Any, int], int]) -> Callable[[Any, Any, Any, int], int]:
+def _width_bucket(
+    fraction: Callable[[Datum, Datum, Datum, int], int],
+) -> Callable[[Datum, Datum, Datum, int], int]:
     """Make width_bucket for a type. `fraction` counts the whole buckets below a value that is within the bounds."""
 
-    def width_bucket(operand: Any, low: Any, high: Any, count: int) -> int:
+    def width_bucket(operand: Datum, low: Datum, high: Datum, count: int) -> int:
         if count <= 0:
             raise sql_error(
                 SqlState.INVALID_ARGUMENT_FOR_WIDTH_BUCKET_FUNCTION, "count must be greater than zero"

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import groupby
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Aggregate, Builtin, Generic
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, FLOAT8, INTERVAL, SqlType, array_of
@@ -18,7 +19,7 @@ from txndb.sql.types.ordering import group_key
 from txndb.sqlstate import SqlState
 
 
-def _gather(state: list[Any] | None, value: Any, fraction: Any = None) -> list[Any]:
+def _gather(state: list[Datum] | None, value: Datum, fraction: Datum = None) -> list[Datum]:
     """The state is the fraction followed by the values."""
     if state is None:
         return [fraction, value]
@@ -35,7 +36,7 @@ def _checked(fraction: float) -> float:
     return fraction
 
 
-def _between(low: Any, high: Any, share: float) -> Any:
+def _between(low: Datum, high: Datum, share: float) -> Datum:
     if not share:
         return low
     if isinstance(low, interval.Interval):
@@ -44,24 +45,24 @@ def _between(low: Any, high: Any, share: float) -> Any:
     return low + (high - low) * share
 
 
-def _continuous(values: list[Any], fraction: float) -> Any:
+def _continuous(values: list[Datum], fraction: float) -> Datum:
     place = _checked(fraction) * (len(values) - 1)
     low = int(place)
     return values[low] if place == low else _between(values[low], values[low + 1], place - low)
 
 
-def _discrete(values: list[Any], fraction: float) -> Any:
+def _discrete(values: list[Datum], fraction: float) -> Datum:
     place = _checked(fraction) * len(values)
     return values[max(0, int(place) - (place == int(place)))]
 
 
-def _percentile(pick: Callable[[list[Any], float], Any]) -> Callable[[list[Any] | None], Any]:
-    def final(state: list[Any] | None) -> Any:
+def _percentile(pick: Callable[[list[Datum], float], Datum]) -> Callable[[list[Datum] | None], Datum]:
+    def final(state: list[Datum] | None) -> Datum:
         if state is None:
             return None
         values = state[1:]
 
-        def at(fraction: Any) -> Any:
+        def at(fraction: Datum) -> Datum:
             if isinstance(fraction, list):
                 return [at(one) for one in fraction]
             return None if fraction is None else pick(values, fraction)
@@ -71,11 +72,11 @@ def _percentile(pick: Callable[[list[Any], float], Any]) -> Callable[[list[Any] 
     return final
 
 
-def _most_frequent(types: Sequence[SqlType]) -> Callable[[list[Any] | None], Any]:
+def _most_frequent(types: Sequence[SqlType]) -> Callable[[list[Datum] | None], Datum]:
     """Return the final function of mode(). Values may be equal without being the same, as in citext."""
     key = group_key(types[0])
 
-    def final(state: list[Any] | None) -> Any:
+    def final(state: list[Datum] | None) -> Datum:
         return state and max((list(run) for _, run in groupby(state[1:], key)), key=len)[0]
 
     return final

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.functions.definition import Aggregate, Builtin, Function, Operator, collect, skip_null, swapped
 from txndb.sql.types.core import BOOL, MULTIRANGES, RANGE_ELEMENTS, TEXT, SqlType, type_by_oid
 from txndb.sql.types.nested import multiranges, ranges
@@ -17,7 +18,7 @@ _POSITIONS: Final[dict[str, Callable[[str, str], bool]]] = {
     "&>": ranges.not_left_of,
     "-|-": ranges.adjacent,
 }
-_PROPERTIES: Final[dict[str, Callable[[ranges.Range], Any]]] = {
+_PROPERTIES: Final[dict[str, Callable[[ranges.Range], Datum]]] = {
     "lower_inc": lambda bounds: bounds.lower_included,
     "upper_inc": lambda bounds: bounds.upper_included,
     "lower_inf": lambda bounds: bounds.lower is None,
@@ -25,12 +26,12 @@ _PROPERTIES: Final[dict[str, Callable[[ranges.Range], Any]]] = {
 }
 
 
-def _read_bounds(read: Callable[[ranges.Range], Any], if_empty: Any, value: str) -> Any:
+def _read_bounds(read: Callable[[ranges.Range], Datum], if_empty: Datum, value: str) -> Datum:
     bounds = ranges.parts(value)
     return if_empty if bounds is None else read(bounds)
 
 
-def _on_hulls(fn: Callable[..., Any], *values: str) -> Any:
+def _on_hulls(fn: Callable[..., Datum], *values: str) -> Datum:
     return fn(*map(multiranges.hull, values))
 
 

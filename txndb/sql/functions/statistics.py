@@ -9,18 +9,19 @@ import math
 from collections.abc import Callable, Iterator
 from decimal import Decimal
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Aggregate, Builtin
 from txndb.sql.types.core import FLOAT4, FLOAT8, INT2, INT4, INT8, NUMERIC, SqlType
 from txndb.sql.types.numeric import decimals
 from txndb.sqlstate import SqlState
 
-State = list[Any]
+State = list[Datum]
 
 
-def _moments_step(state: State, value: Any) -> State:
+def _moments_step(state: State, value: Datum) -> State:
     number = Decimal(value) if isinstance(value, int) else value
     state[0] += 1
     state[1] = decimals.wide_add(state[1], number)
@@ -130,7 +131,7 @@ def _regression_step(state: State, y: float, x: float) -> State:
 
 
 def _regression(
-    name: str, value: Callable[..., Any], min_rows: int = 1, result: SqlType = FLOAT8
+    name: str, value: Callable[..., Datum], min_rows: int = 1, result: SqlType = FLOAT8
 ) -> Aggregate:
     return Aggregate(
         name,

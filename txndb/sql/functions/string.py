@@ -5,10 +5,11 @@ from __future__ import annotations
 import unicodedata
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import regex
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import (
     Builtin,
@@ -41,21 +42,21 @@ from txndb.sqlstate import SqlState
 CONCATENATION: Final = f"(_t if len(_t := {{0}} + {{1}}) <= {strings.TEXT_CHARACTERS_MAX} else too_long())"
 
 
-def _outputs(types: Types, ctx: EvalContext, values: tuple[Any, ...]) -> list[str | None]:
+def _outputs(types: Types, ctx: EvalContext, values: tuple[Datum, ...]) -> list[str | None]:
     return [None if v is None else text_formatter(t, ctx)(v) for t, v in zip(types, values, strict=True)]
 
 
-def _concat_ws(types: Types, ctx: EvalContext, separator: str | None, *values: Any) -> str | None:
+def _concat_ws(types: Types, ctx: EvalContext, separator: str | None, *values: Datum) -> str | None:
     if separator is None:
         return None
     return separator.join(text for text in _outputs(types[1:], ctx, values) if text is not None)
 
 
-def _concat(types: Types, ctx: EvalContext, *values: Any) -> str:
+def _concat(types: Types, ctx: EvalContext, *values: Datum) -> str:
     return "".join(text for text in _outputs(types, ctx, values) if text is not None)
 
 
-def _format(types: Types, ctx: EvalContext, template: str | None, *values: Any) -> str | None:
+def _format(types: Types, ctx: EvalContext, template: str | None, *values: Datum) -> str | None:
     return None if template is None else strings.format_sql(template, _outputs(types[1:], ctx, values))
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Builtin, Function, Implementation, Operator, Types, swapped
 from txndb.sql.functions.headlines import headline
@@ -118,15 +119,15 @@ def _ranking(name: str, fn: Implementation) -> Iterator[Function]:
     yield Function(name, (TSVECTOR, TSQUERY, INT4), FLOAT4, partial(fn, matching.USUAL_WEIGHTS), optional=1)
 
 
-def _set_weight(vector: str, weight: str, lexemes: list[Any] | None = None) -> str:
+def _set_weight(vector: str, weight: str, lexemes: list[Datum] | None = None) -> str:
     return vectors.set_weight(vector, weight, lexemes and elements(lexemes))
 
 
-def _delete(vector: str, lexemes: Any) -> str:
+def _delete(vector: str, lexemes: Datum) -> str:
     return vectors.delete_lexemes(vector, elements([lexemes]))
 
 
-def _filter(vector: str, weights: list[Any]) -> str:
+def _filter(vector: str, weights: list[Datum]) -> str:
     return vectors.of_weights(vector, elements(weights))
 
 

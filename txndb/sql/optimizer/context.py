@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.statistics import TableStatistics
 from txndb.sql.catalog.virtual import SessionInfo
@@ -50,7 +51,7 @@ class PlanContext:
         self,
         info: SessionInfo,
         env: EvalContext,
-        params: Sequence[Any] | None = None,
+        params: Sequence[Datum] | None = None,
         *,
         locking: bool = False,
     ) -> None:

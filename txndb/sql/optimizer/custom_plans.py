@@ -8,8 +8,9 @@ custom plan. Planning repeats only the physical choices, and never the binding o
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.optimizer.context import PlanContext
 from txndb.sql.optimizer.values import Probe
@@ -49,10 +50,10 @@ class PlanChoices:
         self._replan(context)
         return PlanChoices(self._replan, context)
 
-    def signature(self, params: Sequence[Any], env: EvalContext, locking: bool) -> Signature:
+    def signature(self, params: Sequence[Datum], env: EvalContext, locking: bool) -> Signature:
         """Return a value that is equal for executions that can share a plan."""
         return (locking, *[probe.magnitude(params, env) for probe in self._probes])
 
-    def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Any], locking: bool) -> Plan:
+    def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Datum], locking: bool) -> Plan:
         """Plan the statement for the values of one execution."""
         return self._replan(PlanContext(info, env, params if self._probes else None, locking=locking))

@@ -9,6 +9,7 @@ from functools import cached_property
 from itertools import accumulate
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.sql.catalog.statistics import ColumnStatistics
 from txndb.sql.plan.physical import OPEN_BOUND
 from txndb.sql.types import group_key, sort_key
@@ -72,16 +73,16 @@ class Distribution:
             and compares(self._type)
         )
 
-    def _keys(self, values: Iterable[Any], key: Callable[[Any], Any] | None) -> list[Any]:
+    def _keys(self, values: Iterable[Datum], key: Callable[[Datum], Any] | None) -> list[Any]:
         return list(values if key is None else map(key, values))
 
     @cached_property
-    def _common(self) -> tuple[Callable[[Any], Any] | None, dict[Any, float]]:
+    def _common(self) -> tuple[Callable[[Datum], Any] | None, dict[Any, float]]:
         assert self.statistics is not None
         key = group_key(self._type)
         return key, dict(zip(self._keys(self.statistics.common_values, key), self._frequencies, strict=False))
 
-    def equal(self, value: Any) -> float:
+    def equal(self, value: Datum) -> float:
         """Return the fraction that equals a value."""
         if value is None:
             return 0.0
@@ -89,7 +90,7 @@ class Distribution:
         return common.get(value if key is None else key(value), self._rare_value_fraction)
 
     @cached_property
-    def _sorted(self) -> tuple[Callable[[Any], Any] | None, list[Any], list[Any], list[float]]:
+    def _sorted(self) -> tuple[Callable[[Datum], Any] | None, list[Any], list[Any], list[float]]:
         """The sort key, the histogram, the common values in order, and the sum of the frequencies before each."""
         assert self.statistics is not None
         key = sort_key(self._type)
@@ -98,7 +99,7 @@ class Distribution:
         sums = list(accumulate((frequency for _, frequency in common), initial=0.0))
         return key, self._keys(self.statistics.histogram, key), [value for value, _ in common], sums
 
-    def between(self, low: Any, high: Any, low_inclusive: bool, high_inclusive: bool) -> float:
+    def between(self, low: Datum, high: Datum, low_inclusive: bool, high_inclusive: bool) -> float:
         """Return the fraction within bounds, either of which may be `OPEN_BOUND`."""
         if low is None or high is None:
             return 0.0
@@ -110,7 +111,7 @@ class Distribution:
         )
         return max(up_to - below, min(self.typical, 1.0 / self.rows))
 
-    def _fraction_below(self, value: Any, inclusive: bool) -> float:
+    def _fraction_below(self, value: Datum, inclusive: bool) -> float:
         key, histogram, common, sums = self._sorted
         sought = value if key is None else key(value)
         index = bisect_left(common, sought)
@@ -126,7 +127,7 @@ class Distribution:
                 share = (end - 1 + _interpolate(low, value, high)) / (len(histogram) - 1)
         return sums[index] + share * self._uncommon_fraction
 
-    def passing(self, test: Callable[[Any], Any], default: float) -> float:
+    def passing(self, test: Callable[[Datum], Datum], default: float) -> float:
         """Return the fraction that passes a test, judging by some of the sampled values."""
         assert self.statistics is not None
         common = list(zip(self.statistics.common_values, self._frequencies, strict=False))[:SAMPLE_MAX]
@@ -138,7 +139,7 @@ class Distribution:
         return sum(frequency for value, frequency in common if test(value)) + max(0.0, rest) * share
 
 
-def _interpolate(low: Any, value: Any, high: Any) -> float:
+def _interpolate(low: Datum, value: Datum, high: Datum) -> float:
     """Return where a value lies between two bounds of a histogram, from 0 to 1."""
     if isinstance(value, str) and isinstance(low, str) and isinstance(high, str):
         prefix_length = next(

@@ -6,15 +6,15 @@ Every filter is still applied to the rows: a condition that is not understood he
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
 from txndb.sql.plan.expr import And, Call, Expr, InList, IsTest, Or, Quantified, columns_of, is_volatile
 from txndb.sql.plan.logical import PartitionLevel
 from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS, SqlType, element_of
 
-Test = Callable[[Sequence[Any]], set[int]]
+Test = Callable[[Sequence[Datum]], set[int]]
 """A function from the evaluated `Pruning.values` to the partitions of one table that may have matching rows."""
 
 
@@ -34,7 +34,7 @@ class Pruning:
     def prunes(self) -> bool:
         return any(self._tests.values())
 
-    def partitions(self, values: Sequence[Any], table_id: int = 0) -> list[int]:
+    def partitions(self, values: Sequence[Datum], table_id: int = 0) -> list[int]:
         """Return the ids of the leaf partitions to read, in order."""
         table_id = table_id or self._root
         if table_id not in self._levels:
@@ -97,7 +97,7 @@ class Pruning:
         return lambda values: partition_bounds.may_hold(operator, values[slot])
 
 
-def _elements(array: Any) -> list[Any]:
+def _elements(array: Datum) -> list[Datum]:
     return [element for item in array for element in _elements(item)] if isinstance(array, list) else [array]
 
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from operator import lt
-from typing import Any, Literal
+from typing import Literal
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.optimizer.conditions import COMMUTED, sorts_alike, strip_widening
 from txndb.sql.optimizer.leakproof import is_leakproof
@@ -231,7 +232,7 @@ def _prefix_range(column: Col, pattern: Expr, condition: Call) -> Iterator[Restr
     yield Restriction(column, "high", (end,), condition, exact=False, inclusive=False)
 
 
-def _prefix_end(prefix: str) -> Any:
+def _prefix_end(prefix: str) -> Datum:
     """Return the least text that is greater than all that begin with the prefix."""
     prefix = prefix.rstrip("\U0010ffff")
     if not prefix:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import partial
 from math import prod
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.catalog.statistics import TableStatistics
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
 from txndb.sql.optimizer.distribution import NULL_FRACTION_DEFAULT, Distribution
@@ -231,7 +232,7 @@ class Estimator:
                 distribution.rows,
             )
 
-        def of_array(array: list[Any] | None) -> float:
+        def of_array(array: list[Datum] | None) -> float:
             if array is None or len(array) > ITEMS_EXAMINED_MAX:
                 return typical * len(array or ())
             return sum(map(distribution.equal, elements(array)))
@@ -338,7 +339,7 @@ class _SampledOperator:
         self._default = default
         self._recent: dict[int, float] = {}
 
-    def __call__(self, value: Any) -> float:
+    def __call__(self, value: Datum) -> float:
         key = hash(repr(value))
         if key not in self._recent:
             if len(self._recent) >= RECENT_VALUES_MAX:
@@ -346,5 +347,5 @@ class _SampledOperator:
             self._recent[key] = self._distribution.passing(partial(self._test, value), self._default)
         return self._recent[key]
 
-    def _test(self, value: Any, sample: Any) -> Any:
+    def _test(self, value: Datum, sample: Datum) -> Datum:
         return call(self._condition, [value, sample] if self._arg_index else [sample, value], DEFAULT_CONTEXT)

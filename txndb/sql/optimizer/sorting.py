@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.sql.binder.calls import has_side_effects
 from txndb.sql.optimizer import costs
 from txndb.sql.optimizer.context import ALL_ROWS, Chooser, Order, PlanContext, Wanted, above
@@ -127,7 +128,7 @@ def plan_limit(context: PlanContext, choose: Chooser, node: lo.Limit, wanted: Wa
     return ph.LimitRows(limit=node.limit, offset=node.offset, **above(below, **estimates))
 
 
-def _rows_read(limit: Any, offset: Any = None) -> float:
+def _rows_read(limit: Datum, offset: Datum = None) -> float:
     return 1e18 if limit is None else max(1.0, float(limit + (offset or 0)))
 
 

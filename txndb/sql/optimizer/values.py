@@ -7,16 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from math import log2
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import TxndbError
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.types import EvalContext
 
-Evaluate = Callable[[Sequence[Any], EvalContext], Any]
+Evaluate = Callable[[Sequence[Datum], EvalContext], Datum]
 
 _CHEAP_FUNCTIONS: Final = frozenset(
     {"lower", "upper", "date_trunc", "like_escape", "like_prefix", "prefix_end", "earliest", "latest"}
@@ -60,7 +61,7 @@ def is_cheap(expr: Call) -> bool:
     return expr.cast or expr.operator or not expr.args or expr.name in _CHEAP_FUNCTIONS
 
 
-def call(expr: Call, args: list[Any], env: EvalContext) -> Any:
+def call(expr: Call, args: list[Datum], env: EvalContext) -> Datum:
     """Apply the function of a call to values."""
     if expr.strict and any(arg is None for arg in args):
         return None
@@ -75,14 +76,14 @@ class Probe(msgspec.Struct, frozen=True):
     default: float
     scale: float
 
-    def value(self, params: Sequence[Any], env: EvalContext) -> float:
+    def value(self, params: Sequence[Datum], env: EvalContext) -> float:
         """Return the estimate, or the default if an input raises an error. Execution reports that error, if any."""
         try:
             return self.estimate(*[evaluate(params, env) for evaluate in self.inputs])
         except TxndbError:
             return self.default
 
-    def magnitude(self, params: Sequence[Any], env: EvalContext) -> int:
+    def magnitude(self, params: Sequence[Datum], env: EvalContext) -> int:
         """Return the size class of the estimate. Estimates below 16 rows share one class, and each further power of 4
         has its own. Estimates in one class share a plan.
         """
@@ -92,7 +93,7 @@ class Probe(msgspec.Struct, frozen=True):
 class Values:
     """The parameters of one planning, which are None for a generic plan."""
 
-    def __init__(self, params: Sequence[Any] | None, env: EvalContext) -> None:
+    def __init__(self, params: Sequence[Datum] | None, env: EvalContext) -> None:
         self.params = params
         self._env = env
         self.probes: list[Probe] = []

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.sql import functions
 from txndb.sql.bridge import yield_point
 from txndb.sql.types.core import SqlType
@@ -62,7 +63,7 @@ class _Variadic(Expr, frozen=True):
 class Const(Expr, frozen=True):
     """A value in internal representation, None for NULL. 1.0 and 1.00 are two constants, 0 and -0 as well."""
 
-    value: Any
+    value: Datum
 
     def __eq__(self, other: object) -> bool:
         return (
@@ -115,7 +116,7 @@ class Call(Expr, frozen=True):
 
     name: str
     args: tuple[Expr, ...]
-    fn: Callable[..., Any]
+    fn: Callable[..., Datum]
     source: str | None = None
     strict: bool = True
     volatility: str = "i"
@@ -245,7 +246,7 @@ class MinMax(_Variadic, frozen=True):
     """GREATEST or LEAST: NULLs are ignored. `less` compares two values of the type."""
 
     greatest: bool
-    less: Callable[[Any, Any], Any]
+    less: Callable[[Datum, Datum], Datum]
 
 
 class Quantified(Expr, frozen=True):
@@ -253,7 +254,7 @@ class Quantified(Expr, frozen=True):
 
     left: Expr
     array: Expr
-    compare: Callable[[Any, Any], Any]
+    compare: Callable[[Datum, Datum], Datum]
     name: str
     all: bool
 
@@ -516,12 +517,12 @@ class MemberSet:
 
     __slots__ = ("_with_nulls", "has_null", "members")
 
-    def __init__(self, values: list[Any]) -> None:
+    def __init__(self, values: list[Datum]) -> None:
         self.members = {v if v == v else "NaN" for v in values if v is not None}
         self.has_null = any(v is None for v in values)
-        self._with_nulls: list[Any] | None = None
+        self._with_nulls: list[Datum] | None = None
 
-    def test(self, value: Any) -> bool | None:
+    def test(self, value: Datum) -> bool | None:
         """`value IN (members)` in three-valued logic."""
         if value is None:
             return None if self.members or self.has_null else False
@@ -529,7 +530,7 @@ class MemberSet:
             return True
         return None if self.has_null else False
 
-    def test_row(self, row: tuple[Any, ...]) -> bool | None:
+    def test_row(self, row: tuple[Datum, ...]) -> bool | None:
         """Like `test`, for members that are rows. The result is NULL if a member differs from `row` only by NULLs."""
         if self._with_nulls is None:
             self._with_nulls = [member for member in self.members if None in member]

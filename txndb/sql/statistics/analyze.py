@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.sql.bridge import interruptible, yield_point
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, recorded
 from txndb.sql.catalog.inheritance import storage_tables_of
@@ -125,7 +126,7 @@ class _Analyzer:
                 records.append(replace(record, distinct=given) if given else record)
         return records
 
-    def _values(self, column: ColumnDesc, storage_table: TableDesc, rows: list[Row]) -> list[Any]:
+    def _values(self, column: ColumnDesc, storage_table: TableDesc, rows: list[Row]) -> list[Datum]:
         """Return a column's values in rows of the table or of a descendant, which may lack a hidden column."""
         own = column if storage_table is self._table else storage_table.column(column.name)
         if own is None or own.type_oid != column.type_oid:

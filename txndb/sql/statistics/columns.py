@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.rows import row_codec
 from txndb.sql.catalog.descriptors import ColumnDesc, TableDesc, column_type
 from txndb.sql.catalog.statistics import ColumnStatistics
@@ -55,7 +56,7 @@ def keyed_columns(table: TableDesc) -> dict[ColumnKey, ColumnDesc]:
     return found
 
 
-def value_codec(column: ColumnDesc) -> tuple[Callable[[Any], bytes], Callable[[bytes], Any]]:
+def value_codec(column: ColumnDesc) -> tuple[Callable[[Datum], bytes], Callable[[bytes], Datum]]:
     """Return the functions that encode and decode one value of a column."""
     encode, decode = with_composites([(0, column)], row_codec([column_type(column).row_kind]))
     return lambda value: encode((value,)), lambda data: decode(data)[0]

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import ColumnDesc, column_type
 from txndb.sql.catalog.statistics import has_histogram
@@ -35,7 +36,7 @@ PIECE_VALUES: Final = 1000
 
 
 def distribution(
-    key: ColumnKey, column: ColumnDesc, sample: Sequence[Any], rows: int, target: int, bytes_max: int
+    key: ColumnKey, column: ColumnDesc, sample: Sequence[Datum], rows: int, target: int, bytes_max: int
 ) -> ColumnRecord:
     """Describe a column from a sample, in primary key order, of its `rows` values. Each list has at most about `target`
     entries, and together they take at most about `bytes_max`."""
@@ -84,7 +85,7 @@ def _evenly(values: Sequence[T], count: int) -> Sequence[T]:
     return values if len(values) <= count else [values[n * len(values) // count] for n in range(count)]
 
 
-def _narrow_values(column: ColumnDesc, values: list[Any]) -> tuple[list[Any], int, int]:
+def _narrow_values(column: ColumnDesc, values: list[Datum]) -> tuple[list[Datum], int, int]:
     """Return the values that are not too wide, the average width of all, and the width of the widest that is left."""
     length = column_type(column).length
     if length > 0:
@@ -98,7 +99,7 @@ def _narrow_values(column: ColumnDesc, values: list[Any]) -> tuple[list[Any], in
     return narrow, sum(widths) // len(widths), min(max(widths), WIDTH_MAX)
 
 
-def _sort_keys(type_: SqlType, values: list[Any]) -> list[Any]:
+def _sort_keys(type_: SqlType, values: list[Datum]) -> list[Any]:
     """Return keys that order, compare and hash as the values do in SQL."""
     key = sort_key(type_)
     if key is None:

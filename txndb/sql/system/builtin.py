@@ -11,10 +11,11 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import chain, count
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import (
     INDEX_METHODS,
@@ -315,7 +316,7 @@ class Builtins:
 
     def _type_row(
         self, type_oid: int, name: str, schema_id: int, owner_id: int = ROOT_ROLE_ID
-    ) -> dict[str, Any]:
+    ) -> dict[str, Datum]:
         type_ = type_by_oid(type_oid)
         facts = type_facts(type_oid)
         functions = (

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID, ExtensionDesc
+from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.functions.extensions import EXTENSIONS, PLPGSQL
 from txndb.sql.system.relations import Row, View
 
@@ -32,7 +33,7 @@ def pg_extension(view: View) -> Iterator[Row]:
         }
 
 
-def available_extensions(_context: object) -> list[tuple[str, str, str]]:
+def available_extensions(_context: CatalogContext) -> list[tuple[str, str, str]]:
     """Return the rows of pg_available_extensions(): name, default version and comment."""
     return [(one.name, one.versions[-1], one.comment) for one in EXTENSIONS.values()]
 

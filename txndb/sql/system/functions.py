@@ -11,6 +11,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.acl.lists import item_text
@@ -389,7 +390,7 @@ def size_text(size: int) -> str:
     raise AssertionError("unreachable: the largest unit fits every size")
 
 
-def _constant(value: Any) -> Callable[..., Any]:
+def _constant(value: Datum) -> Callable[..., Datum]:
     return lambda context, *args: value
 
 
@@ -538,7 +539,7 @@ def _options(context: CatalogContext, options: list[str]) -> list[tuple[str, str
     return [(name, value if given else None) for name, given, value in parts]
 
 
-def _expanded(context: CatalogContext, items: list[Any]) -> list[tuple[Any, int]]:
+def _expanded(context: CatalogContext, items: list[Datum]) -> list[tuple[Datum, int]]:
     return [(item, at) for at, item in enumerate(items, 1)]
 
 

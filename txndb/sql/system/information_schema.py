@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from functools import lru_cache
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.binder.printing import definition_sql, view_sql
 from txndb.sql.catalog.descriptors import (
     ArgumentDesc,
@@ -65,7 +66,7 @@ def info_schemata(view: View) -> Iterator[Row]:
         }
 
 
-def _table_names(database: str, schema: str, name: str) -> dict[str, Any]:
+def _table_names(database: str, schema: str, name: str) -> dict[str, Datum]:
     return {"table_catalog": database, "table_schema": schema, "table_name": name}
 
 
@@ -101,7 +102,7 @@ def info_views(view: View) -> Iterator[Row]:
         }
 
 
-def _view_columns(writable: object, instead: Collection[str], check_option: str) -> dict[str, Any]:
+def _view_columns(writable: object, instead: Collection[str], check_option: str) -> dict[str, Datum]:
     return {
         "check_option": check_option.upper(),
         "is_updatable": yes(writable),
@@ -112,7 +113,7 @@ def _view_columns(writable: object, instead: Collection[str], check_option: str)
     }
 
 
-def size_columns(type_oid: int, typmod: int) -> dict[str, Any]:
+def size_columns(type_oid: int, typmod: int) -> dict[str, Datum]:
     """The columns that say how large values are."""
     if type_oid in (BPCHAR.oid, VARCHAR.oid):
         length = character_length(typmod)
@@ -153,7 +154,7 @@ def collation_columns(view: View, column: ColumnDesc) -> Row:
 
 def _column_row(
     database: str, schema: str, table: str, name: str, number: int, type_oid: int, typmod: int
-) -> dict[str, Any]:
+) -> dict[str, Datum]:
     found = find_type(type_oid)
     array = found is not None and bool(found.element) and not found.is_vector
     return {
@@ -196,7 +197,7 @@ def _type_names(view: View, column: ColumnDesc) -> Row:
     return {**qualified_name(view, "domain", domain), **data_type_columns(view, base)}
 
 
-def _identity(view: View, column: ColumnDesc) -> dict[str, Any]:
+def _identity(view: View, column: ColumnDesc) -> dict[str, Datum]:
     """Return the fields that describe GENERATED … AS IDENTITY."""
     sequence = view.catalog.by_id(column.sequence_id) if column.identity else None
     if not isinstance(sequence, SequenceDesc):

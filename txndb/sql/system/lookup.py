@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.sql.catalog.descriptors import PG_CATALOG_OID
 from txndb.sql.catalog.names import INFORMATION_SCHEMA_OID
 from txndb.sql.catalog.virtual import CatalogContext
 from txndb.sql.system.relations import Row
 
 
-def rows_by(context: CatalogContext, relation: str, *key: str) -> dict[Any, Row]:
+def rows_by(context: CatalogContext, relation: str, *key: str) -> dict[Datum, Row]:
     """Return the rows of a relation of pg_catalog by the columns `key`, or else by oid. Only the columns that depend on
     nothing but the catalog may be used, because the result is cached with it."""
     cache_key = ("pgcatalog rows", context.info.database_id, relation, key)

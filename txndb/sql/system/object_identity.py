@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.virtual import CatalogContext
@@ -257,20 +258,20 @@ def _description(context: CatalogContext, class_oid: int, oid: int, number: int)
     return None if isinstance(found, str) else found.description
 
 
-def _identity(context: CatalogContext, class_oid: int, oid: int, number: int) -> tuple[Any, ...]:
+def _identity(context: CatalogContext, class_oid: int, oid: int, number: int) -> tuple[Datum, ...]:
     found = _identify(context, class_oid, oid, number)
     if isinstance(found, str):
         return found, None, None, None
     return found.type, *(one and quote_ident(one) for one in (found.schema, found.name)), found.identity
 
 
-def _as_address(context: CatalogContext, class_oid: int, oid: int, number: int) -> tuple[Any, ...]:
+def _as_address(context: CatalogContext, class_oid: int, oid: int, number: int) -> tuple[Datum, ...]:
     found = _identify(context, class_oid, oid, number)
     return (found, None, None) if isinstance(found, str) else (found.type, found.names, found.arguments)
 
 
 def _address(
-    context: CatalogContext, kind: str, names: list[Any], arguments: list[Any]
+    context: CatalogContext, kind: str, names: list[Datum], arguments: list[Datum]
 ) -> tuple[int, int, int]:
     """pg_get_object_address."""
     if not names or not all(isinstance(one, str) for one in (*names, *arguments)):
@@ -328,7 +329,7 @@ def _addresses(context: CatalogContext, relation: str) -> dict[tuple[str, ...], 
 
 
 def _of_record(
-    name: str, given: tuple[SqlType, ...], fn: Callable[..., Any], /, **fields: SqlType
+    name: str, given: tuple[SqlType, ...], fn: Callable[..., Datum], /, **fields: SqlType
 ) -> CatalogFunction:
     result = row_type((type_, field) for field, type_ in fields.items())
     record = class_of(result.fields)

@@ -8,8 +8,9 @@ its position + 1: positions are never reused, so neither are attnums.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.binder.collations import recorded_collation
 from txndb.sql.binder.printing import SqlRestorer, definition_sql
 from txndb.sql.catalog.acl.checker import as_in
@@ -109,7 +110,7 @@ def default_oid(table_id: int, position: int) -> int:
 # --- relations
 
 
-def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, Any]:
+def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, Datum]:
     return {
         "oid": oid,
         "relname": name,
@@ -125,7 +126,7 @@ def _stored_class(oid: int, name: str, schema_id: int, kind: str) -> dict[str, A
     }
 
 
-def _owned(view: View, found: Relation) -> dict[str, Any]:
+def _owned(view: View, found: Relation) -> dict[str, Datum]:
     return {"relowner": found.owner_id, "relacl": acl_texts(view, found.acl)}
 
 
@@ -234,7 +235,7 @@ def _column(view: View, relid: int, column: ColumnDesc) -> Row:
 
 def _attribute(
     value_oid: int, relid: int, name: str, number: int, type_oid: int, typmod: int
-) -> dict[str, Any]:
+) -> dict[str, Datum]:
     facts = type_facts(value_oid)
     return {
         "attrelid": relid,
@@ -460,7 +461,7 @@ def index_column(
     return element_text(context, table, column.generated, pretty)
 
 
-def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Any]:
+def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Datum]:
     """Return the pg_constraint inheritance columns of a unique or foreign key."""
     return {
         "conparentid": parent_id,
@@ -538,7 +539,7 @@ def _table_constraints(view: View) -> Iterator[Row]:
             yield {**shared, **_foreign_key(view, key), **_copy_of(key.parent_id, table)}
 
 
-def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Any]:
+def _foreign_key(view: View, key: ForeignKeyDesc) -> dict[str, Datum]:
     parent = table_of(view.catalog, key.table_id)
     index = parent.referenced_index(key.referenced)
     equalities = [_EQUALITY.get(parent.column_at(p).type_oid, 0) for p in key.referenced]
@@ -654,7 +655,7 @@ def schema_name(view: View, oid: int) -> str:
     return next((name for name, at in SCHEMA_OIDS.items() if at == oid), "")
 
 
-def qualified_name(view: View, prefix: str, found: SchemaObject, name: str = "") -> dict[str, Any]:
+def qualified_name(view: View, prefix: str, found: SchemaObject, name: str = "") -> dict[str, Datum]:
     """Return the three columns with which information_schema names an object, or its part `name`."""
     return {
         f"{prefix}_catalog": view.info.database,
@@ -663,7 +664,7 @@ def qualified_name(view: View, prefix: str, found: SchemaObject, name: str = "")
     }
 
 
-def specific_name(view: View, prefix: str, function: FunctionDesc) -> dict[str, Any]:
+def specific_name(view: View, prefix: str, function: FunctionDesc) -> dict[str, Datum]:
     return qualified_name(view, prefix, function, f"{function.name}_{function.id}")
 
 

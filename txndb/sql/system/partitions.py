@@ -17,6 +17,7 @@ from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, type_facts
 from txndb.sql.system.objects import element_text
 from txndb.sql.system.relations import Row, View
 from txndb.sql.types import format_text
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, INT4, OID, RECORD, REGCLASS, TEXT, SqlType
 from txndb.sql.types.text.strings import quote_literal
 
@@ -68,12 +69,12 @@ def _key_definition(context: CatalogContext, oid: int) -> str | None:
     return f"{table.strategy.upper()} ({', '.join(_key_texts(context, table))})"
 
 
-def _literals(env: Any, parent: TableDesc, datums: Sequence[BoundDatum]) -> list[str]:
+def _literals(env: EvalContext, parent: TableDesc, datums: Sequence[BoundDatum]) -> list[str]:
     types = key_types(parent)
     return [datum.word or _literal(env, types[at % len(types)], datum) for at, datum in enumerate(datums)]
 
 
-def _literal(env: Any, type_: SqlType, datum: BoundDatum) -> str:
+def _literal(env: EvalContext, type_: SqlType, datum: BoundDatum) -> str:
     value = datum_value(type_, datum)
     if type_.oid == BOOL.oid:
         return "true" if value else "false"

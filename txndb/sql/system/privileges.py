@@ -8,8 +8,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import ALL, EXECUTE, LETTERS, SELECT, USAGE, WORDS, Owned, item_text, kind_of
@@ -30,7 +31,7 @@ _ASKED: Final = (
 """The privileges that can be tested for each kind of object."""
 
 
-def _role_id(context: CatalogContext, role: Any) -> int:
+def _role_id(context: CatalogContext, role: Datum) -> int:
     if isinstance(role, int):
         return role
     found = context.catalog.role(role)
@@ -39,7 +40,7 @@ def _role_id(context: CatalogContext, role: Any) -> int:
     return PUBLIC if found is None else found.id
 
 
-def _acl_checker(context: CatalogContext, args: tuple[Any, ...], count: int) -> AclChecker:
+def _acl_checker(context: CatalogContext, args: tuple[Datum, ...], count: int) -> AclChecker:
     """Return the checker for the role argument that precedes the last `count` arguments, if there is one."""
     if not all(isinstance(arg, int | str) for arg in args):
         raise sql_error(SqlState.UNDEFINED_FUNCTION, "roles and objects must be given by name or by OID")
@@ -58,7 +59,7 @@ def _asked(text: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
     return found
 
 
-def _find(context: CatalogContext, kind: str, given: Any) -> Owned | str | None:
+def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | None:
     """Find a stored object. For a system object, return the privileges of PUBLIC instead."""
     names = CatalogNames(context)
     catalog = context.catalog
@@ -86,7 +87,7 @@ def _find(context: CatalogContext, kind: str, given: Any) -> Owned | str | None:
     return EXECUTE if kind == "function" else USAGE
 
 
-def _column_lists(found: Owned | str, column: Any) -> list[AclItem] | None:
+def _column_lists(found: Owned | str, column: Datum) -> list[AclItem] | None:
     """Return the ACL items of one column, or of all columns if `column` is None."""
     if not isinstance(found, TableDesc | ViewDesc):
         return []
@@ -98,7 +99,7 @@ def _column_lists(found: Owned | str, column: Any) -> list[AclItem] | None:
     return [item for one in chosen for item in one.acl] if chosen or column is None else None
 
 
-def _has_privilege(kind: str, context: CatalogContext, *args: Any) -> bool | None:
+def _has_privilege(kind: str, context: CatalogContext, *args: Datum) -> bool | None:
     count = 2 + (kind == "column")
     of_columns = kind.endswith("column")
     may = _acl_checker(context, args, count)
@@ -122,7 +123,7 @@ def _has_privilege(kind: str, context: CatalogContext, *args: Any) -> bool | Non
     return any(LETTERS.get(word, "-") in held(option) for word, option in asked)
 
 
-def _has_role(context: CatalogContext, *args: Any) -> bool:
+def _has_role(context: CatalogContext, *args: Datum) -> bool:
     may = _acl_checker(context, args, 2)
     role_id = _role_id(context, args[-2])
     tests = {"MEMBER": may.is_member, "SET": may.is_member, "USAGE": may.acts_for}
@@ -132,13 +133,13 @@ def _has_role(context: CatalogContext, *args: Any) -> bool:
     )
 
 
-def _row_security_active(context: CatalogContext, table: Any) -> bool:
+def _row_security_active(context: CatalogContext, table: Datum) -> bool:
     may = _acl_checker(context, (table,), 1)
     found = _find(context, "table", table)
     return isinstance(found, TableDesc) and may.is_under_policies(found)
 
 
-def _exploded(context: CatalogContext, items: list[Any]) -> list[tuple[int, int, str, bool]]:
+def _exploded(context: CatalogContext, items: list[Datum]) -> list[tuple[int, int, str, bool]]:
     rows = []
     for grantee, privileges, grantor in map(split_item, items):
         roles = _role_id(context, grantor or PUBLIC), _role_id(context, grantee or PUBLIC)
@@ -146,7 +147,7 @@ def _exploded(context: CatalogContext, items: list[Any]) -> list[tuple[int, int,
     return rows
 
 
-def _has_parameter_privilege(context: CatalogContext, *args: Any) -> bool:
+def _has_parameter_privilege(context: CatalogContext, *args: Datum) -> bool:
     """No privilege on a parameter can be granted, so only superusers have one."""
     may = _acl_checker(context, args, 2)
     _asked(args[-1], ("SET", "ALTER SYSTEM").__contains__)

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import InternalError
 from txndb.sql.catalog.extensions import unlisted_extensions
 from txndb.sql.catalog.readset import LookupKey
@@ -29,7 +30,7 @@ _DATA: Final = Path(__file__).with_name("relations.tables")
 FIRST_SYSTEM_ROW_TYPE: Final = 12_000
 """The row types of the system relations have the oids from this one on."""
 _TABLEOID: Final = VirtualColumn("tableoid", OID.oid, True, True)
-_NOTHING: Final[dict[str, Any]] = {
+_NOTHING: Final[dict[str, Datum]] = {
     "int": 0,
     "bool": False,
     "str": "",
@@ -78,7 +79,7 @@ class View(msgspec.Struct, frozen=True, eq=False):
         return CatalogContext(self.catalog, self.info)
 
 
-Row = Mapping[str, Any]
+Row = Mapping[str, Datum]
 Maker = Callable[[View], Iterable[Row]]
 
 
@@ -111,18 +112,18 @@ def _column(word: str, types: Mapping[str, int]) -> VirtualColumn:
     return VirtualColumn(name, types[type_name], word.endswith("!"))
 
 
-def _default(column: VirtualColumn) -> Any:
+def _default(column: VirtualColumn) -> Datum:
     sql_type: SqlType = type_by_oid(column.type_oid)
     return _NOTHING.get(sql_type.kind) if column.not_null else None
 
 
-def packer(relation: Relation) -> Callable[[Row], tuple[Any, ...]]:
+def packer(relation: Relation) -> Callable[[Row], tuple[Datum, ...]]:
     """Return a function that converts a mapping to the relation's tuple."""
     slots = {column.name: at for at, column in enumerate(relation.columns)}
     template = [_default(column) for column in relation.columns]
     hidden = (relation.oid,) if relation.kind == "r" else ()
 
-    def pack(row: Row) -> tuple[Any, ...]:
+    def pack(row: Row) -> tuple[Datum, ...]:
         values = template.copy()
         for name, value in row.items():
             at = slots.get(name)
@@ -134,7 +135,7 @@ def packer(relation: Relation) -> Callable[[Row], tuple[Any, ...]]:
     return pack
 
 
-def no_rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
+def no_rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
     return ()
 
 
@@ -155,7 +156,7 @@ def virtual_table(
     make = maker
     constant = cache(lambda: [pack(row) for row in built_in()])
 
-    def rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
+    def rows(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
         if per_session:
             return constant() + [pack(row) for row in make(View(catalog, info, relations))]
         key = ("pgcatalog", relation.oid, info.database_id, relation.schema != "pg_catalog" and info.role_id)

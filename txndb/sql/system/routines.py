@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.sql.binder.printing import body_statements, definition_sql
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ArgumentDesc, Callee, ColumnDesc, FunctionDesc
 from txndb.sql.catalog.extensions import extension_schema, type_prefix
@@ -213,7 +214,7 @@ def _is_visible(context: CatalogContext, function: FunctionDesc) -> bool:
     return context.catalog.descriptors[function.schema_id].name in context.info.search_path
 
 
-_OF_STORED: Final[dict[str, Callable[[CatalogContext, FunctionDesc], Any]]] = {
+_OF_STORED: Final[dict[str, Callable[[CatalogContext, FunctionDesc], Datum]]] = {
     "pg_get_function_result": _result,
     "pg_get_function_arguments": _arguments,
     "pg_get_function_identity_arguments": partial(_arguments, defaults=False),
@@ -229,7 +230,7 @@ def with_user_functions(function: CatalogFunction) -> CatalogFunction:
     if of_stored is None:
         return function
 
-    def describe(context: CatalogContext, oid: int) -> Any:
+    def describe(context: CatalogContext, oid: int) -> Datum:
         found = by_oid(context, oid)
         return of_stored(context, found) if isinstance(found, FunctionDesc) else function.fn(context, oid)
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 from math import sqrt
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import StatementCounts, StatementFilter, StatementKey
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
@@ -51,7 +52,7 @@ def pg_stat_statements_info(view: View) -> Iterator[Row]:
     yield {"dealloc": sum(report.evictions for report in reports), "stats_reset": reset_us - UNIX_EPOCH_US}
 
 
-def _listed(context: CatalogContext, with_text: bool) -> list[tuple[Any, ...]]:
+def _listed(context: CatalogContext, with_text: bool) -> list[tuple[Datum, ...]]:
     rows = pg_stat_statements(View(context.catalog.tracking(None), context.info, ()))
     return list(map(packer(_VIEW), rows if with_text else ({**row, "query": None} for row in rows)))
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from txndb.datum import Datum
 from txndb.errors import TxndbError
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.acl.lists import SELECT
@@ -114,7 +115,7 @@ def pg_statistic(view: View) -> Iterator[Row]:
         found = one.found
         (common, frequencies, bounds) = _lists(view, one)
         correlation = None if found.correlation is None else [_real(found.correlation)]
-        row: dict[str, Any] = {
+        row: dict[str, Datum] = {
             "starelid": one.relation.id,
             "staattnum": one.number,
             "stainherit": one.inherited,
@@ -188,7 +189,7 @@ def with_sizes(pg_class: Relation, rows: Rows) -> Rows:
     """Wrap the rows of pg_class, which are cached with the catalog, so that they have `relpages` and `reltuples`."""
     at = [column.name for column in pg_class.columns].index("relpages")
 
-    def sized(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Any, ...]]:
+    def sized(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:
         plain = rows(catalog, info)
         reader = _reader(info)
         key = ("pg_class sizes", info.database_id)

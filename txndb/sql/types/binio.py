@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import struct
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.encoding.values import with_bounds
 from txndb.errors import sql_error
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
@@ -146,7 +147,7 @@ def _decode_range(oid: int, data: bytes, decode: Decoder) -> str:
     at = 1
     if flags & _EMPTY:
         return ranges.EMPTY
-    bounds: list[Any] = []
+    bounds: list[Datum] = []
     for infinite in (_LOWER_INFINITE, _UPPER_INFINITE):
         if flags & infinite:
             bounds.append(None)
@@ -183,7 +184,7 @@ def _decode_record(oid: int, ctx: EvalContext, data: bytes) -> Record:
     return made(values)
 
 
-def _encode_record(ctx: EvalContext, value: tuple[Any, ...]) -> bytes:
+def _encode_record(ctx: EvalContext, value: tuple[Datum, ...]) -> bytes:
     """Encode the number of fields, then each field's type and bytes."""
     parts = [_INT4.pack(len(value))]
     for item, type_ in zip(value, field_types(value), strict=True):
@@ -196,15 +197,15 @@ def _encode_record(ctx: EvalContext, value: tuple[Any, ...]) -> bytes:
     return b"".join(parts)
 
 
-def _encode_array(value: list[Any], element_oid: int, encode: Encoder) -> bytes:
+def _encode_array(value: list[Datum], element_oid: int, encode: Encoder) -> bytes:
     if not value:
         return _ARRAY_HEADER.pack(0, 0, element_oid)
     dimensions: list[int] = []
-    level: Any = value
+    level: Datum = value
     while isinstance(level, list):
         dimensions.append(len(level))
         level = level[0]
-    items: list[Any] = value
+    items: list[Datum] = value
     for _ in dimensions[1:]:
         items = [inner for outer in items for inner in outer]
     parts = [_ARRAY_HEADER.pack(len(dimensions), any(item is None for item in items), element_oid)]
@@ -218,14 +219,14 @@ def _encode_array(value: list[Any], element_oid: int, encode: Encoder) -> bytes:
     return b"".join(parts)
 
 
-def _decode_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Any]:
+def _decode_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Datum]:
     try:
         return _read_array(data, expected, ctx)
     except struct.error:
         raise sql_error(SqlState.PROTOCOL_VIOLATION, "insufficient data left in message") from None
 
 
-def _read_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Any]:
+def _read_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Datum]:
     count, _, element_oid = _ARRAY_HEADER.unpack_from(data)
     if not 0 <= count <= _DIMENSIONS_MAX:
         raise sql_error(SqlState.INVALID_BINARY_REPRESENTATION, f"invalid number of dimensions: {count}")

@@ -12,10 +12,11 @@ from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache, partial
 from itertools import product
-from typing import Any, Final, Literal, get_args
+from typing import Final, Literal, get_args
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.sql.types import bits, embeddings, hstore, macaddr, network
@@ -32,7 +33,7 @@ from txndb.sql.types.textio import text_formatter, text_parser
 from txndb.sqlstate import SqlState
 
 Context = Literal["implicit", "assignment", "explicit"]
-Convert = Callable[..., Any]
+Convert = Callable[..., Datum]
 _RANK: Final = {"implicit": 0, "assignment": 1, "explicit": 2}
 
 
@@ -379,7 +380,7 @@ def _array_cast(source: SqlType, target: SqlType, context: Context) -> Cast | No
     return Cast(lambda value: _each(value, convert), None, None, inner.volatility)
 
 
-def _each(value: list[Any], convert: Convert) -> list[Any]:
+def _each(value: list[Datum], convert: Convert) -> list[Datum]:
     made = [None if v is None else _each(v, convert) if isinstance(v, list) else convert(v) for v in value]
     return with_bounds(made, value.lower) if type(value) is BoundedArray else made
 

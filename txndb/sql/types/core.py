@@ -19,6 +19,7 @@ from typing import Any, Final, ParamSpec
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types import embeddings, hstore, typmods
 from txndb.sql.types import representations as values
@@ -434,7 +435,7 @@ def _modifier_of(oid: int) -> typmods.Modifier | None:
     return DEFINITIONS[oid].modifier if oid in DEFINITIONS else None
 
 
-def typmod_applier(sql_type: SqlType, *, explicit: bool) -> Callable[[Any], Any] | None:
+def typmod_applier(sql_type: SqlType, *, explicit: bool) -> Callable[[Datum], Datum] | None:
     """Return the function that makes a value fit the type's modifier, or None when there is nothing to do."""
     if sql_type.typmod < 0 or (modifier := _modifier_of(sql_type.element or sql_type.oid)) is None:
         return None
@@ -442,7 +443,7 @@ def typmod_applier(sql_type: SqlType, *, explicit: bool) -> Callable[[Any], Any]
     if apply is None or not sql_type.element:
         return apply
 
-    def each(value: list[Any]) -> list[Any]:
+    def each(value: list[Datum]) -> list[Datum]:
         return [None if v is None else each(v) if isinstance(v, list) else apply(v) for v in value]
 
     return each

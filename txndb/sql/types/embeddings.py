@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.representations import Representation, bad_binary, format_float4, invalid_syntax
@@ -154,7 +155,7 @@ def modifier_of(name: str) -> Modifier:
     return Modifier(partial(_typmod, name), "{}({})".format, _fit)
 
 
-def of_array(name: str, elements: list[Any]) -> bytes:
+def of_array(name: str, elements: list[Datum]) -> bytes:
     if elements and isinstance(elements[0], list):
         raise sql_error(SqlState.DATA_EXCEPTION, "array must be 1-D")
     if None in elements:

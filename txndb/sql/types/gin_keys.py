@@ -20,6 +20,7 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.encoding.keys import encode_decimal, encode_key, encode_str
 from txndb.sql.types.core import SqlType, type_by_oid
 from txndb.sql.types.json.text import load
@@ -33,7 +34,7 @@ _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 _PATH_BYTES: Final = 256
 
 
-def terms_of(family: str, type_: SqlType) -> Callable[[Any], Terms]:
+def terms_of(family: str, type_: SqlType) -> Callable[[Datum], Terms]:
     """Return the function that extracts the terms of a non-NULL value."""
     if family in ("array", "scalar"):
         element = type_by_oid(type_.element or type_.oid)
@@ -46,7 +47,7 @@ def terms_of(family: str, type_: SqlType) -> Callable[[Any], Terms]:
     return {"jsonb paths": _scalars, "trigrams": _trigrams}.get(family, _scalars_and_keys)
 
 
-def alternatives(family: str, type_: SqlType, operator: str, value: Any) -> list[Terms]:
+def alternatives(family: str, type_: SqlType, operator: str, value: Datum) -> list[Terms]:
     """Return the alternative term sets for `column operator value`. An empty one may match any row."""
     if family == "lexemes":
         return [list(map(str.encode, one)) for one in matching.needed(queries.load(value))]

@@ -9,8 +9,9 @@ import math
 import struct
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.types.core import USER_TYPES, SqlType
 
 _WORD: Final = 2**32 - 1
@@ -64,7 +65,7 @@ def _of_numeric(value: Decimal) -> int:
     return (_of_bytes(struct.pack(f"<{len(digits)}H", *digits)) ^ weight) & _LONG
 
 
-_HASHES: Final[dict[str, Callable[[Any], int]]] = {
+_HASHES: Final[dict[str, Callable[[Datum], int]]] = {
     **dict.fromkeys(
         ("bool", "int2", "int4", "int8", "oid", "date", "time", "timestamp", "timestamptz"), _of_integer
     ),
@@ -83,7 +84,7 @@ def is_hashed(type_: SqlType) -> bool:
     return type_.oid < USER_TYPES and type_.name in _HASHES
 
 
-def partition_hash(types: Sequence[SqlType], values: Sequence[Any]) -> int:
+def partition_hash(types: Sequence[SqlType], values: Sequence[Datum]) -> int:
     """Hash a partition key, ignoring NULLs."""
     made = 0
     for type_, value in zip(types, values, strict=True):

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.representations import Representation, bad_binary, decode_text, parse_text_value
@@ -40,7 +41,7 @@ def make(pairs: Iterable[tuple[str | None, str | None]]) -> str:
     return msgspec.json.encode({key: found[key] for key in keys}).decode()
 
 
-def of_array(items: list[Any]) -> str:
+def of_array(items: list[Datum]) -> str:
     """Convert an array in which keys and values alternate, or an array of pairs."""
     if items and isinstance(items[0], list):
         if len(items[0]) != 2 or isinstance(items[0][0], list):

@@ -19,6 +19,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.encoding.keys import Form, encode_key
 from txndb.encoding.values import BoundedArray
 from txndb.sql.types.arithmetic import float_sort_key
@@ -30,7 +31,7 @@ from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.nested.records import field_types
 from txndb.sql.types.numeric import decimals
 
-Key = Callable[[Any], Any]
+Key = Callable[[Datum], Any]
 
 
 class Reversed:
@@ -38,7 +39,7 @@ class Reversed:
 
     __slots__ = ("value",)
 
-    def __init__(self, value: Any) -> None:
+    def __init__(self, value: Datum) -> None:
         self.value = value
 
     def __lt__(self, other: Reversed) -> bool:
@@ -111,7 +112,7 @@ def _array_form(element: SqlType) -> Form:
     kind, form = key_form(element) or (element.kind, None)
     kinds = (kind,)
 
-    def key(value: list[Any]) -> bytes:
+    def key(value: list[Datum]) -> bytes:
         items = elements(value)
         if form is not None:
             items = [None if item is None else form(item) for item in items]
@@ -123,7 +124,7 @@ def _array_form(element: SqlType) -> Form:
     return key
 
 
-def _record_form(value: tuple[Any, ...]) -> bytes:
+def _record_form(value: tuple[Datum, ...]) -> bytes:
     parts = []
     for item, type_ in zip(value, field_types(value), strict=True):
         kind, form = key_form(type_.with_collation(None)) or (type_.kind, None)
@@ -131,7 +132,7 @@ def _record_form(value: tuple[Any, ...]) -> bytes:
     return b"".join(parts)
 
 
-def _not_nan(value: Any) -> Any:
+def _not_nan(value: Datum) -> Any:
     return value if value == value else "NaN"
 
 
@@ -139,7 +140,7 @@ def _array_key(sql_type: SqlType, key_of: Callable[[SqlType], Key | None]) -> Ke
     element = element_of(sql_type)
     inner = key_of(element) if element is not None else None
 
-    def key(value: list[Any]) -> tuple[Any, ...]:
+    def key(value: list[Datum]) -> tuple[Any, ...]:
         sizes = shape(value)
         items = value if len(sizes) < 2 else elements(value)
         keys = tuple(
@@ -150,20 +151,20 @@ def _array_key(sql_type: SqlType, key_of: Callable[[SqlType], Key | None]) -> Ke
     return key
 
 
-def lower_bounds(value: list[Any]) -> tuple[int, ...]:
+def lower_bounds(value: list[Datum]) -> tuple[int, ...]:
     """The first subscript of each dimension."""
     return value.lower if type(value) is BoundedArray else (1,) * len(shape(value))
 
 
-def elements(value: list[Any]) -> list[Any]:
+def elements(value: list[Datum]) -> list[Datum]:
     """The elements of all dimensions in storage order."""
-    out: list[Any] = []
+    out: list[Datum] = []
     for item in value:
         out.extend(elements(item) if isinstance(item, list) else (item,))
     return out
 
 
-def record_key(value: tuple[Any, ...], collations: tuple[Collation | None, ...] = ()) -> tuple[Any, ...]:
+def record_key(value: tuple[Datum, ...], collations: tuple[Collation | None, ...] = ()) -> tuple[Any, ...]:
     """Return the key by which a row value is ordered, grouped and compared. The collations of its fields come from the
     expression's type and never from the value, because equal values may have been made from different columns."""
     return tuple(

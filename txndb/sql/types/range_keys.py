@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from math import inf
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.encoding.keys import encode_float, encode_int
 from txndb.sql.types.nested import multiranges, ranges
 
@@ -18,12 +19,12 @@ _WIDTHS: Final = (*(8.0**n for n in range(22)), inf)
 _EMPTY: Final = encode_int(-1)
 
 
-def _number(bound: Any, if_missing: float) -> float:
+def _number(bound: Datum, if_missing: float) -> float:
     number = if_missing if bound is None else float(bound)
     return number if number == number else inf
 
 
-def _ends(value: Any) -> tuple[float, float] | None:
+def _ends(value: Datum) -> tuple[float, float] | None:
     """Return the ends of a range, a multirange or an element, or None if it is empty."""
     if type(value) is not str:
         return _number(value, inf), _number(value, inf)
@@ -39,7 +40,7 @@ def term(value: str) -> bytes:
     return encode_int(bisect_right(_WIDTHS, width, hi=len(_WIDTHS) - 1)) + encode_float(ends[0])
 
 
-def bounds(operator: str, value: Any) -> list[tuple[bytes, bytes]] | None:
+def bounds(operator: str, value: Datum) -> list[tuple[bytes, bytes]] | None:
     """Return the first and last term of each run that may meet `column operator value`, or None if any term may."""
     ends = _ends(value)
     found = [(_EMPTY, _EMPTY)] if operator in ("<@", "=") else []

@@ -12,6 +12,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types import bits, macaddr, network, tid
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
@@ -27,10 +28,10 @@ from txndb.sql.types.search import queries, vectors, words
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sqlstate import SqlState
 
-Parser = Callable[[str, EvalContext], Any]
-Formatter = Callable[[Any], str]
-Encoder = Callable[[Any], bytes]
-Decoder = Callable[[bytes], Any]
+Parser = Callable[[str, EvalContext], Datum]
+Formatter = Callable[[Datum], str]
+Encoder = Callable[[Datum], bytes]
+Decoder = Callable[[bytes], Datum]
 NAME_BYTES_MAX: Final = 63
 
 
@@ -44,9 +45,9 @@ class Representation(NamedTuple):
     format: Formatter | None = None
     encode: Encoder | None = None
     decode: Decoder | None = None
-    order: Callable[[Any], Any] | None = None
+    order: Callable[[Datum], Any] | None = None
     """The key by which values are ordered, grouped and hashed; None means the value itself."""
-    key: tuple[str, Callable[[Any], Any]] | None = None
+    key: tuple[str, Callable[[Datum], Datum]] | None = None
     """The kind and conversion for encoding values in keys; None means the value itself."""
 
 
@@ -381,7 +382,7 @@ def struct_decoder(packer: struct.Struct, name: str) -> Decoder:
     unpack = packer.unpack
     size = packer.size
 
-    def decode(data: bytes) -> Any:
+    def decode(data: bytes) -> Datum:
         if len(data) != size:
             bad_binary(name)
         return unpack(data)[0]
@@ -455,7 +456,7 @@ def _versioned(value: str) -> bytes:
     return b"\1" + value.encode()
 
 
-def _plain(parse: Callable[[str], Any]) -> Parser:
+def _plain(parse: Callable[[str], Datum]) -> Parser:
     """Adapt an input function that does not depend on the session."""
     return lambda text, ctx: parse(text)
 

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.context import DEFAULT_CONTEXT, USUAL_STYLES, EvalContext
 from txndb.sql.types.core import (
@@ -138,7 +139,7 @@ def _base_parser(sql_type: SqlType) -> Parser:
     )
 
 
-def parse_text(sql_type: SqlType, text: str, ctx: EvalContext = DEFAULT_CONTEXT) -> Any:
+def parse_text(sql_type: SqlType, text: str, ctx: EvalContext = DEFAULT_CONTEXT) -> Datum:
     """One literal's value; for many of one type take `text_parser`."""
     return text_parser(sql_type)(text, ctx)
 
@@ -205,7 +206,7 @@ def text_formatter(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> For
     return str if sql_type.kind == "int" else format_identity
 
 
-def _field_texts(value: tuple[Any, ...], ctx: EvalContext) -> list[str | bool | None]:
+def _field_texts(value: tuple[Datum, ...], ctx: EvalContext) -> list[str | bool | None]:
     return [
         item if item is None or isinstance(item, bool) else text_formatter(type_, ctx)(item)
         for item, type_ in zip(value, field_types(value), strict=True)
@@ -226,7 +227,7 @@ def _reg_formatter(sql_type: SqlType, ctx: EvalContext) -> Formatter:
     return render
 
 
-def format_text(sql_type: SqlType, value: Any, ctx: EvalContext = DEFAULT_CONTEXT) -> str:
+def format_text(sql_type: SqlType, value: Datum, ctx: EvalContext = DEFAULT_CONTEXT) -> str:
     """One value's text; for many of one type take `text_formatter`."""
     return text_formatter(sql_type, ctx)(value)
 
@@ -235,7 +236,7 @@ def _encode_int(value: int) -> bytes:
     return b"%d" % value
 
 
-_ENCODERS: Final[dict[int, Callable[[Any], bytes]]] = {
+_ENCODERS: Final[dict[int, Callable[[Datum], bytes]]] = {
     BOOL.oid: {True: b"t", False: b"f"}.__getitem__,
     BYTEA.oid: lambda value: b"\\x" + value.hex().encode(),
 }
@@ -245,7 +246,7 @@ _SAFE_DIGITS: Final = {INT2.oid: 4, INT4.oid: 9, INT8.oid: 18}
 """Every number with this many digits fits the type."""
 
 
-def text_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Callable[[Any], bytes]:
+def text_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Callable[[Datum], bytes]:
     """Value to the bytes of the text format. Not for NULL."""
     found = _ENCODERS.get(sql_type.oid)
     if found is not None and ctx.styles.bytea == "hex":
@@ -258,13 +259,13 @@ def text_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Calla
     return lambda value: formatter(value).encode()
 
 
-def text_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Callable[[bytes], Any]:
+def text_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Callable[[bytes], Datum]:
     """Bytes of the text format to a value. Not for NULL."""
     parser = text_parser(sql_type)
     if parser is parse_text_value:
         return decode_text
 
-    def decode(data: bytes) -> Any:
+    def decode(data: bytes) -> Datum:
         try:
             text = str(data, "utf-8")
         except UnicodeDecodeError:

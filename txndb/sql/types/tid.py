@@ -10,13 +10,14 @@ from __future__ import annotations
 import re
 import struct
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from txndb.datum import Datum
 from txndb.errors import LimitError, sql_error
 from txndb.limits import HASHED_CTIDS_KEPT, HASHED_CTIDS_MAX
 from txndb.sqlstate import SqlState
 
-Key = tuple[Any, ...]
+Key = tuple[Datum, ...]
 
 _TEXT: Final = re.compile(r"[^(),]*\(\s*\+?([0-9]{1,10}),\s*\+?([0-9]{1,5})\).*", re.ASCII | re.DOTALL)
 """Like PostgreSQL, this ignores the text around the parentheses. DuckDB sends quotes there."""

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types import bits
 from txndb.sql.types.datetime import calendar, clock, interval
@@ -25,7 +26,7 @@ NUMERIC_PRECISION_MAX: Final = 1000
 TEMPORAL_PRECISION_MAX: Final = 6
 _INTERVAL_FULL_RANGE: Final = 0x7FFF
 
-Fit = Callable[[int, bool], Callable[[Any], Any] | None]
+Fit = Callable[[int, bool], Callable[[Datum], Datum] | None]
 
 
 class Modifier(NamedTuple):
@@ -122,7 +123,7 @@ def _spell_interval(name: str, typmod: int) -> str:
     return f"{spelled}({precision})" if precision <= TEMPORAL_PRECISION_MAX else spelled
 
 
-def _rounding(round_: Callable[[Any, int], Any]) -> Fit:
+def _rounding(round_: Callable[[Datum, int], Datum]) -> Fit:
     return lambda typmod, explicit: lambda value: round_(value, typmod)
 
 
@@ -135,7 +136,7 @@ def _characters(name: str, assign: Callable[[str, int], str], cut: Callable[[str
     return Modifier(partial(_length_typmod, name, CHARACTERS_MAX, VARLENA_HEADER_BYTES), _spell_length, fit)
 
 
-def _temporal(name: str, suffix: str, round_: Callable[[Any, int], Any]) -> Modifier:
+def _temporal(name: str, suffix: str, round_: Callable[[Datum, int], Datum]) -> Modifier:
     encode = partial(_temporal_typmod, name, suffix)
     return Modifier(encode, lambda title, typmod: title.replace(" ", f"({typmod}) ", 1), _rounding(round_))
 

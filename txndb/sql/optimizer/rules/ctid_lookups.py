@@ -12,6 +12,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.sql.binder.system_columns import ChildCtid, Ctid
 from txndb.sql.optimizer.conditions import equality
 from txndb.sql.plan import logical as lo
@@ -97,14 +98,14 @@ def _key_column(ctid: Call, position: int, tids: Expr) -> Call:
     type_ = ctid.args[position].type.base
     width = len(ctid.args)
 
-    def key_value(env: EvalContext, tid: int, *_: int) -> Any:
+    def key_value(env: EvalContext, tid: int, *_: int) -> Datum:
         key = env.ctids.key_of(env.txn_time_us, table_id, tid)
         fits = (
             key is not None and len(key) == width and (type_.kind == "int" or type(key[position]) is not int)
         )
         return key[position] if key is not None and fits else None
 
-    def key_values(env: EvalContext, array: list[Any], *_: int) -> list[Any]:
+    def key_values(env: EvalContext, array: list[Datum], *_: int) -> list[Datum]:
         return [key_value(env, tid) for tid in elements(array) if tid is not None]
 
     result, fn = (array_of(type_), key_values) if tids.type.element else (type_, key_value)

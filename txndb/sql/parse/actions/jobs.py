@@ -27,7 +27,7 @@ def create_schedule(
     pos: int,
     if_not_exists: bool | None,
     label: str,
-    target: Any,
+    target: dict[str, Any] | None,
     location: str,
     backup_options: Any,
     recurrence: str,

@@ -82,7 +82,11 @@ def record_alias(
 
 
 def table_record(
-    ctx: ParseContext, pos: int, lateral: Token | None, call: Any, alias: tuple[ast.Alias | None, Any]
+    ctx: ParseContext,
+    pos: int,
+    lateral: Token | None,
+    call: Any,
+    alias: tuple[ast.Alias | None, list[ast.ColumnType]],
 ) -> ast.FromItem:
     return ast.FunctionRef(call, alias[0], lateral is not None, definitions=tuple(alias[1]), pos=pos)
 

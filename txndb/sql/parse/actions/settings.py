@@ -46,7 +46,7 @@ def set_time_zone(ctx: ParseContext, pos: int, local: bool | None, zone: str | N
     return ast.SetParameter("timezone", () if zone is None else (zone,), bool(local), pos=pos)
 
 
-def zone_interval(ctx: ParseContext, pos: int, text: Token, fields: tuple[str, Any] | None) -> str:
+def zone_interval(ctx: ParseContext, pos: int, text: Token, fields: tuple[str, Token | None] | None) -> str:
     """Return the interval as a number of hours east. Its text would be read as a POSIX zone, which counts west."""
     span = parse_interval(text.value, fields_typmod(fields[0]) if fields else -1)
     if span.months or span.days:
@@ -65,7 +65,12 @@ def set_schema(ctx: ParseContext, pos: int, local: bool | None, schema: Token) -
 
 
 def backup(
-    ctx: ParseContext, pos: int, target: Any, latest: bool | None, location: str, options: Any
+    ctx: ParseContext,
+    pos: int,
+    target: dict[str, Any] | None,
+    latest: bool | None,
+    location: str,
+    options: Any,
 ) -> BackupStatement:
     return BackupStatement(
         "BACKUP", location, tuple(options or ()), latest=bool(latest), pos=pos, **target or {}
@@ -75,7 +80,7 @@ def backup(
 def restore(
     ctx: ParseContext,
     pos: int,
-    target: Any,
+    target: dict[str, Any] | None,
     _latest: bool | None,
     location: str,
     as_of: ast.Expr | None,

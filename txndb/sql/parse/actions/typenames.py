@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
@@ -96,17 +96,19 @@ def type_time(
     return ast.TypeName((word + "tz" if zone else word,), modifiers, pos=pos)
 
 
-def interval_one(ctx: ParseContext, pos: int, unit: Token, precision: Token | None = None) -> tuple[str, Any]:
+def interval_one(
+    ctx: ParseContext, pos: int, unit: Token, precision: Token | None = None
+) -> tuple[str, Token | None]:
     return _fields(ctx, unit.value, unit, precision)
 
 
 def interval_two(
     ctx: ParseContext, pos: int, unit: Token, last: Token, precision: Token | None = None
-) -> tuple[str, Any]:
+) -> tuple[str, Token | None]:
     return _fields(ctx, f"{unit.value} to {last.value}", last, precision)
 
 
-def _fields(ctx: ParseContext, fields: str, last: Token, precision: Token | None) -> tuple[str, Any]:
+def _fields(ctx: ParseContext, fields: str, last: Token, precision: Token | None) -> tuple[str, Token | None]:
     """The fields of an INTERVAL, and the precision of its seconds."""
     if fields not in INTERVAL_FIELDS or (precision is not None and last.value != "second"):
         raise sql_error(

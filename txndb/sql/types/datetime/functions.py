@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
@@ -412,7 +413,7 @@ def overlapper(type_name: str, first_span: bool, second_span: bool) -> Callable[
     """Return the function for (a, b) OVERLAPS (c, d), where b and d may be durations. A period excludes its end."""
     zoned = type_name == "timestamptz" and (first_span or second_span)
 
-    def end_of(ctx: EvalContext | None, start: int | None, end: Any, is_span: bool) -> int | None:
+    def end_of(ctx: EvalContext | None, start: int | None, end: Datum, is_span: bool) -> int | None:
         if not is_span or start is None or end is None:
             return None if is_span else end
         if type_name == "time":
@@ -421,7 +422,7 @@ def overlapper(type_name: str, first_span: bool, second_span: bool) -> Callable[
             return interval.add_to_timestamp(start, end)
         return interval.add_to_timestamptz(start, end, ctx.zone)
 
-    def overlaps(ctx: EvalContext | None, a: int | None, b: Any, c: int | None, d: Any) -> bool | None:
+    def overlaps(ctx: EvalContext | None, a: int | None, b: Datum, c: int | None, d: Datum) -> bool | None:
         return _overlap((a, end_of(ctx, a, b, first_span)), (c, end_of(ctx, c, d, second_span)))
 
     return overlaps if zoned else (lambda a, b, c, d: overlaps(None, a, b, c, d))

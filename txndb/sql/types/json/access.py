@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.json.text import canonical, dump, load
 from txndb.sqlstate import SqlState
@@ -71,7 +72,7 @@ def json_item(text: str, index: int) -> str | None:
     return parts[index] if -len(parts) <= index < len(parts) else None
 
 
-def _flat(items: list[Any]) -> list[Any]:
+def _flat(items: list[Datum]) -> list[Datum]:
     """The elements of an array of any dimensions."""
     if not any(type(item) is list for item in items):
         return items

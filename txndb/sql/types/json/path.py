@@ -14,6 +14,7 @@ from decimal import Decimal
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.json import pathtimes
@@ -394,23 +395,23 @@ def _run(
     return found, False
 
 
-def query_array(*args: Any, ctx: EvalContext | None = None) -> str:
+def query_array(*args: Datum, ctx: EvalContext | None = None) -> str:
     """jsonb_path_query_array."""
     return dump(_run(*args, ctx=ctx)[0])
 
 
-def query_first(*args: Any, ctx: EvalContext | None = None) -> str | None:
+def query_first(*args: Datum, ctx: EvalContext | None = None) -> str | None:
     """jsonb_path_query_first."""
     found, _ = _run(*args, ctx=ctx)
     return dump(found[0]) if found else None
 
 
-def query_rows(*args: Any, ctx: EvalContext | None = None) -> Iterator[tuple[str]]:
+def query_rows(*args: Datum, ctx: EvalContext | None = None) -> Iterator[tuple[str]]:
     """jsonb_path_query."""
     return ((dump(found),) for found in _run(*args, ctx=ctx)[0])
 
 
-def exists(*args: Any, ctx: EvalContext | None = None) -> bool | None:
+def exists(*args: Datum, ctx: EvalContext | None = None) -> bool | None:
     """jsonb_path_exists, @?."""
     found, failed = _run(*args, ctx=ctx, any_=True)
     return None if failed else bool(found)
@@ -429,6 +430,6 @@ def match(
     raise sql_error(SqlState.SINGLETON_SQL_JSON_ITEM_REQUIRED, "single boolean result is expected")
 
 
-def zoned(function: Callable[..., Any]) -> Callable[..., Any]:
+def zoned(function: Callable[..., Datum]) -> Callable[..., Datum]:
     """Return a variant of the function that takes the session's context first."""
     return lambda ctx, *args: function(*args, ctx=ctx)

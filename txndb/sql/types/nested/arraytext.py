@@ -9,8 +9,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
+from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.sql.types.whitespace import BLANKS
@@ -29,14 +30,14 @@ def _malformed(text: str, detail: str) -> NoReturn:
     raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'malformed array literal: "{text}"', detail=detail)
 
 
-def parse_array(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
+def parse_array(text: str, parse_element: Callable[[str], Datum]) -> list[Datum]:
     """The value of an array literal."""
     match = _BOUNDS.match(text)
     body = text[match.end() :].strip(BLANKS) if match else text.strip(BLANKS)
     if not body.startswith("{"):
         _malformed(text, 'Array value must start with "{" or dimension information.')
-    root: list[Any] = []
-    stack: list[list[Any]] = []
+    root: list[Datum] = []
+    stack: list[list[Datum]] = []
     at = 0
     expect_item = True
     done = False
@@ -54,7 +55,7 @@ def parse_array(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
             if len(stack) == DIMENSIONS_MAX:
                 detail = f"number of array dimensions ({len(stack) + 1}) exceeds the maximum allowed ({DIMENSIONS_MAX})"
                 raise sql_error(SqlState.PROGRAM_LIMIT_EXCEEDED, detail)
-            inner: list[Any] = root if not stack else []
+            inner: list[Datum] = root if not stack else []
             if stack:
                 stack[-1].append(inner)
             stack.append(inner)
@@ -80,7 +81,7 @@ def parse_array(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
     return items if match is None else _bounded(items, match[1], text)
 
 
-def _bounded(items: list[Any], written: str, text: str) -> list[Any]:
+def _bounded(items: list[Datum], written: str, text: str) -> list[Datum]:
     """An array with the dimensions that are written before it: `[0:2]=`."""
     texts = [(low, high) if high else ("1", low) for low, high in _BOUND.findall(written)]
     pairs = [(Decimal(low), Decimal(high)) for low, high in texts]  # `int` refuses very long texts.
@@ -96,7 +97,7 @@ def _bounded(items: list[Any], written: str, text: str) -> list[Any]:
     return with_bounds(items, [int(low) for low, _ in pairs])
 
 
-def _element(token: re.Match[str], parse_element: Callable[[str], Any]) -> Any:
+def _element(token: re.Match[str], parse_element: Callable[[str], Datum]) -> Datum:
     if token[2] is not None:
         return parse_element(re.sub(r"\\(.)", r"\1", token[2], flags=re.DOTALL))
     raw = _without_blanks(token[3])
@@ -112,11 +113,11 @@ def _without_blanks(raw: str) -> str:
     return raw[: len(cut) + 1] if escaped else cut
 
 
-def _is_empty(value: list[Any]) -> bool:
+def _is_empty(value: list[Datum]) -> bool:
     return all(isinstance(item, list) and _is_empty(item) for item in value)
 
 
-def shape(value: Any) -> tuple[int, ...]:
+def shape(value: Datum) -> tuple[int, ...]:
     """The size of each dimension of an array; () for an empty one."""
     sizes: list[int] = []
     while isinstance(value, list) and value:
@@ -125,7 +126,7 @@ def shape(value: Any) -> tuple[int, ...]:
     return tuple(sizes)
 
 
-def _check_shape(value: list[Any], text: str) -> None:
+def _check_shape(value: list[Datum], text: str) -> None:
     for item in value:
         if isinstance(item, list) != isinstance(value[0], list) or shape(item) != shape(value[0]):
             detail = "Multidimensional arrays must have sub-arrays with matching dimensions."
@@ -134,7 +135,7 @@ def _check_shape(value: list[Any], text: str) -> None:
             _check_shape(item, text)
 
 
-def format_array(value: Sequence[Any], format_element: Callable[[Any], str]) -> str:
+def format_array(value: Sequence[Datum], format_element: Callable[[Datum], str]) -> str:
     """The text of an array value."""
     if type(value) is BoundedArray:
         pairs = zip(value.lower, shape(list(value)), strict=True)
@@ -143,7 +144,7 @@ def format_array(value: Sequence[Any], format_element: Callable[[Any], str]) -> 
     return "{" + ",".join(_item_text(item, format_element) for item in value) + "}"
 
 
-def _item_text(item: Any, format_element: Callable[[Any], str]) -> str:
+def _item_text(item: Datum, format_element: Callable[[Datum], str]) -> str:
     if item is None:
         return "NULL"
     if isinstance(item, list):
@@ -154,19 +155,19 @@ def _item_text(item: Any, format_element: Callable[[Any], str]) -> str:
     return text
 
 
-def parse_vector(text: str, parse_element: Callable[[str], Any]) -> list[Any]:
+def parse_vector(text: str, parse_element: Callable[[str], Datum]) -> list[Datum]:
     """int2vector and oidvector: elements parted by white space."""
     return [parse_element(item) for item in text.split()]
 
 
-def format_vector(value: Sequence[Any], format_element: Callable[[Any], str]) -> str:
+def format_vector(value: Sequence[Datum], format_element: Callable[[Datum], str]) -> str:
     return " ".join(format_element(item) for item in value)
 
 
 _RECORD_QUOTES: Final = re.compile(r'[(),"\\\s]')
 
 
-def format_record(value: Sequence[Any]) -> str:
+def format_record(value: Sequence[Datum]) -> str:
     """A row value whose fields are given as texts (the caller formats them) or None."""
     parts = []
     for item in value:

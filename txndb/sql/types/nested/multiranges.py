@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
@@ -94,5 +95,5 @@ def difference(a: str, b: str) -> str:
     return intersection(a, " ".join(_gaps(b)))
 
 
-def contains_element(value: str, element: Any) -> bool:
+def contains_element(value: str, element: Datum) -> bool:
     return any(ranges.contains_element(one, element) for one in members(value))

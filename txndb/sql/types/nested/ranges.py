@@ -14,6 +14,7 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, NoReturn
 
+from txndb.datum import Datum
 from txndb.encoding.keys import encode_decimal, encode_int
 from txndb.errors import sql_error
 from txndb.sqlstate import SqlState
@@ -32,8 +33,8 @@ _NEEDS_QUOTES: Final = re.compile(r'[\s"\\(),\[\]]')
 class Range(NamedTuple):
     """A range that is not empty; a bound that is None is infinite."""
 
-    lower: Any
-    upper: Any
+    lower: Datum
+    upper: Datum
     lower_included: bool
     upper_included: bool
 
@@ -43,16 +44,16 @@ class _NotANumber(Decimal):
 
     __slots__ = ()
 
-    def __lt__(self, other: Any) -> bool:
+    def __lt__(self, other: Datum) -> bool:
         return False
 
-    def __le__(self, other: Any) -> bool:
+    def __le__(self, other: Datum) -> bool:
         return bool(other.is_nan())
 
-    def __gt__(self, other: Any) -> bool:
+    def __gt__(self, other: Datum) -> bool:
         return not other.is_nan()
 
-    def __ge__(self, other: Any) -> bool:
+    def __ge__(self, other: Datum) -> bool:
         return True
 
     def __eq__(self, other: object) -> bool:
@@ -62,11 +63,11 @@ class _NotANumber(Decimal):
         return 0
 
 
-def _comparable(bound: Any) -> Any:
+def _comparable(bound: Datum) -> Any:
     return _NotANumber("NaN") if isinstance(bound, Decimal) and bound.is_nan() else bound
 
 
-def make(oid: int, lower: Any, upper: Any, lower_included: bool, upper_included: bool) -> str:
+def make(oid: int, lower: Datum, upper: Datum, lower_included: bool, upper_included: bool) -> str:
     """Return the range value with these bounds."""
     lower = _comparable(lower)
     upper = _comparable(upper)
@@ -89,7 +90,7 @@ def make(oid: int, lower: Any, upper: Any, lower_included: bool, upper_included:
     return f"{'[' if lower_included else '('}{low},{high}{']' if upper_included else ')'}"
 
 
-def _written(bound: Any) -> str:
+def _written(bound: Datum) -> str:
     if bound is None:
         return ""
     return f"n{bound}" if isinstance(bound, Decimal) else str(bound)
@@ -118,7 +119,7 @@ def parts(value: str) -> Range | None:
     return Range(_number(low), _number(high), value[0] == "[", value[-1] == "]")
 
 
-def _number(text: str) -> Any:
+def _number(text: str) -> Datum:
     if not text:
         return None
     return _comparable(Decimal(text[1:])) if text[0] == "n" else int(text)
@@ -131,7 +132,7 @@ def _malformed(text: str, detail: str) -> NoReturn:
     raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'malformed range literal: "{text}"', detail=detail)
 
 
-def parse_range(oid: int, text: str, parse: Callable[[str], Any]) -> str:
+def parse_range(oid: int, text: str, parse: Callable[[str], Datum]) -> str:
     """A literal; `parse` reads a bound."""
     body = text.strip(" \t\n\r\v\f")
     if body.lower() == EMPTY:
@@ -166,7 +167,7 @@ def _unquoted(found: re.Match[str]) -> str:
     return re.sub(r'\\(.)|""', lambda m: m[1] or '"', found[2], flags=re.DOTALL)
 
 
-def format_range(value: str, show: Callable[[Any], str]) -> str:
+def format_range(value: str, show: Callable[[Datum], str]) -> str:
     """The text of a value; `show` writes a bound."""
     found = parts(value)
     if found is None:
@@ -211,7 +212,7 @@ def key_form(value: str) -> bytes:
 # --- tests and combinations
 
 
-def contains_element(value: str, element: Any) -> bool:
+def contains_element(value: str, element: Datum) -> bool:
     """range @> element."""
     found = parts(value)
     element = _comparable(element)
@@ -327,7 +328,7 @@ def difference(a: str, b: str) -> str:
 def constructor(oid: int) -> Callable[..., str]:
     """int4range(lower, upper [, bounds])."""
 
-    def build(lower: Any, upper: Any, bounds: str | None = "[)") -> str:
+    def build(lower: Datum, upper: Datum, bounds: str | None = "[)") -> str:
         if bounds is None:
             raise sql_error(SqlState.DATA_EXCEPTION, "range constructor flags argument must not be null")
         if bounds not in ("[)", "[]", "()", "(]"):

@@ -12,12 +12,13 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, ClassVar, Final
 
+from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.types.core import TEXT, SqlType, format_type, row_type
 from txndb.sqlstate import SqlState
 
 
-class Record(tuple[Any, ...]):
+class Record(tuple[Datum, ...]):
     """A row value."""
 
     __slots__ = ()
@@ -28,7 +29,7 @@ class Record(tuple[Any, ...]):
         return _record, (type(self).types, tuple(self), type(self).names)
 
 
-def _record(types: tuple[SqlType, ...], values: tuple[Any, ...], names: tuple[str, ...] = ()) -> Record:
+def _record(types: tuple[SqlType, ...], values: tuple[Datum, ...], names: tuple[str, ...] = ()) -> Record:
     """Rebuild a pickled record."""
     return record_class(types, names)(values)
 
@@ -39,20 +40,20 @@ def record_class(types: tuple[SqlType, ...], names: tuple[str, ...] = ()) -> typ
     return type("Record", (Record,), {"__slots__": (), "types": types, "names": names})
 
 
-def field_names(value: tuple[Any, ...]) -> tuple[str, ...]:
+def field_names(value: tuple[Datum, ...]) -> tuple[str, ...]:
     """The names of a row value's fields: f1, f2 … where nothing has named them."""
     names = value.names if isinstance(value, Record) else ()
     return names or tuple(f"f{at}" for at in range(1, len(value) + 1))
 
 
-def field_types(value: tuple[Any, ...]) -> tuple[SqlType, ...]:
+def field_types(value: tuple[Datum, ...]) -> tuple[SqlType, ...]:
     """The types of a row value's fields."""
     if isinstance(value, Record):
         return value.types
     return tuple(TEXT for _ in value)
 
 
-def check_similar(a: tuple[Any, ...], b: tuple[Any, ...]) -> None:
+def check_similar(a: tuple[Datum, ...], b: tuple[Datum, ...]) -> None:
     """42804 unless two row values have fields of the same types."""
     for at, (one, other) in enumerate(zip(field_types(a), field_types(b), strict=False), 1):
         if one.oid != other.oid:
@@ -72,7 +73,7 @@ def class_of(fields: Sequence[tuple[str, SqlType]]) -> type[Record]:
     return record_class(tuple(type_ for _, type_ in fields), tuple(name for name, _ in fields))
 
 
-def type_of_record(value: tuple[Any, ...]) -> SqlType:
+def type_of_record(value: tuple[Datum, ...]) -> SqlType:
     """The type that says what the fields of this value are."""
     return row_type(zip(field_types(value), field_names(value), strict=True))
 

@@ -6,8 +6,9 @@ import math
 from array import array
 from collections.abc import Iterator, Sequence
 from itertools import combinations, pairwise, product
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
@@ -104,7 +105,7 @@ def _real(value: float) -> float:
     return array("f", (value,))[0]
 
 
-def _checked(weights: Sequence[Any]) -> list[float]:
+def _checked(weights: Sequence[Datum]) -> list[float]:
     if len(weights) < 4 or isinstance(weights[0], list):
         raise sql_error(
             SqlState.ARRAY_SUBSCRIPT_ERROR, "array of weight must have one dimension, and four elements"
@@ -169,7 +170,7 @@ def _by_distance(found: list[list[Places]], weights: list[float]) -> float:
     return 1e-20 if total is None else total
 
 
-def rank(weights: Sequence[Any], value: str, wanted: str, method: int = 0) -> float:
+def rank(weights: Sequence[Datum], value: str, wanted: str, method: int = 0) -> float:
     """ts_rank."""
     vector = vectors.load(value)
     query = queries.load(wanted)
@@ -204,7 +205,7 @@ def _covers(hits: list[Hit], query: Query) -> Iterator[list[Hit]]:
         first += 1
 
 
-def rank_by_covers(weights: Sequence[Any], value: str, wanted: str, method: int = 0) -> float:
+def rank_by_covers(weights: Sequence[Datum], value: str, wanted: str, method: int = 0) -> float:
     """ts_rank_cd: Clarke, Cormack and Tudhope, "Relevance Ranking for One to Three Term Queries" (1999)."""
     vector = vectors.load(value)
     query = queries.load(wanted)

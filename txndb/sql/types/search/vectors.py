@@ -6,8 +6,9 @@ import re
 import struct
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.encoding.keys import encode_int
 from txndb.errors import sql_error
 from txndb.sqlstate import SqlState
@@ -135,7 +136,7 @@ def concatenate(a: str, b: str) -> str:
     return make((*load(a).items(), *moved))
 
 
-def _weight(letter: Any) -> int:
+def _weight(letter: Datum) -> int:
     if letter is None:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "weight array may not contain nulls")
     if str(letter).upper() not in tuple(WEIGHTS):

@@ -5,8 +5,9 @@ from __future__ import annotations
 import base64
 import binascii
 import re
-from typing import Any, AnyStr, Final, NoReturn
+from typing import AnyStr, Final, NoReturn
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.context import DEFAULT_CONTEXT
@@ -27,7 +28,7 @@ def _bounded(length: int) -> None:
         too_long()
 
 
-def concatenate(a: Any, b: Any) -> Any:
+def concatenate(a: Datum, b: Datum) -> Datum:
     """text || text and bytea || bytea."""
     _bounded(len(a) + len(b))
     return a + b
