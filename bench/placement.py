@@ -226,7 +226,7 @@ def main() -> None:
     lines = [
         f"{os.cpu_count()} cores, clients on the same machine.",
         "",
-        "| | measured | floor |",
+        "| | Measured | Floor |",
         "|---|---|---|",
     ]
     for name in options.only:

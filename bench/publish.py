@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-GOALS = ("goal", "floor")
-EXACT = ("clients", "nodes", "tables", "elections")
+GOALS = ("Goal", "Floor")
+EXACT = ("Clients", "Nodes", "Tables", "Elections")
 
 
 def _two_digits(match: re.Match[str]) -> str:

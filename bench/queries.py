@@ -112,7 +112,11 @@ def run(suite: Suite, sizes: Sequence[int], columnar: str, changed_percent: int)
                     f"{ratios[-1]:.{1 + (ratios[-1] < 1)}f}{'' if actual == answer else ' **wrong answer**'}"
                 )
             last.append(f"**{geometric_mean(ratios):.2g}**")
-    head = ["query", "PostgreSQL", *(f"times that, {size} node{'s' * (size > 1)}" for size in sizes)]
+    head = [
+        "Query",
+        "PostgreSQL",
+        *(f"Relative to PostgreSQL, {size} node{'s' * (size > 1)}" for size in sizes),
+    ]
     lines = [f"| {' | '.join(cells)} |" for cells in (head, ["---"] * len(head), *rows, last)]
     return "\n".join(lines) + "\n", all_equal
 

@@ -89,7 +89,7 @@ def ratios(cases: list[Case], options: argparse.Namespace) -> str | None:
         f"Three nodes, {os.cpu_count()} cores, clients on the same machine; "
         f"median of {options.rounds} runs of {options.seconds} s.",
         "",
-        "| workload | clients | txndb, /s | PostgreSQL, /s | ratio | goal |",
+        "| Workload | Clients | txndb, /s | PostgreSQL, /s | Ratio | Goal |",
         "|---" * 6 + "|",
     ]
     with postgresql() as peer:

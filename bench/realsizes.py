@@ -35,14 +35,14 @@ PAUSE_S = 0.005
 INSERT_S = 0.1
 """The goal for the 99th percentile of insert latency during a bulk load or an index build."""
 HEADING = (
-    "statement",
+    "Statement",
     "txndb",
-    "floor",
+    "Floor",
     "PostgreSQL",
     "`SELECT 1`",
-    "insert",
-    "read of its rows",
-    "elections",
+    "Insert",
+    "Read of its rows",
+    "Elections",
 )
 
 

@@ -64,7 +64,7 @@ def number(value: float) -> str:
 
 def table(rows: list[Row], heading: str) -> str:
     """Format the rows as a Markdown table."""
-    lines = [heading, "", "| figure | txndb | floor |", "|---|---|---|"]
+    lines = [heading, "", "| Figure | txndb | Floor |", "|---|---|---|"]
     return "\n".join(lines + [f"| {' | '.join(cells)} |" for cells in rows]) + "\n"
 
 

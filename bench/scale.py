@@ -165,8 +165,8 @@ def main() -> None:
     options = parser.parse_args()
     gc.set_threshold(50_000, 20, 50)
     lines = [
-        "| nodes | idle node, messages/s | idle node, µs/s | transaction, messages | transaction, µs "
-        "| busiest node / mean, messages | busiest node / mean, time | time to spread |",
+        "| Nodes | Idle node, messages/s | Idle node, µs/s | Transaction, messages | Transaction, µs "
+        "| Busiest node / mean, messages | Busiest node / mean, time | Time to spread |",
         "|---" * 8 + "|",
     ]
     print(*lines, sep="\n")

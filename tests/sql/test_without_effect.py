@@ -195,7 +195,7 @@ def test_every_empty_system_relation_is_declared_or_about_something_unsupported(
 def test_the_page_is_current() -> None:
     lines = [INTRODUCTION]
     for section, things in declarations().items():
-        lines += [f"## {SECTIONS[section]}\n", "| what | what happens | WARNING |", "|---|---|---|"]
+        lines += [f"## {SECTIONS[section]}\n", "| What | What happens | WARNING |", "|---|---|---|"]
         for one in things.values():
             names = ", ".join(
                 f"`{name}`" for kind in ("settings", "relations", "functions") for name in one.get(kind, ())
