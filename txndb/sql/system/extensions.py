@@ -33,7 +33,7 @@ def pg_extension(view: View) -> Iterator[Row]:
         }
 
 
-def available_extensions(_context: CatalogContext) -> list[tuple[str, str, str]]:
+def available_extensions(_context: CatalogContext | View) -> list[tuple[str, str, str]]:
     """Return the rows of pg_available_extensions(): name, default version and comment."""
     return [(one.name, one.versions[-1], one.comment) for one in EXTENSIONS.values()]
 

@@ -34,7 +34,11 @@ def copy_table(
 
 
 def copy_query(
-    ctx: ParseContext, pos: int, query: Any, _source: None, settings: list[CopySetting] | None
+    ctx: ParseContext,
+    pos: int,
+    query: ast.Query | ast.Insert | ast.Update | ast.Delete,
+    _source: None,
+    settings: list[CopySetting] | None,
 ) -> ast.Copy:
     return ast.Copy("TO", None, (), query, copy_options(pos, "TO", settings or []), pos=pos)
 

@@ -29,10 +29,10 @@ def create_schedule(
     label: str,
     target: dict[str, Any] | None,
     location: str,
-    backup_options: Any,
+    backup_options: list[tuple[str, str | None]] | None,
     recurrence: str,
     full_backup: str | None,
-    options: Any,
+    options: list[tuple[str, str | None]] | None,
 ) -> CreateSchedule:
     backup = BackupStatement("BACKUP", location, tuple(backup_options or ()), pos=pos, **target or {})
     return CreateSchedule(

@@ -62,7 +62,7 @@ def table_function(
     ctx: ParseContext,
     pos: int,
     lateral: Token | None,
-    call: Any,
+    call: ast.FunctionCall | ast.SqlValueFunction,
     ordinality: bool | None,
     alias: ast.Alias | None,
 ) -> ast.FromItem:
@@ -85,7 +85,7 @@ def table_record(
     ctx: ParseContext,
     pos: int,
     lateral: Token | None,
-    call: Any,
+    call: ast.FunctionCall | ast.SqlValueFunction,
     alias: tuple[ast.Alias | None, list[ast.ColumnType]],
 ) -> ast.FromItem:
     return ast.FunctionRef(call, alias[0], lateral is not None, definitions=tuple(alias[1]), pos=pos)

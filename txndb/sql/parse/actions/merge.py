@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
@@ -25,7 +25,7 @@ def merge_delete(ctx: ParseContext, pos: int) -> ast.Delete:
 
 
 def merge_insert(
-    ctx: ParseContext, pos: int, columns: Any, overriding: Any, row: list[ast.Expr]
+    ctx: ParseContext, pos: int, columns: list[ast.Name] | None, overriding: str | None, row: list[ast.Expr]
 ) -> ast.Insert:
     query = ast.Query(ast.Values((tuple(row),), pos=pos), pos=pos)
     source = insert_columns(ctx, pos, columns or [], overriding, query)

@@ -70,7 +70,7 @@ def backup(
     target: dict[str, Any] | None,
     latest: bool | None,
     location: str,
-    options: Any,
+    options: list[tuple[str, str | None]] | None,
 ) -> BackupStatement:
     return BackupStatement(
         "BACKUP", location, tuple(options or ()), latest=bool(latest), pos=pos, **target or {}
@@ -84,7 +84,7 @@ def restore(
     _latest: bool | None,
     location: str,
     as_of: ast.Expr | None,
-    options: Any,
+    options: list[tuple[str, str | None]] | None,
 ) -> BackupStatement:
     return BackupStatement("RESTORE", location, tuple(options or ()), as_of=as_of, pos=pos, **target or {})
 
