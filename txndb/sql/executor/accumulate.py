@@ -11,6 +11,7 @@ from functools import partial
 from operator import itemgetter
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.sql.binder.functions import GATHER
 from txndb.sql.executor.codegen import Codegen
 from txndb.sql.plan.expr import Aggregate, Expr
@@ -21,7 +22,7 @@ _LISTING = ("array_agg", "string_agg", GATHER)
 
 
 def keeps_values(call: Aggregate) -> bool:
-    """Whether a group grows with its rows."""
+    """Whether the state of a group keeps input values, and so grows with the number of its rows."""
     return _has_cell(call) or call.name in _LISTING
 
 
@@ -65,7 +66,7 @@ def _under(condition: str, lines: list[str]) -> list[str]:
 
 
 def _step(gen: Codegen, call: Aggregate, state: str, names: list[str]) -> list[str]:
-    """The most common aggregates are written out, which saves two calls for each row."""
+    """Return the source of one transition step. The most common aggregates are inlined, which saves two calls a row."""
     if call.name == "count":
         return [f"{state} += 1"]
     kind = call.args[0].type.kind if call.args else ""
@@ -108,12 +109,12 @@ def _order_key(gen: Codegen, order: Sequence[tuple[Expr, bool, bool]]) -> str:
     return f"({', '.join(parts)},)"
 
 
-def finisher(call: Aggregate) -> Callable[[Any], Any]:
+def finisher(call: Aggregate) -> Callable[[Any], Datum]:
     """Return the function that makes the aggregate's value from its entry in `s`."""
     return partial(_finish_cell, call) if _has_cell(call) else call.spec.final
 
 
-def _finish_cell(call: Aggregate, cell: list[Any]) -> Any:
+def _finish_cell(call: Aggregate, cell: list[Any]) -> Datum:
     state = cell[0]
     step = call.spec.step
     for _, *values in sorted(cell[2], key=itemgetter(0)):

@@ -13,13 +13,15 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import lru_cache
 from itertools import islice, product
 from math import prod
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.encoding.keys import Encoder, bucket_of, decode_element, key_encoder, prefix_end
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.table import IndexCodec
 from txndb.sql.plan.physical import OPEN_BOUND, Bounds
+from txndb.sql.types import EvalContext
 from txndb.sql.types.ordering import elements
 from txndb.txn.api import Lock, Span
 
@@ -29,8 +31,9 @@ LISTED_MAX: Final = 1024
 _Choices = list[list[bytes]]
 """The sorted elements that each leading column may have."""
 _Suffixes = tuple[bytes, bool, bytes, bool]
-"""What follows the leading columns at the start and at the end of a span. A flag moves that bound past all keys that
-begin with it."""
+"""The bytes that follow the leading columns in the start and the end key of a span. Each has a flag that moves the
+bound past all keys that begin with it.
+"""
 _ALL: Final = (b"", False, b"", True)
 
 
@@ -45,7 +48,7 @@ class BoundsCode:
     def __init__(self, index: IndexCodec, bounds: Bounds, gen: Codegen) -> None:
         self.index = index
         self.bounds = bounds
-        self.values: Callable[[Any, Sequence[Any], Any], Row] = row_tuple(gen, bounds.exprs())
+        self.values: Callable[[Row, Sequence[Datum], EvalContext], Row] = row_tuple(gen, bounds.exprs())
         self._count = len(bounds.prefix)
         self._has_range = bool(bounds.low or bounds.high)
         self.fan_out = len(index.prefixes) if index.index.spans_buckets(self._count) else 1
@@ -59,18 +62,18 @@ class BoundsCode:
             self.encode: Encoder = encode if plain else lambda values: encode(index.normalize(values))
             """Encodes the values of all leading columns."""
 
-    def key(self, row: Any, p: Sequence[Any], ctx: Any) -> bytes | None:
+    def key(self, row: Row, p: Sequence[Datum], ctx: EvalContext) -> bytes | None:
         """Return the one key of a point read with only equalities."""
         values = self.values(row, p, ctx)
         return None if None in values else self.encode(values)
 
-    def keys(self, row: Any, x: ExecContext, reverse: bool = False) -> Iterator[list[bytes]]:
+    def keys(self, row: Row, x: ExecContext, reverse: bool = False) -> Iterator[list[bytes]]:
         """Yield the keys of a point read in index order, a few at a time."""
         keys = self._prefixes(self._choices(self.values(row, x.params, x.env)), reverse)
         while some := list(islice(keys, LISTED_MAX)):
             yield some
 
-    def listed(self, row: Any, x: ExecContext) -> list[Span] | None:
+    def listed(self, row: Row, x: ExecContext) -> list[Span] | None:
         """Return all spans in key order, or None if they are too many or depend on the data."""
         if self.skips:
             return None
@@ -87,10 +90,10 @@ class BoundsCode:
         return self._spans(list(self._prefixes(choices, False)), suffixes)
 
     async def spans(
-        self, row: Any, x: ExecContext, reverse: bool = False, at_once: int = LISTED_MAX
+        self, row: Row, x: ExecContext, reverse: bool = False, at_once: int = LISTED_MAX
     ) -> AsyncIterator[list[Span]]:
-        """Yield the spans in the order of the scan, about `at_once` at a time. In a hash-sharded index, only the lists
-        follow each other in that order, and each is in key order."""
+        """Yield the spans in the order of the scan, about `at_once` at a time. In a hash-sharded index, the yielded
+        lists follow the order of the scan, but the spans within a list are in key order."""
         if self.is_single:
             if spans := self.listed(row, x):
                 yield spans
@@ -129,7 +132,7 @@ class BoundsCode:
             yield [prefix[offset:]]
             await x.yield_to_loop(REQUEST_ROWS)
 
-    def _element(self, at: int, value: Any) -> bytes:
+    def _element(self, at: int, value: Datum) -> bytes:
         index = self.index
         return _element_encoder(index.kinds[at], index.descending[at])((index.normalize_at(at, value),))
 
@@ -137,7 +140,7 @@ class BoundsCode:
         choices = []
         taken = 0
         for at, part in enumerate(self.bounds.prefix):
-            given: Sequence[Any] = values[taken : taken + len(part.values)]
+            given: Sequence[Datum] = values[taken : taken + len(part.values)]
             taken += len(given)
             if part.kind in ("null", "skip"):
                 choices.append([self.index.null_bound(at)])

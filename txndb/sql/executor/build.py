@@ -8,12 +8,14 @@ from typing import Any, cast
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build_scans import ScanBuilder
 from txndb.sql.executor.codegen import (
     Batch,
     Codegen,
+    Row,
     batch_filter,
     batch_project,
     batch_value,
@@ -53,7 +55,7 @@ from txndb.sql.optimizer.nearest import is_distance
 from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
-from txndb.sql.types import group_key, sort_key
+from txndb.sql.types import EvalContext, group_key, sort_key
 from txndb.sql.types.core import BOOL, SqlType
 
 
@@ -125,7 +127,7 @@ class Builder:
     def _append(self, node: ph.AppendRows) -> ops.Operator:
         before = self._locking
         children = dict(zip(node.table_ids, map(self.build, node.child_plans), strict=True))
-        self._locking = min(self._locking, before + 1)  # they are one relation
+        self._locking = min(self._locking, before + 1)  # All children together count as one locking scan.
         pruning = cast(Pruning | None, node.pruning)
         return Append(children, pruning, row_tuple(self.gen(), pruning.values if pruning else ()))
 
@@ -146,7 +148,9 @@ class Builder:
             return ops.OneRowPerBatch([ops.Constant(self.constant((row,))) for row in node.exprs])
         return ops.Constant(self.constant(node.exprs))
 
-    def constant(self, exprs: Sequence[Sequence[Expr]]) -> Callable[[Any, Sequence[Any], Any], list[Any]]:
+    def constant(
+        self, exprs: Sequence[Sequence[Expr]]
+    ) -> Callable[[Row, Sequence[Datum], EvalContext], list[Row]]:
         """Compile expressions without columns to `(_, p, ctx) -> rows`."""
         return plain_rows(exprs, self.param_count) or row_list(self.gen(), exprs)
 
@@ -238,7 +242,7 @@ class Builder:
         columns = {slot: column for column, slot in node.left.layout.items()}
         either = msgspec.structs.replace(
             node.left, nonnull=frozenset()
-        )  # the key is also that of the right input's rows
+        )  # The same key function reads the right input, which may have NULLs.
         key = self.group_keys(either, [Col(node.types[slot], columns[slot]) for slot in range(node.width)])
         if node.op == "UNION":
             return Distinct(ops.UnionAll((left, right)), key)
@@ -395,7 +399,7 @@ class Builder:
         )
 
 
-def _keyed(exprs: Sequence[Expr], key_of: Callable[[SqlType], Callable[[Any], Any] | None]) -> list[Expr]:
+def _keyed(exprs: Sequence[Expr], key_of: Callable[[SqlType], Callable[[Datum], Any] | None]) -> list[Expr]:
     """Wrap each expression in the function that makes its values comparable, if its type has one."""
     return [e if (key := key_of(e.type)) is None else Call(e.type, "key", (e,), key) for e in exprs]
 

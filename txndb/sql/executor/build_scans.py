@@ -63,7 +63,7 @@ class ScanBuilder:
 
     @property
     def reads_all(self) -> bool:
-        """Whether all entries within the bounds are read in index order, and none is locked but by its span."""
+        """Whether the scan reads all entries within its bounds in index order, and takes no locks on single rows."""
         node = self.node
         is_plain_scan = (
             node.search is None and node.combination is None and not (node.point or node.merges_buckets)
@@ -72,7 +72,9 @@ class ScanBuilder:
 
     @property
     def has_short_spans(self) -> bool:
-        """Whether a list of values is expected to find few rows. A page for each would cost more than single rows."""
+        """Whether the bounds list values that each match few rows. Single rows then cost less than a page for each
+        value.
+        """
         node = self.node
         is_list = any(part.kind in ("list", "array") for part in node.bounds.prefix)
         return is_list and node.rows <= SHORT_SPANS_ROWS and (self.fetches or not node.filters)
@@ -275,7 +277,7 @@ class ScanBuilder:
 
 
 def _split(filters: Sequence[Expr], can_run_early: Callable[[Expr], bool]) -> tuple[list[Expr], list[Expr]]:
-    """Divide filters into early and late ones. Only a leakproof filter may overtake another."""
+    """Divide filters into early and late ones. Only a leakproof filter may run before a filter that precedes it."""
     early: list[Expr] = []
     late: list[Expr] = []
     for one in filters:

@@ -1,5 +1,5 @@
 """Recognizes the plans that read and write a few rows by their keys. Such statements may share a transaction with those
-of other sessions, unless they could tell it from one of their own (rule B4)."""
+of other sessions, provided that they behave exactly as in a transaction of their own (rule B4)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ROWS_MAX: Final = 32
 
 
 def is_by_key(plan: ph.Plan, catalog: Catalog) -> bool:
-    """Return whether a plan needs only gets and puts, and nothing of its transaction but the commit."""
+    """Return whether a plan uses its transaction only for point reads, writes and the commit."""
     if plan.calls or plan.changes or plan.needs_own_transaction or plan.wants_constants:
         return False
     if plan.as_of is not None or plan.procedure is not None or plan.choices is not None:

@@ -6,8 +6,8 @@ truthy exactly when the condition is TRUE (for filters), and one for FALSE (for 
 
 Invariants:
 1. Each subexpression is evaluated at most once per row, arguments left to right.
-2. Only names of this module's making occur in the source; values and functions come in through the namespace, so no
-   text of a user's is ever compiled.
+2. The source contains only generated names. Values and functions come in through the namespace, so user input is
+   never compiled.
 3. No function is long or deeply nested, for Python compiles each in one piece, in more than linear time, and refuses
    deep ones. Long lists are regrouped into trees, and what exceeds a function's bounds becomes a function of its own.
 """
@@ -24,6 +24,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray
 from txndb.errors import InternalError, sql_error
@@ -57,6 +58,7 @@ from txndb.sql.plan.expr import (
     Subscript,
     walk,
 )
+from txndb.sql.types import EvalContext
 from txndb.sql.types.core import (
     BOOL,
     DATE,
@@ -76,10 +78,10 @@ from txndb.sql.types.ordering import elements, group_key
 from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
-Row = tuple[Any, ...]
+Row = tuple[Datum, ...]
 Rows = list[Row]
-Batch = Callable[[Sequence[Row], Sequence[Any], Any], list[Any]]
-BoundedBatch = Callable[[Sequence[Row], Sequence[Any], Any], tuple[list[Row], int]]
+Batch = Callable[[Sequence[Row], Sequence[Datum], EvalContext], list[Datum]]
+BoundedBatch = Callable[[Sequence[Row], Sequence[Datum], EvalContext], tuple[list[Row], int]]
 warnings.filterwarnings("ignore", category=SyntaxWarning, module="<(expression|filter)>")
 """`5 IS NULL` becomes `5 is None`, which Python would warn about."""
 _PLACEHOLDER = re.compile(r"\{(\d+)\}")
@@ -125,7 +127,9 @@ class Codegen:
         self._nodes = 0
         self._depth = 0
         self._free: set[str] = set()
-        """The operands that the source reads, which a function of its own must be given."""
+        """The variables of enclosing `Let` expressions that the source reads. A split-off function takes them as
+        arguments.
+        """
 
     # --- names
 
@@ -226,7 +230,7 @@ class Codegen:
     def _tuple(self, expr: _Tuple) -> str:
         return f"({self.items(expr.items)})"
 
-    def _const(self, value: Any) -> str:
+    def _const(self, value: Datum) -> str:
         if value is None or value is True or value is False:
             return repr(value)
         if type(value) is int:
@@ -251,7 +255,9 @@ class Codegen:
 
     @contextmanager
     def guarded(self, applies: bool = True) -> Iterator[None]:
-        """A context for source that may not be reached, so that nothing of it that can fail is computed beforehand."""
+        """Mark the source generated inside as conditional, so that no part of it that can fail is computed in
+        advance.
+        """
         self._guards += applies
         yield
         self._guards -= applies
@@ -343,7 +349,8 @@ class Codegen:
         return f"(None if ({name} := {self.value(expr.arg)}) is None else not {name})"
 
     def _is_test(self, expr: IsTest) -> str:
-        # Values get names, for Python warns of `is` beside a literal, and beside what it folds into one.
+        # Constants are bound to names, because Python warns about `is` with a literal or a constant-folded
+        # expression.
         word = "is not" if expr.negated else "is"
         constant = {"NULL": "None", "UNKNOWN": "None", "TRUE": "True", "FALSE": "False"}[expr.test]
         if expr.test == "NULL" and expr.arg.type.oid == RECORD.oid and isinstance(expr.arg, MakeArray):
@@ -405,7 +412,7 @@ class Codegen:
     def _case(self, expr: Case) -> str:
         if len(expr.whens) > LIST_ITEMS_MAX:
             return self.value(_case_in_groups(expr))
-        # one chain without parentheses in each other: Python's parser takes some 200 of those
+        # Generate a flat chain, because Python's parser allows only about 200 nested parentheses.
         self._guards += 1
         source = f"({self.value(expr.otherwise)})"
         for condition, result in reversed(expr.whens):
@@ -644,13 +651,13 @@ _VALUES: dict[type, Callable[[Codegen, Any], str]] = {
 # --- run-time helpers of the generated code
 
 
-def _tested(array: list[Any] | None, test: Callable[[Any], Any]) -> list[Any] | None:
+def _tested(array: list[Datum] | None, test: Callable[[Datum], Datum]) -> list[Datum] | None:
     for item in elements(array or []):
         test(item)
     return array
 
 
-def _in_values(value: Any, items: tuple[Any, ...]) -> bool | None:
+def _in_values(value: Datum, items: tuple[Datum, ...]) -> bool | None:
     if value is None:
         return None
     if any(item is not None and item == value for item in items):
@@ -658,7 +665,7 @@ def _in_values(value: Any, items: tuple[Any, ...]) -> bool | None:
     return None if any(item is None for item in items) else False
 
 
-def _extreme(values: tuple[Any, ...], greatest: bool, less: Callable[[Any, Any], Any]) -> Any:
+def _extreme(values: tuple[Datum, ...], greatest: bool, less: Callable[[Datum, Datum], Datum]) -> Datum:
     best = None
     for value in values:
         if value is None:
@@ -668,7 +675,9 @@ def _extreme(values: tuple[Any, ...], greatest: bool, less: Callable[[Any, Any],
     return best
 
 
-def _quantified(left: Any, array: Any, compare: Callable[[Any, Any], Any], every: bool) -> bool | None:
+def _quantified(
+    left: Datum, array: Datum, compare: Callable[[Datum, Datum], Datum], every: bool
+) -> bool | None:
     if array is None:
         return None
     if not array:
@@ -688,7 +697,7 @@ def _quantified(left: Any, array: Any, compare: Callable[[Any, Any], Any], every
     return None if unknown else every
 
 
-def _member_test(array: list[Any] | None) -> Callable[[Any], bool | None]:
+def _member_test(array: list[Datum] | None) -> Callable[[Datum], bool | None]:
     """Return `= ANY (array)` as a lookup in a set."""
     members = set(elements(array or []))
     absent = None if array is None or None in members else False
@@ -697,7 +706,7 @@ def _member_test(array: list[Any] | None) -> Callable[[Any], bool | None]:
     return lambda value: None if value is None else value in members or absent
 
 
-def _subscript(base: Any, index: int | None, origin: int) -> Any:
+def _subscript(base: Datum, index: int | None, origin: int) -> Datum:
     if base is None or index is None:
         return None
     if type(base) is BoundedArray:
@@ -705,21 +714,22 @@ def _subscript(base: Any, index: int | None, origin: int) -> Any:
     if not origin <= index < origin + len(base):
         return None
     found = base[index - origin]
-    return None if type(found) is list else found  # one subscript names no element of several dimensions
+    # A single subscript of a multidimensional array gives NULL.
+    return None if type(found) is list else found
 
 
 # --- ready-made kinds of functions
 
 
 def batch_filter(gen: Codegen, conditions: Sequence[Expr]) -> Batch:
-    """`(rows, p, ctx) -> rows that pass`."""
+    """Compile `(rows, p, ctx) -> rows`, which returns the rows that satisfy all conditions."""
     body = f"[r for r in rows if {gen.condition(conditions)}]"
     made: Batch = gen.function("rows, p, ctx", body)
     return made
 
 
 def batch_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr] = ()) -> Batch:
-    """`(rows, p, ctx) -> tuples`, of the rows that pass if there are conditions."""
+    """Compile `(rows, p, ctx) -> tuples`, which evaluates the expressions for each row that meets the conditions."""
     items = gen.items(exprs)
     tail = f" if {gen.condition(conditions)}" if conditions else ""
     made: Batch = gen.function("rows, p, ctx", f"[({items}) for r in rows{tail}]")
@@ -727,7 +737,7 @@ def batch_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr
 
 
 def batch_assign(gen: Codegen, values: Sequence[tuple[int, Expr]], width: int) -> Batch:
-    """`(rows, p, ctx) -> rows` of the first `width` columns, with new values at the given positions."""
+    """Compile `(rows, p, ctx) -> rows`, which keeps the first `width` columns and assigns to the given positions."""
     given = dict(values)
     cells = [gen.value(given[p]) if p in given else f"r[{p}]" for p in range(width)]
     made: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
@@ -761,24 +771,30 @@ def bounded_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Ex
 
 
 def batch_value(gen: Codegen, expr: Expr) -> Batch:
-    """`(rows, p, ctx) -> values`."""
+    """Compile `(rows, p, ctx) -> values`, which evaluates one expression for each row."""
     made: Batch = gen.function("rows, p, ctx", f"[{gen.value(expr)} for r in rows]")
     return made
 
 
-def row_tuple(gen: Codegen, exprs: Sequence[Expr]) -> Callable[[Row, Sequence[Any], Any], Row]:
-    """`(r, p, ctx) -> tuple`."""
-    made: Callable[[Row, Sequence[Any], Any], Row] = gen.function("r, p, ctx", f"({gen.items(exprs)})")
+def row_tuple(gen: Codegen, exprs: Sequence[Expr]) -> Callable[[Row, Sequence[Datum], EvalContext], Row]:
+    """Compile `(r, p, ctx) -> tuple`, which evaluates the expressions for one row."""
+    made: Callable[[Row, Sequence[Datum], EvalContext], Row] = gen.function(
+        "r, p, ctx", f"({gen.items(exprs)})"
+    )
     return made
 
 
 def row_list(gen: Codegen, rows: Sequence[Sequence[Expr]]) -> Batch:
-    """`(_, p, ctx) -> rows`, of expressions without columns."""
+    """Compile `(_, p, ctx) -> rows`, which evaluates rows of expressions that read no column."""
     made: Batch = gen.function("r, p, ctx", f"[{gen.items([_Tuple(RECORD, tuple(row)) for row in rows])}]")
     return made
 
 
-def row_condition(gen: Codegen, conditions: Sequence[Expr]) -> Callable[[Row, Sequence[Any], Any], bool]:
-    """`(r, p, ctx) -> truthy when all are TRUE`."""
-    made: Callable[[Row, Sequence[Any], Any], bool] = gen.function("r, p, ctx", gen.condition(conditions))
+def row_condition(
+    gen: Codegen, conditions: Sequence[Expr]
+) -> Callable[[Row, Sequence[Datum], EvalContext], bool]:
+    """Compile a function of `(r, p, ctx)` whose result is truthy when all conditions are TRUE for the row."""
+    made: Callable[[Row, Sequence[Datum], EvalContext], bool] = gen.function(
+        "r, p, ctx", gen.condition(conditions)
+    )
     return made

@@ -5,10 +5,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.rows import RowDecoder, RowEncoder, pack_row, reader, written
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.sql.catalog.descriptors import ColumnDesc
@@ -16,10 +16,10 @@ from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.types.core import ROW_TYPES, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of
 
-_Convert = Callable[[Any], Any]
+_Convert = Callable[[Datum], Datum]
 
 
-def _of_elements(convert: _Convert, value: list[Any]) -> list[Any]:
+def _of_elements(convert: _Convert, value: list[Datum]) -> list[Datum]:
     made = [
         v if v is None else _of_elements(convert, v) if isinstance(v, list) else convert(v) for v in value
     ]
@@ -36,7 +36,7 @@ def _converters(column: ColumnDesc) -> tuple[_Convert, _Convert]:
     width = fields[-1][0] + 1 if fields else 0
 
     def pack(value: Record) -> bytes:
-        cells: list[Any] = [None] * width
+        cells: list[Datum] = [None] * width
         for (at, write, _), item in zip(fields, value, strict=True):
             cells[at] = None if item is None else written(write(item))
         return pack_row(cells)
@@ -62,7 +62,7 @@ def with_composites(
         return codec
     encode, decode = codec
 
-    def converted(row: Sequence[Any], way: int) -> tuple[Any, ...]:
+    def converted(row: Sequence[Datum], way: int) -> tuple[Datum, ...]:
         cells = list(row)
         for slot, ways in slots:
             if cells[slot] is not None:

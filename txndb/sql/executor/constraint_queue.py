@@ -48,7 +48,10 @@ async def run_after_checks(x: ExecContext) -> None:
 
 
 async def _follow(changed: RowChanges, x: ExecContext, disabled: Collection[int]) -> None:
-    """`disabled` has the foreign keys that are switched off in the table where the rows are stored."""
+    """Run the constraint checks and foreign key actions for one entry of the queue.
+
+    `disabled` has the foreign keys that are switched off in the table where the rows are stored.
+    """
     table, old, new, below = changed
     codec = table_codec(x.catalog, table)
     if new and not table.strategy:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
+from txndb.datum import Datum
 from txndb.errors import LimitError
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
@@ -27,8 +28,8 @@ class RowChanges(NamedTuple):
     """Rows that a statement deleted (`new` is empty), inserted (`old` is empty) or updated (the lists are parallel)."""
 
     table: TableDesc
-    old: list[Any]
-    new: list[Any]
+    old: list[tuple[Datum, ...]]
+    new: list[tuple[Datum, ...]]
     below: int = 0
     """For a partition: the id of the ancestor at which foreign key checks stop, because another entry covers it."""
 
@@ -108,7 +109,7 @@ class ExecContext:
     def __init__(
         self,
         view: ReadView,
-        params: Sequence[Any],
+        params: Sequence[Datum],
         env: EvalContext,
         catalog: Catalog,
         txn: Txn | None = None,
@@ -198,14 +199,14 @@ class ExecContext:
         inner.view = view
         return inner
 
-    def with_outer(self, slots: Sequence[int], values: Sequence[Any]) -> ExecContext:
+    def with_outer(self, slots: Sequence[int], values: Sequence[Datum]) -> ExecContext:
         """Return a copy in which outer parameters are set. The slots may lie beyond the present parameters."""
         params = [*self.params, *[None] * (max(slots) + 1 - len(self.params))]
         for slot, value in zip(slots, values, strict=True):
             params[slot] = value
         return self.with_params(params)
 
-    def with_params(self, params: Sequence[Any]) -> ExecContext:
+    def with_params(self, params: Sequence[Datum]) -> ExecContext:
         """Return a copy with other parameters, for a subplan."""
         inner = ExecContext(self.view, params, self.env, self.catalog, self.txn, self.budget)
         inner.shared = self.shared
@@ -216,13 +217,13 @@ class ExecContext:
         inner.unlocked = self.unlocked
         return inner
 
-    async def call(self, fn: Callable[[Any, Sequence[Any], Any], Any], rows: Any) -> Any:
+    async def call(self, fn: Callable[[Any, Sequence[Datum], EvalContext], Any], rows: Any) -> Any:
         """Run a generated function, and count its rows as work."""
         if type(rows) is list:
             self.work.rows += len(rows)
         return fn(rows, self.params, self.env)
 
-    async def map(self, fn: Callable[[Any, Sequence[Any], Any], Any], rows: list[Any]) -> list[Any]:
+    async def map(self, fn: Callable[[Any, Sequence[Datum], EvalContext], Any], rows: list[Any]) -> list[Any]:
         """Like `call`, for a function that treats each row independently. Yields between the slices of a long list."""
         if len(rows) <= PAUSE_ROWS:
             made: list[Any] = await self.call(fn, rows)

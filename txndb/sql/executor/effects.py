@@ -2,8 +2,8 @@
 
 Operators evaluate an expression for a whole batch. That is wrong for `WHERE pg_try_advisory_lock(id) LIMIT 1`, which
 must stop at the first lock, and for `SELECT currval('s') FROM (SELECT nextval('s') FROM t) q`, which must alternate.
-Such an operator gets its input one row at a time. Batches stay whole where every row is consumed and no other effect
-can tell, as for the serial column of an INSERT.
+Such an operator gets its input one row at a time. Batches stay whole where every row is consumed and the order of the
+effects cannot be observed, as for the serial column of an INSERT.
 """
 
 from __future__ import annotations
@@ -34,7 +34,9 @@ class Effects:
         """Whether the consumer of the operator that is being built may stop early, or observe its effects."""
 
     def below(self, build: Callable[[], Operator], *, on_demand: bool) -> Operator:
-        """Build the input of an operator that may stop early, as LIMIT does, or never does, as a sort."""
+        """Provide the context for building an operator's input. LIMIT may stop reading its input early; a sort never
+        does.
+        """
         before = self._on_demand
         self._on_demand = on_demand or self._always
         built = build()
@@ -84,7 +86,7 @@ async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
 
 
 class SharedOnDemand(Operator):
-    """A CTE with side effects. Its rows are made as far as its most advanced reader has come."""
+    """A CTE with side effects. Each row is computed only when the first of the CTE's readers asks for it."""
 
     input: Operator
     number: int
@@ -93,7 +95,7 @@ class SharedOnDemand(Operator):
         made: list[Any] = x.shared.setdefault(self.number, [])
         if not made:
             resident = ResidentRows(x.holding().budget, "a CTE with side effects")
-            made += (self.input.batches(x), resident)  # the batches follow them
+            made += (self.input.batches(x), resident)  # The batches are appended after these two entries.
         at = 2
         while True:
             if at == len(made):

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, cast
 
+from txndb.datum import Datum
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError, sql_error
 from txndb.sql import functions as builtin
@@ -41,7 +42,7 @@ class Exclusion:
         self._depth = next((at for at, one in enumerate(operators) if one != "="), len(operators))
         self._prefix = index.encoder(self._depth)
         swept = [at for at, one in enumerate(operators) if one == "&&" and kinds[at].oid in RANGE_ELEMENTS]
-        self._swept = (swept[0], cast(Callable[[Any], Any], sort_key(kinds[swept[0]]))) if swept else None
+        self._swept = (swept[0], cast(Callable[[Datum], Any], sort_key(kinds[swept[0]]))) if swept else None
 
     def _span(self, row: Row) -> bytes | None:
         """Return the prefix of the entries that a row may conflict with, or None if it cannot conflict."""
@@ -68,7 +69,7 @@ class Exclusion:
         )
 
     async def check(self, rows: Rows, x: ExecContext) -> None:
-        """23P01 if one of these rows, which were written, conflicts with another."""
+        """Raise 23P01 if one of these written rows conflicts with another row."""
         spans: dict[bytes, set[bytes]] = {}
         for row in rows:
             await x.yield_to_loop(1)
@@ -117,7 +118,7 @@ class Exclusion:
         ).restrict_detail_to(table, index.columns)
 
 
-def comparison(operator: str, type_: SqlType) -> Callable[[Any, Any], Any]:
+def comparison(operator: str, type_: SqlType) -> Callable[[Datum, Datum], Datum]:
     """Return the function of an operator on two values of a type; raise 42809 unless it is commutative."""
     if operator in ("=", "<>"):
         form = group_key(type_) or (lambda value: value)

@@ -12,6 +12,7 @@ from functools import partial
 from math import dist
 from typing import Any, Final, TypeVar
 
+from txndb.datum import Datum
 from txndb.errors import InternalError
 from txndb.sql.bridge import bridged, interruptible, is_bridged, steps_taken
 from txndb.sql.catalog.readset import LookupKey
@@ -70,7 +71,7 @@ class Executable:
         self.uses = uses
         """The catalog look-ups that planning made."""
         self.reads_catalog = False
-        """Whether it reads the catalog while it runs, and so needs the newest version (rule D10)."""
+        """Whether the plan reads the catalog while it runs, and so needs the newest catalog version (rule D10)."""
         self.kind = plan.kind
         self.infos: Any = None
         """The session's description of the output, made at first use."""
@@ -97,15 +98,18 @@ class Executable:
         self.shares_rows = builder.shares_rows
         is_large = steps_taken() - steps_before > FUNCTION_NODES
         self.may_wait = plan.has_effects or is_large
-        """Whether it must run bridged: it calls a function that waits, or is large enough to have yield points."""
+        """Whether the plan must run through `sql.bridge`, because it calls a function that waits or has yield points.
+        """
         self.is_by_key = not is_large and is_by_key(plan, catalog)
-        """Whether it may run in a batch."""
+        """Whether the statement may share a transaction with statements of other sessions (see `by_key`)."""
         self.only_inserts = isinstance(root, InsertPlan) and root.conflict is None
-        """Whether the keys that it locks exclusively must be absent."""
+        """Whether this is an INSERT without ON CONFLICT, so that every key that it locks exclusively must be absent."""
         self.read_first_runs = 0
-        """For this many more runs in a batch, an INSERT does not assume that they are."""
+        """The number of further batched runs in which an INSERT reads its keys, instead of assuming that they are
+        absent.
+        """
 
-    def parameters(self, values: Sequence[Any]) -> Sequence[Any]:
+    def parameters(self, values: Sequence[Datum]) -> Sequence[Datum]:
         """Return the run-time parameter vector: the given values, then room for outer columns."""
         return [*values, *([None] * self.outer_count)] if self.outer_count else values
 
@@ -265,7 +269,7 @@ async def _releasing_shared(x: ExecContext, batches: AsyncIterator[Rows]) -> Asy
 
 
 def _may_be_long(node: Any) -> bool:
-    """Judge by the plan's shape. Point lookups, ungrouped aggregates, VALUES and small limits are short."""
+    """Whether a plan may return many rows. Point lookups, ungrouped aggregates, VALUES and small limits do not."""
     match node:
         case ProjectRows() | FilterRows() | SortRows() | DistinctRows():
             return _may_be_long(node.input)

@@ -19,10 +19,11 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Final, cast
+from typing import Final, cast
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.keys import keys_encoder, prefix_end
 from txndb.errors import InternalError, LockTimeoutError, SqlError, sql_error
 from txndb.sql import types
@@ -52,6 +53,7 @@ from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col, InList, Param
 from txndb.sql.plan.physical import DeletePlan, UpdatePlan
+from txndb.sql.types import EvalContext
 from txndb.sql.types.core import BOOL, CITEXT, MONEY
 from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
@@ -59,7 +61,7 @@ from txndb.txn.api import Lock, Txn, existence_key_of
 
 KEYS_AT_ONCE: Final = 2048
 FILTERED_KEYS_MAX: Final = 1024
-Filter = Callable[[Sequence[Any], Any], bytes]
+Filter = Callable[[Sequence[Datum], EvalContext], bytes]
 Search = Callable[[], Awaitable[list[bytes | None]]]
 Gone = dict[bytes, Row]
 """Keys that no longer exist, with the rows that had them."""
@@ -222,7 +224,8 @@ class Reference:
                 gone[key] = old[i]
         if existence_keys := [existence_key_of(key) for key in gone]:
             await txn_of(x).lock(existence_keys)
-        # The next transaction to lock a deleted existence key reads no earlier, even with wrong clocks (T5).
+        # A transaction that later locks a deleted existence key reads at or after this commit, even if clocks are
+        # wrong (rule T5).
         for existence_key in existence_keys:
             txn_of(x).delete(existence_key)
         return gone, successor
@@ -387,7 +390,7 @@ class Reference:
     # --- actions
 
     async def _follow(self, gone: Gone, successor: dict[bytes, Row], x: ExecContext) -> None:
-        """ON UPDATE CASCADE."""
+        """Apply ON UPDATE CASCADE: give the child rows the new keys of their parents."""
         values = tuple(ast.Param(index=at) for at in range(1, len(self.columns) + 1))
         names = tuple(self.child.table.column_at(p).name for p in self.columns)
         setter = await self._begin_action(names, values, x)
@@ -405,7 +408,9 @@ class Reference:
                     await setter.run_referential_action(again, given)
 
     async def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
-        """Whether rows of the child are still as they were read: a trigger of an earlier one may have written."""
+        """Whether the child rows are still as they were read. A trigger that fired for an earlier row may have
+        changed them.
+        """
         keys = []
         values = []
         for row in rows:
@@ -423,7 +428,7 @@ class Reference:
         )
 
     async def _set(self, gone: Gone, x: ExecContext, what: str, *, deleted: bool) -> None:
-        """SET NULL and SET DEFAULT."""
+        """Apply SET NULL or SET DEFAULT to the child rows that refer to the removed keys."""
         columns = self.desc.delete_columns if deleted and self.desc.delete_columns else self.desc.columns
         names = tuple(self.child.table.column_at(p).name for p in columns)
         value: ast.Expr = ast.Default() if what == "DEFAULT" else ast.Literal("null", None)
@@ -496,7 +501,7 @@ def _equality(codec: TableCodec, position: int) -> object:
     return type_.oid if key_form(type_.with_collation(None)) else None
 
 
-def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Any], Any] | None:
+def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Datum], Datum] | None:
     """Return the conversion from the child's values to the parent's, or None if they need none."""
     if are_alike(child, parent):
         return None
@@ -543,7 +548,9 @@ async def _read_parents(keys: list[bytes], places: list[bytes], txn: Txn) -> lis
 
 
 async def _read_missing(places: list[bytes], txn: Txn) -> list[bytes | None]:
-    """A transaction may catch the error, and has then learned that these parents are absent (rule K8)."""
+    """Read missing parents again under a lock. A transaction that catches the error has observed their absence, so
+    that counts as a read (rule K8).
+    """
     return await txn.get(places, Lock.SHARED)
 
 

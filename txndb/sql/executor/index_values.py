@@ -9,8 +9,9 @@ Key = index prefix + 01 + what follows the prefix in the row's own key. These ke
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.encoding.keys import index_prefix
 from txndb.encoding.rows import row_codec
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
@@ -30,12 +31,14 @@ def virtual_inputs(table: TableDesc, index: IndexDesc) -> list[int]:
 class IndexValues:
     """The codec of the stored values of one index."""
 
-    def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
+    def __init__(
+        self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Datum]], bytes]
+    ) -> None:
         self._where = index.where
         self._key_of = key_of
         self._positions = virtual_inputs(table, index)
         self.written = (*self._positions, *table.primary.columns)
-        """The columns that decide on a row's key and value here."""
+        """The positions of the columns that determine the key and value stored for a row."""
         self.prefix = index_prefix(table.id, index.id) + VALUES
         self._skipped = len(index_prefix(table.id, table.primary.id))
         columns = [table.column_at(position) for position in self._positions]
@@ -43,16 +46,16 @@ class IndexValues:
             enumerate(columns), row_codec([type_by_oid(column.type_oid).row_kind for column in columns])
         )
 
-    def key(self, row: Sequence[Any]) -> bytes:
+    def key(self, row: Sequence[Datum]) -> bytes:
         return self.prefix + self._key_of(row)[self._skipped :]
 
-    def keys(self, row: Sequence[Any]) -> dict[bytes, bytes]:
+    def keys(self, row: Sequence[Datum]) -> dict[bytes, bytes]:
         """Return the key and value to store for a row, or nothing if the row is not in the index."""
         if self._where >= 0 and row[self._where] is not True:
             return {}
         return {self.key(row): self._encode([row[position] for position in self._positions])}
 
-    def fill(self, cells: list[Any], stored: bytes) -> None:
+    def fill(self, cells: list[Datum], stored: bytes) -> None:
         """Put the stored values into their places in a row."""
         for position, value in zip(self._positions, self._decode(stored), strict=True):
             cells[position] = value

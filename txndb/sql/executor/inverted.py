@@ -1,7 +1,7 @@
 """How an inverted index is stored: an entry for each term of a row (`txndb.sql.types.gin_keys`).
 
 Key = index prefix + eight bytes of BLAKE2b over the column's place and the term + what follows the prefix in the row's
-own key. So the entries of a term are in the order of the table, and their values say nothing.
+own key. So the entries of a term are in the order of the table, and their values carry no data.
 
 The term of a range (`txndb.sql.types.range_keys`) is searched by its order, so it is not hashed. It follows the
 column's place, and the entry's value is the rest of the row's key.
@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.encoding.keys import encode_bytes, encode_int, index_prefix, prefix_end
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, column_type
@@ -27,16 +28,18 @@ PRESENT: Final = b"\x01"
 class EntryCodec:
     """An index whose keys end with what follows the prefix in the row's own key."""
 
-    def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
+    def __init__(
+        self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Datum]], bytes]
+    ) -> None:
         self.index = index
         self.id = index.id
         self.written = (*index.inputs, *table.primary.columns)
-        """The columns that decide on a row's entries."""
+        """The positions of the columns that determine a row's index entries."""
         self._prefix = index_prefix(table.id, index.id)
         self._key_of = key_of
         self._skipped = len(index_prefix(table.id, table.primary.id))
 
-    def _own_key(self, row: Sequence[Any]) -> bytes | None:
+    def _own_key(self, row: Sequence[Datum]) -> bytes | None:
         """Return the end of the keys of a row's entries, or None if a partial index leaves the row out."""
         if self.index.where >= 0 and row[self.index.where] is not True:
             return None
@@ -44,9 +47,11 @@ class EntryCodec:
 
 
 class InvertedCodec(EntryCodec):
-    """The keys of one index."""
+    """Encodes the keys of one inverted index."""
 
-    def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
+    def __init__(
+        self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Datum]], bytes]
+    ) -> None:
         super().__init__(table, index, key_of)
         self._types = [type_by_oid(table.column_at(position).type_oid) for position in index.columns]
         self._families = [one.family for one in index.classes]
@@ -60,8 +65,8 @@ class InvertedCodec(EntryCodec):
     def _start(self, place: int, term: bytes) -> bytes:
         return self._prefix + encode_bytes(blake2b(b"%d:%b" % (place, term), digest_size=8).digest())
 
-    def keys(self, row: Sequence[Any]) -> dict[bytes, bytes]:
-        """A row's entries."""
+    def keys(self, row: Sequence[Datum]) -> dict[bytes, bytes]:
+        """Return the index entries of a row, as a mapping from key to value."""
         if (own := self._own_key(row)) is None:
             return {}
         made = {}
@@ -77,13 +82,15 @@ class InvertedCodec(EntryCodec):
     def holds_ranges(self, place: int) -> bool:
         return self._families[place] == "range"
 
-    def spans(self, place: int, operator: str, value: Any) -> list[Span] | None:
+    def spans(self, place: int, operator: str, value: Datum) -> list[Span] | None:
         """Return the spans of the entries that may meet a condition on a range, or None if any row may."""
         found = range_keys.bounds(operator, value)
         start = self._prefix + encode_int(place)
         return found and [(start + first, prefix_end(start + last)) for first, last in found]
 
-    def starts(self, place: int, operator: str, value: Any) -> list[list[bytes]]:
-        """The alternatives of a condition, each term as what its keys begin with."""
+    def starts(self, place: int, operator: str, value: Datum) -> list[list[bytes]]:
+        """Return the key prefixes of a condition's terms, as one list for each alternative that can satisfy the
+        condition.
+        """
         found = gin_keys.alternatives(self._families[place], self._types[place], operator, value)
         return [[self._start(place, term) for term in dict.fromkeys(one)] for one in found]

@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from sys import getsizeof
 from typing import Any, Final, Protocol
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.limits import NodeLimits
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
@@ -162,7 +163,7 @@ class RowStore:
         self.refs: list[Ref] = []
 
     async def fill(self, batches: AsyncIterator[list[Any]], count: Callable[[int], None]) -> None:
-        """Store all rows. `count` is told the length of each batch."""
+        """Store all rows, and call `count` with the length of each batch."""
         full = False
         unwritten: list[Any] = []
         size = 0
@@ -232,7 +233,7 @@ class ResidentRows:
                 )
             await give_way(len(batch))
 
-    def _count(self, values: Iterable[Any]) -> None:
+    def _count(self, values: Iterable[Datum]) -> None:
         for value in values:
             if (size := getsizeof(value)) >= WIDE_BYTES:
                 if id(value) in self._seen:

@@ -7,6 +7,7 @@ from itertools import compress
 from math import inf
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.encoding.rows import join_rows, rows_apart
 from txndb.sql.executor.vector_index import code_distances
 from txndb.sql.types.core import FLOAT8
@@ -33,7 +34,7 @@ class NearestRows:
     def kept(self) -> int:
         return len(self._rows)
 
-    def measure(self, vectors: Sequence[Any]) -> Array:
+    def measure(self, vectors: Sequence[Datum]) -> Array:
         """Return the distance of each vector."""
         np = numpy()
         if all(vectors):
@@ -43,7 +44,7 @@ class NearestRows:
             found[list(map(bool, vectors))] = self.measure(given)
         return found
 
-    def take(self, page: bytes, vectors: Sequence[Any], mask: Sequence[Any] | None = None) -> int:
+    def take(self, page: bytes, vectors: Sequence[Datum], mask: Sequence[Datum] | None = None) -> int:
         """Consider the rows of a page for which `mask` is true. Return the size of the rows that are kept."""
         places: Sequence[int] = range(len(vectors))
         if mask is not None:

@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.columns import ColumnSpec, DecodedColumns, column_reader
 from txndb.encoding.generated import define
 from txndb.encoding.rows import count_rows, join_pages, join_rows, rows_apart
@@ -136,11 +137,11 @@ def state_reader(aggregate: Aggregate) -> Callable[[Any], Any] | None:
 
 def compile_reducer(
     kinds: Sequence[str],
-    missing: Sequence[Any],
+    missing: Sequence[Datum],
     conditions: list[Expr],
     answer: list[Any],
     read: Callable[[Any], Expr],
-) -> Callable[[Sequence[Any]], ScanReducer]:
+) -> Callable[[Sequence[Datum]], ScanReducer]:
     """Compile a program's shape to `(parameters) -> ScanReducer`."""
     form, *rest = answer
     if form == "rows" and not conditions:
@@ -180,7 +181,7 @@ def _aggregate(name: str, args: list[Expr]) -> Aggregate:
 class _Source:
     """Generates code over the columns of `page`."""
 
-    def __init__(self, kinds: Sequence[str], missing: Sequence[Any]) -> None:
+    def __init__(self, kinds: Sequence[str], missing: Sequence[Datum]) -> None:
         self.kinds = kinds
         self._missing = [*missing, *[None] * len(kinds)]
         self.gen = Codegen({slot: slot for slot in range(len(kinds))}, 1 << 16)
@@ -244,7 +245,9 @@ def _nearest_lines(source: _Source, conditions: list[Expr], asked: Nearest) -> l
 
 
 def _columns_lines(source: _Source, conditions: list[Expr], slots: list[int]) -> list[str]:
-    """A large page counts whole towards the size of the answer, because its wide values may be the ones that pass."""
+    """Generate the code that returns columns. A large page counts in full towards the size of the response, because
+    the rows that pass may be the wide ones.
+    """
     lines = [f"made = [0{', []' * len(slots)}]", "size = 0", "def take(page, decoded):", "    nonlocal size"]
     if conditions:
         lines += [f"    mask = {source.mask(conditions)}", "    count = len(list(filter(None, mask)))"]

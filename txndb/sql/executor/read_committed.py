@@ -36,8 +36,9 @@ class StatementView:
         self._wanted: dict[Lock, dict[bytes, bytes]] | None = None
         """The keys and values that were read with a lock, while `choose` runs."""
         self.wanted_existence_keys: list[bytes] = []
-        """The existence keys of referenced keys that `choose` locks after their rows, whose holders may still need
-        them."""
+        """The existence keys that `choose` locks only after the rows, because a transaction that holds a row's lock
+        may still need its existence keys.
+        """
         self._held: dict[Lock, set[bytes]] = {}
         """The keys that the statement has locked, also before it restarted."""
 

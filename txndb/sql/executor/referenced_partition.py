@@ -6,8 +6,9 @@ A unique key includes the columns of all partition keys below it, so its values 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from txndb.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import table_of, visible_columns
 from txndb.sql.catalog.partition_bounds import bounds_of
@@ -23,7 +24,7 @@ class StoredKey(NamedTuple):
     key: bytes
 
 
-def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Any]) -> StoredKey | None:
+def stored_key(catalog: Catalog, table: TableDesc, values: Mapping[str, Datum]) -> StoredKey | None:
     """Return the key in a partition's unique index for these values by column name, or None if there is no
     partition."""
     while table.strategy:

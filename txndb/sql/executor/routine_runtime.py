@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
+from txndb.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import ExecContext
@@ -38,7 +39,7 @@ class ActiveCalls(Protocol):
 
     places: list[Callable[[], str]]
 
-    def convert(self, value: Any, source: SqlType, target: DeclaredType) -> Any: ...
+    def convert(self, value: Datum, source: SqlType, target: DeclaredType) -> Datum: ...
     def settings(self, settings: Sequence[tuple[str, str]]) -> AbstractContextManager[None]: ...
     def maintaining(self, catalog: Catalog, owner_id: int) -> AbstractContextManager[None]: ...
 

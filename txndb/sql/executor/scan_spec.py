@@ -27,6 +27,7 @@ from typing import Any, Final, ParamSpec, TypeVar
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.encoding.rows import part_type, reader, written
 from txndb.errors import InternalError, TxndbError
@@ -86,7 +87,7 @@ class Program(msgspec.Struct, frozen=True):
     encode: Callable[..., bytes]
     since: int
 
-    def __call__(self, p: Sequence[Any], ctx: Any, *last: Any) -> bytes:
+    def __call__(self, p: Sequence[Datum], ctx: Any, *last: Datum) -> bytes:
         return self.encode(p, ctx, *last)
 
 
@@ -139,7 +140,7 @@ def make_program(
     forms = any(v.type.has_forms for v in values)
     cache: dict[Any, bytes] = {}
 
-    def program(p: Sequence[Any], ctx: Any, *last: Any) -> bytes:
+    def program(p: Sequence[Datum], ctx: Any, *last: Datum) -> bytes:
         given = parameters((), p, ctx) + last
         key = repr(given) if forms else given
         found = cache.get(key)
@@ -170,11 +171,11 @@ def _is_small(exprs: list[Expr]) -> bool:
     return False
 
 
-def _plain(value: Any) -> Any:
+def _plain(value: Datum) -> Any:
     return str(value) if isinstance(value, Decimal) else written(value)
 
 
-def _unplain(value: Any, kind: str) -> Any:
+def _unplain(value: Any, kind: str) -> Datum:
     read = reader(kind)
     return value if value is None or read is None else read(value)
 
@@ -325,7 +326,7 @@ class ProgramCompiler:
     """Compiles the programs that a node's ranges receive. It caches code by shape, and predicates by program."""
 
     def __init__(self) -> None:
-        self._shapes: dict[bytes, Callable[[Sequence[Any]], Predicate | ScanReducer]] = {}
+        self._shapes: dict[bytes, Callable[[Sequence[Datum]], Predicate | ScanReducer]] = {}
         self._programs: dict[bytes, Predicate | ScanReducer] = {}
 
     def __call__(self, program: bytes) -> Predicate | ScanReducer:
@@ -347,7 +348,7 @@ class ProgramCompiler:
 
 
 def _contained(function: Callable[A, T]) -> Callable[A, T]:
-    """Wrap a part of a program so that it raises nothing but errors of its statement."""
+    """Wrap a function of a program so that any exception becomes an SQL error of the statement."""
 
     def call(*arguments: A.args, **named: A.kwargs) -> T:
         try:
@@ -368,7 +369,7 @@ def _contained_reducer(reducer: ScanReducer) -> ScanReducer:
     return ScanReducer(start, reducer.rows_max)
 
 
-def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | ScanReducer]:
+def _compile_shape(shape: bytes) -> Callable[[Sequence[Datum]], Predicate | ScanReducer]:
     kinds, missing, nodes, *answer = _decode(shape)
     missing = [_unplain(v, k) for v, k in zip(missing, kinds, strict=False)]
     conditions = [_read(n) for n in nodes]
@@ -390,5 +391,5 @@ def _compile_shape(shape: bytes) -> Callable[[Sequence[Any]], Predicate | ScanRe
         part_type(kinds, missing, set(gen.row_names.values()))
     ).decode
     gen.namespace["ctx"] = types.DEFAULT_CONTEXT
-    made: Callable[[Sequence[Any]], Predicate] = define("\n".join(lines), gen.namespace, "make")
+    made: Callable[[Sequence[Datum]], Predicate] = define("\n".join(lines), gen.namespace, "make")
     return made

@@ -35,16 +35,16 @@ T = TypeVar("T")
 
 LEASE_US: Final = 2_000_000
 LEASE_WAIT_S: Final = 2.5
-"""The wait for a silent node's lease. It allows for clocks that run at different speeds."""
+"""How long to wait for the lease of a node that does not answer. It allows for clocks that run at different speeds."""
 BLOCK_NUMBERS: Final = 64
 ROWID_BLOCK: Final = 1024
 BLOCK_GROWTH_MAX: Final = 128
 USED_QUICKLY_US: Final = 100_000
 """A block that is used up within this time is followed by one of twice its size."""
 SHARES: Final = 16
-"""A block takes at most this fraction of the values that are left, so that other nodes still get some."""
+"""A block takes at most 1/SHARES of the remaining values, so that other nodes still get some."""
 ROWIDS: Final = 0
-"""The key of the hidden row ids among the sequences' ids."""
+"""The pseudo sequence id under which the block of hidden row ids is cached."""
 
 
 class Counter(msgspec.Struct, frozen=True):
@@ -122,7 +122,7 @@ class Peers(Protocol):
         """The ids of all nodes of the cluster."""
 
     async def ask(self, node: int, question: BlockQuestion) -> list[BlockUse | None] | None:
-        """A node's answer, or None if it gives none."""
+        """Send a question to a node. Return its answer, or None if it does not respond."""
 
 
 class _Block:
@@ -324,8 +324,9 @@ class SequenceCache:
         return await self._run(write)
 
     async def read(self, sequences: Sequence[SequenceDesc]) -> list[Counter]:
-        """The counters, with the last value that was used. Where the node that took the last block does not say which
-        that is, it is the end of the block."""
+        """Return the counters, each with the last value that was handed out. If the node that took the last block
+        does not report that value, the end of the block is used.
+        """
         stored = (
             await self._kv.snapshot().get([sequence_key(one.id) for one in sequences]) if sequences else []
         )

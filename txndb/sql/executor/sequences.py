@@ -92,7 +92,7 @@ class SequenceState:
             self.current[new_id] = self.current[old_id]
 
     def reset(self) -> None:
-        """DISCARD SEQUENCES."""
+        """Forget the session's sequence values, for DISCARD SEQUENCES."""
         self.current.clear()
         self.last = None
 

@@ -7,6 +7,8 @@ from hashlib import sha256
 from sys import getsizeof
 from typing import Any, Final
 
+from txndb.datum import Datum
+
 BATCH_BYTES: Final = 1024 * 1024
 """An operator that makes new values ends its batch with the row that exceeds this size."""
 SAMPLE_ROWS: Final = 8
@@ -15,7 +17,7 @@ KEY_LENGTH_MAX: Final = 256
 _SCALARS: Final = frozenset((int, str, bytes, float, bool, type(None)))
 
 
-def value_bytes(value: Any) -> int:
+def value_bytes(value: Datum) -> int:
     """The memory of a value or a row, with what it contains."""
     size = getsizeof(value)
     if isinstance(value, tuple):

@@ -17,8 +17,9 @@ import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.encoding.keys import index_prefix
-from txndb.sql.executor.context import PAUSE_ROWS
+from txndb.sql.executor.context import PAUSE_ROWS, StatementState
 from txndb.sql.executor.scan_spec import ProgramCompiler
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writer import row_writes
@@ -31,11 +32,13 @@ from txndb.versions import Since
 class StatementSnapshot:
     """A `ReadView` that hides the writes to another view since its creation."""
 
-    def __init__(self, view: ReadView, owner: object, *, restores_rows: bool) -> None:
+    def __init__(self, view: ReadView, owner: StatementState, *, restores_rows: bool) -> None:
         self.below = view
         self._restores_rows = restores_rows
         self._owner = owner
-        self._noted: dict[tuple[bytes, ...], list[tuple[TableCodec, Sequence[Any], Sequence[Any], bool]]] = {}
+        self._noted: dict[
+            tuple[bytes, ...], list[tuple[TableCodec, Sequence[Datum], Sequence[Datum], bool]]
+        ] = {}
         """The reported writes that are not encoded yet, by the index prefixes of their table."""
         self._before: dict[bytes, bytes | None] = {}
         self._own: set[bytes] = set()
@@ -44,7 +47,9 @@ class StatementSnapshot:
         self.tables: set[int] = set()
         """The ids of the tables that other statements have written to."""
 
-    def note(self, codec: TableCodec, old: Sequence[Any], new: Sequence[Any], writer: object) -> None:
+    def note(
+        self, codec: TableCodec, old: Sequence[Datum], new: Sequence[Datum], writer: StatementState
+    ) -> None:
         """Record that `writer` has replaced the rows `old` by the rows `new`."""
         prefixes = (
             codec.primary.prefix,
@@ -131,4 +136,4 @@ class StatementSnapshot:
         return False
 
     def snapshot_of(self, start: bytes, end: bytes) -> None:
-        """The statement may write."""
+        """Return None: the statement may write, so no snapshot timestamp describes this view."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.executor.table import TableCodec
 from txndb.txn.api import KV, ReadView
@@ -45,7 +46,7 @@ class StoredKeys:
         index = self._index
         if index.primary:
             return key == index.unique_key(self._table.decode(value))
-        row: list[Any] = [None] * self._table.width
+        row: list[Datum] = [None] * self._table.width
         for position, cell in zip(index.stored, index.decode(value), strict=True):
             row[position] = cell
         return (index.unique and key == index.unique_key(row)) or key == index.full_key(row)

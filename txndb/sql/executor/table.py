@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, NoReturn
 
+from txndb.datum import Datum
 from txndb.encoding.keys import (
     NULL,
     NULL_DESC,
@@ -39,7 +40,7 @@ from txndb.sql.types.core import BPCHAR, SqlType
 from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
 
-Row = tuple[Any, ...]
+Row = tuple[Datum, ...]
 
 
 def _strip(value: str | None) -> str | None:
@@ -65,14 +66,14 @@ class IndexCodec:
         self.columns = index.columns
         self.where = index.where
         self.keyed = index.inputs
-        """The columns that decide on a row's key."""
+        """The positions of the columns that determine a row's index key."""
         self.descending = index.descending
         self.prefix = index_prefix(table.id, index.id)
         self.start = self.prefix + ENTRIES if virtual_inputs(table, index) else self.prefix
         self.end = prefix_end(self.prefix)
         self.sharding = sharding = Sharding(index.buckets, len(index.columns)) if index.buckets else None
         self.prefixes = bucket_prefixes(self.prefix, index.buckets) or [self.prefix]
-        """What the indexed columns follow in a key: the prefix of each bucket, or that of the index."""
+        """The key prefixes that precede the indexed columns: one for each hash bucket, or only the index prefix."""
         key_kinds = [formed[p][0] if p in formed else kind for p, kind in enumerate(kinds)]
         forms = [formed[p][1] if p in formed else None for p in range(len(kinds))]
         self.is_outdated = has_outdated_keys(table, index)
@@ -97,7 +98,7 @@ class IndexCodec:
         """Like `unique_key`, for many rows."""
         self.stored = stored_positions(table, index)
         self.written = self.stored if index.where < 0 else (*self.stored, index.where)
-        """The columns that decide on a row's entry."""
+        """The positions of the columns that determine a row's index entry."""
         stored = [kinds[p] for p in self.stored]
         self.encode_entry, self.decode = with_composites(
             enumerate(map(table.column_at, self.stored)), row_codec(stored)
@@ -115,11 +116,11 @@ class IndexCodec:
             hint="Give all nodes the same version of ICU, and then run REINDEX DATABASE.",
         )
 
-    def encoder(self, count: int) -> Callable[[Sequence[Any]], bytes]:
+    def encoder(self, count: int) -> Callable[[Sequence[Datum]], bytes]:
         """An encoder of the first `count` key columns, which must be all of them if the index is hash-sharded."""
         return key_encoder(self.kinds[:count], self.descending[:count], self.prefix, sharding=self.sharding)
 
-    def prefixes_encoder(self, count: int) -> Callable[[Sequence[Any]], list[bytes]]:
+    def prefixes_encoder(self, count: int) -> Callable[[Sequence[Datum]], list[bytes]]:
         """An encoder of the first `count` key columns, which gives a prefix for each bucket that they may lie in."""
         if not self.index.spans_buckets(count):
             whole = self.encoder(count)
@@ -127,8 +128,8 @@ class IndexCodec:
         encode = key_encoder(self.kinds[:count], self.descending[:count])
         return lambda values: [prefix + encode(values) for prefix in self.prefixes]
 
-    def normalize(self, values: Sequence[Any]) -> Sequence[Any]:
-        """Values as they are keyed: CHAR(n) without its padding, others in their key's form."""
+    def normalize(self, values: Sequence[Datum]) -> Sequence[Datum]:
+        """Convert values to the form that keys store. For example, CHAR(n) loses its padding."""
         if True in self.pads:
             values = [_strip(v) if p else v for v, p in zip(values, self.pads, strict=False)]
         if self.formed:
@@ -136,27 +137,27 @@ class IndexCodec:
             values = [v if v is None or form is None else form(v) for v, form in pairs]
         return values
 
-    def normalize_at(self, at: int, value: Any) -> Any:
-        """One value, which is not NULL, as the key column at that place holds it."""
+    def normalize_at(self, at: int, value: Datum) -> Datum:
+        """Convert a non-NULL value to the form that key column `at` stores."""
         value = _strip(value) if self.pads[at] else value
         form = self.forms[at]
         return value if form is None else form(value)
 
     @property
     def formed(self) -> bool:
-        """Whether keys hold something else than the values themselves."""
+        """Whether any key column stores a normalized form instead of the value itself."""
         return any(self.forms)
 
-    def is_alone(self, row: Sequence[Any]) -> bool:
-        """Whether no other row may have this one's key."""
+    def is_alone(self, row: Sequence[Datum]) -> bool:
+        """Whether the index requires this row's key to be unique."""
         return (
             self.unique
             and (self.where < 0 or row[self.where] is True)
             and (not self.nulls_distinct or None not in [row[p] for p in self.columns])
         )
 
-    def holds(self, row: Sequence[Any]) -> bool:
-        """Whether the row has an entry: a partial index is only for some."""
+    def holds(self, row: Sequence[Datum]) -> bool:
+        """Whether the row has an entry in the index. A partial index omits rows that fail its predicate."""
         return self.where < 0 or row[self.where] is True
 
     def null_bound(self, position: int) -> bytes:
@@ -171,7 +172,7 @@ class TableCodec:
         self.table = table
         self.width = table.next_position
         kinds = ["dropped"] * self.width
-        missing: list[Any] = [None] * self.width
+        missing: list[Datum] = [None] * self.width
         self.types: list[SqlType | None] = [None] * self.width
         pads: set[int] = set()
         formed: dict[int, tuple[str, Form]] = {}
@@ -226,9 +227,11 @@ class TableCodec:
             *self.inverted,
             *self.index_values,
         )
-        """The codecs of what is stored for a row besides itself and the entries of `secondary`."""
+        """The codecs of a row's other stored data: entries of inverted and vector indexes, and values of index
+        expressions.
+        """
 
-    def entry(self, codec: IndexCodec, row: Sequence[Any]) -> tuple[bytes, bytes]:
+    def entry(self, codec: IndexCodec, row: Sequence[Datum]) -> tuple[bytes, bytes]:
         """A secondary index's (key, value) for a row."""
         key = codec.unique_key(row) if codec.is_alone(row) else codec.full_key(row)
         return key, codec.encode_entry(codec.entry_values(row))
@@ -238,8 +241,8 @@ class TableCodec:
         values = codec.decode(entry)
         return self.primary_key_of_values([values[slot] for slot in codec.pk_slots])
 
-    def entries(self, codec: IndexCodec, rows: Sequence[Sequence[Any]]) -> list[tuple[bytes, bytes]]:
-        """`entry` of each row; all of them are in the index."""
+    def entries(self, codec: IndexCodec, rows: Sequence[Sequence[Datum]]) -> list[tuple[bytes, bytes]]:
+        """Return the (key, value) of each row in a secondary index. All rows must belong in the index."""
         if not codec.unique:
             keys = codec.full_keys(rows)
         elif codec.nulls_distinct and any(None in [row[p] for row in rows] for p in codec.columns):
@@ -272,7 +275,7 @@ class TableCodec:
         return next(c for c in self.secondary if c.id == index_id)
 
 
-def _taker(positions: Sequence[int]) -> Callable[[Sequence[Any]], Row]:
+def _taker(positions: Sequence[int]) -> Callable[[Sequence[Datum]], Row]:
     """Return a function that extracts these columns from a row."""
     if len(positions) == 1:
         only = positions[0]

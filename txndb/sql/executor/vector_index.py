@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property, lru_cache
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.encoding.keys import encode_int, prefix_end
 from txndb.encoding.rows import pack_row
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
@@ -58,14 +59,16 @@ def code_distances(operator: str, codes: Sequence[bytes], query: bytes) -> Array
 
 
 def is_angular(index: IndexDesc) -> bool:
-    """Whether its lists divide vectors by their direction alone. Its centroids then have the length 1."""
+    """Whether the index assigns vectors to lists by their direction alone. Its centroids are then unit vectors."""
     return index.classes[0].operators[0] in ("<=>", "<#>")
 
 
 class VectorCodec(EntryCodec):
-    """The entries of one index."""
+    """Encodes the entries of one vector index."""
 
-    def __init__(self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Any]], bytes]) -> None:
+    def __init__(
+        self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Datum]], bytes]
+    ) -> None:
         super().__init__(table, index, key_of)
         self._dimensions = table.column_at(index.columns[0]).typmod
         # After a change of the column's type, the centroids may have other dimensions.
@@ -87,7 +90,7 @@ class VectorCodec(EntryCodec):
         (scale, elements) = _unpack([code])
         return squares - factors * float(scale[0]) * (matrix @ elements[0])
 
-    def keys(self, row: Sequence[Any]) -> dict[bytes, bytes]:
+    def keys(self, row: Sequence[Datum]) -> dict[bytes, bytes]:
         """Return a row's entry, if it has one."""
         value = row[self.index.columns[0]]
         if value is None or (own := self._own_key(row)) is None:

@@ -5,10 +5,10 @@ Invariants:
 1. Every key whose absence is checked is read EXCLUSIVE first, in one get for all rows of the statement (rule K2).
 2. Nothing is buffered before these checks have passed. The error is that of the first row that fails, as if rows were
    checked and written one by one (PostgreSQL's way).
-3. An index entry is written exactly when its row is: one that is the same to the byte is left alone. Equal values do
-   not tell: 1.0 = 1.000 and 0 = -0, and each is read back as it was written.
-4. Where something follows from a change – a foreign key, a deferrable constraint – the context is told of it
-   (`ExecContext.changed`); what follows is done at the end of the statement (`constraint_queue`).
+3. An index entry is written with its row, unless its bytes are unchanged. Comparing values would not be enough: 1.0 =
+   1.000 and 0 = -0, but each must be read back as it was written.
+4. A change that concerns a foreign key or a deferrable constraint is queued in `ExecContext.changed`. Its checks and
+   actions run at the end of the statement (`constraint_queue`).
 5. A unique key is locked by the statement that frees it, so that another transaction which wants the key waits for
    the outcome. Other index entries are locked at the commit.
 """
@@ -18,8 +18,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Collection, Sequence
 from itertools import groupby
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
@@ -36,9 +36,9 @@ from txndb.txn.api import Lock, ReadView, Txn, existence_key_of
 Write = tuple[bytes, bytes]
 
 CHANGED_AT_ONCE = 512
-"""Rows that a statement changes before the node's other work has a turn."""
+"""The number of rows that a statement writes before it yields to the event loop."""
 INVERTED_AT_ONCE = 32
-"""The same where each row has many entries."""
+"""Replaces CHANGED_AT_ONCE for a table with an inverted index, in which each row has many entries."""
 
 
 def size_check(key: bytes, value: bytes) -> None:
@@ -54,7 +54,7 @@ def size_check(key: bytes, value: bytes) -> None:
 
 
 class Constraints:
-    """NOT NULL and CHECK of a table, and what its generated columns hold."""
+    """A table's compiled NOT NULL and CHECK constraints, row security checks and generated columns."""
 
     def __init__(
         self,
@@ -69,7 +69,7 @@ class Constraints:
         self.not_null = tuple((c.position, c.name) for c in table.columns if c.not_null)
         self.checks: list[tuple[str, Batch]] = []
         self._policies: dict[str, Batch] = {}
-        """By event; under "" those of the statement's own."""
+        """The row security checks by event, such as UPDATE. The key "" has the check for the statement's own event."""
         for name, expr in checks:
             gen = Codegen(layout, params)
             body = f"[r for r in rows if {gen.falsity(expr)}]"
@@ -80,12 +80,12 @@ class Constraints:
             else:
                 self.checks.append((name, violating))
         self.generate: Batch | None = None
-        """Makes rows complete: `(rows, p, ctx) -> rows`; None where nothing is generated."""
+        """Computes the generated columns of a batch of rows. None if the table has none to compute."""
         if generated:
             self.generate = batch_assign(Codegen(layout, params), generated, codec.width)
 
     def surely_hold(self, rows: Rows) -> bool:
-        """Whether a single row meets all constraints, if that takes no expression."""
+        """Return True if `rows` is a single row that is known to be valid without evaluating any expression."""
         if len(rows) != 1 or self.checks or self._policies:
             return False
         for position, _ in self.not_null:  # noqa: SIM110 - a generator would cost more than the test
@@ -96,7 +96,7 @@ class Constraints:
     async def first_violation(
         self, rows: Rows, x: ExecContext, event: str = ""
     ) -> tuple[int, SqlError] | None:
-        """The first row that violates one, by its number, and its error."""
+        """Return the index and the error of the first row that violates a constraint, or None."""
         try:
             await self._test(rows, x, event)
         except SqlError as error:
@@ -109,7 +109,7 @@ class Constraints:
         return None
 
     async def test(self, rows: Rows, x: ExecContext, event: str = "") -> None:
-        """Raise for the first row that violates one."""
+        """Raise the error of the first row that violates a constraint."""
         found = await self.first_violation(rows, x, event)
         if found is not None:
             raise found[1]
@@ -155,7 +155,7 @@ class Constraints:
         return f"Failing row contains ({', '.join(parts)})."
 
 
-def value_text(codec: TableCodec, position: int, value: Any) -> str:
+def value_text(codec: TableCodec, position: int, value: Datum) -> str:
     type_ = codec.types[position]
     if value is None or type_ is None:
         return "null"
@@ -163,7 +163,7 @@ def value_text(codec: TableCodec, position: int, value: Any) -> str:
 
 
 def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
-    """23505 in PostgreSQL's words."""
+    """Return the duplicate key error (23505) for a row, worded as in PostgreSQL."""
     table = codec.table
     names = ", ".join(table.column_at(p).name for p in index.columns)
     values = ", ".join(value_text(codec, p, row[p]) for p in index.columns)
@@ -177,7 +177,7 @@ def unique_violation(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
 
 
 def has_after_checks(catalog: Catalog, table: TableDesc) -> bool:
-    """Whether anything follows from a change of its rows."""
+    """Whether changes to the table's rows need checks or foreign key actions at the end of the statement."""
     return bool(
         table.foreign_keys
         or catalog.is_referenced(table.id)
@@ -187,7 +187,7 @@ def has_after_checks(catalog: Catalog, table: TableDesc) -> bool:
 
 
 class RowWriter:
-    """Writes rows of one table as they are stored, complete and tested."""
+    """Writes the rows of one table. The caller has computed their generated columns and checked `Constraints`."""
 
     def __init__(self, catalog: Catalog, codec: TableCodec, generated: Collection[int] = ()) -> None:
         self.codec = codec
@@ -200,7 +200,10 @@ class RowWriter:
         self.queues_after_checks = has_after_checks(catalog, codec.table)
 
     def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows) -> None:
-        """Rows were deleted (`new` is empty), inserted (`old` is), or changed one by one."""
+        """Count written rows, report them to running statements, and queue their end-of-statement checks.
+
+        `new` is empty for a delete, and `old` for an insert. For an update the lists are parallel.
+        """
         x.work.block.count_rows(self.codec.table.id, len(old), len(new))
         for watcher in x.work.watchers:
             watcher.note(self.codec, old, new, x.work)
@@ -210,7 +213,11 @@ class RowWriter:
             x.changed.append(RowChanges(self.codec.table, old, new))
 
     async def insert(self, rows: Rows, x: ExecContext, after: SqlError | None = None) -> None:
-        """New rows, unless one of their keys exists; `after` is the error of the next one."""
+        """Insert rows; raise 23505 for a duplicate key.
+
+        `after` is the error of the row that follows `rows`, if any. It is raised in place of writing, but only if
+        `rows` have no duplicate key.
+        """
         txn = txn_of(x)
         codec = self.codec
         key_of = codec.key_of
@@ -257,7 +264,7 @@ class RowWriter:
     async def _check_absent(
         self, txn: Txn, rows: Rows, keys: list[bytes], entries: list[list[Write]]
     ) -> None:
-        """23505 for a key that exists or occurs twice; all are locked by one get."""
+        """Lock all unique keys of new rows with one get. Raise 23505 for a key that exists or occurs twice."""
         has_primary_key = self.codec.table.has_primary_key
         checked: list[bytes] = []
         owners: list[tuple[int, IndexCodec]] | None = None
@@ -289,7 +296,7 @@ class RowWriter:
                 seen.add(checked[i])
 
     async def replace(self, old: Rows, new: Rows, x: ExecContext, *, in_place: bool = False) -> None:
-        """Changed rows over old ones. `in_place`: no index's columns are among those that were assigned."""
+        """Replace the rows `old` by `new`. `in_place` means that no indexed column was assigned."""
         if self.codec.index_values and (not in_place or x.work.watchers):
             old, new = await self.with_index_values(txn_of(x), old, new)
         if in_place:
@@ -321,7 +328,7 @@ class RowWriter:
         return old, new
 
     async def delete(self, rows: Rows, x: ExecContext) -> None:
-        """Rows with their index entries."""
+        """Delete rows and their index entries."""
         txn = txn_of(x)
         rows = await read_index_values(self.codec, txn, rows)
         async for piece in in_turns(len(rows)):
@@ -336,7 +343,7 @@ class RowWriter:
 
 
 def txn_of(x: ExecContext) -> Txn:
-    """The transaction to write through."""
+    """Return the statement's read-write transaction."""
     if x.txn is None:
         raise InternalError("cannot change data outside a read-write transaction")
     return x.txn
@@ -397,7 +404,7 @@ def delete_row(codec: TableCodec, txn: Txn, row: Row) -> None:
 
 
 async def in_turns(count: int, at_once: int = CHANGED_AT_ONCE) -> AsyncIterator[range]:
-    """The numbers below `count` in pieces of some milliseconds of work, between which others run."""
+    """Yield `range(count)` in pieces of a few milliseconds of work, and let the event loop run between them."""
     for first in range(0, count, at_once):
         if first:
             await asyncio.sleep(0)
@@ -405,8 +412,9 @@ async def in_turns(count: int, at_once: int = CHANGED_AT_ONCE) -> AsyncIterator[
 
 
 async def replace_rows(codec: TableCodec, txn: Txn, old: Rows, new: Rows) -> None:
-    """Write changed rows over old ones, keeping every index in step. All that goes is deleted first: what one row had
-    may be another's."""
+    """Replace the rows `old` by `new`, and update every index. All deletes come before the puts, because a row may
+    take a key that another row gives up.
+    """
     moved = await _moved(codec, old, new)
     await _check_moves(codec, txn, old, new, moved)
     changes: list[tuple[tuple[bytes, ...], tuple[Write, ...]]] = []
@@ -460,8 +468,8 @@ def _replace(
 
 
 def _untouched(before: Row, after: Row, positions: Sequence[int]) -> bool:
-    """Nothing was assigned to these columns: the very same values. Cheaper than to encode both, and never wrong."""
-    for p in positions:  # noqa: SIM110 - a generator would cost more than the look itself
+    """Whether both rows hold the same objects in these columns. That proves them unchanged without encoding them."""
+    for p in positions:  # noqa: SIM110 - a generator would cost more than the comparison
         if before[p] is not after[p]:
             return False
     return True
@@ -480,15 +488,15 @@ async def _moved(codec: TableCodec, old: Rows, new: Rows) -> set[int]:
 
 
 async def check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows) -> None:
-    """23505 if a changed unique key is taken."""
+    """Raise 23505 if an update changes a unique key to one that is in use."""
     await _check_moves(codec, txn, old, new, await _moved(codec, old, new))
 
 
 async def _check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows, moved: set[int]) -> None:
-    """23505 if a changed unique key is taken when its row's turn comes.
+    """Raise 23505 if a row's new unique key is in use at the time when that row is updated.
 
-    Judged row by row, as PostgreSQL does: a key is free once the row that had it was changed, so that what is unique
-    in the end (SET id = id + 1) is refused in some orders of rows.
+    As in PostgreSQL, rows are checked one by one, and a key is free only once its row has been updated. So `SET id =
+    id + 1` fails for some orders of rows, although the final keys would be unique.
     """
     unique = [index for index in codec.secondary if index.unique]
     if not (moved or unique):

@@ -116,7 +116,7 @@ class ResultRelation:
             if not in_place:
                 old, new = await self.writer.with_index_values(txn_of(x), old[: len(new)], new)
                 await check_moves(self.codec, txn_of(x), old, new)
-            error.row = None  # it numbers the rows of an INSERT or COPY only
+            error.row = None  # Only INSERT and COPY report the number of the failing row.
             raise error
         await self.writer.replace(old, new, x, in_place=in_place)
         return new

@@ -29,7 +29,7 @@ from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
 ROW_WORK: Final = 32
-"""A row here takes as long as this many rows of an operator."""
+"""The cost of modifying one row, counted in rows of an ordinary operator. It determines how often to yield."""
 
 
 class _RelationState:

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from itertools import islice, repeat
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.sql.executor.accumulate import finisher, initial_source, keeps_values, step_lines
 from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project, batch_value
@@ -20,7 +21,7 @@ from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.functions.definition import identity
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Aggregate
-from txndb.sql.types import group_key
+from txndb.sql.types import EvalContext, group_key
 
 GROUP_BYTES: Final = 250
 STATE_BYTES: Final = 50
@@ -29,8 +30,8 @@ CALLS_PER_FUNCTION: Final = 16
 
 Groups = dict[Any, list[Any]]
 """The states of each group, by its hashable key."""
-Feed = Callable[[Rows, Iterable[list[Any]], Sequence[Any], Any], None]
-"""Adds each row to the states that go with it."""
+Feed = Callable[[Rows, Iterable[list[Any]], Sequence[Datum], EvalContext], None]
+"""A function that adds each row to the aggregate states of its group."""
 
 
 async def _parts(hold: MemoryAccount, refs: list[Ref]) -> AsyncIterator[Rows]:
@@ -41,7 +42,7 @@ async def _parts(hold: MemoryAccount, refs: list[Ref]) -> AsyncIterator[Rows]:
 
 
 def _finished(
-    keys: Iterable[Iterable[Any]], states: list[list[Any]], finals: Sequence[Callable[[Any], Any]]
+    keys: Iterable[Iterable[Datum]], states: list[list[Any]], finals: Sequence[Callable[[Any], Datum]]
 ) -> Rows:
     """Return the rows of groups, given the columns of their keys."""
     columns = zip(finals, zip(*states, strict=True), strict=True)
@@ -57,10 +58,10 @@ class HashAggregate(Operator):
     values: Batch | None
     """Computes the key of each row: a value, or a tuple of several."""
     hashable: Callable[[Any], Any] | None
-    """Converts such a key, unless Python already compares it as SQL does."""
+    """Makes a group key hashable with SQL's equality. None if Python already compares the key as SQL does."""
     start: Callable[[], list[Any]]
     feeds: list[Feed]
-    finals: list[Callable[[Any], Any]]
+    finals: list[Callable[[Any], Datum]]
     keeps_values: bool
     ordered: bool
     only_counts: bool

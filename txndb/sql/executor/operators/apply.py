@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
@@ -13,6 +14,7 @@ from txndb.sql.executor.memory import MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
 from txndb.sql.plan.expr import MemberSet, SubqueryFailure
+from txndb.sql.types import EvalContext
 from txndb.sqlstate import SqlState
 
 RUNS_WITHOUT_INDEX: Final = 1
@@ -32,13 +34,13 @@ class HashedSubPlan:
         self.after = RUNS_BY_INDEX if indexed else RUNS_WITHOUT_INDEX
         """Up to this many outer rows, the subquery runs once for each."""
 
-    async def read(self, x: ExecContext, hold: MemoryAccount, table: dict[Any, Any]) -> bool:
+    async def read(self, x: ExecContext, hold: MemoryAccount, table: dict[Any, Datum]) -> bool:
         """Fill `table` with the result for each key, unless that was done before. Return False if it does not fit."""
         if self in table:
             return True
         table.clear()
         table[self] = None
-        sets: dict[Any, list[Any]] = {}
+        sets: dict[Any, list[Datum]] = {}
         async for batch in self.subplan.batches(x):
             keys = await x.call(self.inner, batch)
             if self.kind == "exists":
@@ -55,7 +57,7 @@ class HashedSubPlan:
         table.pop(None, None)  # NULL equals nothing
         return True
 
-    async def answer(self, x: ExecContext, batch: Rows, table: dict[Any, Any]) -> Rows:
+    async def answer(self, x: ExecContext, batch: Rows, table: dict[Any, Datum]) -> Rows:
         """Return the outer rows, each extended by its result."""
         keys = await x.call(self.outer, batch)
         find = table.get
@@ -70,7 +72,7 @@ class Apply(Operator):
     input: Operator
     subplan: Operator
     kind: str
-    outer: Callable[[Sequence[Row], Sequence[Any], Any], list[Row]] | None
+    outer: Callable[[Sequence[Row], Sequence[Datum], EvalContext], list[Row]] | None
     slots: Sequence[int]
     width: int
     """The number of columns of the subplan."""
@@ -149,7 +151,7 @@ class Apply(Operator):
         if out:
             yield out
 
-    async def run_once(self, x: ExecContext, key: Row) -> Any:
+    async def run_once(self, x: ExecContext, key: Row) -> Datum:
         """The subplan's value for these outer values."""
         inner = x.with_outer(self.slots, key) if key else x
         if self.kind == "exists":

@@ -9,15 +9,16 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from itertools import islice
-from typing import Any
 
 from msgspec import Struct
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.codegen import Rows as Rows
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import StatementRowStore
+from txndb.sql.types import EvalContext
 from txndb.sqlstate import SqlState
 
 
@@ -26,7 +27,9 @@ class Operator(Struct, eq=False):
 
     @property
     def streams(self) -> bool:
-        """Whether it makes its rows batch by batch, so that `collect` would hold more of them than is needed."""
+        """Whether the operator produces rows batch by batch, so that `collect` would hold more of them than
+        necessary.
+        """
         return type(self).batches is not Operator.batches
 
     async def collect(self, x: ExecContext) -> Rows:
@@ -54,7 +57,7 @@ class Operator(Struct, eq=False):
 class Constant(Operator):
     """Emits rows that are computed from expressions without columns."""
 
-    make: Callable[[Any, Sequence[Any], Any], Rows]
+    make: Callable[[Row, Sequence[Datum], EvalContext], Rows]
 
     async def collect(self, x: ExecContext) -> Rows:
         rows: Rows = await x.call(self.make, ())
@@ -64,7 +67,7 @@ class Constant(Operator):
 class Generated(Operator):
     """Emits the rows that a function generates on demand."""
 
-    make: Callable[[Any, Sequence[Any], Any], Iterator[Row]]
+    make: Callable[[Row, Sequence[Datum], EvalContext], Iterator[Row]]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         rows: Iterator[Row] = await x.call(self.make, ())
@@ -99,7 +102,7 @@ class OneTimeFilter(Operator):
     """Emits all rows or none, by a condition that does not depend on the row."""
 
     input: Operator
-    open: Callable[[Any, Sequence[Any], Any], Any]
+    open: Callable[[Row, Sequence[Datum], EvalContext], Datum]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         if self.open((), x.params, x.env):
@@ -150,7 +153,7 @@ class Limit(Operator):
     """Applies OFFSET and LIMIT. `bounds` is `(r, p, ctx) -> (limit, offset)`."""
 
     input: Operator
-    bounds: Callable[[Any, Sequence[Any], Any], Row]
+    bounds: Callable[[Row, Sequence[Datum], EvalContext], Row]
     is_pushed: bool = False
     """Whether the input ends by itself after these rows. Letting it end is cheaper than abandoning it."""
 

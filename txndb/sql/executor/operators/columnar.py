@@ -11,27 +11,30 @@ from functools import partial
 from itertools import chain, repeat
 from typing import Any, NamedTuple, cast
 
+from txndb.datum import Datum
 from txndb.errors import ColumnarError, SqlError
 from txndb.ids import Timestamp
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.columnar import ColumnarRead, ColumnarSql, Demand, Fragment
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.columnar.queries import Translator
+from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col
+from txndb.sql.types import EvalContext
 
 
 class Part(NamedTuple):
-    """A part of a plan, with the compiled function of its constants."""
+    """A subplan that runs on columnar copies, with the compiled function that computes its constants."""
 
     plan: ph.ColumnarRows
-    constants: Callable[[Any, Sequence[Any], Any], Sequence[Any]]
+    constants: Callable[[Row, Sequence[Datum], EvalContext], Sequence[Datum]]
 
 
 class TranslatedPart(NamedTuple):
-    """A part that is ready to run."""
+    """A columnar subplan that has been translated to a query and is ready to run."""
 
     number: int
     read: ColumnarRead
@@ -40,7 +43,7 @@ class TranslatedPart(NamedTuple):
     columns: list[Col]
 
 
-class ArrowRows(Sequence[tuple[Any, ...]]):
+class ArrowRows(Sequence[tuple[Datum, ...]]):
     """An Arrow table with these columns, whose rows are made when they are read. Numerics are text in it."""
 
     def __init__(self, table: Any, columns: list[Col]) -> None:
@@ -50,7 +53,7 @@ class ArrowRows(Sequence[tuple[Any, ...]]):
     def __len__(self) -> int:
         return int(self.table.num_rows)
 
-    def __iter__(self) -> Iterator[tuple[Any, ...]]:
+    def __iter__(self) -> Iterator[tuple[Datum, ...]]:
         return chain.from_iterable(self[at : at + PAUSE_ROWS] for at in range(0, len(self), PAUSE_ROWS))
 
     def __getitem__(self, at: Any) -> Any:
@@ -59,7 +62,7 @@ class ArrowRows(Sequence[tuple[Any, ...]]):
         first = range(len(self))[at]
         return self[first : first + 1][0]
 
-    def values(self, rows: slice) -> Iterator[list[Any]]:
+    def values(self, rows: slice) -> Iterator[list[Datum]]:
         """Yield the internal values of each column in some rows."""
         for column, array in zip(self.columns, self.table[rows].columns, strict=False):
             values = array.to_pylist()
@@ -155,8 +158,9 @@ class ColumnarChoice(Operator):
 
 
 def picked_columns(node: ph.Physical) -> list[int]:
-    """Return the ids of a plan's columns if it only picks them from a part, and otherwise nothing. The text of an
-    enumerated value depends on the catalog, so it cannot be made later."""
+    """Return the ids of a plan's output columns if it only selects them from a columnar part, and otherwise an empty
+    list. Enum columns are excluded, because their text depends on the catalog and cannot be computed later.
+    """
     if isinstance(node, ph.ColumnarRows):
         enums = {column.id for column in node.query.columns if column.type.category == "E"}
         ids = sorted(node.layout, key=node.layout.__getitem__)

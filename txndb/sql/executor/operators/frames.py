@@ -6,9 +6,11 @@ The rows are sorted, so both ends only move forward, and one pass finds all fram
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.executor.codegen import Row
 from txndb.sql.plan.expr import Frame
 from txndb.sql.types.datetime import interval
 from txndb.sqlstate import SqlState
@@ -22,7 +24,7 @@ class Partition:
 
     __slots__ = ("ends", "groups", "rows", "starts")
 
-    def __init__(self, rows: list[Any], peers: Sequence[Any] | None) -> None:
+    def __init__(self, rows: list[Row], peers: Sequence[Datum] | None) -> None:
         self.rows = rows
         self.starts: list[int] = [0]
         """The index at which each peer group begins."""
@@ -46,13 +48,13 @@ class Partition:
 class Ranges(NamedTuple):
     """For RANGE with offsets: each row's ordering value, and the values at the two ends of its frame."""
 
-    values: Sequence[Any]
-    lows: Sequence[Any]
-    highs: Sequence[Any]
+    values: Sequence[Datum]
+    lows: Sequence[Datum]
+    highs: Sequence[Datum]
     descending: bool
 
 
-def checked(frame: Frame, distances: Sequence[Any]) -> tuple[Any, Any]:
+def checked(frame: Frame, distances: Sequence[Datum]) -> tuple[Datum, Datum]:
     """Validate and return the offsets of a frame's two ends."""
     for distance, bound, end in zip(
         distances, (frame.first, frame.last), ("starting", "ending"), strict=True
@@ -75,7 +77,7 @@ def checked(frame: Frame, distances: Sequence[Any]) -> tuple[Any, Any]:
 
 
 def frames(
-    frame: Frame, part: Partition, distances: tuple[Any, Any], ranges: Ranges | None
+    frame: Frame, part: Partition, distances: tuple[Datum, Datum], ranges: Ranges | None
 ) -> Iterator[Spans]:
     """Yield the frame of each row, in order."""
     firsts = _ends(frame, frame.start, part, distances[0], ranges, last=False)
@@ -99,7 +101,7 @@ def _apply_exclusion(exclude: str, part: Partition, place: int, first: int, last
 
 
 def _ends(
-    frame: Frame, kind: str, part: Partition, distance: Any, ranges: Ranges | None, *, last: bool
+    frame: Frame, kind: str, part: Partition, distance: Datum, ranges: Ranges | None, *, last: bool
 ) -> Iterator[int]:
     """Return one end of each row's frame: the index of its first row, or the index after its last."""
     count = len(part.rows)
@@ -147,7 +149,7 @@ def _by_value(part: Partition, ranges: Ranges, *, last: bool) -> Iterator[int]:
         yield at
 
 
-def _beyond(descending: bool, last: bool) -> Callable[[Any, Any], bool]:
+def _beyond(descending: bool, last: bool) -> Callable[[Datum, Datum], bool]:
     """Return the test for whether a value has reached the start of a frame, or with `last`, has passed its end."""
     if last:
         return (lambda value, limit: value < limit) if descending else (lambda value, limit: value > limit)

@@ -4,25 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import zip_longest
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.executor.codegen import Row
 from txndb.sql.functions.lookup import resolve_set
+from txndb.sql.types import EvalContext
 from txndb.sql.types.core import SqlType
 
-Maker = Callable[[Any, Sequence[Any], Any], list[Row]]
+Maker = Callable[[Row, Sequence[Datum], EvalContext], list[Row]]
 
 
 def function_rows(
     parts: Sequence[tuple[str, int, int]],
-    args: Callable[[Any, Sequence[Any], Any], Row],
+    args: Callable[[Row, Sequence[Datum], EvalContext], Row],
     arg_types: list[SqlType],
     ordinality: bool,
 ) -> Maker:
     """Return `(_, p, ctx) -> rows`. Each of `parts` is a function's name and its numbers of arguments and columns."""
 
-    def make(_: Any, p: Sequence[Any], ctx: Any) -> list[Row]:
+    def make(_: Row, p: Sequence[Datum], ctx: EvalContext) -> list[Row]:
         values = args((), p, ctx)
         made: list[list[Row]] = []
         at = 0
@@ -36,13 +37,13 @@ def function_rows(
 
 
 def lazy_function_rows(
-    name: str, args: Callable[[Any, Sequence[Any], Any], Row], arg_types: list[SqlType]
-) -> Callable[[Any, Sequence[Any], Any], Iterator[Row]]:
+    name: str, args: Callable[[Row, Sequence[Datum], EvalContext], Row], arg_types: list[SqlType]
+) -> Callable[[Row, Sequence[Datum], EvalContext], Iterator[Row]]:
     """Like `function_rows` for one function, whose rows are made on demand because there may be millions."""
     return lambda _, p, ctx: iter(_call(name, args((), p, ctx), arg_types, ctx))
 
 
-def _call(name: str, values: Row, arg_types: list[SqlType], ctx: Any) -> Iterable[Row]:
+def _call(name: str, values: Row, arg_types: list[SqlType], ctx: EvalContext) -> Iterable[Row]:
     if name == CATALOG_ROWS:
         return values[0] or ()
     found = resolve_set(name, tuple(arg_types))

@@ -20,8 +20,9 @@ FETCHED_ROWS: Final = 256
 
 
 class InvertedScan(Operator):
-    """Emits the rows that have the rarest term of an alternative and pass the filter. In a transaction, the lock on
-    that term's entries blocks the writers of any other row that would pass."""
+    """Finds rows through the rarest term of each alternative of the condition, and filters them. In a transaction,
+    the lock on that term's entries blocks the writers of any other row that would pass.
+    """
 
     table: TableCodec
     index: InvertedCodec

@@ -115,7 +115,7 @@ class HashJoin(Join):
     async def _part(
         self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], count: int
     ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-        """Yield the output of one partition, each row with its left row's number. Lone right rows come last."""
+        """Yield the output of one partition, each row with its left row's number. Unmatched right rows come last."""
         table = HashTable()
         marks = self.pairing.new_marks()
         blocks = []

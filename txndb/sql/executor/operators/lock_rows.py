@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.errors import InternalError
 from txndb.sql.binder.inheritance import is_append_rel
 from txndb.sql.catalog.descriptors import TableDesc
@@ -25,6 +26,7 @@ from txndb.sql.executor.operators.locking_scan import referenced_existence_keys,
 from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
 from txndb.sql.executor.table import table_codec
 from txndb.sql.plan.logical import LockTarget
+from txndb.sql.types import EvalContext
 from txndb.txn.api import Claim, Lock, Txn
 
 AT_ONCE: Final = 64
@@ -76,7 +78,7 @@ class LockRows(Operator):
 
     input: Operator
     targets: Sequence[LockedTable]
-    wanted: Callable[[Any, Sequence[Any], Any], Row] | None
+    wanted: Callable[[Row, Sequence[Datum], EvalContext], Row] | None
 
     def _to_claim(self, x: ExecContext) -> list[LockedTable]:
         """The tables whose scans do not lock their rows themselves."""

@@ -34,7 +34,7 @@ ExistenceKeysOf = Callable[[Sequence[bytes | None]], list[bytes]]
 
 
 def row_is_locked(table: TableDesc) -> LockTimeoutError:
-    """The error of NOWAIT."""
+    """Return the error that NOWAIT raises for a locked row."""
     return LockTimeoutError(f'could not obtain lock on row in relation "{table.name}"')
 
 

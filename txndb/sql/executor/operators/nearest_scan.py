@@ -62,8 +62,8 @@ class NearestScan(Operator):
 class VectorIndexScan(Operator):
     """The approximate search: it ranks the entries of the nearest lists by their codes, and fetches rows in that order.
 
-    It stops when the next code is farther than the k-th row, by more than any code has been wrong so far, that of
-    the query included. If the candidates run out first, because of the filter, coarse codes or many ties,
+    It stops when the next code is farther than the k-th row, by more than the largest quantization error seen so far,
+    including the query vector's. If the candidates run out first, because of the filter, coarse codes or many ties,
     the exact search answers."""
 
     values: Values
@@ -106,7 +106,8 @@ class VectorIndexScan(Operator):
             for page in values if is_pushed else [join_rows(values)]:
                 nearest.take(page, codes := [code for code, _ in _entries(page)])
                 await x.yield_to_loop(len(codes))
-                if nearest.kept > 2 * CANDIDATES_MAX:  # so many tie that the codes are of no use
+                # So many distances are equal that the codes cannot rank the rows.
+                if nearest.kept > 2 * CANDIDATES_MAX:
                     return []
         entries = _entries(nearest.page())
         estimates = nearest.measure([code for code, _ in entries]).tolist() if entries else []

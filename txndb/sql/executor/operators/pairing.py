@@ -1,4 +1,4 @@
-"""What all join methods share: pairing left rows with their candidate right rows, by the kind of the join."""
+"""Pairs left rows with their candidate right rows, according to the kind of join. All join methods use this."""
 
 from __future__ import annotations
 
@@ -9,11 +9,13 @@ from typing import Any
 
 from msgspec import Struct
 
+from txndb.datum import Datum
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.types import EvalContext
 
-Test = Callable[[Row], Any]
+Test = Callable[[Row], Datum]
 Candidates = Sequence[Sequence[Row]]
 """For each left row, the right rows whose keys match."""
 Marks = set[int]
@@ -26,7 +28,7 @@ class Pairing(Struct, eq=False):
     kind: str
     left_width: int
     right_width: int
-    condition: Callable[[Sequence[Any], Any], Test] | None
+    condition: Callable[[Sequence[Datum], EvalContext], Test] | None
 
     @property
     def keeps_unmatched_left(self) -> bool:
@@ -38,7 +40,7 @@ class Pairing(Struct, eq=False):
 
     @property
     def filters_left(self) -> bool:
-        """Whether the first match decides on a left row."""
+        """Whether the first match settles if a left row is emitted, as in a semi-join or an anti-join."""
         return self.kind in ("SEMI", "ANTI")
 
     def new_marks(self) -> Marks | None:

@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from functools import partial
 from itertools import compress
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from msgspec import field
 
+from txndb.datum import Datum
 from txndb.encoding.rows import join_pages, join_rows
 from txndb.errors import SqlError
 from txndb.sql.bridge import interruptible
@@ -26,12 +27,13 @@ from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.operators.bucket_merge import SPANS_AT_ONCE, BucketMerge
 from txndb.sql.executor.scan_spec import Program
 from txndb.sql.executor.sizes import BATCH_BYTES
+from txndb.sql.types import EvalContext
 from txndb.txn.api import Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.coordinator import Transaction
 from txndb.txn.upgrades import UpgradeHistory
 
 T = TypeVar("T")
-Values = Callable[[Any, Sequence[Any], Any], Row]
+Values = Callable[[Row, Sequence[Datum], EvalContext], Row]
 PageDecoder = Callable[[bytes], Rows]
 
 GET_KEYS_MAX: Final = 1024
@@ -81,7 +83,7 @@ class Fetcher:
         return self.keep(rows, x.params, x.env) if rows and self.keep is not None else rows
 
     def page(self, x: ExecContext, page: bytes) -> Rows:
-        """Decode and filter joined rows."""
+        """Decode a page of concatenated rows, and filter them."""
         return self.kept(x, self.decode_page(page))
 
     async def tagged(
@@ -230,7 +232,7 @@ class SpanScan(Operator):
                 size = max(0, size - len(values))
 
     async def _pages(self, x: ExecContext, spans: list[Span], limit: int) -> AsyncIterator[bytes]:
-        """Yield the joined entries of the spans, up to `limit` of each."""
+        """Yield pages of concatenated index entries, with up to `limit` entries of each span."""
         pages = self.pages
         if pages is not None and not limit and x.view.can_push_down(spans[0][0], spans[-1][1], pages.since):
             async for _, pairs in scan_spans(x, spans, ScanOptions(program=pages(x.params, x.env))):
@@ -250,7 +252,7 @@ class SpanScan(Operator):
 
 
 class ShortScan(Operator):
-    """Reads a few entries of one span with the least work, and leaves more than FIRST_ROWS to `scan`."""
+    """A fast path for reading a few entries of one span. It falls back to `scan` if there are more than FIRST_ROWS."""
 
     scan: SpanScan
     expects_few: bool
@@ -315,7 +317,7 @@ class ColumnScan(Operator):
 
 
 def pushed_down(
-    x: ExecContext, bounds: BoundsCode, program: Program, *last: Any
+    x: ExecContext, bounds: BoundsCode, program: Program, *last: Datum
 ) -> AsyncIterator[list[bytes]] | None:
     """Return the answers to a program that asks for columns or groups, in batches. Returns None if it cannot run."""
     spans = bounds.listed((), x)

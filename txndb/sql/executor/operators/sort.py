@@ -18,11 +18,13 @@ from heapq import nlargest, nsmallest
 from itertools import pairwise
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.memory import PART_ROWS, MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.types import EvalContext
 from txndb.sql.types.ordering import Reversed
 
 SHARE_ROWS: Final = 4096
@@ -276,7 +278,7 @@ class Sort(Operator):
     input: Operator
     keys: list[Batch]
     order: Order
-    wanted: Callable[[Any, Sequence[Any], Any], Row] | None
+    wanted: Callable[[Row, Sequence[Datum], EvalContext], Row] | None
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return self.after(x, 0)

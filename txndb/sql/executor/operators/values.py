@@ -9,14 +9,16 @@ from collections.abc import Callable, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.plan.expr import OUTER_PARAM, Const, Expr, Param
+from txndb.sql.types import EvalContext
 
 PICKED_CELLS_MIN: Final = 32
 
-Rows = list[Any]
-Make = Callable[[Any, Sequence[Any], Any], Rows]
-"""`(_, parameters, env) -> rows`."""
+Rows = list[tuple[Datum, ...]]
+Make = Callable[[Any, Sequence[Datum], EvalContext], Rows]
+"""A function `(_, parameters, env) -> rows` that computes the rows of a VALUES list."""
 
 
 def plain_rows(rows: Sequence[Sequence[Expr]], param_count: int) -> Make | None:
@@ -24,7 +26,7 @@ def plain_rows(rows: Sequence[Sequence[Expr]], param_count: int) -> Make | None:
     width = len(rows[0]) if rows else 0
     if width * len(rows) < PICKED_CELLS_MIN:
         return None
-    constants: list[Any] = []
+    constants: list[Datum] = []
     places: list[int] = []
     for row in rows:
         yield_point()
@@ -37,10 +39,10 @@ def plain_rows(rows: Sequence[Sequence[Expr]], param_count: int) -> Make | None:
                 places.append(-len(constants))
             else:
                 return None
-    constants.reverse()  # the i-th is the i-th from the end
+    constants.reverse()  # Constants are addressed by negative indexes.
     pick = itemgetter(*places)
 
-    def make(_: Any, parameters: Sequence[Any], env: Any) -> Rows:
+    def make(_: Any, parameters: Sequence[Datum], env: EvalContext) -> Rows:
         cells = iter(pick([*parameters, *constants]))
         return list(zip(*[cells] * width, strict=True))
 

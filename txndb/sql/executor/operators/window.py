@@ -14,8 +14,17 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
-from txndb.sql.executor.codegen import Batch, Codegen, batch_project, bounded_project, may_widen, row_tuple
+from txndb.sql.executor.codegen import (
+    Batch,
+    Codegen,
+    Row,
+    batch_project,
+    bounded_project,
+    may_widen,
+    row_tuple,
+)
 from txndb.sql.executor.context import PAUSE_ROWS, ROWS_HELD_MAX, ExecContext
 from txndb.sql.executor.memory import ResidentRows
 from txndb.sql.executor.operators.base import Operator, Rows
@@ -25,7 +34,7 @@ from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL
 from txndb.sqlstate import SqlState
 
-Values = Iterator[Any]
+Values = Iterator[Datum]
 
 
 class Window(Operator):
@@ -97,7 +106,7 @@ class Function:
             limits = (frame.value, frame.low or null, frame.high or null)
             self.ranges = batch_project(new_gen(), limits)
 
-    async def column(self, x: ExecContext, part: Partition) -> list[Any]:
+    async def column(self, x: ExecContext, part: Partition) -> list[Datum]:
         """Return the function's value for each row of a partition."""
         args = await (self._wide_args(x, part.rows) if self.wide else x.map(self.args, part.rows))
         keep = await x.map(self.keep, part.rows) if self.keep is not None else None
@@ -113,7 +122,7 @@ class Function:
             ranges = Ranges(measured, lows, highs, self.descending)
         spans = frames(self.call.frame, part, distances, ranges)
         made = self._values(part, args, keep, spans)
-        values: list[Any] = []
+        values: list[Datum] = []
         while piece := list(islice(made, PAUSE_ROWS)):
             values += piece
             await x.yield_to_loop(len(piece))
@@ -131,7 +140,7 @@ class Function:
         return args
 
     def _values(
-        self, part: Partition, args: list[Any], keep: list[bool] | None, spans: Iterator[Spans]
+        self, part: Partition, args: list[Row], keep: list[bool] | None, spans: Iterator[Spans]
     ) -> Values:
         call = self.call
         if call.spec is not None:
@@ -148,7 +157,9 @@ class Function:
 # --- aggregates over frames
 
 
-def aggregated(call: WindowCall, inputs: Sequence[tuple[Any, ...] | None], spans: Iterator[Spans]) -> Values:
+def aggregated(
+    call: WindowCall, inputs: Sequence[tuple[Datum, ...] | None], spans: Iterator[Spans]
+) -> Values:
     """Yield an aggregate's value for each frame. `inputs` has each row's arguments, or None if the row is excluded."""
     spec = call.spec
     exact = spec.combine is not None and not any(arg.type.kind == "float" for arg in call.args)
@@ -165,7 +176,7 @@ def aggregated(call: WindowCall, inputs: Sequence[tuple[Any, ...] | None], spans
 class _RunningState:
     """An aggregate state that is carried on while the frame only grows, and is otherwise recomputed."""
 
-    def __init__(self, spec: Any, inputs: Sequence[tuple[Any, ...] | None]) -> None:
+    def __init__(self, spec: Any, inputs: Sequence[tuple[Datum, ...] | None]) -> None:
         self.spec = spec
         self.inputs = inputs
         self.first = self.last = 0
@@ -194,7 +205,7 @@ class _Queue:
     """The partial states of a frame whose ends both move forward: one for each start in [first, middle), and one for
     [middle, last)."""
 
-    def __init__(self, spec: Any, inputs: Sequence[tuple[Any, ...] | None]) -> None:
+    def __init__(self, spec: Any, inputs: Sequence[tuple[Datum, ...] | None]) -> None:
         self.spec = spec
         self.inputs = inputs
         self.plain = _RunningState(spec, inputs)
@@ -231,28 +242,28 @@ class _Queue:
 # --- functions of a row's place
 
 
-def _row_number(part: Partition, args: list[Any]) -> Values:
+def _row_number(part: Partition, args: list[Row]) -> Values:
     return iter(range(1, len(part.rows) + 1))
 
 
-def _rank(part: Partition, args: list[Any]) -> Values:
+def _rank(part: Partition, args: list[Row]) -> Values:
     return (part.starts[group] + 1 for group in part.groups)
 
 
-def _dense_rank(part: Partition, args: list[Any]) -> Values:
+def _dense_rank(part: Partition, args: list[Row]) -> Values:
     return (group + 1 for group in part.groups)
 
 
-def _percent_rank(part: Partition, args: list[Any]) -> Values:
+def _percent_rank(part: Partition, args: list[Row]) -> Values:
     others = len(part.rows) - 1
     return (part.starts[group] / others if others else 0.0 for group in part.groups)
 
 
-def _cume_dist(part: Partition, args: list[Any]) -> Values:
+def _cume_dist(part: Partition, args: list[Row]) -> Values:
     return (part.ends[group] / len(part.rows) for group in part.groups)
 
 
-def _ntile(part: Partition, args: list[Any]) -> Values:
+def _ntile(part: Partition, args: list[Row]) -> Values:
     """Divide the rows into equal buckets, of which the first may be one row larger. The first row gives their
     number."""
     count = args[0][0]
@@ -270,8 +281,8 @@ def _ntile(part: Partition, args: list[Any]) -> Values:
     )
 
 
-def _shifted(sign: int) -> Callable[[Partition, list[Any]], Values]:
-    def values(part: Partition, args: list[Any]) -> Values:
+def _shifted(sign: int) -> Callable[[Partition, list[Row]], Values]:
+    def values(part: Partition, args: list[Row]) -> Values:
         for place, given in enumerate(args):
             distance = given[1] if len(given) > 1 else 1
             if distance is None:
@@ -286,7 +297,7 @@ def _shifted(sign: int) -> Callable[[Partition, list[Any]], Values]:
     return values
 
 
-_BY_PLACE: dict[str, Callable[[Partition, list[Any]], Values]] = {
+_BY_PLACE: dict[str, Callable[[Partition, list[Row]], Values]] = {
     "row_number": _row_number,
     "rank": _rank,
     "dense_rank": _dense_rank,
@@ -298,8 +309,8 @@ _BY_PLACE: dict[str, Callable[[Partition, list[Any]], Values]] = {
 }
 
 
-def _in_frame(name: str, args: list[Any], spans: Iterator[Spans]) -> Values:
-    """first_value, last_value and nth_value."""
+def _in_frame(name: str, args: list[Row], spans: Iterator[Spans]) -> Values:
+    """Compute first_value, last_value or nth_value for each frame."""
     for given, seen in zip(args, spans, strict=True):
         if name == "nth_value":
             if given[1] is None:
@@ -318,7 +329,7 @@ def _in_frame(name: str, args: list[Any], spans: Iterator[Spans]) -> Values:
             yield _nth(args, seen, 0 if name == "first_value" else given[1] - 1)
 
 
-def _nth(args: list[Any], seen: Spans, number: int) -> Any:
+def _nth(args: list[Row], seen: Spans, number: int) -> Datum:
     for first, last in seen:
         if number < last - first:
             return args[first + number][0]
