@@ -54,6 +54,9 @@ def chunks_of(chunks: Iterable[bytes]) -> NextChunk:
     return next_chunk
 
 
+ServerMessage = backend.BackendMessage | Malformed
+
+
 class RawResult:
     """The raw result of one statement."""
 
@@ -85,7 +88,7 @@ class Wire:
         self._dial = dial
         self._local = local
         self._parser = backend.BackendParser()
-        self._pending: deque[Any] = deque()
+        self._pending: deque[ServerMessage] = deque()
         self.parameters: dict[str, str] = {}
         self.status = "I"
         self.notices: list[dict[str, str]] = []
@@ -223,7 +226,7 @@ class Wire:
             None,
         )
 
-    async def _receive(self) -> list[Any]:
+    async def _receive(self) -> list[ServerMessage]:
         if self._sock is None:
             raise lost("the connection is closed", SqlState.CONNECTION_DOES_NOT_EXIST)
         try:
@@ -242,7 +245,7 @@ class Wire:
         self._drop()
         raise lost("the server closed the connection")
 
-    def _messages(self, data: bytes) -> list[Any]:
+    def _messages(self, data: bytes) -> list[ServerMessage]:
         tunnel = self._transport.tunnel
         return self._parser.feed(data if tunnel is None else tunnel.decrypt(data))
 
@@ -252,7 +255,7 @@ class Wire:
                 return receive_now(sock, RECEIVE_BYTES)
         raise TimeoutError(errno.ETIMEDOUT, "timed out")
 
-    async def _next_message(self) -> Any:
+    async def _next_message(self) -> ServerMessage:
         while not self._pending:
             self._pending.extend(await self._receive())
         return self._pending.popleft()
@@ -272,7 +275,7 @@ class Wire:
                 return
             self._pending.extend(await self._receive())
 
-    def _handle_async_message(self, message: Any) -> None:
+    def _handle_async_message(self, message: ServerMessage) -> None:
         """Handle a message that may arrive at any time."""
         if isinstance(message, backend.ParameterStatus):
             self.parameters[message.name] = message.value
@@ -447,30 +450,33 @@ class _ResultReader:
             self._data_wanted = False
             await self._wire._send(frontend.copy_fail("this call cannot send COPY data; use copy_in"))
 
-    def take(self, message: Any) -> bool:
+    def take(self, message: ServerMessage) -> bool:
         """Handle one message, and return True if the server now waits for input."""
-        kind = type(message)
-        if kind is backend.RowDescription:
+        if type(message) is backend.RowDescription:
             self._answer.columns = message.columns
-        elif kind is backend.Done:
+        elif type(message) is backend.Done:
             if message.kind in "Is":
                 self._answer.suspended = message.kind == "s"
                 self._finish()
-        elif kind is backend.CommandComplete:
+        elif type(message) is backend.CommandComplete:
             self._answer.tag = message.tag
             self._finish()
-        elif kind is backend.ReadyForQuery:
+        elif type(message) is backend.ReadyForQuery:
             self._wire.status = message.status
             return True
-        elif kind is backend.ErrorResponse:
+        elif type(message) is backend.ErrorResponse:
             self.error = self.error or from_fields(message.fields)
             self._answer = RawResult()
             if message.fields.get("S") == "FATAL":
                 self._wire._drop()
                 raise self.error
-        elif kind is backend.CopyResponse:
+        elif type(message) is backend.CopyResponse:
             return self._copy(message)
-        elif kind is backend.ParameterStatus and message.name == backend.HANDED_OVER and self._wire.handed:
+        elif (
+            type(message) is backend.ParameterStatus
+            and message.name == backend.HANDED_OVER
+            and self._wire.handed
+        ):
             self._answer.rows = self._wire.handed.popleft()
         else:
             self._wire._handle_async_message(message)

@@ -20,6 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from txndb import limits
+from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.pgwire.framing import (
     Decoder,
@@ -39,8 +40,8 @@ from txndb.pgwire.framing import (
 )
 from txndb.pgwire.frontend import CopyData, CopyDone
 
-Encoder = Callable[[Any], bytes]
-RowsEncoder = Callable[[Iterable[Sequence[Any]]], bytes]
+Encoder = Callable[[Datum], bytes]
+RowsEncoder = Callable[[Iterable[Sequence[Datum]]], bytes]
 
 AUTHENTICATION_OK: Final = message(b"R", b"\0\0\0\0")
 PARSE_COMPLETE: Final = message(b"1", b"")
@@ -122,7 +123,7 @@ def row_encoder(encoders: Sequence[Encoder]) -> RowsEncoder:
 def _wide_row_encoder(encoders: tuple[Encoder, ...]) -> RowsEncoder:
     count = len(encoders).to_bytes(2, "big")
 
-    def encode(rows: Iterable[Sequence[Any]]) -> bytes:
+    def encode(rows: Iterable[Sequence[Datum]]) -> bytes:
         out = []
         for row in rows:
             parts = [count]

@@ -92,8 +92,7 @@ def _new_session(
     info.locale = recorded(database, "datcollate", "datctype")
     info.node_started_us = services.started_us
     info.wall_us = services.wall_us
-    info.statistics, info.storage = services.statistics.cache, services.statistics
-    info.statements = services.statements
+    info.statistics = services.statistics.cache
     info.columnar = services.columnar
     context = SessionContext(services, info, Settings(services.settings), role)
     context.functions.catalog = catalog.tracking(None)

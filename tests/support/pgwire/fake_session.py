@@ -15,6 +15,7 @@ import msgspec
 
 from txndb.errors import InFailedTransactionError, QueryCanceledError, SqlError, TxndbError, sql_error
 from txndb.sql.session.api import ColumnInfo, Notice, Result
+from txndb.sql.types.context import EvalContext
 
 
 class Prepared(msgspec.Struct):
@@ -107,7 +108,7 @@ class FakeSession:
         self.failures: list[TxndbError] = []
         self.closed = False
         self.hang_on = ""
-        self.env = None
+        self.env = EvalContext()
         self.finals: list[bool] = []
         self.hanging = asyncio.Event()
         self._hang: asyncio.Future[None] | None = None

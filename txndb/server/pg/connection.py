@@ -25,9 +25,10 @@ import asyncio
 import contextlib
 import inspect
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
 from typing import Any, Final, NoReturn, Protocol
 
+from txndb.datum import Datum
 from txndb.errors import (
     PLAN_CHANGED,
     InternalError,
@@ -41,7 +42,7 @@ from txndb.errors import (
 from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
 from txndb.pgwire.framing import Malformed
-from txndb.server.pg.contract import HandOver, NewSession, WirePrepared, WireResult, WireSession, WireTimeout
+from txndb.server.pg.contract import HandOver, NewSession, WireTimeout
 from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.login import Handshake
 from txndb.server.pg.shapes import CodecCache, Shape
@@ -54,10 +55,12 @@ from txndb.server.pg.startup import (
     tune_socket,
 )
 from txndb.server.pg.statements import Statement
-from txndb.server.pg.stream import GoneError, PgStream
+from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
 from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.executor.sizes import rows_bytes
-from txndb.sql.session.api import Notice
+from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
+from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.session import Session
 from txndb.sqlstate import SqlState
 
 OUT_BYTES_FLUSH: Final = 64 * 1024
@@ -106,7 +109,7 @@ class PgConnection:
         self._skipping = False
         self._request_pending = False
         """Whether the client has sent a request since the last ReadyForQuery."""
-        self._session: WireSession | None = None
+        self._session: Session | None = None
         self._statements: dict[str, Statement] = {}
         self._portals: dict[str, tuple[Statement, tuple[int, ...]]] = {}
         self._reported: dict[str, str] = {}
@@ -379,7 +382,11 @@ class PgConnection:
             else:
                 message = queue.popleft()
                 kind = type(message)
-                if self._skipping and kind not in _NOT_SKIPPED and not (kind is Malformed and message.fatal):
+                if (
+                    self._skipping
+                    and kind not in _NOT_SKIPPED
+                    and not (type(message) is Malformed and message.fatal)
+                ):
                     continue
                 if kind is frontend.Terminate:
                     return
@@ -397,7 +404,7 @@ class PgConnection:
             if stream.writing_paused:
                 await stream.drain()
 
-    async def _answer_in_block(self, running: Awaitable[WireResult], fast_path: FastPath) -> None:
+    async def _answer_in_block(self, running: Awaitable[Result], fast_path: FastPath) -> None:
         """Answer a statement that the fast path has started in a transaction block, up to ReadyForQuery."""
         try:
             result = await running
@@ -448,7 +455,7 @@ class PgConnection:
             raise LimitError(f"a statement may have at most {limits.parameters} parameters")
         self._add_statement(message, prepared)
 
-    def _add_statement(self, message: frontend.Parse, prepared: WirePrepared) -> None:
+    def _add_statement(self, message: frontend.Parse, prepared: PreparedStatement) -> None:
         self._statements[message.name] = Statement(message.sql, prepared, self._server.codecs)
         self._out.append(backend.PARSE_COMPLETE)
 
@@ -516,7 +523,7 @@ class PgConnection:
             self._check_described_columns(message.portal, result)
         await self._send(result, shape)
 
-    def _check_described_columns(self, portal: str, result: WireResult) -> None:
+    def _check_described_columns(self, portal: str, result: Result) -> None:
         """Refuse to send rows whose columns differ from those described to the client. The session checks this before
         it runs a statement, so the remaining case is a cursor whose name another cursor has taken."""
         columns = self._portals[portal][0].prepared.columns
@@ -640,7 +647,7 @@ class PgConnection:
 
     # results
 
-    async def _send(self, result: WireResult, shape: Shape | None) -> None:
+    async def _send(self, result: Result, shape: Shape | None) -> None:
         """Send the rows and the completion of one statement."""
         assert self._session is not None
         out = self._out
@@ -653,7 +660,7 @@ class PgConnection:
             assert shape is not None
             await self._stream_result(result, shape)
             return
-        rows = result.rows
+        rows: Sequence[Sequence[Datum]] = result.rows
         if shape is not None and rows:
             if self._hand_over is not None and type(rows) is ArrowRows:
                 self._hand_over(rows, shape.encode)
@@ -670,9 +677,10 @@ class PgConnection:
             return
         self.stream.complete(result.tag)
 
-    async def _stream_result(self, result: WireResult, shape: Shape) -> None:
+    async def _stream_result(self, result: Result, shape: Shape) -> None:
         """Stream a result, reading more rows as the client consumes them."""
         rest = result.rest
+        assert rest is not None
         try:
             await self._send_many(result.rows, shape)
             async with contextlib.aclosing(aiter(rest)) as batches:
@@ -684,11 +692,11 @@ class PgConnection:
             await rest.close()
         self.stream.complete(rest.tag)
 
-    async def _send_many(self, rows: Any, shape: Shape) -> None:
+    async def _send_many(self, rows: Sequence[Sequence[Datum]], shape: Shape) -> None:
         assert self._session is not None
         await self._session.charge_for(self._send_chunks(rows, shape))
 
-    async def _send_chunks(self, rows: Any, shape: Shape) -> None:
+    async def _send_chunks(self, rows: Sequence[Sequence[Datum]], shape: Shape) -> None:
         size = 0
         step = min(ROWS_PER_CHUNK, 1 + CHUNK_BYTES * len(rows) // max(1, rows_bytes(rows)))
         for start in range(0, len(rows), step):
@@ -703,9 +711,9 @@ class PgConnection:
                 else:
                     await asyncio.sleep(0)
 
-    async def _copy(self, copy: Any) -> None:
+    async def _copy(self, copy: CopyIn | CopyOut) -> None:
         out = self._out
-        if hasattr(copy, "write"):
+        if not isinstance(copy, AsyncIterable):
             out.append(backend.copy_in_response(copy.column_count, copy.binary))
             self.stream.flush()
             tag = await self._copy_in(copy)
@@ -723,7 +731,7 @@ class PgConnection:
             tag = copy.tag
         self.stream.complete(tag)
 
-    async def _copy_in(self, copy: Any) -> str:
+    async def _copy_in(self, copy: CopyIn) -> str:
         """Read CopyData until the client ends it. Flush and Sync mean nothing here (55.2.6)."""
         while True:
             try:
@@ -735,13 +743,13 @@ class PgConnection:
                 await self._abort_copy(copy, error.message)
                 raise
             kind = type(message)
-            if kind is frontend.CopyData:
+            if type(message) is frontend.CopyData:
                 await copy.write(self._coalesce_copy_data(message.data))
                 await asyncio.sleep(0)  # A bulk load must not delay the node's heartbeats.
             elif kind is frontend.CopyDone:
                 tag: str = await copy.finish()
                 return tag
-            elif kind is frontend.CopyFail:
+            elif type(message) is frontend.CopyFail:
                 await self._abort_copy(copy, message.reason)
                 raise sql_error(SqlState.QUERY_CANCELED, f"COPY from stdin failed: {message.reason}")
             elif kind is frontend.Terminate:
@@ -751,7 +759,7 @@ class PgConnection:
                 await self._abort_copy(copy, "unexpected message")
                 raise (
                     message.error
-                    if kind is Malformed
+                    if type(message) is Malformed
                     else ProtocolError("unexpected message during COPY from stdin")
                 )
 
@@ -761,21 +769,21 @@ class PgConnection:
         queue = self.stream.queue
         parts = [data]
         size = len(data)
-        while queue and type(queue[0]) is frontend.CopyData and size < COPY_CHUNK_BYTES:
-            more = queue.popleft().data
-            parts.append(more)
-            size += len(more)
+        while queue and isinstance(message := queue[0], frontend.CopyData) and size < COPY_CHUNK_BYTES:
+            queue.popleft()
+            parts.append(message.data)
+            size += len(message.data)
         return b"".join(parts)
 
     @staticmethod
-    async def _abort_copy(copy: Any, reason: str) -> None:
+    async def _abort_copy(copy: CopyIn, reason: str) -> None:
         """Abort the session's COPY and discard the resulting error, because the caller raises its own."""
         with contextlib.suppress(TxndbError):
             await copy.abort(reason)
 
     # other messages
 
-    def _on_late_copy_message(self, message: object) -> None:
+    def _on_late_copy_message(self, message: ClientMessage) -> None:
         """Ignore COPY messages that arrive after the COPY has failed (55.2.6)."""
 
     async def _on_malformed(self, message: Malformed) -> None:
@@ -795,10 +803,10 @@ class PgConnection:
         self._out.append(error_response(error))
         self._send_ready()
 
-    def _on_unexpected(self, message: object) -> None:
+    def _on_unexpected(self, message: ClientMessage) -> None:
         raise ProtocolError(f"unexpected message: {type(message).__name__}")
 
-    async def _on_function_call(self, message: object) -> None:
+    async def _on_function_call(self, message: ClientMessage) -> None:
         await self._fail_without_sync(
             sql_error(SqlState.FEATURE_NOT_SUPPORTED, "fast-path function calls are not supported")
         )

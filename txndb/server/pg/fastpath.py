@@ -12,13 +12,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.pgwire import backend, frontend
-from txndb.server.pg.contract import WireResult, WireSession
 from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import PgStream
+from txndb.sql.session.api import Result
+from txndb.sql.session.session import Session
 
 _DESCRIBE_PORTAL: Final = frontend.Describe("P", "")
 
@@ -31,7 +33,7 @@ class FastPath:
     def __init__(
         self,
         stream: PgStream,
-        session: WireSession,
+        session: Session,
         codecs: CodecCache,
         statements: Mapping[str, Statement],
         portals: dict[str, tuple[Statement, tuple[int, ...]]],
@@ -66,7 +68,7 @@ class FastPath:
         self._stream.is_held = started
         return started
 
-    def start_in_block(self) -> Awaitable[WireResult] | None:
+    def start_in_block(self) -> Awaitable[Result] | None:
         """Take the next statement's messages if it begins, continues or commits a transaction block, and return its
         execution. Return None if the task has to handle the next message."""
         queue = self._stream.queue
@@ -75,7 +77,8 @@ class FastPath:
         if type(first) is frontend.Query:
             running = session.query_in_block(first.sql)
             if running is not None:
-                self._sql = queue.popleft().sql
+                queue.popleft()
+                self._sql = first.sql
                 self._message_count = 1
             return running
         if type(first) is not frontend.Bind or not session.can_run_in_block(first.statement):
@@ -89,7 +92,7 @@ class FastPath:
         self._confirm_bind()
         return session.run_in_block(first.statement, params)
 
-    def _read_bind(self, bind: frontend.Bind) -> list[Any] | None:
+    def _read_bind(self, bind: frontend.Bind) -> list[Datum] | None:
         """Return the parameters of a Bind, if the queue holds the rest of its statement up to Sync."""
         queue = self._stream.queue
         count = 4 if len(queue) > 3 and queue[1] == _DESCRIBE_PORTAL else 3
@@ -119,7 +122,7 @@ class FastPath:
         if self._message_count == 4:
             out.append(backend.NO_DATA if self._shape is None else self._shape.description)
 
-    def describe(self, result: WireResult) -> Shape | None:
+    def describe(self, result: Result) -> Shape | None:
         """Return the shape of a result. For a Query, this also sends its RowDescription."""
         if self._message_count > 1:
             return self._shape
@@ -129,7 +132,7 @@ class FastPath:
         self._stream.out.append(shape.description)
         return shape
 
-    def _on_done(self, outcome: WireResult | Exception | None) -> None:
+    def _on_done(self, outcome: Result | Exception | None) -> None:
         """Answer the statement. This runs in its batch's task, which no failure here may disturb."""
         if outcome is None:
             self._stream.release(0)
@@ -148,7 +151,7 @@ class FastPath:
             self._stream.hang_up()
         self._stream.release(count)
 
-    def _encode(self, result: WireResult) -> bytes:
+    def _encode(self, result: Result) -> bytes:
         shape = self.describe(result)
         rows = result.rows
         if shape is None:

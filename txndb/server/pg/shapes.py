@@ -15,12 +15,15 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import InternalError, ProtocolError
 from txndb.pgwire import backend
 from txndb.server.pg.clienttext import decoder_for, encoder_for, is_text, transcoding_for
-from txndb.server.pg.contract import Decoder, TypeIO, WireColumn, WireSession
+from txndb.server.pg.contract import Decoder, TypeIO
+from txndb.sql.session.api import ColumnInfo
+from txndb.sql.session.session import Session
 
 CACHE_ENTRIES_MAX: Final = 1024
 _UNSENDABLE: Final = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError, struct.error)
@@ -37,7 +40,7 @@ class Shape:
         self.description = description
         self._encode = encode
 
-    def encode(self, rows: Sequence[Sequence[Any]]) -> bytes:
+    def encode(self, rows: Sequence[Sequence[Datum]]) -> bytes:
         """Return the DataRow messages of rows. Raise `InternalError` for a value that is not of its column's type."""
         try:
             return self._encode(rows)
@@ -51,7 +54,7 @@ class Shape:
 class _Entry:
     __slots__ = ("columns", "shapes")
 
-    def __init__(self, columns: Sequence[WireColumn]) -> None:
+    def __init__(self, columns: Sequence[ColumnInfo]) -> None:
         self.columns = columns
         self.shapes: dict[tuple[tuple[int, ...], str, str, object], Shape] = {}
 
@@ -84,7 +87,7 @@ class CodecCache:
         return any(map(self._types.bound, oids))
 
     def shape(
-        self, sql: str, columns: Sequence[WireColumn], formats: tuple[int, ...], session: WireSession
+        self, sql: str, columns: Sequence[ColumnInfo], formats: tuple[int, ...], session: Session
     ) -> Shape:
         """Return the shape of these columns in these formats. `sql` is the cache key."""
         parameters = session.parameters
@@ -95,7 +98,7 @@ class CodecCache:
             if len(self._entries) >= CACHE_ENTRIES_MAX:
                 self._entries.clear()
             entry = self._entries[sql] = _Entry(columns)
-        key = (formats, time_zone, client_encoding, getattr(session.env, "styles", None))
+        key = (formats, time_zone, client_encoding, session.env.styles)
         shape = entry.shapes.get(key)
         if shape is None:
             shape = self._make(columns, formats, session)
@@ -105,7 +108,7 @@ class CodecCache:
                 entry.shapes[key] = shape
         return shape
 
-    def _make(self, columns: Sequence[WireColumn], formats: tuple[int, ...], session: WireSession) -> Shape:
+    def _make(self, columns: Sequence[ColumnInfo], formats: tuple[int, ...], session: Session) -> Shape:
         time_zone = session.parameters["TimeZone"]
         encoding = transcoding_for(session.parameters["client_encoding"])
         wide = expand_formats(formats, len(columns))
@@ -126,7 +129,7 @@ class CodecCache:
         return Shape(backend.row_description(described), backend.row_encoder(encoders), reads_names)
 
     def decoders(
-        self, oids: Sequence[int], formats: tuple[int, ...], count: int, session: WireSession
+        self, oids: Sequence[int], formats: tuple[int, ...], count: int, session: Session
     ) -> tuple[Decoder, ...]:
         """Return the decoders for a Bind with `count` parameters."""
         if count != len(oids):
@@ -137,7 +140,7 @@ class CodecCache:
         parameters = session.parameters
         time_zone = parameters["TimeZone"]
         client_encoding = parameters["client_encoding"]
-        key = (tuple(oids), formats, time_zone, client_encoding, getattr(session.env, "styles", None))
+        key = (tuple(oids), formats, time_zone, client_encoding, session.env.styles)
         decoders = self._decoders.get(key)
         if decoders is None:
             wide = expand_formats(formats, len(oids))

@@ -9,8 +9,8 @@ from typing import Final
 from txndb import platform
 from txndb.errors import PLAN_CHANGED, TxndbError, sql_error
 from txndb.pgwire import backend
-from txndb.server.pg.contract import WireNotice
 from txndb.silence import keep_probing
+from txndb.sql.session.api import Notice
 from txndb.sqlstate import SqlState
 
 DEFAULT_DATABASE: Final = "defaultdb"
@@ -103,7 +103,7 @@ def error_response(error: TxndbError, severity: str = "ERROR") -> bytes:
     )
 
 
-def notice_response(notice: WireNotice) -> bytes:
+def notice_response(notice: Notice) -> bytes:
     return backend.response(
         b"N",
         (

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
+from txndb.datum import Datum
 from txndb.pgwire import frontend
-from txndb.server.pg.contract import Decoder, WirePrepared, WireSession
+from txndb.server.pg.contract import Decoder
 from txndb.server.pg.shapes import CodecCache, Shape
+from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.session import Session
 
 
 class Statement:
@@ -23,7 +24,7 @@ class Statement:
         "sql",
     )
 
-    def __init__(self, sql: str, prepared: WirePrepared, codecs: CodecCache) -> None:
+    def __init__(self, sql: str, prepared: PreparedStatement, codecs: CodecCache) -> None:
         self.sql = sql
         self.prepared = prepared
         self.reads_names = codecs.any_reads_names(prepared.param_oids)
@@ -34,7 +35,7 @@ class Statement:
         self._decoders_key: object = None
         self._shape_key: object = None
 
-    def parameters(self, bind: frontend.Bind, session: WireSession) -> list[Any]:
+    def parameters(self, bind: frontend.Bind, session: Session) -> list[Datum]:
         """Decode the parameters of a Bind."""
         raw = bind.params
         key = bind.param_formats, len(raw), session.settings_version
@@ -46,7 +47,7 @@ class Statement:
             values.append(None if value is None else decode(value))
         return values
 
-    def shape(self, formats: tuple[int, ...], session: WireSession) -> Shape | None:
+    def shape(self, formats: tuple[int, ...], session: Session) -> Shape | None:
         """Return the shape of the result in these formats, or None if the statement returns no rows."""
         columns = self.prepared.columns
         if columns is None:

@@ -17,11 +17,13 @@ import logging
 import socket
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, Protocol, cast
+from typing import Final, Protocol, cast
 
 from txndb import silence
 from txndb.limits import NodeLimits
 from txndb.pgwire import backend, frontend
+from txndb.pgwire.framing import Malformed
+from txndb.pgwire.frontend import FrontendMessage
 from txndb.scheduler import Wakeup
 from txndb.server.pg.clienttext import request_transcoder, transcode_responses, transcoding_for
 from txndb.server.pg.contract import WireTimeout
@@ -37,6 +39,8 @@ COPY_BYTES_MAX: Final = 64 * 1024
 QUEUE_BYTES_MAX: Final = 1024 * 1024
 
 log = logging.getLogger(__name__)
+
+ClientMessage = FrontendMessage | Malformed
 
 
 class GoneError(Exception):
@@ -70,7 +74,7 @@ class PgStream(asyncio.Protocol):
         self._limits = limits
         self._consumer = consumer
         self._parser = frontend.FrontendParser(limits)
-        self.queue: deque[Any] = deque()
+        self.queue: deque[ClientMessage] = deque()
         """The received messages that are not handled yet. The consumer may pop them itself."""
         self._queued_bytes = 0
         self.out: list[bytes] = []
@@ -202,7 +206,7 @@ class PgStream(asyncio.Protocol):
         self._encoding = transcoding_for(client_encoding)
         self._parser.convert_strings(None if self._encoding is None else request_transcoder(self._encoding))
 
-    async def next(self) -> Any:
+    async def next(self) -> ClientMessage:
         """Wait for the next message."""
         while not self.queue:
             await self.wait()
@@ -223,7 +227,7 @@ class PgStream(asyncio.Protocol):
         await self._waiter
         self._waiter = None
 
-    async def next_within(self, timeout: WireTimeout | None) -> Any:
+    async def next_within(self, timeout: WireTimeout | None) -> ClientMessage:
         """Wait for the next message, and raise the timeout's error if none arrives in time."""
         if timeout is None or self.queue:
             return await self.next()

@@ -8,11 +8,11 @@ Bind is decoded.
 from __future__ import annotations
 
 import time
-from typing import Any, Final
+from typing import Final
 
 from txndb.server.pg.contract import Decoder, Encoder
 from txndb.sql.types.binio import binary_decoder, binary_encoder
-from txndb.sql.types.context import DEFAULT_CONTEXT, USUAL_STYLES, EvalContext, Styles
+from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext, Styles
 from txndb.sql.types.core import TEXT, find_type, reads_names
 from txndb.sql.types.textio import text_decoder, text_encoder
 from txndb.sql.types.zones import session_zone
@@ -33,8 +33,8 @@ class SqlTypeIO:
     def __init__(self) -> None:
         self._contexts: dict[tuple[str, Styles], EvalContext] = {}
 
-    def _context(self, time_zone: str, env: Any) -> EvalContext:
-        styles = getattr(env, "styles", USUAL_STYLES)
+    def _context(self, time_zone: str, env: EvalContext) -> EvalContext:
+        styles = env.styles
         context = self._contexts.get((time_zone, styles))
         if context is None:
             if len(self._contexts) >= _CONTEXTS_MAX:
@@ -49,14 +49,16 @@ class SqlTypeIO:
         sql_type = find_type(type_oid)
         return sql_type is not None and reads_names(sql_type)
 
-    def encoder(self, type_oid: int, typmod: int, wire_format: int, time_zone: str, env: Any) -> Encoder:
+    def encoder(
+        self, type_oid: int, typmod: int, wire_format: int, time_zone: str, env: EvalContext
+    ) -> Encoder:
         """The encoder of a result column. The modifier was applied when the value was made."""
         sql_type = find_type(type_oid) or TEXT
         if wire_format:
             return binary_encoder(sql_type, env if self.bound(type_oid) else DEFAULT_CONTEXT)
         return text_encoder(sql_type, env if self.bound(type_oid) else self._context(time_zone, env))
 
-    def decoder(self, type_oid: int, wire_format: int, time_zone: str, env: Any) -> Decoder:
+    def decoder(self, type_oid: int, wire_format: int, time_zone: str, env: EvalContext) -> Decoder:
         """The decoder of a parameter."""
         sql_type = find_type(type_oid) or TEXT
         if wire_format:

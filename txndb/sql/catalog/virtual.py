@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, Literal, NamedTuple, Protocol, cast
 
 import msgspec
 
+from txndb.datum import Datum
+from txndb.errors import InternalError
 from txndb.sql.catalog.acl.checker import AclChecker, denied
 from txndb.sql.catalog.acl.lists import USAGE, Owned
 from txndb.sql.catalog.activity import (
@@ -57,12 +59,24 @@ class NotifyInbox(Protocol):
     def notify(self, channel: str, payload: str) -> None: ...
 
 
+LockAction = Literal["take", "try", "free"]
+
+
+class LockRequest(NamedTuple):
+    """A request from an advisory lock function."""
+
+    action: LockAction
+    name: bytes = b""
+    shared: bool = False
+    of_transaction: bool = False
+
+
 class SessionLocks(Protocol):
     """A session's advisory locks. See `session.advisory.held.AdvisoryLocks`."""
 
     warn: Callable[[str], None]
 
-    async def serve(self, request: Any) -> bool: ...
+    async def serve(self, request: LockRequest) -> bool: ...
     async def free_all(self) -> str: ...
 
 
@@ -96,6 +110,7 @@ class SequenceAccess(Protocol):
     """A session's access to sequences. See `executor.sequences.SequenceState`."""
 
     def next_rowid(self, floor: int = 0) -> int: ...
+    def next_rowids(self, count: int, floor: int) -> Sequence[int]: ...
     def nextval(self, sequence: SequenceDesc) -> int: ...
     async def last_values(self, sequences: Sequence[SequenceDesc]) -> dict[int, int]: ...
 
@@ -106,10 +121,10 @@ class EndsWithTransaction(Protocol):
     def mark(self) -> int:
         """Return a savepoint mark for the locks."""
 
-    def rollback_to(self, mark: int) -> Awaitable[Any] | None:
+    def rollback_to(self, mark: int) -> Awaitable[object] | None:
         """Release the locks taken since the mark. Returns what to await until other sessions can have them."""
 
-    def end_transaction(self) -> Awaitable[Any] | None:
+    def end_transaction(self) -> Awaitable[object] | None:
         """Release all of the transaction's locks. The result is as for `rollback_to`."""
 
 
@@ -128,8 +143,36 @@ class RunningTransaction(Protocol):
     def export_snapshot(self, process_id: int) -> str: ...
 
 
-_SET_BY_SESSION: Final[Any] = None
-"""The default of the fields that a session fills in before it runs any statement."""
+class Backend(msgspec.Struct, frozen=True, kw_only=True):
+    """The services that exist only in a running session."""
+
+    env: EvalContext
+    identity: RoleSwitcher
+    inbox: NotifyInbox
+    locks: SessionLocks
+    sessions: ClusterSessions
+    statements: ClusterStatements
+    storage: StorageSizes
+
+
+class _NoSequences:
+    """The `SequenceAccess` of a context that only binds stored definitions."""
+
+    def next_rowid(self, floor: int = 0) -> int:
+        raise _no_session()
+
+    def next_rowids(self, count: int, floor: int) -> Sequence[int]:
+        raise _no_session()
+
+    def nextval(self, sequence: SequenceDesc) -> int:
+        raise _no_session()
+
+    async def last_values(self, sequences: Sequence[SequenceDesc]) -> dict[int, int]:
+        raise _no_session()
+
+
+def _no_session() -> InternalError:
+    return InternalError("a function that needs a session was called outside of one")
 
 
 class SessionInfo(msgspec.Struct):
@@ -151,8 +194,6 @@ class SessionInfo(msgspec.Struct):
     temporary: str = ""
     """The session's temporary schema, once it has created one."""
     parameters: SessionParameters | None = None
-    inbox: NotifyInbox = _SET_BY_SESSION
-    locks: SessionLocks = _SET_BY_SESSION
     prepared: Callable[[], Iterable[tuple[str, str, int, list[int], bool]]] | None = None
     """Lists the prepared statements: name, text, time, parameter types, and whether PREPARE created it."""
     cursors: Callable[[], Iterable[tuple[str, str, bool, bool, bool, int]]] = tuple
@@ -160,7 +201,6 @@ class SessionInfo(msgspec.Struct):
     query: Callable[[], str] = str
     """Returns the text that the client sent last."""
     running: RunningTransaction | None = None
-    sessions: ClusterSessions = _SET_BY_SESSION
     survey: ClusterActivity = msgspec.field(default_factory=ClusterActivity)
     """The activity of the cluster's sessions when this session last fetched it."""
     last_values: dict[int, int] = {}
@@ -177,13 +217,18 @@ class SessionInfo(msgspec.Struct):
     """If False, a statement that policies would restrict is refused."""
     privileges_key: str = ""
     """`role_id`, `session_role_id` and `row_security`, encoded for plan cache keys."""
-    identity: RoleSwitcher = _SET_BY_SESSION
     planner_settings: PlannerSettings = PlannerSettings()
     statistics: StatisticsSource = StatisticsSource()
     columnar: ColumnarCopies = ColumnarCopies()
-    storage: StorageSizes = _SET_BY_SESSION
-    statements: ClusterStatements = _SET_BY_SESSION
-    env: EvalContext = _SET_BY_SESSION
+    attached_backend: Backend | None = None
+    """This is None where stored definitions are bound without a session."""
+
+    @property
+    def backend(self) -> Backend:
+        """The services of the running session."""
+        if self.attached_backend is None:
+            raise _no_session()
+        return self.attached_backend
 
     def acl_checker(self, catalog: Catalog) -> AclChecker:
         """Return the privilege checker for the current user."""
@@ -235,7 +280,7 @@ class VirtualColumn(msgspec.Struct, frozen=True):
     """A system column is hidden from `*`, and comes after the other columns."""
 
 
-Rows = Callable[[Catalog, SessionInfo], Iterable[tuple[Any, ...]]]
+Rows = Callable[[Catalog, SessionInfo], Iterable[tuple[Datum, ...]]]
 
 
 INTERNAL: Final = "txndb_internal"
@@ -258,7 +303,7 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     """Whether the rows come from `SessionInfo.survey`, which must be fetched from all nodes."""
     of_sequences: bool = False
     """Whether the rows show `SessionInfo.last_values`, for which the sequence counters must be read."""
-    fetch: Callable[[Catalog], Awaitable[list[tuple[Any, ...]]]] | None = None
+    fetch: Callable[[Catalog], Awaitable[list[tuple[Datum, ...]]]] | None = None
     """Replaces `rows` for a table whose rows must be awaited."""
     may_wait: bool = False
     """Whether `rows` has yield points or waits (`txndb.sql.bridge`)."""
@@ -276,7 +321,7 @@ class CatalogContext(msgspec.Struct, eq=False):
 
     catalog: Catalog
     info: SessionInfo
-    sequences: SequenceAccess = _SET_BY_SESSION
+    sequences: SequenceAccess = _NoSequences()
     virtual: VirtualSchemas = msgspec.field(default_factory=lambda: VirtualSchemas())
 
     def must_have(self, found: Owned, any_of: str) -> None:
@@ -302,8 +347,8 @@ def session_of(env: EvalContext) -> CatalogContext:
 def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap `fn(env, *args)`, which never waits, so that its catalog look-ups stay out of the read set (rule D10)."""
 
-    def call(env: Any, *args: Any) -> Any:
-        session = env.session
+    def call(env: EvalContext, *args: Datum) -> Datum:
+        session = session_of(env)
         tracked = session.catalog
         session.catalog = session.catalog.tracking(None)
         try:

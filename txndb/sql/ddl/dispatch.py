@@ -210,7 +210,7 @@ async def run_ddl(context: DdlContext, node: ast.Statement) -> DdlOutcome:
             await _update_dependents(context, before, node)
     if isinstance(node, ast.CreateSchema) and node.elements:
         owner = roles.find_role(context, node.role or "")
-        with context.info.identity.acting_as(context.catalog, owner.id):
+        with context.info.backend.identity.acting_as(context.catalog, owner.id):
             await _fill_schema(context, node.name or owner.name, node.elements)
     if gone := context.cascaded:
         context.note(f"drop cascades to {gone[0] if len(gone) == 1 else f'{len(gone)} other objects'}")

@@ -49,11 +49,13 @@ async def _drop_database(c: DdlContext, name: ast.Name, node: ast.Drop) -> None:
 
 async def _terminate_sessions(c: DdlContext, database_id: int) -> None:
     """End all sessions of a database, or none if the user may not end one of them."""
-    sessions = [one for one in (await c.info.sessions.survey()).sessions if one.database_id == database_id]
+    sessions = [
+        one for one in (await c.info.backend.sessions.survey()).sessions if one.database_id == database_id
+    ]
     for one in sessions:
         c.acl_checker.must_be_able_to_signal(one.role_id)
     for one in sessions:
-        await c.info.sessions.signal(one.process_id, terminate=True)
+        await c.info.backend.sessions.signal(one.process_id, terminate=True)
 
 
 async def drop(c: DdlContext, node: ast.Drop) -> str:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, Final, Protocol
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from typing import Final, Protocol
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import TxndbError
 from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.plan.physical import OutputColumn
@@ -92,7 +93,7 @@ class RowStream(Protocol):
     counts: StatementCounts
     """The statistics to which the rows are added."""
 
-    def __aiter__(self) -> AsyncIterator[list[tuple[Any, ...]]]:
+    def __aiter__(self) -> AsyncGenerator[list[tuple[Datum, ...]], None]:
         """Yield lists of rows. `tag` is valid after the last list."""
 
     async def close(self) -> None:
@@ -104,7 +105,7 @@ class Result(msgspec.Struct):
 
     tag: str
     columns: tuple[ColumnInfo, ...] | None = None
-    rows: list[tuple[Any, ...]] = []
+    rows: list[tuple[Datum, ...]] = []
     suspended: bool = False
     copy: CopyIn | CopyOut | None = None
     rest: RowStream | None = None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any
 
 import msgspec
 
@@ -152,7 +151,7 @@ class Block:
         """Pending LISTEN, UNLISTEN and NOTIFY actions."""
         self.locks: EndsWithTransaction | None = None
         """Transaction-level advisory locks."""
-        self.releasing: Awaitable[Any] | None = None
+        self.releasing: Awaitable[object] | None = None
         self.advisory_lease: SessionLease | None = None
         """The lease under which the session holds advisory locks."""
         self.uses_sequences = False

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, cast
 
+from txndb.datum import Datum
 from txndb.ids import physical_us
 from txndb.scheduler import Job
 from txndb.sql import types
@@ -20,7 +21,7 @@ from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.planner_settings import planner_settings
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
+from txndb.sql.catalog.virtual import Backend, CatalogContext, SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import NOTHING_DEFERRED, ExecContext
 from txndb.sql.executor.routine_runtime import routines_of
@@ -50,15 +51,15 @@ class SessionContext:
         self.job = Job(services.scheduler.background)
         """The session's place in the scheduler. `tenants.assign_tenant` gives it its tenant."""
         self.sequences = SequenceState(services.sequences, info)
-        self.locks = info.locks = AdvisoryLocks(
+        self.locks = AdvisoryLocks(
             services.locks, services.notifications, info, lambda: self.timeouts.lock_us
         )
-        self.inbox = info.inbox = Inbox(services.notifications, info)
+        self.inbox = Inbox(services.notifications, info)
         self.functions = CatalogContext(Catalog(0, ()), info, self.sequences, services.virtual)
         """The context of functions that read the catalog. The planner or runner installs each statement's catalog."""
-        self.identity = info.identity = Identity(role, self.functions, settings)
+        self.identity = Identity(role, self.functions, settings)
         settings.permit = self.identity.permit
-        self.env = info.env = types.EvalContext(
+        self.env = types.EvalContext(
             clock_us=lambda: services.wall_us() - UNIX_EPOCH_US,
             random=services.random,
             random_bytes=services.random_bytes,
@@ -66,6 +67,15 @@ class SessionContext:
             user=info.user,
             database=info.database,
             session=self.functions,
+        )
+        info.attached_backend = Backend(
+            env=self.env,
+            identity=self.identity,
+            inbox=self.inbox,
+            locks=self.locks,
+            sessions=services.sessions,
+            statements=services.statements,
+            storage=services.statistics,
         )
         self.parameters: dict[str, str] = {}
         """The parameters that are reported to the client, by display name."""
@@ -133,7 +143,7 @@ class SessionContext:
         self.env.schema = next(iter(self.info.search_path), "")
 
     def exec_context(
-        self, block: Block, catalog: Catalog, params: Sequence[Any], *, reuse: bool = False
+        self, block: Block, catalog: Catalog, params: Sequence[Datum], *, reuse: bool = False
     ) -> ExecContext:
         """Return the execution context for a statement in `block`. `reuse` is for a statement by key that is not
         streamed."""
@@ -202,7 +212,7 @@ class SessionContext:
             info.role_id, info.database_id, text, plan, spent_us if spent_us > 0 else 0, failed=failed
         )
 
-    def _nested_exec_context(self, block: Block, catalog: Catalog, params: Sequence[Any]) -> ExecContext:
+    def _nested_exec_context(self, block: Block, catalog: Catalog, params: Sequence[Datum]) -> ExecContext:
         """Build the context of a nested statement, which shares the outer one's time and reports its writes to it."""
         if block.txn is not None:
             self.env.txn_time_us = physical_us(block.txn.start) - UNIX_EPOCH_US
@@ -210,7 +220,7 @@ class SessionContext:
         exec_context.work.watchers = routines_of(self.env).watchers
         return exec_context
 
-    def _new_exec_context(self, block: Block, tracking: Catalog, params: Sequence[Any]) -> ExecContext:
+    def _new_exec_context(self, block: Block, tracking: Catalog, params: Sequence[Datum]) -> ExecContext:
         view = block.statement_view()
         exec_context = ExecContext(
             view,
@@ -224,7 +234,7 @@ class SessionContext:
         exec_context.work.block = block
         return exec_context
 
-    def constants(self, exprs: Sequence[ast.Expr], targets: Sequence[SqlType]) -> Sequence[Any]:
+    def constants(self, exprs: Sequence[ast.Expr], targets: Sequence[SqlType]) -> Sequence[Datum]:
         """Evaluate expressions without columns as the given types (for EXECUTE's arguments)."""
         bind_context = BindContext(self.functions.catalog, self.info, self.services.virtual, [], self.env)
         binder = ExprBinder(bind_context, Scope(), no_rows, clause="this expression")

@@ -14,6 +14,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Generic, TypeVar
 
+from txndb.datum import Datum
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
@@ -55,7 +56,7 @@ class Execution:
         block: Block,
         executable: Executable,
         exec_context: ExecContext,
-        values: Sequence[Any],
+        values: Sequence[Datum],
         *,
         executes: bool = True,
     ) -> None:

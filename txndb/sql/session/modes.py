@@ -11,6 +11,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.ids import Timestamp
 from txndb.sql.parse import ast
@@ -22,7 +23,7 @@ from txndb.sqlstate import SqlState
 
 
 async def open_block(
-    transactions: Transactions, modes: ast.TransactionModes, params: Sequence[object]
+    transactions: Transactions, modes: ast.TransactionModes, params: Sequence[Datum]
 ) -> None:
     """Run BEGIN outside a transaction."""
     transactions.current = _new_block(transactions, modes, params)
@@ -36,7 +37,7 @@ def _note_deferrable(transactions: Transactions, deferrable: bool | None) -> Non
         transactions.context.settings.set_for("transaction_deferrable", str(deferrable), local=True)
 
 
-def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: Sequence[object]) -> Block:
+def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: Sequence[Datum]) -> Block:
     context = transactions.context
     read_only = modes.read_only
     if read_only is None:
@@ -58,7 +59,7 @@ async def _load_historical_catalog(block: Block) -> None:
 
 
 async def set_modes(
-    transactions: Transactions, block: Block, modes: ast.TransactionModes, params: Sequence[object]
+    transactions: Transactions, block: Block, modes: ast.TransactionModes, params: Sequence[Datum]
 ) -> None:
     """Change the modes of the current transaction, `block`, where PostgreSQL allows it."""
     _note_deferrable(transactions, modes.deferrable)
@@ -90,7 +91,7 @@ async def import_snapshot(transactions: Transactions, block: Block, identifier: 
         message = "a snapshot-importing transaction must have isolation level SERIALIZABLE or REPEATABLE READ"
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, message)
     info = transactions.context.info
-    sessions = (await info.sessions.survey()).sessions
+    sessions = (await info.backend.sessions.survey()).sessions
     exporter = next((session for session in sessions if identifier and identifier in session.snapshots), None)
     if exporter is None:
         hint = "The transaction that has exported a snapshot must still be open."

@@ -205,12 +205,12 @@ class HasPendingNotifies(Protocol):
 
 
 def _notify(context: CatalogContext, channel: str | None, payload: str | None) -> str:
-    context.info.inbox.notify(channel or "", payload or "")
+    context.info.backend.inbox.notify(channel or "", payload or "")
     return ""
 
 
 def _channels(context: CatalogContext) -> list[tuple[str]]:
-    return [(channel,) for channel in context.info.inbox.channels]
+    return [(channel,) for channel in context.info.backend.inbox.channels]
 
 
 def notification_functions() -> Iterator[CatalogFunction]:

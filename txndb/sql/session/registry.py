@@ -6,8 +6,9 @@ import asyncio
 import math
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
+from txndb.datum import Datum
 from txndb.errors import TxndbError, sql_error
 from txndb.scheduler import Tenant
 from txndb.sql.bridge import wait
@@ -123,19 +124,19 @@ class Sessions:
                 session.interrupt(sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected", detail=detail))
 
 
-def _signal_function(*, terminate: bool) -> Callable[..., Any]:
-    def signal(context: CatalogContext, process_id: int, wait_ms: int = 0) -> Any:
+def _signal_function(*, terminate: bool) -> Callable[..., Datum]:
+    def signal(context: CatalogContext, process_id: int, wait_ms: int = 0) -> Datum:
         info = context.info
 
         async def send() -> bool:
             if not (
                 await _may_signal(context, process_id)
-                and await info.sessions.signal(process_id, terminate=terminate)
+                and await info.backend.sessions.signal(process_id, terminate=terminate)
             ):
-                info.locks.warn(f"PID {process_id} is not a PostgreSQL backend process")
+                info.backend.locks.warn(f"PID {process_id} is not a PostgreSQL backend process")
                 return False
             await asyncio.sleep(0)  # the target may be this session
-            return not wait_ms or await _has_ended(info.sessions, process_id, wait_ms / 1000)
+            return not wait_ms or await _has_ended(info.backend.sessions, process_id, wait_ms / 1000)
 
         if wait_ms < 0:
             raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, '"timeout" must not be negative')
@@ -149,7 +150,7 @@ async def _may_signal(context: CatalogContext, process_id: int) -> bool:
     acl_checker = context.info.acl_checker(context.catalog)
     if acl_checker.superuser:
         return True
-    survey = await context.info.sessions.survey()
+    survey = await context.info.backend.sessions.survey()
     owners = [session.role_id for session in survey.sessions if session.process_id == process_id]
     for role_id in owners:
         acl_checker.must_be_able_to_signal(role_id)
@@ -164,9 +165,9 @@ async def _has_ended(sessions: ClusterSessions, process_id: int, within_s: float
     return False
 
 
-def _blocking_pids(context: CatalogContext, process_id: int) -> Any:
+def _blocking_pids(context: CatalogContext, process_id: int) -> Datum:
     async def find() -> list[int]:
-        survey = await context.info.sessions.survey()
+        survey = await context.info.backend.sessions.survey()
         return survey.blocking().get(process_id, [])
 
     return wait(find())

@@ -17,6 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.ids import Timestamp, make_timestamp
 from txndb.sql.bridge import interruptible
@@ -57,7 +58,7 @@ class QueryRunner:
         self._queries = transactions.queries
 
     def run(
-        self, source: Source, params: Sequence[object], block: Block | None, destination: Destination[T]
+        self, source: Source, params: Sequence[Datum], block: Block | None, destination: Destination[T]
     ) -> Awaitable[T]:
         """Run a statement in `block`, or in a transaction of its own, and return the destination's result."""
         if block is not None:
@@ -65,11 +66,11 @@ class QueryRunner:
         return self._run_autocommit(source, params, destination)
 
     async def _run_autocommit(
-        self, source: Source, params: Sequence[object], destination: Destination[T]
+        self, source: Source, params: Sequence[Datum], destination: Destination[T]
     ) -> T:
         work = partial(self._run_in, source, params, destination, owns_block=True)
-        read_only: bool | None = self._context.services.plans.get(source.text)
-        if read_only is None:
+        read_only = self._context.services.plans.get(source.text)
+        if not isinstance(read_only, bool):
             node = self._planner.node(source)
             read_only = isinstance(node, ast.Query) and not node.locking
         if read_only or self._context.reads_only:
@@ -80,7 +81,7 @@ class QueryRunner:
     async def _run_in(
         self,
         source: Source,
-        params: Sequence[object],
+        params: Sequence[Datum],
         destination: Destination[T],
         block: Block,
         *,
@@ -140,7 +141,7 @@ class QueryRunner:
         self,
         as_of: ast.Expr,
         source: Source,
-        params: Sequence[object],
+        params: Sequence[Datum],
         destination: Destination[T],
         current: Executable | None,
     ) -> T:

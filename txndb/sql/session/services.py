@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Hashable
-from typing import Any, Final, Protocol
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from txndb.errors import FeatureNotSupportedError
 from txndb.scheduler import Scheduler
@@ -14,11 +14,13 @@ from txndb.sql.catalog.columnar import ColumnarCopies
 from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.store import IdAllocator
 from txndb.sql.catalog.virtual import VirtualSchemas
+from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.sequence_cache import SequenceCache
 from txndb.sql.executor.sequences import sequence_functions
 from txndb.sql.jobs.claims import JobRegistry
 from txndb.sql.parse import ast, parse
+from txndb.sql.parse.normalize import Normalized
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
 from txndb.sql.session.cluster import ClusterControl, RangeShape
@@ -111,25 +113,28 @@ class NoAdmin:
         return []
 
 
-class Cache:
+Entry = TypeVar("Entry")
+
+
+class Cache(Generic[Entry]):
     """An LRU map that is limited in its number of entries and their total weight. The newest entry always stays."""
 
     def __init__(self, capacity: int, weight_max: int = 0) -> None:
         self._capacity = capacity
         self._weight_max = weight_max
         self._weight = 0
-        self._weights: dict[Any, int] = {}
+        self._weights: dict[Hashable, int] = {}
         """The weights of the entries that have one."""
-        self._entries: OrderedDict[Any, Any] = OrderedDict()
+        self._entries: OrderedDict[Hashable, Entry] = OrderedDict()
 
-    def get(self, key: Any) -> Any:
+    def get(self, key: Hashable) -> Entry | None:
         """Return the entry, or None."""
         entry = self._entries.get(key)
         if entry is not None:
             self._entries.move_to_end(key)
         return entry
 
-    def put(self, key: Any, entry: Any, weight: int = 0) -> None:
+    def put(self, key: Hashable, entry: Entry, weight: int = 0) -> None:
         """Add or replace an entry."""
         self._entries[key] = entry
         self._weight += weight - self._weights.pop(key, 0)
@@ -217,11 +222,11 @@ class SqlServices:
         """The node's defaults for session parameters, in the form in which SET stores them."""
         self.ids = IdAllocator(kv)
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
-        self.plans = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
+        self.plans: Cache[Executable | bool] = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
         """Maps (text, parameter types, role, …) to an Executable, and a text alone to whether it is read-only."""
-        self.syntax = Cache(SYNTAX_CACHE_SIZE)
+        self.syntax: Cache[list[ast.Statement]] = Cache(SYNTAX_CACHE_SIZE)
         """The parsed statements of each text."""
-        self.normalized = Cache(SYNTAX_CACHE_SIZE)
+        self.normalized: Cache[Normalized] = Cache(SYNTAX_CACHE_SIZE)
         """The normalized form of each text."""
         self.host = host if host is not None else SingleNodeHost()
         self.locks = AdvisoryLockTable(kv, self.host, wall_us, self._wake_lock_waiters)

@@ -24,6 +24,7 @@ from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final, Protocol
 
+from txndb.datum import Datum
 from txndb.errors import InFailedTransactionError, TxndbError, sql_error
 from txndb.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import interruptible
@@ -64,7 +65,7 @@ class Utilities(Protocol):
         session: Session,
         node: ast.Statement,
         source: Source,
-        params: Sequence[object],
+        params: Sequence[Datum],
         block: Block | None,
     ) -> Result:
         """Run a utility statement. `block` is the current transaction, if any."""
@@ -86,7 +87,6 @@ class Session:
         self.guard = Guard(self.transactions)
         self.backend_status = BackendStatus(self.transactions, self.guard)
         self.services.sessions.here[self.backend_status] = None
-        context.info.sessions = self.services.sessions
         self.planner = Planner(context)
         self.runner = QueryRunner(self.planner, self.transactions)
         self.to_client = ToResult(self.guard)
@@ -190,7 +190,7 @@ class Session:
 
     # --- one statement
 
-    async def execute(self, sql: str, params: Sequence[object] = ()) -> Result:
+    async def execute(self, sql: str, params: Sequence[Datum] = ()) -> Result:
         """Run one statement with parameters in internal representation. Outside a block it autocommits."""
         self.backend_status.query = sql
         source = make_source(self.services, sql, lift=not params)
@@ -216,7 +216,7 @@ class Session:
         except TxndbError:
             return False
 
-    def submit(self, params: Sequence[object], on_done: Callable[[Outcome], None]) -> bool:
+    def submit(self, params: Sequence[Datum], on_done: Callable[[Outcome], None]) -> bool:
         """Start the statement that `can_batch` has just accepted, and call `on_done` later. If this returns False, or
         the outcome is None, the caller's next request must be to run the statement as usual."""
         return self._submitter.submit(params, on_done)
@@ -241,7 +241,7 @@ class Session:
         statements = self.services.syntax.get(source.text)
         return statements is not None and len(statements) == 1 and type(statements[0]) is kind
 
-    async def run_in_block(self, prepared_name: str, params: Sequence[object]) -> Result:
+    async def run_in_block(self, prepared_name: str, params: Sequence[Datum]) -> Result:
         """Do the work of Bind, Execute and Sync for the unnamed portal, without making it."""
         prepared = self.prepared.by_message[prepared_name]
         queries = self.queries
@@ -276,7 +276,7 @@ class Session:
             return self.guard.run(work, since_s, new=source)
         return self._submitter.run_alone(work)
 
-    async def _run(self, source: Source, params: Sequence[object]) -> Result:
+    async def _run(self, source: Source, params: Sequence[Datum]) -> Result:
         """Run one statement in the current transaction, if any."""
         block = self.transactions.current
         result = None
@@ -311,7 +311,7 @@ class Session:
         elif (written := result.tag.rpartition(" ")[2]).isdigit():
             counts.rows += int(written)
 
-    def dispatch(self, source: Source, params: Sequence[object], block: Block | None) -> Awaitable[Result]:
+    def dispatch(self, source: Source, params: Sequence[Datum], block: Block | None) -> Awaitable[Result]:
         """Run a statement for the client, in `block` or in a transaction of its own."""
         if self.services.plans.get(source.text) is None:
             node = self.planner.node(source)
@@ -319,7 +319,7 @@ class Session:
                 return self.utilities.run(self, node, source, params, block)
         return self.runner.run(source, params, block, self.to_client)
 
-    async def run_inner(self, source: Source, params: Sequence[object], block: Block | None) -> Result:
+    async def run_inner(self, source: Source, params: Sequence[Datum], block: Block | None) -> Result:
         """Run a query or DML statement for the server itself, and return all of its rows."""
         return await self.runner.run(source, params, block, ToResult(self.guard))
 
@@ -486,7 +486,7 @@ class Session:
         """Return a context in which `env` looks up names in the catalog that the next statement would use."""
         return self.context.using_newest_catalog(self.transactions.current)
 
-    def bind(self, portal: str, prepared_name: str, params: Sequence[object] = ()) -> Portal:
+    def bind(self, portal: str, prepared_name: str, params: Sequence[Datum] = ()) -> Portal:
         """Create a portal over a prepared statement, with parameters in internal representation."""
         prepared = self.prepared.by_message.get(prepared_name)
         if prepared is None:

@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final
 
 from txndb.errors import TxndbError
@@ -74,7 +74,7 @@ class StreamingResult:
         await self._check_locks()
         return rows
 
-    async def __aiter__(self) -> AsyncIterator[Rows]:
+    async def __aiter__(self) -> AsyncGenerator[Rows, None]:
         transactions = self._transactions
         run = self._guard.run
         try:

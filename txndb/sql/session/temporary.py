@@ -46,7 +46,7 @@ class TemporaryTables:
             if relation is None:
                 continue
             table = f'"{schema.name}"."{name.replace(chr(34), chr(34) * 2)}"'
-            with self._info.identity.acting_as(catalog, relation.owner_id):
+            with self._info.backend.identity.acting_as(catalog, relation.owner_id):
                 await self._run(
                     f"DROP TABLE {table} CASCADE" if action == "DROP" else f"DELETE FROM ONLY {table}", block
                 )
@@ -54,7 +54,7 @@ class TemporaryTables:
     async def drop(self) -> None:
         """Drop all temporary tables, for DISCARD TEMP or at session end. They remain if the cluster is unreachable."""
         if self._info.temporary:
-            with suppress(TxndbError), self._info.identity.acting_as(None, ROOT_ROLE_ID):
+            with suppress(TxndbError), self._info.backend.identity.acting_as(None, ROOT_ROLE_ID):
                 await self._run(f'DROP SCHEMA IF EXISTS "{self._info.temporary}" CASCADE', None)
             self.on_commit.clear()
 

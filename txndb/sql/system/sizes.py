@@ -38,7 +38,7 @@ def _stored(context: CatalogContext, table: TableDesc, index: IndexDesc) -> tupl
     """Return the bytes of an index's keys and those of its values."""
     running = context.info.running
     yield_point(200)
-    return wait(context.info.storage.index_bytes(running.txn if running else None, table, index))
+    return wait(context.info.backend.storage.index_bytes(running.txn if running else None, table, index))
 
 
 def _table_bytes(context: CatalogContext, table: TableDesc) -> int:

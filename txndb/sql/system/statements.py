@@ -22,7 +22,7 @@ _VIEW: Final = next(one for one in read_relations() if one.name == "pg_stat_stat
 
 def pg_stat_statements(view: View) -> Iterator[Row]:
     totals: dict[StatementKey, StatementCounts] = {}
-    for report in wait(view.info.statements.reports()):
+    for report in wait(view.info.backend.statements.reports()):
         for key, counts in report.entries:
             totals.setdefault(key, StatementCounts()).add(counts)
     may = view.info.acl_checker(view.catalog)
@@ -47,7 +47,7 @@ def pg_stat_statements(view: View) -> Iterator[Row]:
 
 
 def pg_stat_statements_info(view: View) -> Iterator[Row]:
-    reports = wait(view.info.statements.reports())
+    reports = wait(view.info.backend.statements.reports())
     reset_us = min(report.reset_us for report in reports)
     yield {"dealloc": sum(report.evictions for report in reports), "stats_reset": reset_us - UNIX_EPOCH_US}
 
@@ -59,7 +59,7 @@ def _listed(context: CatalogContext, with_text: bool) -> list[tuple[Datum, ...]]
 
 def _reset(context: CatalogContext, *chosen: int) -> str:
     context.info.acl_checker(context.catalog).must_be_superuser("reset the statement statistics")
-    wait(context.info.statements.reset(StatementFilter(*chosen)))
+    wait(context.info.backend.statements.reset(StatementFilter(*chosen)))
     return ""
 
 

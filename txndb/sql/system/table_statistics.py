@@ -73,7 +73,7 @@ def _lists(view: View, one: _Attribute) -> tuple[list[str] | None, list[float] |
     """Return the most common values, their frequencies and the histogram."""
     type_ = column_type(one.column)
     found = one.found
-    show = text_formatter(type_, view.info.env)
+    show = text_formatter(type_, view.info.backend.env)
     try:
         common = list(map(show, found.common_values))
         bounds = list(map(show, found.histogram)) if has_histogram(type_) else []

@@ -32,7 +32,9 @@ def _export_snapshot(context: CatalogContext) -> str:
     assert block is not None
     identifier = block.export_snapshot(info.backend_pid)
     if block.explicit and block.txn is not None and not block.reads_committed:
-        info.locks.warn("only a READ ONLY transaction keeps reading at the snapshot that it has exported")
+        info.backend.locks.warn(
+            "only a READ ONLY transaction keeps reading at the snapshot that it has exported"
+        )
     return identifier
 
 

@@ -95,7 +95,7 @@ class ModifyTable:
         table = table_of(x.catalog, self.target.table.id)
         routines.trigger_depth += 1  # in PostgreSQL the action is itself a trigger
         try:
-            with session_of(x.env).info.identity.acting_as(x.catalog, table.owner_id):
+            with session_of(x.env).info.backend.identity.acting_as(x.catalog, table.owner_id):
                 await routines.entered(x, work, (table.id,))
         finally:
             routines.trigger_depth -= 1

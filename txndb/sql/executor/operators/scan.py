@@ -352,7 +352,7 @@ class VirtualScan(Operator):
         if self.table.fetch is not None:
             return await self.table.fetch(x.catalog.tracking(None))
         if self.table.of_cluster:
-            info.survey = await info.sessions.survey()
+            info.survey = await info.backend.sessions.survey()
         if self.table.of_sequences:
             sequences = list(x.catalog.tracking(None).sequences(info.database_id))
             info.last_values = await session_of(x.env).sequences.last_values(sequences)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.bridge import wait
-from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.virtual import CatalogContext, LockAction, LockRequest
 from txndb.sql.functions.definition import CatalogFunction
-from txndb.sql.session.advisory.held import LockAction, LockRequest
 from txndb.sql.types.core import BOOL, FLOAT8, INT4, INT8, INTERVAL, VOID, SqlType
 from txndb.sql.types.datetime.calendar import SECOND_US
 from txndb.sql.types.datetime.interval import Interval, sort_key
@@ -30,10 +30,10 @@ def _lock_name(context: CatalogContext, numbers: tuple[int, ...]) -> bytes:
     return kind + b"".join(parts)
 
 
-def _lock_function(action: LockAction, *, shared: bool, of_transaction: bool) -> Callable[..., Any]:
-    def take(context: CatalogContext, *numbers: int) -> Any:
+def _lock_function(action: LockAction, *, shared: bool, of_transaction: bool) -> Callable[..., Datum]:
+    def take(context: CatalogContext, *numbers: int) -> Datum:
         taken = wait(
-            context.info.locks.serve(
+            context.info.backend.locks.serve(
                 LockRequest(action, _lock_name(context, numbers), shared, of_transaction)
             )
         )
@@ -42,17 +42,17 @@ def _lock_function(action: LockAction, *, shared: bool, of_transaction: bool) ->
     return take
 
 
-def _free_all(context: CatalogContext) -> Any:
-    return wait(context.info.locks.free_all())
+def _free_all(context: CatalogContext) -> Datum:
+    return wait(context.info.backend.locks.free_all())
 
 
-def _sleep(context: CatalogContext, seconds: float) -> Any:
+def _sleep(context: CatalogContext, seconds: float) -> Datum:
     """Run pg_sleep like a lock wait, so that a cancel or a timeout ends it."""
     wait(asyncio.sleep(max(seconds, 0.0)))
     return ""
 
 
-def _sleep_for(context: CatalogContext, span: Interval) -> Any:
+def _sleep_for(context: CatalogContext, span: Interval) -> Datum:
     return _sleep(context, sort_key(span) / SECOND_US)
 
 

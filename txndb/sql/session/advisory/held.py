@@ -13,10 +13,10 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Literal, NamedTuple
+from typing import Final
 
 from txndb.errors import LockTimeoutError, SessionTimeoutError, SqlError, sql_error
-from txndb.sql.catalog.virtual import SessionInfo
+from txndb.sql.catalog.virtual import LockRequest, SessionInfo
 from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionId, SessionLease
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
 from txndb.sqlstate import SqlState
@@ -26,17 +26,7 @@ POLL_INTERVAL_S: Final = 1.0
 HELD_MAX: Final = 10_000
 
 
-LockAction = Literal["take", "try", "free"]
 SessionCounts = dict[tuple[bytes, bool], int]
-
-
-class LockRequest(NamedTuple):
-    """A request from an advisory lock function."""
-
-    action: LockAction
-    name: bytes = b""
-    shared: bool = False
-    of_transaction: bool = False
 
 
 class AdvisoryWaiter:
@@ -216,7 +206,7 @@ class AdvisoryLocks:
             block.locks = self
             self._commit_needs_lease = True
 
-    def _release_locks(self, held: list[tuple[bytes, bool]]) -> Awaitable[Any]:
+    def _release_locks(self, held: list[tuple[bytes, bool]]) -> Awaitable[object]:
         releasing = self._table.release_locks(
             [(lock[0], self._acquisition_numbers.pop(lock)) for lock in held]
         )
@@ -235,13 +225,13 @@ class AdvisoryLocks:
         """Return a savepoint mark for the transaction's locks."""
         return len(self._transaction_locks)
 
-    def rollback_to(self, mark: int) -> Awaitable[Any] | None:
+    def rollback_to(self, mark: int) -> Awaitable[object] | None:
         """Release the locks that the transaction has taken since `mark`. Returns what to await until they are free."""
         undone = [self._transaction_locks.popitem()[0] for _ in range(len(self._transaction_locks) - mark)]
         held = [lock for lock in undone if lock not in self._session_locks]
         return self._release_locks(held) if held else None
 
-    def end_transaction(self) -> Awaitable[Any] | None:
+    def end_transaction(self) -> Awaitable[object] | None:
         """Release all of the transaction's locks. Returns what to await until they are free."""
         self._commit_needs_lease = False
         self._release_lease()

@@ -297,7 +297,7 @@ class AdvisoryLockTable:
             ]
         return expired
 
-    def release_locks(self, acquisitions: list[tuple[bytes, int]]) -> Awaitable[Any]:
+    def release_locks(self, acquisitions: list[tuple[bytes, int]]) -> Awaitable[object]:
         """Release stored locks, given as (name, acquisition number). A release that fails now is retried later."""
         release_id = self.new_number()
         self._pending_releases[release_id] = acquisitions

@@ -11,6 +11,7 @@ from contextlib import suppress
 from types import coroutine
 from typing import Any, Final, Protocol
 
+from txndb.datum import Datum
 from txndb.errors import TxndbError
 from txndb.sql.bridge import CannotWaitError
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
@@ -80,7 +81,7 @@ class Member:
         catalog: Catalog,
         executable: Executable,
         source: Source,
-        params: Sequence[Any],
+        params: Sequence[Datum],
         on_end: EndCallback,
     ) -> None:
         self.context = context

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
+from txndb.datum import Datum
 from txndb.errors import SessionTimeoutError, ShutdownError, TxndbError
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
@@ -67,7 +68,7 @@ class Submitter:
         self._accepted = catalog, executable, source
         return not self._guard.is_ending
 
-    def submit(self, params: Sequence[object], on_done: Callable[[Outcome], None]) -> bool:
+    def submit(self, params: Sequence[Datum], on_done: Callable[[Outcome], None]) -> bool:
         """Start the accepted statement, or return False if it has to run alone after all."""
         scheduler = self._services.scheduler
         job = self._context.job
@@ -167,7 +168,7 @@ class Submitter:
         self._transactions.inherited_age = None
         self._context.sequences.stop_recording()
 
-    async def run(self, params: Sequence[object]) -> Result | None:
+    async def run(self, params: Sequence[Datum]) -> Result | None:
         """Run the accepted statement in a batch, or return None if it has to run alone."""
         done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         if not self.submit(params, lambda outcome: None if done.done() else done.set_result(outcome)):

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import Any, TypeGuard
+from typing import TypeGuard
 
+from txndb.datum import Datum
 from txndb.encoding.keys import prefix_end, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.ids import Timestamp, make_timestamp, physical_us
@@ -22,7 +23,7 @@ from txndb.sqlstate import SqlState
 
 
 def as_of_timestamp(
-    services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Any]
+    services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Datum]
 ) -> Timestamp:
     """Evaluate an interval relative to now ('-10s'), a timestamp with time zone, a number of microseconds since 1970,
     or one of the two follower read functions."""
@@ -59,7 +60,7 @@ async def query_timestamp(
     services: SqlServices,
     env: types.EvalContext,
     node: ast.Expr,
-    params: Sequence[Any],
+    params: Sequence[Datum],
     tables: Sequence[int],
 ) -> Timestamp:
     """Like `as_of_timestamp`, for a query whose tables are known. `with_max_staleness` picks the newest timestamp at
@@ -79,7 +80,7 @@ def allows_later_timestamp(node: ast.Expr) -> bool:
 def follower_function(services: SqlServices) -> CatalogFunction:
     """Return `follower_read_timestamp()` for use outside AS OF SYSTEM TIME."""
 
-    def at(_context: object) -> int:
+    def at(_context: types.EvalContext) -> int:
         return physical_us(services.admin.control.follower_timestamp()) - UNIX_EPOCH_US
 
     return CatalogFunction("follower_read_timestamp", (), TIMESTAMPTZ, at, reads_catalog=False)
@@ -101,7 +102,7 @@ def _is_call(node: ast.Expr, name: str, count: int) -> TypeGuard[ast.FunctionCal
 
 
 def _oldest_allowed(
-    services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Any]
+    services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Datum]
 ) -> Timestamp | None:
     """Return the oldest timestamp that `with_max_staleness` allows, or None for any other expression."""
     if not _is_call(node, "with_max_staleness", 1):
@@ -129,7 +130,7 @@ def _checked_timestamp(at_us: int, now_us: int, node: ast.Expr) -> Timestamp:
     return make_timestamp(at_us)
 
 
-def _constant(node: ast.Expr, params: Sequence[Any]) -> Any:
+def _constant(node: ast.Expr, params: Sequence[Datum]) -> Datum:
     match node:
         case ast.Literal():
             return node.value

@@ -7,8 +7,8 @@ used for as long as all that it has read of the catalog is unchanged. Parsing, p
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from functools import partial
-from typing import Any
 
 from txndb.errors import PLAN_CHANGED, RetryError, TxndbError, sql_error
 from txndb.sql.binder.coerce import LiteralNeededError
@@ -115,7 +115,7 @@ class Planner:
         if isinstance(error, RetryError) and error.key and not error.table:
             describe_conflict(error, self._functions.catalog, self._context.info)
 
-    def _cache_key(self, source: Source) -> tuple[Any, ...]:
+    def _cache_key(self, source: Source) -> Hashable:
         info = self._context.info
         return (
             source.text,
@@ -131,8 +131,12 @@ class Planner:
         """Return the cached plan of a statement, if it is valid in this catalog."""
         if source.variables is not None:
             return None
-        executable: Executable | None = self._services.plans.get(self._cache_key(source))
-        return executable if executable is not None and executable.inputs.unchanged_in(catalog) else None
+        executable = self._services.plans.get(self._cache_key(source))
+        return (
+            executable
+            if isinstance(executable, Executable) and executable.inputs.unchanged_in(catalog)
+            else None
+        )
 
     def cached_plan(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
         """Like `planned`, but return None unless a cached plan can run at once."""

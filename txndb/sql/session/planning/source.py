@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Hashable, Sequence
+from typing import Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import TxndbError, sql_error
 from txndb.limits import PARAMETERS_MAX
 from txndb.sql import types
@@ -42,7 +43,7 @@ class Source(msgspec.Struct, eq=False):
     """The number of parameters in the text that have no value. The simple protocol allows none."""
     client_params: bool = False
     """Whether parameters come from a client, so that each must get a type."""
-    kinds: tuple[Any, ...] = ()
+    kinds: tuple[Hashable, ...] = ()
     param_types: tuple[SqlType | None, ...] = ()
     variables: Variables | None = None
     """The variables of a function's statement, whose plan only the function caches."""
@@ -54,8 +55,8 @@ class Source(msgspec.Struct, eq=False):
     """The cached plan for batching, as (catalog stamp, settings version, plan). It is valid while both match."""
 
     def values(
-        self, executable: Executable, params: Sequence[object], env: types.EvalContext
-    ) -> Sequence[Any]:
+        self, executable: Executable, params: Sequence[Datum], env: types.EvalContext
+    ) -> Sequence[Datum]:
         """Return the client's parameters, followed by the literals lifted from the text, parsed as their inferred
         types. The statement's context must already exist, because 'now' is its time."""
         if not self.literals:
@@ -66,10 +67,10 @@ class Source(msgspec.Struct, eq=False):
                     f"but the statement requires {len(executable.param_types)}",
                 )
             return params
-        values: list[Any] = list(params)
+        values: list[Datum] = list(params)
         first = len(values)
         for i, literal in enumerate(self.literals):
-            value: Any = literal.value
+            value: Datum = literal.value
             if literal.kind == "unknown":
                 type_ = executable.param_types[first + i]
                 if (

@@ -20,18 +20,20 @@ Cursors and protocol portals share a namespace: Execute can read a cursor, and F
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.limits import CURSOR_ROWS_MAX
+from txndb.sql.executor.operators.base import Rows
 from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
 from txndb.sqlstate import SqlState
 
-Row = tuple[Any, ...]
+Row = tuple[Datum, ...]
 READ_AHEAD_ROWS: Final = 1000
 
 
@@ -39,7 +41,7 @@ class Cursor(msgspec.Struct, eq=False):
     """One cursor. `position` is numbered as in the diagram above, and `rows[0]` is row number `first`."""
 
     block: Block
-    stream: AsyncIterator[list[Any]] | None
+    stream: AsyncIterator[Rows] | None
     columns: tuple[ColumnInfo, ...]
     scroll: bool
     hold: bool = False

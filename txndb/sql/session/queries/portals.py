@@ -11,12 +11,13 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
-from typing import Any
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import LimitError, SqlError
 from txndb.limits import CURSOR_ROWS_MAX
+from txndb.sql.executor.operators.base import Rows
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.queries.cursors import Cursor
@@ -28,14 +29,14 @@ class Portal(msgspec.Struct, eq=False):
 
     name: str
     prepared: PreparedStatement
-    params: Sequence[Any]
+    params: Sequence[Datum]
     depth: int = 0
     """How many savepoints were open when it was bound."""
     columns: tuple[ColumnInfo, ...] | None = None
-    stream: AsyncIterator[list[Any]] | None = None
-    buffer: list[Any] = []
+    stream: AsyncIterator[Rows] | None = None
+    buffer: Rows = []
     returned_count: int = 0
-    current_row: list[Any] = []
+    current_row: Rows = []
     """A list with the row that was returned last. It is empty before the first row and after the last."""
     done: bool = False
     readable: bool = False
@@ -52,7 +53,7 @@ class Portal(msgspec.Struct, eq=False):
     def begin(
         self,
         columns: tuple[ColumnInfo, ...] | None,
-        stream: AsyncIterator[list[Any]],
+        stream: AsyncIterator[Rows],
         *,
         has_effects: bool,
     ) -> None:
@@ -147,7 +148,7 @@ class Portal(msgspec.Struct, eq=False):
             await stream.aclose()
 
 
-async def _failing_stream(error: SqlError) -> AsyncIterator[list[Any]]:
+async def _failing_stream(error: SqlError) -> AsyncIterator[Rows]:
     """Return a stream that raises a deferred error."""
     yield []
     raise error

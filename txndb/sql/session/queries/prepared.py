@@ -42,7 +42,8 @@ class PreparedStatement:
     def describe(self, param_types: tuple[SqlType, ...], columns: tuple[ColumnInfo, ...] | None) -> None:
         """Record the parameter types and result columns that planning found."""
         self.param_types = self.source.param_types = param_types
-        self.param_oids = self.source.kinds = tuple(type_.oid for type_ in param_types)
+        self.param_oids = tuple(type_.oid for type_ in param_types)
+        self.source.kinds = self.param_oids
         self.set_described(columns)
 
     def set_described(self, columns: tuple[ColumnInfo, ...] | None) -> None:
