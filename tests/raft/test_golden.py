@@ -11,5 +11,5 @@ from tests.support.raft.script import RaftScript
 
 
 @pytest.mark.parametrize("path", golden_paths("raft"), ids=lambda path: path.stem)
-def test_golden(path: Path) -> None:
+def test_raft_matches_the_golden_script(path: Path) -> None:
     run_golden(path, RaftScript().handle)

@@ -1,4 +1,4 @@
-"""Deleted rows are passed at once, and no row is ever missed for it."""
+"""Scans skip spans that are known to contain only deleted rows, and never miss a live row by doing so."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ import pytest
 
 from tests.support.ranges.lock_script import make_txn
 from tests.support.ranges.range_script import stamp
-from tests.support.ranges.writes import begun, write
+from tests.support.ranges.writes import start_range, write
 from txndb.ids import TIMESTAMP_MAX
 from txndb.ranges import api
 from txndb.ranges.reading import DEAD_PAIRS_MIN
 from txndb.storage import mvcc
 
 
-def test_the_head_of_a_queue_is_found_at_once_when_many_jobs_are_done() -> None:
-    script = begun()
+def test_scan_for_the_head_of_a_queue_skips_the_deleted_rows() -> None:
+    script = start_range()
     for number in range(3 * DEAD_PAIRS_MIN):
         write(script, b"k%06d" % number, b"job", stamp(1))
         write(script, b"k%06d" % number, None, stamp(2))
@@ -38,13 +38,15 @@ def test_the_head_of_a_queue_is_found_at_once_when_many_jobs_are_done() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_pages_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scan_that_skips_deleted_spans_matches_a_plain_scan(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("txndb.ranges.reading.DEAD_PAIRS_MIN", 1)
     rng = Random(seed)
-    script = begun()
+    script = start_range()
     holder, state = script.at.leaseholder, script.at.state
     keys = [b"k%02d" % number for number in range(30)]
-    passed = 0
+    skips = 0
     for now in range(1, 400):
         if rng.random() < 0.5:
             write(script, rng.choice(keys), b"v%d" % now if rng.random() < 0.3 else None, stamp(now))
@@ -52,7 +54,7 @@ def test_pages_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytes
         low, high = sorted(rng.sample([b"a", *keys, b"z"], 2))
         at = rng.choice((TIMESTAMP_MAX, stamp(now), stamp(rng.randrange(1, now + 1))))
         limit, reverse = rng.randrange(1, 6), rng.random() < 0.2
-        passed += state.dead.at(low, at) is not None and not reverse
+        skips += state.dead.at(low, at) is not None and not reverse
         page = holder._reader.page(api.SnapshotScan(at, low, high, limit, reverse, b""), at)
         plain = mvcc.scan(script.engine, low, high, at, limit=limit, reverse=reverse)
         assert page.rows == plain.rows
@@ -60,4 +62,4 @@ def test_pages_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytes
         assert bool(page.resume) == (plain.resume_key is not None) or not page.rows
         spans = state.dead.spans
         assert all(one.end <= other.start for one, other in itertools.pairwise(spans))
-    assert passed > 10
+    assert skips > 10

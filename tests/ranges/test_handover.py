@@ -1,4 +1,4 @@
-"""What a lease transfer carries (L4): whole, bounded, and nothing for bytes that are none."""
+"""Encoding of the handover: the locks and read timestamp that a lease transfer sends to the new leaseholder (L4)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _entry(points: int = 2) -> LockEntry:
     return entry
 
 
-def test_everything_arrives() -> None:
+def test_handover_round_trips() -> None:
     sent = _entry()
     found = decode_handover(encode_handover(4, Timestamp(55), [sent]), 8)
     assert found is not None
@@ -31,7 +31,7 @@ def test_everything_arrives() -> None:
     assert list(entry.spans) == list(sent.spans)
 
 
-def test_bytes_that_are_none_are_no_handover() -> None:
+def test_truncated_or_invalid_handover_decodes_to_none() -> None:
     good = encode_handover(4, Timestamp(55), [_entry()])
     for cut in range(len(good)):
         assert decode_handover(good[:cut], 8) is None

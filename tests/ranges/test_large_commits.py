@@ -1,4 +1,4 @@
-"""Large and empty transactions: what is let go of, what a new leader adopts, what applies."""
+"""Edge cases of large and empty transactions: trimming span locks, restoring locks, and commits without writes."""
 
 from __future__ import annotations
 
@@ -11,16 +11,17 @@ from txndb.ranges.locks import LockTable
 from txndb.ranges.spans import HeldSpans
 
 
-def test_what_lies_below_the_cut_is_let_go_of_where_spans_overlap() -> None:
+def test_cut_below_trims_all_overlapping_spans() -> None:
     held = HeldSpans([(b"a", b"f", SHARED), (b"c", b"h", SHARED)])
     held.cut_below(b"e")
     assert not held.covers(b"d", None, SHARED)
     assert sorted(start for start, _, _ in held) == [start for start, _, _ in held]
 
 
-def test_a_new_leader_adopts_writes_with_gaps_between_them_within_an_election() -> None:
-    """L1: index entries and text keys have gaps. Who takes longer than an election leads no more, and neither does
-    the next one."""
+def test_new_leader_restores_sparse_prepared_writes_with_few_locks() -> None:
+    """Index entries and text keys are not consecutive. If restoring their locks (L1) took longer than an election
+    timeout, every new leader would lose its leadership again.
+    """
     table = LockTable(RangeId(1), 1)
     keys = [b"t" + (3 * number).to_bytes(8, "big") for number in range(100_000)]
     entry = table.adopt_prepared(make_txn("load", 1), Timestamp(5), [keys])
@@ -28,7 +29,7 @@ def test_a_new_leader_adopts_writes_with_gaps_between_them_within_an_election() 
     assert len(entry.points) + len(entry.spans) < len(keys) // 4
 
 
-def test_a_write_of_nothing_stops_no_replica() -> None:
+def test_commit_without_writes_applies_without_error() -> None:
     script = RangeScript()
     for number, line in enumerate(
         ("range", "time 100", "get A b x", "onephase A anchor=b", "apply", "snapget 50 b")

@@ -1,4 +1,4 @@
-"""The leaseholder: golden scripts, one per rule, and what each rule's absence breaks."""
+"""Golden scripts for the leaseholder's rules. A script must fail when a rule that it names is disabled."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ PATHS = golden_paths("leaseholder")
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)
-def test_golden(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In those whose names end in "pages" every transaction is large enough to lock pages."""
+def test_leaseholder_matches_the_golden_script(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In scripts named `*_pages`, every transaction counts as large, so it locks whole pages instead of single keys."""
     if path.stem.endswith("_pages"):
         monkeypatch.setattr(locks, "POINTS_MAX", 0)
     run_golden(path, RangeScript().handle)
 
 
-@pytest.mark.skipif(REWRITE_VARIABLE in os.environ, reason="a run without a rule must not be written down")
+@pytest.mark.skipif(REWRITE_VARIABLE in os.environ, reason="would record the output of a broken rule")
 @pytest.mark.parametrize(
     ("path", "rule"),
     [(p, rule) for p in PATHS for rule in canaries_of(p)],
     ids=lambda value: str(value)[-24:],
 )
-def test_without_the_rule_the_outcome_is_wrong(path: Path, rule: str) -> None:
+def test_golden_script_fails_when_its_rule_is_disabled(path: Path, rule: str) -> None:
     with without([rule]), pytest.raises((AssertionError, InternalError)):
         run_golden(path, RangeScript().handle)

@@ -1,4 +1,4 @@
-"""The comparison of lock requests: the same answer as item by item, in a fraction of the steps."""
+"""Conflict checks between sets of locks agree with a pairwise comparison, and stay fast for large sets."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ from txndb.ranges.lockitems import (
 )
 from txndb.ranges.locks import LockTable
 
-STALL_S = 0.05
-"""Generous: the comparison itself takes well under a millisecond."""
+TIME_LIMIT_S = 0.05
+"""A generous time limit: one comparison takes well under a millisecond."""
 
 
 @pytest.fixture(autouse=True)
-def _collect_before() -> Iterator[None]:
-    """What other tests left is not collected while a step is timed."""
+def _disable_gc() -> Iterator[None]:
+    """Disable garbage collection, so that it does not distort the timings."""
     gc.collect()
     gc.disable()
     yield
@@ -40,13 +40,13 @@ def _collect_before() -> Iterator[None]:
 
 
 def page(numbers: range) -> list[Item]:
-    """What a locked page asks for."""
+    """Return the locks for one page of a locking scan: a shared span, and an exclusive lock on each row."""
     held: list[Item] = [(row(n), None, EXCLUSIVE) for n in numbers]
     return [(row(numbers[0]), row(numbers[-1] + 1), SHARED), *held]
 
 
-def least_seconds(a: list[Item], b: list[Item]) -> tuple[bool, float]:
-    """Whether two requests conflict, and the fastest of three comparisons, summaries included."""
+def timed_conflict_check(a: list[Item], b: list[Item]) -> tuple[bool, float]:
+    """Return whether two requests conflict, and the best of three timings, which include building the sets."""
     taken: list[float] = []
     for _ in range(3):
         before = time.thread_time()
@@ -60,21 +60,21 @@ def test_sets_conflict_exactly_when_two_of_their_items_do(a: list[Item], b: list
     assert ItemSet(a).conflicts(ItemSet(b)) == any(items_conflict(x, y) for x in a for y in b)
 
 
-def test_pages_that_lie_apart_are_compared_at_once() -> None:
+def test_conflict_check_of_disjoint_pages_is_fast() -> None:
     count = SCAN_PAGE_ROWS_MAX
-    answer, seconds = least_seconds(page(range(count)), page(range(count, 2 * count)))
-    assert not answer and seconds < STALL_S
+    answer, seconds = timed_conflict_check(page(range(count)), page(range(count, 2 * count)))
+    assert not answer and seconds < TIME_LIMIT_S
 
 
-def test_points_that_lie_between_each_other_are_compared_at_once() -> None:
+def test_conflict_check_of_interleaved_keys_is_fast() -> None:
     even: list[Item] = [(row(2 * n), None, EXCLUSIVE) for n in range(SCAN_PAGE_ROWS_MAX)]
     odd: list[Item] = [(row(2 * n + 1), None, EXCLUSIVE) for n in range(SCAN_PAGE_ROWS_MAX)]
-    answer, seconds = least_seconds(even, odd)
-    assert not answer and seconds < STALL_S
+    answer, seconds = timed_conflict_check(even, odd)
+    assert not answer and seconds < TIME_LIMIT_S
 
 
-def test_a_page_passes_a_waiting_page_of_other_rows_at_once() -> None:
-    """Three sessions: one holds a row, one waits for it with a page, the third locks the page after."""
+def test_page_is_locked_quickly_while_a_disjoint_page_is_waiting() -> None:
+    """One transaction holds a row, a second waits for the page with that row, and a third locks the next page."""
     table = LockTable(RangeId(1), 1)
     count = SCAN_PAGE_ROWS_MAX
     a, b, c = (table.open(make_txn(name, age), b"") for age, name in enumerate("abc", 1))
@@ -83,11 +83,11 @@ def test_a_page_passes_a_waiting_page_of_other_rows_at_once() -> None:
     assert not table.acquire(b, page(range(count)), "b")
     before = time.thread_time()
     assert table.acquire(c, page(range(count, 2 * count)), "c")
-    assert time.thread_time() - before < 4 * STALL_S, "the leaseholder stalls"
+    assert time.thread_time() - before < 4 * TIME_LIMIT_S, "locking the page took too long"
 
 
-def test_a_page_among_many_spans_of_others_is_locked_at_once() -> None:
-    """A thousand readers hold a span each; the spans are walked once, not once for each row."""
+def test_page_is_locked_quickly_despite_many_span_locks_of_others() -> None:
+    """A thousand readers hold one span each. The spans must be examined once in total, not once per row."""
     table = LockTable(RangeId(1), 1)
     for number in range(1000):
         reader = table.open(make_txn(f"r{number}", 10 + number), b"")
@@ -98,7 +98,7 @@ def test_a_page_among_many_spans_of_others_is_locked_at_once() -> None:
     assert writer is not None
     before = time.thread_time()
     assert table.acquire(writer, page(range(SCAN_PAGE_ROWS_MAX)), "w")
-    assert time.thread_time() - before < 4 * STALL_S, "the leaseholder stalls"
+    assert time.thread_time() - before < 4 * TIME_LIMIT_S, "locking the page took too long"
     assert not table.wounded
 
 
@@ -117,7 +117,7 @@ def test_consecutive_keys_with_their_existence_keys_are_locked_as_one_span() -> 
 
 
 def test_keys_with_a_gap_are_locked_one_by_one() -> None:
-    """Who writes between them must not wait."""
+    """A span lock would needlessly block writers of the keys in the gap."""
     keys = [b"t" + encode_int(n) for n in range(RUN_MIN + 1)]
     points = [(key, None, SHARED) for key in keys]
     assert items_of_keys(keys[:5] + keys[6:], SHARED) == points[:5] + points[6:]

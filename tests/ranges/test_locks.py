@@ -1,4 +1,4 @@
-"""The lock table: golden scripts, what each rule's absence breaks, and a Hypothesis state machine."""
+"""Tests of the lock table, mostly golden scripts. A script must fail when a rule that it names is disabled."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ PATHS = golden_paths("locks")
 
 
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)
-def test_golden(path: Path) -> None:
+def test_lock_table_matches_the_golden_script(path: Path) -> None:
     run_golden(path, LockScript().handle)
 
 
-@pytest.mark.skipif(REWRITE_VARIABLE in os.environ, reason="a run without a rule must not be written down")
+@pytest.mark.skipif(REWRITE_VARIABLE in os.environ, reason="would record the output of a broken rule")
 @pytest.mark.parametrize(
     ("path", "rule"),
     [(p, rule) for p in PATHS for rule in canaries_of(p)],
     ids=lambda value: str(value)[-24:],
 )
-def test_without_the_rule_the_outcome_is_wrong(path: Path, rule: str) -> None:
+def test_golden_script_fails_when_its_rule_is_disabled(path: Path, rule: str) -> None:
     with without([rule]), pytest.raises((AssertionError, InternalError)):
         run_golden(path, LockScript().handle)
 
 
-def test_a_bulk_load_lets_go_of_its_locks_and_of_no_other() -> None:
-    """Many locks are dropped at once: others' points stay, shared ones too, and the table stays in order."""
+def test_releasing_a_bulk_load_keeps_the_locks_of_other_transactions() -> None:
+    """Releasing very many point locks rebuilds the index, which must keep the other transactions' locks."""
     table = LockTable(RangeId(1), 1)
     load, other = table.open(make_txn("load", 1), b""), table.open(make_txn("other", 2), b"")
     assert load is not None
@@ -55,7 +55,7 @@ def test_a_bulk_load_lets_go_of_its_locks_and_of_no_other() -> None:
     table.validate()
 
 
-def test_what_an_entry_holds_itself_is_not_taken() -> None:
+def test_transaction_does_not_conflict_with_its_own_locks() -> None:
     table = LockTable(RangeId(1), 1)
     entry = table.open(make_txn("a", 1), b"")
     assert entry is not None and table.acquire(entry, [(b"k", None, EXCLUSIVE)], None)

@@ -1,4 +1,4 @@
-"""Pages kept in memory: every scan answered with them is the one that walks everything."""
+"""The page cache: cached scans return the same rows as plain scans, and the cache stays within its memory limit."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from tests.support.ranges.range_script import stamp
-from tests.support.ranges.writes import begun, write
+from tests.support.ranges.writes import start_range, write
 from txndb.encoding.columns import ColumnSpec, column_reader
 from txndb.encoding.rows import join_rows, pack_row
 from txndb.ids import TIMESTAMP_MAX, Timestamp
@@ -20,7 +20,7 @@ from txndb.storage import mvcc
 KINDS = ("int", "decimal")
 
 
-def _joined() -> tuple[mvcc.Take, Callable[[], bytes]]:
+def _concatenating_reducer() -> tuple[mvcc.Take, Callable[[], bytes]]:
     pages: list[bytes] = []
 
     def take(page: bytes, decoded: object) -> int:
@@ -31,15 +31,19 @@ def _joined() -> tuple[mvcc.Take, Callable[[], bytes]]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_reductions_are_those_of_a_walk_over_everything(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pushdown_scan_with_cached_pages_matches_a_plain_scan(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("txndb.ranges.reading.PAGE_ROWS_MAX", 4)
     rng = Random(seed)
-    script = begun()
+    script = start_range()
     holder, state = script.at.leaseholder, script.at.state
-    monkeypatch.setattr(holder._reader, "_compile", lambda program: mvcc.ScanReducer(_joined, 4))
+    monkeypatch.setattr(
+        holder._reader, "_compile", lambda program: mvcc.ScanReducer(_concatenating_reducer, 4)
+    )
     monkeypatch.setattr(holder._reader, "_lru", lru := PageLru(4000))
     keys = [b"k%02d" % number for number in range(40)]
-    kept = 0
+    cache_hits = 0
     for now in range(1, 600):
         if rng.random() < 0.1:
             write(script, rng.choice(keys), b"v%d," % now if rng.random() < 0.7 else None, stamp(now))
@@ -49,23 +53,23 @@ def test_reductions_are_those_of_a_walk_over_everything(seed: int, monkeypatch: 
         plain = mvcc.scan(script.engine, low, high, at)
         found, newest = b"", 0
         while low:
-            kept += state.pages.at(low, high, at) is not None
+            cache_hits += state.pages.at(low, high, at) is not None
             page = holder._reader.page(api.SnapshotScan(at, low, high, 0, False, b"digest"), at)
             found, newest, low = found + page.rows[0][1], max(newest, page.newest), page.resume
         assert found == b"".join(value for _, value in plain.rows)
         assert newest >= plain.max_version_ts
-        _must_be_sound(state.pages, lru)
-    assert kept > 20
+        _check_invariants(state.pages, lru)
+    assert cache_hits > 20
 
 
-def _must_be_sound(pages: PageCache, lru: PageLru) -> None:
+def _check_invariants(pages: PageCache, lru: PageLru) -> None:
     assert lru.bytes == sum(page.size for page in lru.pages) <= lru.bytes_max
     assert sorted(page.start for page in lru.pages) == pages.starts
     ends = sorted((page.start, page.end) for page in lru.pages)
     assert all(one[1] <= other[0] for one, other in itertools.pairwise(ends))
 
 
-def test_the_page_used_last_leaves_last() -> None:
+def test_least_recently_used_page_is_evicted_first() -> None:
     pages, lru = PageCache(), PageLru(3600)
     for number in range(5):
         pages.keep(b"%d" % number, b"%d" % (number + 1), Timestamp(1), b"r" * 500, lru)
@@ -75,7 +79,7 @@ def test_the_page_used_last_leaves_last() -> None:
     assert pages.starts == [b"0", b"3", b"4"]
 
 
-def test_decoded_columns_stay_only_while_there_is_room() -> None:
+def test_decoded_columns_are_dropped_when_they_exceed_the_cache_size() -> None:
     pages, lru = PageCache(), PageLru(3000)
     page = pages.keep(b"a", b"b", Timestamp(1), join_rows([pack_row((n, f"{n}.0")) for n in range(40)]), lru)
     assert page is not None

@@ -1,4 +1,4 @@
-"""A transaction prepared in parts: resolving one takes as long as that part is, however many there are."""
+"""A large transaction is prepared in parts. The cost of resolving one part does not depend on the number of parts."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from tests.support.ranges.steps import steps_of
 from txndb.ranges import api
 from txndb.ranges.lockitems import EXCLUSIVE
 
-PART = 100
+KEYS_PER_PART = 100
 
 
 def steps_of_first_resolve(parts: int) -> int:
-    """How many instructions it takes to resolve the first of so many parts of a committed transaction."""
+    """Count the bytecode instructions needed to resolve the first part of a transaction with `parts` parts."""
     script = RangeScript()
     script.handle(parse_command("range", 1))
     script.handle(parse_command("time 1000", 2))
     holder = script.at.leaseholder
-    txn, keys = make_txn("A", 1), [b"k%06d" % number for number in range(parts * PART)]
+    txn, keys = make_txn("A", 1), [b"k%06d" % number for number in range(parts * KEYS_PER_PART)]
     locked = holder.handle(api.Get(txn, b"", keys, EXCLUSIVE, False), None)
     assert isinstance(locked, api.Values)
 
@@ -27,8 +27,8 @@ def steps_of_first_resolve(parts: int) -> int:
         assert holder.handle(request, 0) is None
         script._do_apply(parse_command("apply", 3))
 
-    for first in range(0, len(keys), PART):
-        part = keys[first : first + PART]
+    for first in range(0, len(keys), KEYS_PER_PART):
+        part = keys[first : first + KEYS_PER_PART]
         writes: list[api.Write] = [(key, b"v") for key in part]
         do(api.Prepare(txn, locked.token, [(key, None) for key in part], writes, keys[0], stamp(500)))
     do(api.Decide(txn, keys[0], stamp(600), [keys[0], keys[-1]]))
@@ -36,5 +36,5 @@ def steps_of_first_resolve(parts: int) -> int:
     return steps_of(lambda: do(resolve))
 
 
-def test_resolving_a_part_does_not_walk_the_others() -> None:
+def test_cost_of_resolving_one_part_does_not_grow_with_the_number_of_parts() -> None:
     assert steps_of_first_resolve(40) < 1.5 * steps_of_first_resolve(2)

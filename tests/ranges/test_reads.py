@@ -1,4 +1,4 @@
-"""A read by key gathers no more than one answer holds."""
+"""Reads at the leaseholder: the limit on response size, lock-only reads, and resuming blocked reads."""
 
 from __future__ import annotations
 
@@ -21,27 +21,27 @@ from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 
 KEYS = [b"k%04d" % number for number in range(GET_KEYS_MAX)]
-FITTING = ANSWER_BYTES_MAX // ROW_BYTES_MAX
+ROWS_PER_RESPONSE = ANSWER_BYTES_MAX // ROW_BYTES_MAX
 
 
 class CountingEngine(MemoryEngine):
-    """Counts the spans that are looked at: one for each key."""
+    """An engine that counts its lookups. A point read makes one lookup per key."""
 
-    looks = 0
+    lookups = 0
 
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        self.looks += 1
+        self.lookups += 1
         return super().iterate(start, end, reverse=reverse)
 
     def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
         for pair in super().first_pairs(spans):
-            self.looks += 1
+            self.lookups += 1
             yield pair
 
 
 @pytest.fixture
 def script(monkeypatch: pytest.MonkeyPatch) -> RangeScript:
-    """A range in which each key has the largest row (in memory one for all)."""
+    """A range in which every key has a row of the maximum size. All keys share one bytes object to save memory."""
     monkeypatch.setattr(range_script, "MemoryEngine", CountingEngine)
     script = RangeScript()
     script.handle(parse_command("range", 1))
@@ -53,12 +53,12 @@ def script(monkeypatch: pytest.MonkeyPatch) -> RangeScript:
     return script
 
 
-def ask(script: RangeScript, request: api.Request) -> tuple[api.Response | None, int]:
-    """The answer, and how many keys were looked at for it."""
+def send(script: RangeScript, request: api.Request) -> tuple[api.Response | None, int]:
+    """Send a request, and return its response and the number of engine lookups that it caused."""
     engine = script.engine
     assert isinstance(engine, CountingEngine)
-    before = engine.looks
-    return script.at.leaseholder.handle(request, 1), engine.looks - before
+    before = engine.lookups
+    return script.at.leaseholder.handle(request, 1), engine.lookups - before
 
 
 def get(keys: list[bytes], want_values: bool = True) -> api.Get:
@@ -70,24 +70,24 @@ def snapshot_get(keys: list[bytes]) -> api.SnapshotGet:
 
 
 @pytest.mark.parametrize("request_for", [get, snapshot_get])
-def test_what_is_too_large_for_an_answer_is_refused_before_it_is_gathered(
+def test_get_stops_reading_once_the_response_is_too_large(
     script: RangeScript, request_for: Callable[[list[bytes]], api.Request]
 ) -> None:
-    answer, looks = ask(script, request_for(KEYS))
-    assert looks == FITTING + 1
+    answer, lookups = send(script, request_for(KEYS))
+    assert lookups == ROWS_PER_RESPONSE + 1
     assert answer == api.ANSWER_TOO_LARGE
-    answer, _ = ask(script, request_for(KEYS[:FITTING]))
-    assert isinstance(answer, api.Values) and len(answer.values) == FITTING
+    answer, _ = send(script, request_for(KEYS[:ROWS_PER_RESPONSE]))
+    assert isinstance(answer, api.Values) and len(answer.values) == ROWS_PER_RESPONSE
 
 
-def test_keys_that_are_only_locked_are_locked_at_once(script: RangeScript) -> None:
-    """Nothing of them is looked at: the bound of what writes them is above every version of the range (M3, T4)."""
-    answer, looks = ask(script, get(KEYS, want_values=False))
-    assert isinstance(answer, api.Values) and answer.values == [] and looks == 0
+def test_lock_only_get_reads_nothing_from_the_engine(script: RangeScript) -> None:
+    """No version is needed, because a write's commit timestamp exceeds every version in the range anyway (M3, T4)."""
+    answer, lookups = send(script, get(KEYS, want_values=False))
+    assert isinstance(answer, api.Values) and answer.values == [] and lookups == 0
 
 
-def test_many_who_waited_for_one_commit_go_on_in_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each may be a scan of some milliseconds: three hundred in one step outlasted the lease."""
+def test_reads_blocked_by_one_commit_resume_in_time_limited_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each read may take milliseconds, so resuming hundreds at once could outlast the lease."""
     script = RangeScript()
     lines = ["range", "time 100", "get A b x", "onephase A b=1", *["snapget 100 b"] * 5]
     for number, line in enumerate(lines):
@@ -105,7 +105,7 @@ def test_many_who_waited_for_one_commit_go_on_in_several_steps(monkeypatch: pyte
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_run_of_keys_is_read_as_each_of_them_would_be(seed: int) -> None:
+def test_reading_consecutive_keys_in_one_pass_matches_point_reads(seed: int) -> None:
     rng = Random(seed)
     script = RangeScript()
     script.handle(parse_command("range", 1))

@@ -1,4 +1,4 @@
-"""Held spans: the same answers as span by span, in steps that do not grow with their number."""
+"""`HeldSpans` agrees with a linear search, and lock operations stay cheap when thousands of locks are held."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from txndb.ranges.spans import HeldSpans
 
 HELD = 4000
 STEPS_PER_KEY = 500
-"""Instructions; a walk of the held spans takes some 40,000."""
+"""The limit in bytecode instructions. Iterating over all held spans would take about 40,000."""
 
 
 def conflicting(wanted: list[Item], held: list[tuple[bytes, bytes, int]], of_mode: int) -> list[bytes]:
@@ -27,7 +27,7 @@ def conflicting(wanted: list[Item], held: list[tuple[bytes, bytes, int]], of_mod
 
 
 @given(st.lists(span, max_size=8), point | span, items)
-def test_answers_are_those_of_each_span(
+def test_held_spans_queries_match_a_linear_search(
     held: list[tuple[bytes, bytes, int]], item: Item, wanted: list[Item]
 ) -> None:
     spans = HeldSpans(held)
@@ -52,7 +52,7 @@ def holder_of_spans(table: LockTable, held_mode: int) -> LockEntry:
     return holder
 
 
-def test_a_request_for_many_keys_does_not_walk_the_spans_held() -> None:
+def test_locking_keys_does_not_iterate_over_all_held_spans() -> None:
     table = LockTable(RangeId(1), 1)
     holder_of_spans(table, SHARED)
     writer = table.open(make_txn("writer", 2), b"")
@@ -62,7 +62,7 @@ def test_a_request_for_many_keys_does_not_walk_the_spans_held() -> None:
     assert all(writer.covers(start, None) for start, _, _ in wanted)
 
 
-def test_nor_does_a_snapshot_of_many_keys() -> None:
+def test_snapshot_read_does_not_iterate_over_all_held_spans() -> None:
     table = LockTable(RangeId(1), 1)
     holder = holder_of_spans(table, EXCLUSIVE)
     holder.state, holder.bound = EntryState.PREPARED, Timestamp(5)
@@ -75,7 +75,7 @@ def test_nor_does_a_snapshot_of_many_keys() -> None:
     assert table.committing(row(7) + b"a", None, Timestamp(9)) == [holder]
 
 
-def test_nor_the_words_for_who_waited_too_long() -> None:
+def test_finding_a_waiters_blockers_does_not_iterate_over_all_held_spans() -> None:
     table = LockTable(RangeId(1), 1)
     holder = holder_of_spans(table, SHARED)
     writer = table.open(make_txn("writer", 2), b"")
@@ -88,7 +88,7 @@ def test_nor_the_words_for_who_waited_too_long() -> None:
     assert table.blockers(waiter)[0] is holder
 
 
-def test_nor_does_who_holds_them_when_it_asks_for_more_or_commits() -> None:
+def test_holder_does_not_iterate_over_its_own_spans_to_lock_or_validate() -> None:
     table = LockTable(RangeId(1), 1)
     holder = holder_of_spans(table, SHARED)
     wanted: list[Item] = [(row(number), None, SHARED) for number in range(0, HELD, HELD // 16)]
@@ -97,8 +97,8 @@ def test_nor_does_who_holds_them_when_it_asks_for_more_or_commits() -> None:
     assert steps_of(lambda: [holder.covers(s, e) for s, e in held]) < STEPS_PER_KEY * len(held)
 
 
-def test_nor_does_a_scan_walk_the_points_of_a_bulk_load() -> None:
-    """Neither when it begins to wait, nor whenever some other transaction ends, nor for a snapshot's page."""
+def test_scan_does_not_iterate_over_the_point_locks_of_a_bulk_load() -> None:
+    """This holds when the scan starts to wait, when an unrelated transaction ends, and for snapshot scans."""
     table = LockTable(RangeId(1), 1)
     load, reader, other = (table.open(make_txn(name, age), b"") for age, name in enumerate("lro", 1))
     assert load is not None and reader is not None and other is not None
@@ -114,7 +114,7 @@ def test_nor_does_a_scan_walk_the_points_of_a_bulk_load() -> None:
     assert [waiter.entry for waiter in table.granted] == [reader]
 
 
-def test_nor_does_the_end_of_another() -> None:
+def test_release_does_not_iterate_over_the_spans_of_other_transactions() -> None:
     table = LockTable(RangeId(1), 1)
     holder_of_spans(table, SHARED)
     reader = table.open(make_txn("reader", 2), b"")
@@ -123,14 +123,14 @@ def test_nor_does_the_end_of_another() -> None:
     assert steps_of(lambda: table.release(reader)) < STEPS_PER_KEY
 
 
-def test_a_new_leader_adopts_a_bulk_load_without_sorting_each_key_in() -> None:
-    """L1: who takes longer for it than an election is no leader any more, and neither is the next one."""
+def test_new_leader_restores_the_locks_of_a_bulk_load_cheaply() -> None:
+    """If restoring the locks (L1) took longer than an election timeout, every new leader would be deposed."""
     table, keys = LockTable(RangeId(1), 1), [row(number) for number in range(HELD)]
     assert steps_of(lambda: table.adopt_prepared(make_txn("load", 1), Timestamp(5), [keys])) < 100 * HELD
     assert table.committing(row(0), row(1), Timestamp(9))
 
 
-def test_rules_hold_for_few_locks_in_the_ways_of_many(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lock_table_stays_valid_when_forced_onto_its_bulk_code_paths(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locks, "WALKED_POINTS_MAX", 0)
     monkeypatch.setattr(pointlocks, "REBUILD_POINTS_MIN", 4)
     monkeypatch.setattr(pointlocks, "UNORDERED_MAX", 0)

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.ranges.state import REPLICA, TERM, attempt, entry, load, meta, newborn
+from tests.support.ranges.state import REPLICA, TERM, attempt, bootstrap_engine, entry, load, meta
 from txndb.encoding.keys import RANGE_LOCAL
 from txndb.errors import InternalError
 from txndb.ids import NodeId, RangeId, Timestamp
@@ -51,7 +51,7 @@ def outcomes(state: RangeState, number: int, anchor: bytes) -> int:
     return record.status if record is not None else 0
 
 
-# -- any batching, any replay --------------------------------------------------------------------------------
+# -- batching and replay ----- --------------------------------------------------------------------------------
 
 terms = st.sampled_from([TERM] * 9 + [TERM - 1])
 generations = st.sampled_from([1, 1, 1, 2, 2, 3])
@@ -74,8 +74,8 @@ commands: st.SearchStrategy[Command] = st.one_of(
 )
 
 
-def inside(command: Command, seen_ids: list[int]) -> bool:
-    """A log holds no split into an id that exists already: ids are allocated once."""
+def has_fresh_range_id(command: Command, seen_ids: list[int]) -> bool:
+    """Return False for a split that reuses a range id, since ids are allocated only once."""
     if isinstance(command, SplitCommand):
         if command.right_id in seen_ids:
             return False
@@ -84,15 +84,15 @@ def inside(command: Command, seen_ids: list[int]) -> bool:
 
 
 def run_once(entries: list[Entry]) -> tuple[MemoryEngine, list[Verdict]]:
-    engine = newborn()
+    engine = bootstrap_engine()
     state = load(engine)
     verdicts = [verdict for each in entries for verdict in apply(state, [each])]
     state.validate()
     return engine, verdicts
 
 
-def keeps_inside(state: RangeState, command: Command) -> bool:
-    """A leader proposes only what lies in its range (R3)."""
+def keys_are_in_range(state: RangeState, command: Command) -> bool:
+    """Return whether the command's keys lie in the range, as those of any proposed command do (R3)."""
     descriptor = state.descriptor
     named: list[bytes] = [k for k, _ in getattr(command, "writes", [])]
     named += [command.anchor] if isinstance(command, OnePhaseCommand | DecideCommand | AbortCommand) else []
@@ -100,14 +100,14 @@ def keeps_inside(state: RangeState, command: Command) -> bool:
 
 
 def make_log(drawn: list[Command]) -> list[Entry]:
-    """The commands a leader could have proposed, as a log: those of the present generation lie in its range."""
-    engine = newborn()
+    """Build a log from random commands, leaving out those that no leader could have proposed."""
+    engine = bootstrap_engine()
     state = load(engine)
     entries: list[Entry] = []
     seen: list[int] = []
     for command in drawn:
         current = command.generation == state.descriptor.generation and command.term == TERM
-        if current and (not keeps_inside(state, command) or not inside(command, seen)):
+        if current and (not keys_are_in_range(state, command) or not has_fresh_range_id(command, seen)):
             continue
         entries.append(entry(len(entries), command))
         apply(state, entries[-1:])
@@ -116,11 +116,13 @@ def make_log(drawn: list[Command]) -> list[Entry]:
 
 @settings(max_examples=60)
 @given(st.lists(commands, max_size=25), st.data())
-def test_any_batching_and_any_replay_give_the_same_bytes(drawn: list[Command], data: st.DataObject) -> None:
-    """Recovery replays from the applied index, with other batches than before (design: what survives)."""
+def test_stored_state_is_independent_of_batching_and_log_replay(
+    drawn: list[Command], data: st.DataObject
+) -> None:
+    """Recovery replays the log from the applied index, possibly with different batch boundaries."""
     entries = make_log(drawn)
     reference, verdicts = run_once(entries)
-    engine = newborn()
+    engine = bootstrap_engine()
     images = [engine.image()]
     state = load(engine)
     position = 0
@@ -142,9 +144,9 @@ def test_any_batching_and_any_replay_give_the_same_bytes(drawn: list[Command], d
 
 @settings(max_examples=60)
 @given(st.lists(commands, max_size=25))
-def test_an_attempt_has_one_outcome_and_a_version_nothing_undoes(drawn: list[Command]) -> None:
-    """M5, M7: what was COMMITTED stays so, and ABORTED; `max_applied_ts` is above every version (T4)."""
-    state = load(newborn())
+def test_recorded_outcomes_never_change_and_max_applied_ts_covers_all_versions(drawn: list[Command]) -> None:
+    """COMMITTED and ABORTED are final (M5, M7), and no version is newer than `max_applied_ts` (T4)."""
+    state = load(bootstrap_engine())
     decided: dict[tuple[int, bytes], int] = {}
     for each in make_log([c for c in drawn if not isinstance(c, OutcomeGcCommand)]):
         apply(state, [each])
@@ -160,81 +162,81 @@ def test_an_attempt_has_one_outcome_and_a_version_nothing_undoes(drawn: list[Com
 # -- rule by rule --------------------------------------------------------------------------------------------
 
 
-def test_C1_a_command_checked_before_a_split_changes_nothing_behind_it() -> None:
-    """Else a 1PC writes keys of the right half through the left half's log."""
+def test_C1_command_checked_before_a_split_is_rejected_after_it() -> None:
+    """Otherwise a one-phase commit could write keys of the right-hand range through the left-hand range's log."""
     split = SplitCommand(TERM, 1, b"m", RangeId(2), (REPLICA,))
     commit = OnePhaseCommand(TERM, 1, attempt(1), Timestamp(5), b"b", [(b"b", b"1"), (b"p", b"1")])
-    state = load(newborn())
+    state = load(bootstrap_engine())
     assert apply(state, [entry(0, split), entry(1, commit)]) == [Verdict.APPLIED, Verdict.OTHER_GENERATION]
     assert mvcc.get(state.engine, b"p") == (None, 0)
     with without(["C1"]), pytest.raises(InternalError, match="outside the range's boundaries"):
-        apply(load(newborn()), [entry(0, split), entry(1, commit)])
+        apply(load(bootstrap_engine()), [entry(0, split), entry(1, commit)])
 
 
-def test_C1_a_command_of_another_term_changes_nothing() -> None:
+def test_C1_command_from_another_term_is_rejected() -> None:
     commit = OnePhaseCommand(TERM - 1, 1, attempt(1), Timestamp(5), b"b", [(b"b", b"1")])
-    state = load(newborn())
+    state = load(bootstrap_engine())
     assert apply(state, [entry(0, commit)]) == [Verdict.OTHER_TERM]
     assert mvcc.get(state.engine, b"b") == (None, 0)
     with without(["C1"]):
-        assert apply(load(newborn()), [entry(0, commit)]) == [Verdict.APPLIED]
+        assert apply(load(bootstrap_engine()), [entry(0, commit)]) == [Verdict.APPLIED]
 
 
-def test_C1_a_change_of_replicas_is_a_change_of_generation() -> None:
-    state = load(newborn())
+def test_C1_command_checked_before_a_replica_change_is_rejected_after_it() -> None:
+    state = load(bootstrap_engine())
     added = make_replica_id(NodeId(2), 2)
     config = Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_CONFIG, Config((REPLICA, added)).encode())
     commit = OnePhaseCommand(TERM, 1, attempt(1), Timestamp(5), b"b", [(b"b", b"1")])
     assert apply(state, [config, entry(1, commit)]) == [Verdict.APPLIED, Verdict.OTHER_GENERATION]
 
 
-def test_M5_a_decision_needs_the_prepare_record() -> None:
+def test_M5_commit_decision_without_a_prepare_record_is_rejected() -> None:
     decide = DecideCommand(TERM, 1, attempt(1), Timestamp(9), b"b", [b"b", b"b", b"x", b"x"])
-    state = load(newborn())
+    state = load(bootstrap_engine())
     assert apply(state, [entry(0, decide)]) == [Verdict.NO_RECORD]
     assert outcomes(state, 1, b"b") == 0
 
 
-def test_M7_the_first_of_abort_and_decision_stands() -> None:
+def test_M7_first_of_abort_and_commit_determines_the_outcome() -> None:
     prepare = PrepareCommand(TERM, 1, meta(1), Timestamp(5), b"b", [(b"b", b"1")])
     abort = AbortCommand(TERM, 1, attempt(1), b"b")
     decide = DecideCommand(TERM, 1, attempt(1), Timestamp(9), b"b", [b"b", b"b"])
-    state = load(newborn())
+    state = load(bootstrap_engine())
     assert apply(state, [entry(0, prepare), entry(1, abort), entry(2, decide)])[2] is Verdict.OUTCOME_EXISTS
     assert outcomes(state, 1, b"b") == OutcomeStatus.ABORTED and mvcc.get(state.engine, b"b") == (None, 0)
-    other = load(newborn())
+    other = load(bootstrap_engine())
     assert apply(other, [entry(0, prepare), entry(1, decide), entry(2, abort)])[2] is Verdict.OUTCOME_EXISTS
     assert outcomes(other, 1, b"b") == OutcomeStatus.COMMITTED and mvcc.get(other.engine, b"b") == (b"1", 9)
 
 
-def test_M6_a_late_command_of_an_attempt_whose_outcome_was_collected_does_nothing() -> None:
-    """Else a duplicate of an aborted 1PC commits once its ABORTED record is gone: half commits."""
+def test_M6_late_command_is_rejected_after_its_outcome_was_garbage_collected() -> None:
+    """Otherwise a duplicate of an aborted one-phase commit would succeed once its ABORTED record is gone."""
     abort = AbortCommand(TERM, 1, attempt(3), b"b")
     collect = OutcomeGcCommand(TERM, 1, Timestamp(10), b"a", b"z", 10)
     commit = OnePhaseCommand(TERM, 1, attempt(3), Timestamp(9), b"b", [(b"b", b"1")])
     prepare = PrepareCommand(TERM, 1, meta(3), Timestamp(9), b"b", [(b"b", b"1")])
-    state = load(newborn())
+    state = load(bootstrap_engine())
     log = [entry(0, abort), entry(1, collect), entry(2, commit), entry(3, prepare)]
     assert apply(state, log)[2:] == [Verdict.TOO_OLD, Verdict.TOO_OLD]
     assert mvcc.get(state.engine, b"b") == (None, 0) and not state.prepares
 
 
-def test_M7_the_outcome_of_an_old_attempt_stays_while_it_may_be_asked_for() -> None:
-    """Its gateway asks again when the answer to its COMMIT was lost."""
+def test_M7_outcome_is_kept_until_gc_passes_its_commit_timestamp() -> None:
+    """Even for an attempt that began long ago, the gateway needs the outcome if the response to COMMIT was lost."""
     commit = OnePhaseCommand(TERM, 1, attempt(3), Timestamp(9), b"b", [(b"b", b"1")])
-    state = load(newborn())
+    state = load(bootstrap_engine())
     apply(state, [entry(0, commit), entry(1, OutcomeGcCommand(TERM, 1, Timestamp(9), b"a", b"z", 10))])
     assert outcomes(state, 3, b"b") == OutcomeStatus.COMMITTED
     apply(state, [entry(2, OutcomeGcCommand(TERM, 1, Timestamp(10), b"a", b"z", 10))])
     assert outcomes(state, 3, b"b") == 0
 
 
-def test_M5_an_unresolved_decision_is_not_collected() -> None:
+def test_M5_outcome_is_not_garbage_collected_until_all_participants_are_resolved() -> None:
     prepare = PrepareCommand(TERM, 1, meta(3), Timestamp(5), b"b", [(b"b", b"1")])
     decide = DecideCommand(TERM, 1, attempt(3), Timestamp(9), b"b", [b"b", b"b", b"x", b"x"])
     collect = OutcomeGcCommand(TERM, 1, Timestamp(10), b"a", b"z", 10)
     forget = ForgetCommand(TERM, 1, attempt(3), b"b")
-    state = load(newborn())
+    state = load(bootstrap_engine())
     apply(state, [entry(0, prepare), entry(1, decide), entry(2, collect)])
     assert outcomes(state, 3, b"b") == OutcomeStatus.COMMITTED
     apply(state, [entry(3, forget), entry(4, collect)])
@@ -242,14 +244,14 @@ def test_M5_an_unresolved_decision_is_not_collected() -> None:
 
 
 def test_R1_a_split_divides_the_records_by_key() -> None:
-    """Each half: its writes of a prepare record, the outcomes of its anchors, both thresholds, `max_applied_ts`."""
+    """Each half gets the prepared writes and outcomes for its own keys, both GC thresholds and `max_applied_ts`."""
     both = PrepareCommand(TERM, 1, meta(1), Timestamp(5), b"p", [(b"b", b"1"), (b"p", b"1")])
     left_only = PrepareCommand(TERM, 1, meta(2), Timestamp(6), b"p", [(b"c", b"1")])
     done = OnePhaseCommand(TERM, 1, attempt(4), Timestamp(30), b"q", [(b"q", b"1")])
     collect = OutcomeGcCommand(TERM, 1, Timestamp(1), b"a", b"z", 10)
     gc = GcCommand(TERM, 1, Timestamp(2), b"a", b"z", 10)
     split = SplitCommand(TERM, 1, b"m", RangeId(2), (REPLICA,))
-    engine = newborn()
+    engine = bootstrap_engine()
     state = load(engine)
     log: list[Command] = [both, left_only, done, collect, gc, split]
     apply(state, [entry(index, command) for index, command in enumerate(log)])
@@ -268,28 +270,28 @@ def test_R1_a_split_divides_the_records_by_key() -> None:
     assert engine.get(keys.applied_key(RangeId(2))) is not None
 
 
-def test_R1_a_replica_added_behind_a_split_takes_the_left_half_only() -> None:
-    """Its snapshot was of before the split, its log begins with it: the right half has no replica on this node."""
+def test_R1_replica_added_after_a_split_keeps_only_the_left_half() -> None:
+    """The replica starts from an older snapshot and applies the split. Its node has no right-hand replica."""
     elsewhere = make_replica_id(NodeId(2), 1)
     prepare = PrepareCommand(TERM, 1, meta(1), Timestamp(5), b"b", [(b"b", b"1"), (b"p", b"1")])
     commit = OnePhaseCommand(TERM, 1, attempt(2), Timestamp(6), b"q", [(b"q", b"1")])
     split = SplitCommand(TERM, 1, b"m", RangeId(2), (elsewhere,))
-    engine = newborn()
+    engine = bootstrap_engine()
     state = load(engine)
     entries = [entry(0, prepare), entry(1, commit), entry(2, split)]
     effects = apply_entries(state, entries)
-    assert effects[2].verdict is Verdict.APPLIED and effects[2].right is None, "nothing is born here"
+    assert effects[2].verdict is Verdict.APPLIED and effects[2].right is None, "unexpected right replica"
     assert RangeState.load(engine, RangeId(2)) is None
     assert state.descriptor.end == b"m" and state.prepares[attempt(1)].writes == [(b"b", b"1")]
     assert mvcc.get(engine, b"q") == (None, 0) and outcomes(state, 2, b"q") == 0
     assert {key[1:9] for key, _ in engine.image() if key[:1] == RANGE_LOCAL} == {(1).to_bytes(8, "big")}
 
 
-# -- the pieces of outcome GC --------------------------------------------------------------------------------
+# -- garbage collection of outcomes --------------------------------------------------------------------------------
 
 
 class CountingEngine(MemoryEngine):
-    """Counts the pairs that its iterators give."""
+    """An engine that counts the key-value pairs that its iterators yield."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -302,26 +304,28 @@ class CountingEngine(MemoryEngine):
 
 
 def collect_all(
-    state: RangeState, index: int, before: int, records_max: int, pieces_max: int
+    state: RangeState, index: int, before: int, records_max: int, batches_max: int
 ) -> tuple[list[int], int]:
-    """Run pieces until none is left: how many records each one looked at, and the next index."""
+    """Apply outcome GC commands until none is needed. Return the number of records that each examined, and the next
+    log index.
+    """
     engine = state.engine
     assert isinstance(engine, CountingEngine)
     command = OutcomeGcCommand(TERM, 1, Timestamp(before), b"a", b"z", records_max)
-    looked: list[int] = []
+    examined_counts: list[int] = []
     while True:
-        assert len(looked) < pieces_max, "outcome GC does not come to an end"
+        assert len(examined_counts) < batches_max, "outcome GC did not terminate"
         engine.given = 0
         (effect,) = apply_entries(state, [entry(index, command)])
-        looked.append(engine.given)
+        examined_counts.append(engine.given)
         index += 1
         if not effect.resume:
-            return looked, index
+            return examined_counts, index
         command = msgspec.structs.replace(command, start=effect.resume, after=effect.resume_after)
 
 
-def anchored_at(anchors: Sequence[bytes]) -> RangeState:
-    """A range where attempt n + 1 aborted at the n-th of the anchors."""
+def range_with_aborts(anchors: Sequence[bytes]) -> RangeState:
+    """Return a range with one aborted attempt per anchor key, numbered from 1."""
     engine = CountingEngine()
     batch = WriteBatch()
     bootstrap_batch(batch, RangeDescriptor(RangeId(1), b"a", b"z", (REPLICA,), 1, 2), REPLICA, Timestamp(0))
@@ -332,27 +336,27 @@ def anchored_at(anchors: Sequence[bytes]) -> RangeState:
     return state
 
 
-def test_a_piece_of_outcome_gc_is_bounded_within_one_anchor() -> None:
-    """A row that is written all the time anchors a million outcomes; one entry must not walk them all."""
-    state = anchored_at([b"hot"] * 200)
-    looked, _ = collect_all(state, 200, 101, 10, 50)
-    assert max(looked) <= 12 and sum(looked) <= 130
+def test_outcome_gc_batch_is_bounded_even_within_one_anchor_key() -> None:
+    """A hot row can be the anchor of a million outcomes, too many to process in one log entry."""
+    state = range_with_aborts([b"hot"] * 200)
+    examined_counts, _ = collect_all(state, 200, 101, 10, 50)
+    assert max(examined_counts) <= 12 and sum(examined_counts) <= 130
     assert [n for n in range(1, 201) if outcomes(state, n, b"hot")] == list(range(101, 201))
 
 
-def test_outcome_gc_seeks_past_the_young_outcomes_of_an_anchor() -> None:
-    """Also behind an anchor that begins like the hot one, and with a zero byte in it."""
+def test_outcome_gc_skips_the_recent_outcomes_of_an_anchor_key() -> None:
+    """The seek must not skip neighboring anchors that share a prefix with the hot key or contain a zero byte."""
     others = [b"ho", b"hot\0", b"hot\0\xff", b"hot\x01", b"hou"]
-    state = anchored_at([*others, *[b"hot"] * 200, *others])
-    looked, _ = collect_all(state, 210, 6, 1000, 1)
-    assert sum(looked) <= 2 + 2 * len(others) + 1
+    state = range_with_aborts([*others, *[b"hot"] * 200, *others])
+    examined_counts, _ = collect_all(state, 210, 6, 1000, 1)
+    assert sum(examined_counts) <= 2 + 2 * len(others) + 1
     assert not any(outcomes(state, n + 1, anchor) for n, anchor in enumerate(others))
     assert all(outcomes(state, n + 206, anchor) for n, anchor in enumerate(others))
 
 
-def test_M5_outcome_gc_goes_on_behind_decisions_that_stay() -> None:
-    """More unresolved decisions at one anchor than a piece looks at: each piece begins behind the last."""
-    state = anchored_at([])
+def test_M5_outcome_gc_makes_progress_past_unresolved_commits() -> None:
+    """One anchor has more unresolved commits than a batch examines, so each batch must resume after the last."""
+    state = range_with_aborts([])
     log: list[Command] = []
     for n in range(1, 31):
         log.append(PrepareCommand(TERM, 1, meta(n), Timestamp(n), b"b", [(b"b", b"1")]))
@@ -374,30 +378,30 @@ def test_M5_outcome_gc_goes_on_behind_decisions_that_stay() -> None:
     st.integers(1, 32),
     st.integers(1, 6),
 )
-def test_outcome_gc_in_pieces_collects_what_is_old_and_nothing_else(
+def test_batched_outcome_gc_removes_exactly_the_old_outcomes(
     anchors: list[bytes], before: int, records_max: int
 ) -> None:
-    state = anchored_at(anchors)
-    looked, _ = collect_all(state, len(anchors), before, records_max, 2 * len(anchors) + 2)
-    assert max(looked) <= records_max
+    state = range_with_aborts(anchors)
+    examined_counts, _ = collect_all(state, len(anchors), before, records_max, 2 * len(anchors) + 2)
+    assert max(examined_counts) <= records_max
     for n, anchor in enumerate(anchors, 1):
         assert bool(outcomes(state, n, anchor)) == (n >= before)
 
 
-def test_a_command_of_an_older_log_collects_from_its_start() -> None:
-    """The field was added: an entry without it is read as one that begins with the first attempt."""
+def test_outcome_gc_command_in_the_old_format_decodes() -> None:
+    """Old log entries lack the field `after`. They start at the first attempt."""
     old = msgspec.msgpack.encode([9, TERM, 1, 4, b"a", b"z", 10])
     assert decode_command(old) == OutcomeGcCommand(TERM, 1, Timestamp(4), b"a", b"z", 10)
 
 
-def test_writes_of_an_older_log_are_ingested_as_versions_are() -> None:
-    """An entry may hold the writes themselves, or what the engine takes."""
+def test_old_and_new_ingest_commands_store_the_same_data() -> None:
+    """The old format holds plain writes, and the new one holds encoded MVCC versions."""
     writes = [(b"b\x00", b"\x00one"), (b"c", b"two")]
     old = msgspec.msgpack.encode([10, TERM, 1, 4, writes])
     command = IngestCommand(TERM, 1, Timestamp(4), [], mvcc.versions(writes, 4), b"b\x00", b"c")
     pairs = []
     for data in (old, encode_command(command)):
-        engine = newborn()
+        engine = bootstrap_engine()
         state = load(engine)
         assert apply(state, [Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_NORMAL, data)]) == [Verdict.APPLIED]
         assert (state.max_applied_ts, mvcc.get(engine, b"b\x00")) == (4, (b"\x00one", 4))
@@ -405,13 +409,13 @@ def test_writes_of_an_older_log_are_ingested_as_versions_are() -> None:
     assert pairs[0] == pairs[1]
 
 
-def test_parts_are_numbered_alike_after_a_split_and_a_restart() -> None:
+def test_restart_after_a_split_does_not_change_the_numbering_of_prepared_parts() -> None:
     def part(generation: int, key: bytes) -> PrepareCommand:
         return PrepareCommand(TERM, generation, meta(1), Timestamp(5), b"b", [(key, b"v")])
 
     commands = [part(1, b"b"), part(1, b"x"), SplitCommand(TERM, 1, b"m", RangeId(2), (REPLICA,))]
-    engine = newborn()
-    running = load(newborn())
+    engine = bootstrap_engine()
+    running = load(bootstrap_engine())
     for state in (running, load(engine)):
         apply(state, [entry(index, command) for index, command in enumerate(commands)])
     restarted = load(engine)
@@ -422,8 +426,9 @@ def test_parts_are_numbered_alike_after_a_split_and_a_restart() -> None:
 
 @pytest.mark.parametrize(("mergeable", "sequence"), [(True, 2), (False, 4001)])
 def test_a_growing_table_does_not_run_out_of_replica_ids(mergeable: bool, sequence: int) -> None:
+    """A mergeable split restarts the numbering of replicas in its right-hand range."""
     moved = Config((REPLICA, make_replica_id(NodeId(2), 4000)))
     split = SplitCommand(TERM, 2, b"m", RangeId(2), (REPLICA, make_replica_id(NodeId(2), 1)), mergeable)
     entries = [Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_CONFIG, moved.encode()), entry(1, split)]
-    right = apply_entries(load(newborn()), entries)[-1].right
+    right = apply_entries(load(bootstrap_engine()), entries)[-1].right
     assert right is not None and right.next_sequence == sequence

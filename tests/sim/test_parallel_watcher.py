@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.ranges.state import TERM, attempt, entry, load, meta, newborn
+from tests.support.ranges.state import TERM, attempt, bootstrap_engine, entry, load, meta
 from txndb.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import AbortCommand, PrepareCommand
@@ -19,7 +19,7 @@ GATEWAY, OTHER = 1, 2
 def test_only_its_gateway_may_abort_a_prepared_commit(sender: int, asked_before: int) -> None:
     """The request to abort may reach a replica before the prepare does, and be proposed after it."""
     problems: list[str] = []
-    watcher, state = ParallelCommits(problems.append, lambda at: False), load(newborn())
+    watcher, state = ParallelCommits(problems.append, lambda at: False), load(bootstrap_engine())
     commands = (
         PrepareCommand(TERM, 1, meta(1), Timestamp(5), b"b", [(b"b", b"1")], True, [b"b"]),
         AbortCommand(TERM, 1, attempt(1), b"b", True),

@@ -1,4 +1,4 @@
-"""The commit of one attempt where something goes wrong half-way: all that is prepared ends, no commit is denied."""
+"""Failures during a commit: prepared writes are always resolved, and a commit is never reported as aborted."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TOO_OLD = api.Outcome(api.OutcomeStatus.UNKNOWN_TOO_OLD, Timestamp(0), [])
 
 
 async def write(gateway: FakeGateway, *keys: bytes) -> coordinator.Transaction:
-    """An attempt that holds and has written these keys."""
+    """Begin a transaction that locks and writes these keys."""
     txn = gateway.begin()
     await txn.get(list(keys), Lock.EXCLUSIVE)
     for key in keys:
@@ -33,11 +33,11 @@ def in_parts_of_two(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 2)
 
 
-# -- what was prepared is ended --------------------------------------------------------------------------------
+# -- failures during a commit -- --------------------------------------------------------------------------------
 
 
-def test_R5_every_part_a_prepare_was_sent_for_is_dropped_when_the_commit_is_given_up() -> None:
-    """An error does not say that nothing was prepared: its answer may be what was lost."""
+def test_R5_failed_commit_aborts_every_participant_that_was_sent_a_prepare() -> None:
+    """An error does not prove that the prepare had no effect, because an earlier response may have been lost."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"p")
@@ -50,8 +50,8 @@ def test_R5_every_part_a_prepare_was_sent_for_is_dropped_when_the_commit_is_give
 
 
 @pytest.mark.parametrize("status", [api.OutcomeStatus.COMMITTED, api.OutcomeStatus.UNKNOWN_TOO_OLD])
-def test_M7_what_the_anchor_does_not_call_aborted_is_not_dropped(status: int) -> None:
-    """Dropping the prepared writes of an attempt with another outcome would lose them."""
+def test_M7_prepared_writes_are_kept_unless_the_anchor_reports_an_abort(status: int) -> None:
+    """Discarding them could lose the writes of a committed transaction."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"p")
@@ -64,8 +64,8 @@ def test_M7_what_the_anchor_does_not_call_aborted_is_not_dropped(status: int) ->
     assert log[-1] == "Recover r1"
 
 
-def test_M7_an_outcome_that_cannot_be_learnt_is_unknown_whatever_the_reason() -> None:
-    """The anchor refuses the question: that says nothing about the commit that was sent."""
+def test_M7_outcome_is_unknown_if_the_recovery_request_fails() -> None:
+    """A rejected recovery request says nothing about the commit that was sent before it."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b")
@@ -78,8 +78,8 @@ def test_M7_an_outcome_that_cannot_be_learnt_is_unknown_whatever_the_reason() ->
     assert not gateway.living and "Release r1" not in gateway.holders.log
 
 
-def test_M7_a_prepare_learns_that_the_attempt_is_committed() -> None:
-    """A 1PC was answered "moved", and a second copy of its message committed: to say 40001 would be wrong."""
+def test_M7_commit_succeeds_if_a_prepare_finds_it_already_committed() -> None:
+    """A one-phase commit got `Moved`, but a duplicate of its message committed. Reporting 40001 would be wrong."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"c")
@@ -90,7 +90,7 @@ def test_M7_a_prepare_learns_that_the_attempt_is_committed() -> None:
     assert run(story).holders.log == ["Get r1 b,c", "OnePhase r1 b,c", "Prepare r1 b,c"]
 
 
-def test_M6_a_commit_that_is_too_old_for_its_outcome_is_definite_if_it_was_sent_once() -> None:
+def test_M6_commit_sent_once_and_rejected_as_too_old_is_a_retry_error() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b")
         gateway.holders.script(api.OnePhase, 1, TOO_OLD)
@@ -101,8 +101,8 @@ def test_M6_a_commit_that_is_too_old_for_its_outcome_is_definite_if_it_was_sent_
     assert run(story).holders.log[-1] == "Release r1"
 
 
-def test_M6_a_decision_that_finds_no_record_is_definite_if_it_was_sent_once() -> None:
-    """Recovery aborted it, and that outcome is collected by now."""
+def test_M6_decision_sent_once_without_a_prepare_record_is_a_retry_error() -> None:
+    """Recovery aborted the transaction, and that outcome has since been garbage collected."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"p")
@@ -117,10 +117,10 @@ def test_M6_a_decision_that_finds_no_record_is_definite_if_it_was_sent_once() ->
 @pytest.mark.parametrize(
     ("kind", "keys", "answer"), [(api.OnePhase, [b"b"], TOO_OLD), (api.Decide, [b"b", b"p"], WOUNDED)]
 )
-def test_M6_too_old_says_nothing_of_what_was_sent_twice(
+def test_M6_resent_commit_rejected_as_too_old_has_an_unknown_outcome(
     kind: type, keys: list[bytes], answer: api.Response
 ) -> None:
-    """The first copy may have committed, and its outcome may be collected."""
+    """The first request may have committed, and its outcome may have been garbage collected."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = await write(gateway, *keys)
@@ -135,9 +135,10 @@ def test_M6_too_old_says_nothing_of_what_was_sent_twice(
 # -- parts -----------------------------------------------------------------------------------------------------
 
 
-def test_K5_an_abort_whose_anchor_is_away_keeps_no_locks_elsewhere() -> None:
-    """Nothing that decides was sent, so what is not prepared may go at once. Else the gateway vouches for it, and
-    writers of a row that was only read wait, for as long as the anchor's range has no quorum: ten minutes."""
+def test_K5_abort_releases_read_locks_even_if_the_anchor_is_unavailable() -> None:
+    """No decision was sent, so unprepared locks can be released at once. Otherwise they would block writers for up to
+    ten minutes while the anchor's range has no quorum.
+    """
 
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.split(2, b"s", 3)
@@ -170,8 +171,8 @@ def test_a_transaction_too_large_for_one_entry_is_prepared_in_parts(
     assert log[1 : 3 + len(then)] == ["Prepare r1 b,c", "Prepare r1 d", *then]
 
 
-def test_no_part_of_several_writes_is_larger_than_an_entry_may_be(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first write of a later part counts too; else the same keys were cut elsewhere when they were asked again."""
+def test_prepare_requests_respect_the_entry_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The first write of each part counts toward its size. Otherwise a resend could divide the keys differently."""
     monkeypatch.setattr(write_set, "ENTRY_WRITE_BYTES_MAX", 3)
 
     async def story(gateway: FakeGateway) -> None:
@@ -181,10 +182,10 @@ def test_no_part_of_several_writes_is_larger_than_an_entry_may_be(monkeypatch: p
     assert prepares == ["Prepare r1 b", "Prepare r1 c", "Prepare r1 d", "Prepare r1 e"]
 
 
-def test_R5_behind_a_part_that_moved_every_later_part_is_grouped_anew(
+def test_R5_remaining_parts_are_regrouped_after_a_split(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Else a commit without some of its writes."""
+    """Otherwise the transaction could commit without some of its writes."""
     in_parts_of_two(monkeypatch)
 
     async def story(gateway: FakeGateway) -> None:
@@ -200,8 +201,8 @@ def test_R5_behind_a_part_that_moved_every_later_part_is_grouped_anew(
 # -- transactions that wrote nothing ---------------------------------------------------------------------------
 
 
-def test_D1_a_transaction_that_wrote_nothing_obeys_its_catalog_lease() -> None:
-    """It read with a catalog that may have been changed since."""
+def test_D1_transaction_without_writes_fails_if_its_catalog_lease_expired() -> None:
+    """Its reads used a schema that may have changed since."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -213,8 +214,8 @@ def test_D1_a_transaction_that_wrote_nothing_obeys_its_catalog_lease() -> None:
     assert not [line for line in run(story).holders.log if line.startswith("Validate")]
 
 
-def test_D4_later_timestamps_of_a_gateway_exceed_those_of_its_reads() -> None:
-    """A transaction that wrote nothing waits for no clock: a returned lease must still cover when it was."""
+def test_D4_commit_without_writes_advances_the_gateway_clock() -> None:
+    """Such a commit has no commit wait, but its catalog lease must still be released at a later timestamp."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -229,8 +230,8 @@ def test_D4_later_timestamps_of_a_gateway_exceed_those_of_its_reads() -> None:
 # -- tokens, pages, savepoints ---------------------------------------------------------------------------------
 
 
-def test_K1_a_token_is_of_the_spans_a_range_holds_now() -> None:
-    """What was locked went right with a split: the left half never gave a token."""
+def test_K1_lock_token_follows_the_locked_keys_after_a_split() -> None:
+    """The locked key moved to the right-hand range, so a request to the left-hand range carries no token."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -244,7 +245,7 @@ def test_K1_a_token_is_of_the_spans_a_range_holds_now() -> None:
     assert requests == [(1, b""), (1, b"t1"), (3, b"t1"), (1, b"")]
 
 
-def test_K4_a_span_that_moved_is_asked_about_where_it_is_now() -> None:
+def test_K4_span_lock_is_validated_at_its_new_range_after_a_split() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         async for _ in txn.scan(b"b", b"k"):
@@ -258,7 +259,7 @@ def test_K4_a_span_that_moved_is_asked_about_where_it_is_now() -> None:
     run(story)
 
 
-def test_a_bulk_load_locks_page_by_page_and_lets_others_run_between(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bulk_lock_request_is_paged_and_yields_between_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locking, "GET_KEYS_MAX", 2)
 
     async def story(gateway: FakeGateway) -> None:
@@ -269,18 +270,18 @@ def test_a_bulk_load_locks_page_by_page_and_lets_others_run_between(monkeypatch:
                 turns.append(len(gateway.holders.log))
                 await asyncio.sleep(0)
 
-        committing_attempt = asyncio.ensure_future(other())
+        other_task = asyncio.ensure_future(other())
         await asyncio.sleep(0)
         txn = gateway.begin()
         await txn.get([b"a", b"b", b"c", b"d", b"e"], Lock.EXCLUSIVE)
-        committing_attempt.cancel()
+        other_task.cancel()
         assert turns == [0, 1, 2]
         await txn.rollback()
 
     assert run(story).holders.log[:3] == ["Get r1 a,b", "Get r1 c,d", "Get r1 e"]
 
 
-def test_the_keys_of_several_ranges_are_grouped_whatever_their_order() -> None:
+def test_keys_are_grouped_by_range_regardless_of_their_order() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"c", b"p", b"d", b"q"])
@@ -289,7 +290,7 @@ def test_the_keys_of_several_ranges_are_grouped_whatever_their_order() -> None:
     assert run(story).holders.log[:2] == ["Get r1 b,c,d", "Get r2 p,q"]
 
 
-def test_each_savepoint_undoes_what_came_after_it_and_no_more() -> None:
+def test_rollback_to_a_savepoint_undoes_only_later_writes() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         txn.put(b"b", b"before")
@@ -312,7 +313,7 @@ def test_each_savepoint_undoes_what_came_after_it_and_no_more() -> None:
 # -- parallel commits ------------------------------------------------------------------------------------------
 
 
-def test_M8_the_gateway_waits_until_the_highest_bound_has_passed() -> None:
+def test_M8_parallel_commit_waits_for_the_highest_prepare_timestamp() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         txn = await write(gateway, b"b", b"p")
@@ -328,16 +329,16 @@ def test_M8_the_gateway_waits_until_the_highest_bound_has_passed() -> None:
     assert log[log.index("Settle r1") :] == ["Settle r1", "Decide r1", "Resolve r2 p", "ForgetMany r1"]
 
 
-def test_M8_a_gateway_that_cannot_trust_its_clock_lets_the_anchor_wait_and_does_not_abort() -> None:
+def test_M8_gateway_with_an_untrusted_clock_leaves_commit_wait_to_the_anchor() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         txn = await write(gateway, b"b", b"p")
 
-        def doubt(request: api.Prepare) -> api.Response:
+        def distrust_clock(request: api.Prepare) -> api.Response:
             gateway.clock.contradicted = True
             return api.Prepared(at(5))
 
-        gateway.holders.script(api.Prepare, 2, doubt)
+        gateway.holders.script(api.Prepare, 2, distrust_clock)
         gateway.holders.script(api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(5), []))
         assert await txn.commit() == at(5)
 
@@ -345,7 +346,7 @@ def test_M8_a_gateway_that_cannot_trust_its_clock_lets_the_anchor_wait_and_does_
     assert not asked.force
 
 
-def test_M8_the_anchor_is_the_key_that_was_waited_for() -> None:
+def test_M8_contended_key_becomes_the_anchor() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         gateway.holders.script(api.Get, 2, api.Values(b"t2", [None], Timestamp(0), waited=True))

@@ -1,4 +1,8 @@
-"""The coordinator against leaseholders that answer from a script: what a gateway must do, rule by rule."""
+"""Tests of the transaction coordinator against scripted leaseholders.
+
+A prefix such as `M7` is the id of a rule in `docs/architecture`. The anchor is the key whose range records the
+transaction's outcome. A lock token identifies the transaction's entry in the lock table of a range.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ def committed(micros: int) -> api.Outcome:
     return api.Outcome(api.OutcomeStatus.COMMITTED, at(micros), [])
 
 
-def test_M2_one_range_commits_in_one_phase() -> None:
+def test_M2_transaction_within_one_range_commits_in_one_phase() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -36,7 +40,7 @@ def test_M2_one_range_commits_in_one_phase() -> None:
     assert not gateway.living
 
 
-def test_M2_a_read_elsewhere_makes_it_two_phases() -> None:
+def test_M2_read_in_another_range_requires_two_phase_commit() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -47,11 +51,11 @@ def test_M2_a_read_elsewhere_makes_it_two_phases() -> None:
     log = run(story).holders.log
     assert log[:5] == ["Get r1 b", "Get r2 p", "Prepare r1 b", "Validate r2 p", "Decide r1"]
     assert log[5:] == ["Forget r1", "Release r2"], (
-        "the anchor resolved with the decision; the reader is released"
+        "the decision resolves the anchor's writes, so only Forget and Release may follow"
     )
 
 
-def test_M1_the_anchor_is_a_key_written() -> None:
+def test_M1_anchor_is_a_written_key() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"a"])
@@ -63,7 +67,7 @@ def test_M1_the_anchor_is_a_key_written() -> None:
     assert anchors == {b"c"}
 
 
-def test_M1_nothing_written_leaves_no_record() -> None:
+def test_M1_commit_without_writes_only_validates_and_releases() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"])
@@ -87,7 +91,7 @@ def test_K2_every_key_written_is_locked_exclusively_before_commit_starts() -> No
     assert isinstance(requests[2], api.OnePhase)
 
 
-def test_K1_each_request_names_the_token_it_was_given() -> None:
+def test_K1_later_requests_carry_the_lock_token() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
@@ -99,8 +103,8 @@ def test_K1_each_request_names_the_token_it_was_given() -> None:
     assert tokens == [b"", b"t1", b"t1"]
 
 
-def test_K1_two_tokens_in_one_range_kill_the_attempt() -> None:
-    """The first entry must have been lost between the two answers."""
+def test_K1_changed_lock_token_aborts_the_transaction() -> None:
+    """A new token means that the range lost the transaction's earlier locks."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -115,7 +119,7 @@ def test_K1_two_tokens_in_one_range_kill_the_attempt() -> None:
     run(story)
 
 
-def test_K1_a_span_across_a_later_cut_keeps_its_token_on_both_sides() -> None:
+def test_K1_span_lock_keeps_its_token_on_both_sides_of_a_split() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         async for _ in txn.scan(b"b", b"k"):
@@ -128,10 +132,10 @@ def test_K1_a_span_across_a_later_cut_keeps_its_token_on_both_sides() -> None:
     tokens = {(where, r.token) for where, r in gateway.holders.requests if isinstance(r, api.Validate)}
     assert tokens == {(1, b"t1"), (3, b"t1")}
     gets = [(where, r.token) for where, r in gateway.holders.requests if isinstance(r, api.Get)]
-    assert gets == [(1, b"t1"), (3, b"t1")], "moved, then asked at the right half under the token of the span"
+    assert gets == [(1, b"t1"), (3, b"t1")], "the resend to the new range must carry the span's token"
 
 
-def test_K4_every_token_is_checked_and_a_lost_one_is_40001() -> None:
+def test_K4_lock_check_raises_40001_if_any_range_lost_its_locks() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"])
@@ -144,8 +148,8 @@ def test_K4_every_token_is_checked_and_a_lost_one_is_40001() -> None:
     run(story)
 
 
-def test_K4_moved_is_no_answer_to_a_check() -> None:
-    """Without asking on, a half that lost the token would pass."""
+def test_K4_lock_check_follows_a_split_to_the_new_range() -> None:
+    """Treating `Moved` as success would miss locks that the new range has lost."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -159,7 +163,7 @@ def test_K4_moved_is_no_answer_to_a_check() -> None:
     run(story)
 
 
-def test_K7_after_a_wound_everything_but_rollback_is_refused() -> None:
+def test_K7_wounded_transaction_accepts_only_rollback() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
@@ -190,7 +194,7 @@ def test_K7_a_rollback_to_a_savepoint_does_not_revive_a_wounded_attempt() -> Non
     run(story)
 
 
-def test_K7_switched_off_the_wound_is_forgotten() -> None:
+def test_K7_canary_lets_a_wounded_transaction_continue() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         mark = txn.savepoint()
@@ -215,7 +219,7 @@ def test_K7_spans_read_before_a_rollback_to_a_savepoint_are_validated() -> None:
     assert "Validate r2 p" in run(story).holders.log
 
 
-def test_T5_the_candidate_is_above_every_version_read() -> None:
+def test_T5_commit_timestamp_is_above_every_version_read() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         gateway.holders.script(api.Get, 1, api.Values(b"t1", [b"0"], at(500_000)))
@@ -226,7 +230,7 @@ def test_T5_the_candidate_is_above_every_version_read() -> None:
     run(story)
 
 
-def test_M4_reads_are_validated_at_the_final_c_before_the_decision() -> None:
+def test_M4_reads_are_validated_at_the_commit_timestamp_before_the_decision() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"], Lock.EXCLUSIVE)
@@ -244,7 +248,7 @@ def test_M4_reads_are_validated_at_the_final_c_before_the_decision() -> None:
     assert log.index("Validate r1 c..e") < log.index("Decide r1")
 
 
-def test_M4_a_lost_read_lock_aborts_through_the_anchor() -> None:
+def test_M4_lost_read_lock_records_an_abort_at_the_anchor() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -259,7 +263,7 @@ def test_M4_a_lost_read_lock_aborts_through_the_anchor() -> None:
     assert not gateway.living
 
 
-def test_M7_a_lost_answer_is_asked_for_and_the_record_is_the_answer() -> None:
+def test_M7_lost_commit_response_is_recovered_from_the_recorded_outcome() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -272,7 +276,7 @@ def test_M7_a_lost_answer_is_asked_for_and_the_record_is_the_answer() -> None:
     run(story)
 
 
-def test_M7_an_aborted_record_is_40001() -> None:
+def test_M7_aborted_outcome_raises_a_retry_error() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -284,8 +288,8 @@ def test_M7_an_aborted_record_is_40001() -> None:
     assert not run(story).living
 
 
-def test_M7_a_refusal_after_an_ambiguous_sending_is_not_believed() -> None:
-    """The first sending may have committed: the refusal of the second says nothing about it."""
+def test_M7_rejected_resend_of_a_commit_looks_up_the_outcome() -> None:
+    """The first request may have committed, so the rejection of the second proves nothing."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -299,7 +303,7 @@ def test_M7_a_refusal_after_an_ambiguous_sending_is_not_believed() -> None:
     run(story)
 
 
-def test_M7_a_refusal_of_the_only_sending_is_definite() -> None:
+def test_M7_rejected_commit_that_was_sent_once_fails_and_releases_its_locks() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -309,12 +313,12 @@ def test_M7_a_refusal_of_the_only_sending_is_definite() -> None:
             await txn.commit()
 
     gateway = run(story)
-    assert gateway.holders.log[-1] == "Release r1", "its locks go at once"
+    assert gateway.holders.log[-1] == "Release r1", "the locks must be released immediately"
     assert not gateway.living
 
 
-def test_M7_no_cancel_hides_the_recorded_outcome() -> None:
-    """Cancelled while the commit is under way, and again while the outcome is asked for: the record is the answer."""
+def test_M7_cancelled_commit_still_returns_the_recorded_outcome() -> None:
+    """The task is cancelled twice: during the commit request, and again while it looks up the outcome."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -347,7 +351,7 @@ def test_M7_no_cancel_hides_the_recorded_outcome() -> None:
     run(story)
 
 
-def test_M7_a_cancelled_commit_that_is_aborted_asks_for_no_other_attempt() -> None:
+def test_M7_cancelled_commit_that_aborted_raises_cancellation_not_a_retry_error() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -367,7 +371,7 @@ def test_M7_a_cancelled_commit_that_is_aborted_asks_for_no_other_attempt() -> No
     run(story)
 
 
-def test_M7_no_cancel_hides_the_outcome_when_the_first_answer_was_lost() -> None:
+def test_M7_cancel_after_a_lost_response_still_returns_the_recorded_outcome() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -380,7 +384,7 @@ def test_M7_no_cancel_hides_the_outcome_when_the_first_answer_was_lost() -> None
             range_id: RangeId, request: api.Request, waiter: asyncio.Future[api.Response]
         ) -> api.Response | None:
             if isinstance(request, api.OnePhase):
-                holders.time.now_us += 100_000_000  # nobody tries again for so long
+                holders.time.now_us += 100_000_000  # Move past the deadline for resending.
                 raise UnavailableError("the answer was lost")
             if not isinstance(request, api.Recover):
                 return plain(range_id, request, waiter)
@@ -432,7 +436,7 @@ def test_M7_a_wound_notice_after_the_commit_was_sent_changes_nothing() -> None:
     run(story)
 
 
-def test_R5_a_certain_moved_turns_one_phase_into_two_of_the_same_attempt() -> None:
+def test_R5_one_phase_commit_falls_back_to_two_phases_after_a_split() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"g"], Lock.EXCLUSIVE)
@@ -456,8 +460,8 @@ def test_R5_a_certain_moved_turns_one_phase_into_two_of_the_same_attempt() -> No
     }
 
 
-def test_R5_an_ambiguous_moved_is_asked_about() -> None:
-    """Two phases after a 1PC that may have committed would commit twice."""
+def test_R5_split_after_an_ambiguous_one_phase_commit_looks_up_the_outcome() -> None:
+    """The one-phase commit may have succeeded, so falling back to two phases could commit twice."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -494,7 +498,7 @@ def test_R5_a_split_between_lock_and_prepare_regroups_the_keys() -> None:
     ]
 
 
-def test_R5_a_split_between_prepare_and_decision_validates_at_the_present_ranges() -> None:
+def test_R5_reads_are_validated_at_the_new_ranges_after_a_split_during_commit() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"p"], Lock.EXCLUSIVE)
@@ -502,12 +506,12 @@ def test_R5_a_split_between_prepare_and_decision_validates_at_the_present_ranges
             pass
         txn.put(b"p", b"1")
 
-        def split_behind(request: api.Prepare) -> api.Response:
+        def split_and_respond(request: api.Prepare) -> api.Response:
             gateway.holders.split(1, b"f", 3)
             gateway.holders.split(2, b"o", 4)
             return api.Prepared(at(900_000))
 
-        gateway.holders.script(api.Prepare, 2, split_behind)
+        gateway.holders.script(api.Prepare, 2, split_and_respond)
         assert await txn.commit() == at(900_000)
 
     log = run(story).holders.log
@@ -522,7 +526,7 @@ def test_R5_a_split_between_prepare_and_decision_validates_at_the_present_ranges
     ]
 
 
-def test_R5_an_unknown_token_at_a_new_half_aborts_through_the_anchor() -> None:
+def test_R5_lock_lost_in_a_split_records_an_abort_at_the_anchor() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"p"], Lock.EXCLUSIVE)
@@ -536,8 +540,8 @@ def test_R5_an_unknown_token_at_a_new_half_aborts_through_the_anchor() -> None:
     assert "Recover r2" in run(story).holders.log
 
 
-def test_R3_resolves_go_on_until_the_intervals_cover_every_key() -> None:
-    """A participant that was split after it had prepared: both halves must resolve before the record may go."""
+def test_R3_both_halves_of_a_split_participant_are_resolved() -> None:
+    """The participant splits after it has prepared. Both halves must be resolved before the anchor may forget them."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -546,18 +550,18 @@ def test_R3_resolves_go_on_until_the_intervals_cover_every_key() -> None:
         for key in keys:
             txn.put(key, b"1")
 
-        def split_behind(request: api.Decide) -> api.Response:
+        def split_and_respond(request: api.Decide) -> api.Response:
             gateway.holders.split(2, b"s", 3)
             return api.Outcome(api.OutcomeStatus.COMMITTED, request.at, request.participants, b"a", b"m")
 
-        gateway.holders.script(api.Decide, 1, split_behind)
+        gateway.holders.script(api.Decide, 1, split_and_respond)
         await txn.commit()
 
     log = run(story).holders.log
     assert log[log.index("Decide r1") + 1 :] == ["Resolve r2 p", "Resolve r2 s", "Resolve r3 s", "Forget r1"]
 
 
-def test_D1_the_final_c_obeys_the_catalog_lease() -> None:
+def test_D1_commit_timestamp_beyond_the_catalog_lease_aborts() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"], Lock.EXCLUSIVE)
@@ -572,7 +576,7 @@ def test_D1_the_final_c_obeys_the_catalog_lease() -> None:
     assert "Decide r1" not in log and "Recover r1" in log
 
 
-def test_D3_a_lease_that_is_renewed_meanwhile_holds_for_a_long_commit() -> None:
+def test_D3_catalog_lease_renewed_during_a_commit_lets_it_succeed() -> None:
     async def story(gateway: FakeGateway) -> None:
         lease = Lease(Timestamp(0), at(500_000))
 
@@ -591,7 +595,7 @@ def test_D3_a_lease_that_is_renewed_meanwhile_holds_for_a_long_commit() -> None:
     assert "Decide r1" in run(story).holders.log
 
 
-def test_T6_a_snapshot_is_at_latest_or_above_what_the_gateway_saw() -> None:
+def test_T6_snapshot_timestamp_covers_clock_uncertainty_and_observed_timestamps() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.clock = Clock(gateway.time, 250)
         snapshot = gateway.snapshot()
@@ -624,8 +628,8 @@ def test_own_writes_are_seen_in_scans() -> None:
     run(story)
 
 
-async def given_up(gateway: FakeGateway, txn: Transaction, key: bytes) -> None:
-    """A request for a lock that waits at its leaseholder when its statement is cancelled."""
+async def cancel_lock_request(gateway: FakeGateway, txn: Transaction, key: bytes) -> None:
+    """Request a lock, and cancel the request while it waits at the leaseholder."""
     gateway.holders.script(api.Get, 2, lambda request: None)
     asking = asyncio.ensure_future(txn.get([key], Lock.EXCLUSIVE))
     await asyncio.sleep(0)
@@ -634,10 +638,10 @@ async def given_up(gateway: FakeGateway, txn: Transaction, key: bytes) -> None:
         await asking
 
 
-def test_a_rollback_releases_what_a_cancelled_statement_may_have_been_granted() -> None:
+def test_rollback_releases_the_locks_of_a_cancelled_request() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
-        await given_up(gateway, txn, b"p")
+        await cancel_lock_request(gateway, txn, b"p")
         await txn.rollback()
 
     gateway = run(story)
@@ -645,10 +649,10 @@ def test_a_rollback_releases_what_a_cancelled_statement_may_have_been_granted() 
     assert not gateway.living
 
 
-def test_and_so_does_a_commit_elsewhere() -> None:
+def test_commit_in_another_range_releases_the_locks_of_a_cancelled_request() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
-        await given_up(gateway, txn, b"p")
+        await cancel_lock_request(gateway, txn, b"p")
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
         await txn.commit()
@@ -656,29 +660,29 @@ def test_and_so_does_a_commit_elsewhere() -> None:
     assert run(story).holders.log == ["Get r2 p", "Get r1 b", "OnePhase r1 b", "Release r2"]
 
 
-def test_and_a_commit_of_nothing() -> None:
+def test_commit_without_writes_releases_the_locks_of_a_cancelled_request() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
-        await given_up(gateway, txn, b"p")
+        await cancel_lock_request(gateway, txn, b"p")
         await txn.commit()
 
     assert run(story).holders.log == ["Get r2 p", "Release r2"]
 
 
-# -- answers that do not fit a frame -------------------------------------------------------------------------
+# -- responses that exceed a frame -- -------------------------------------------------------------------------
 
 
 FIVE = [b"b", b"c", b"d", b"e", b"f"]
 
 
 def echo(request: api.Get | api.SnapshotGet) -> api.Response | None:
-    """Each key is its own value; more than two do not fit."""
+    """Respond with each key as its own value, or with `ANSWER_TOO_LARGE` for more than two keys."""
     if len(request.keys) > 2:
         return api.ANSWER_TOO_LARGE
     return api.Values(b"t1", list(request.keys), Timestamp(0))
 
 
-def test_keys_whose_values_do_not_fit_an_answer_are_asked_for_in_parts() -> None:
+def test_get_is_split_when_its_response_is_too_large() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.script(api.Get, 1, *[echo] * 5)
         txn = gateway.begin()
@@ -691,7 +695,7 @@ def test_keys_whose_values_do_not_fit_an_answer_are_asked_for_in_parts() -> None
     assert set(log[5:]) == {"Release r1"}
 
 
-def test_a_snapshot_asks_in_parts_as_well() -> None:
+def test_snapshot_get_is_split_when_its_response_is_too_large() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.script(api.SnapshotGet, 1, *[echo] * 5)
         assert await gateway.snapshot().get(FIVE) == FIVE
@@ -699,7 +703,7 @@ def test_a_snapshot_asks_in_parts_as_well() -> None:
     assert len(run(story).holders.log) == 5
 
 
-def test_one_value_that_does_not_fit_is_an_error_and_its_lock_is_let_go() -> None:
+def test_oversized_single_value_fails_and_rollback_releases_its_lock() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.script(api.Get, 1, api.ANSWER_TOO_LARGE)
         txn = gateway.begin()
@@ -711,8 +715,8 @@ def test_one_value_that_does_not_fit_is_an_error_and_its_lock_is_let_go() -> Non
     assert run(story).holders.log == ["Get r1 b", "Release r1"]
 
 
-def test_too_many_waiters_are_not_answered_with_more_requests() -> None:
-    """The other refusal of the same SQLSTATE."""
+def test_get_is_not_split_when_too_many_requests_are_waiting() -> None:
+    """This error has the same SQLSTATE as an oversized response, but smaller requests would not help."""
 
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.script(api.Get, 1, api.Refused("54000", "too many requests wait"))
@@ -722,7 +726,7 @@ def test_too_many_waiters_are_not_answered_with_more_requests() -> None:
     assert run(story).holders.log == ["Get r1 b,c,d,e,f"]
 
 
-def test_K5_a_range_that_is_away_does_not_keep_the_locks_of_others() -> None:
+def test_K5_unavailable_range_does_not_block_releasing_locks_elsewhere() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"])
@@ -734,8 +738,8 @@ def test_K5_a_range_that_is_away_does_not_keep_the_locks_of_others() -> None:
 
 
 @pytest.mark.parametrize("locked", [False, True])
-def test_others_run_between_the_pages_of_a_scan_that_finds_nothing(locked: bool) -> None:
-    """A local page suspends nobody: a node that filtered a large table without a match missed its heartbeats."""
+def test_scan_yields_to_the_event_loop_between_empty_pages(locked: bool) -> None:
+    """A local page never suspends the task, so filtering a large table could make the node miss its heartbeats."""
 
     async def story(gateway: FakeGateway) -> None:
         seen: list[bytes] = []
@@ -752,14 +756,14 @@ def test_others_run_between_the_pages_of_a_scan_that_finds_nothing(locked: bool)
         gateway.holders.script(kind, 1, *[page] * 4)
         view = gateway.begin() if locked else SnapshotReads(gateway, None)
         async for _ in view.scan(b"a", b"m"):
-            raise AssertionError("there is nothing")
+            raise AssertionError("the scan must return no rows")
         assert seen == [b"a", b"b", b"c", b"d"]
         assert turns == [1, 2, 3]
 
     run(story)
 
 
-def test_reductions_are_asked_for_where_all_members_know_them_and_nothing_was_written() -> None:
+def test_pushdown_requires_cluster_support_and_no_buffered_writes_in_the_span() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         txn.put(b"c", b"1")
@@ -772,7 +776,7 @@ def test_reductions_are_asked_for_where_all_members_know_them_and_nothing_was_wr
     run(story)
 
 
-def test_a_retry_locks_exclusively_at_once_what_it_had_to_upgrade() -> None:
+def test_retry_locks_a_key_exclusively_if_its_lock_upgrade_failed_before() -> None:
     async def story(gateway: FakeGateway) -> None:
         first = gateway.begin()
         await first.get([b"b", b"c"])

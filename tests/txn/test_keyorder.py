@@ -1,4 +1,4 @@
-"""The keys a transaction writes come in order, whichever order they were written in."""
+"""`KeyOrder` returns the keys that a transaction wrote in sorted order."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from txndb.txn.keyorder import RUN_KEYS, KeyOrder
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_keys_come_in_order_each_once(seed: int) -> None:
+def test_keys_are_returned_sorted_and_without_duplicates(seed: int) -> None:
     rng = Random(seed)
     count = rng.randrange(4 * RUN_KEYS)
     keys = [b"%06d" % rng.randrange(2 * count + 1) for _ in range(count)]
@@ -26,5 +26,5 @@ def test_keys_come_in_order_each_once(seed: int) -> None:
     assert order.between(low, high) == sorted({key for key in keys if low <= key < high})
 
 
-def test_without_keys_there_is_nothing() -> None:
+def test_empty_key_order_returns_no_keys() -> None:
     assert list(KeyOrder().pieces()) == [] and KeyOrder().between(b"", b"~") == []

@@ -1,4 +1,4 @@
-"""A transaction that read much: neither its gateway nor a leaseholder is kept from its heartbeats when it ends."""
+"""A transaction with many locks validates and releases them in pages, so that heartbeats are not delayed."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ PAGES = 5
 KEYS = [b"b%06d" % number for number in range(PAGES * CHECKED_LOCKS_MAX)]
 
 
-async def turns_of(work: Awaitable[object]) -> int:
-    """How often others get their turn until `work` is done."""
+async def count_yields(work: Awaitable[object]) -> int:
+    """Count how often another task runs while `work` is awaited."""
     turns, over = 0, False
 
     async def other() -> None:
@@ -44,7 +44,7 @@ def test_locks_are_checked_in_pages(end: Callable[[Transaction], Awaitable[objec
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get(KEYS)
-        assert await turns_of(end(txn)) > PAGES
+        assert await count_yields(end(txn)) > PAGES
         await txn.rollback()
 
     named = [r.locks for _, r in run(story).holders.requests if isinstance(r, api.Validate | api.OnePhase)]
@@ -52,17 +52,17 @@ def test_locks_are_checked_in_pages(end: Callable[[Transaction], Awaitable[objec
     assert sorted(start for locks in named for start, _ in locks) == KEYS
 
 
-def test_releasing_them_lets_others_run() -> None:
+def test_releasing_many_locks_yields_to_the_event_loop() -> None:
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get(KEYS)
-        assert await turns_of(held_locks.release(gateway.sender, txn.attempt)) >= PAGES
+        assert await count_yields(held_locks.release(gateway.sender, txn.attempt)) >= PAGES
 
     run(story)
 
 
-def test_a_page_that_moved_is_grouped_anew() -> None:
-    """A split between two pages: what was checked is checked again, where it is now."""
+def test_lock_check_regroups_its_pages_after_a_split() -> None:
+    """If the range splits between two pages, all locks are checked again at their new ranges."""
 
     async def story(gateway: FakeGateway) -> None:
         txn = gateway.begin()

@@ -1,21 +1,23 @@
-"""Searches that pass another transaction's locks."""
+"""Optimistic scans, which read past the locks of other transactions."""
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.ranges import api
 from txndb.ranges.leaseholder import Leaseholder
 
 
-def test_a_writer_whose_commit_was_acknowledged_is_not_passed(monkeypatch):
-    """Its rows lie in a prepare record until they are resolved. Beside it is one that may be passed."""
+def test_optimistic_scan_sees_committed_writes_that_are_not_yet_resolved(monkeypatch):
+    """The committed rows are still in a prepare record. The range also has an uncommitted writer, which may be
+    skipped.
+    """
     world, handle = LeaseWorld(started=1), Leaseholder.handle
     session, other = world.connect(1), world.connect(1)
     world.execute(session, "CREATE TABLE t (k int PRIMARY KEY)", "ALTER TABLE t SPLIT AT VALUES (5)")
 
-    def unresolving(self, request, who):
+    def reject_resolves(self, request, who):
         return self._redirect() if type(request) is api.Resolve else handle(self, request, who)
 
     with monkeypatch.context() as patched:
-        patched.setattr(Leaseholder, "handle", unresolving)
+        patched.setattr(Leaseholder, "handle", reject_resolves)
         world.execute(session, "INSERT INTO t VALUES (1), (9)")
         world.execute(other, "BEGIN", "INSERT INTO t VALUES (7)")
         world.execute(session, "BEGIN")

@@ -1,4 +1,4 @@
-"""Recovery of an abandoned attempt, seen from a participant that is still prepared."""
+"""Recovery of an abandoned transaction, started by a participant that still holds its prepared writes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def resolves(gateway: FakeGateway) -> list[tuple[int, Timestamp, bytes]]:
     return [(where, r.at, r.keys[0]) for where, r in found if isinstance(r, api.Resolve)]
 
 
-def test_M7_nothing_recorded_is_recorded_as_aborted_and_dropped() -> None:
+def test_M7_recovery_aborts_a_transaction_without_a_recorded_outcome() -> None:
     async def story(gateway: FakeGateway) -> None:
         assert (await recover(gateway)).status == api.OutcomeStatus.ABORTED
 
@@ -31,7 +31,7 @@ def test_M7_nothing_recorded_is_recorded_as_aborted_and_dropped() -> None:
     assert gateway.holders.log[0] == "Recover r1" and resolves(gateway) == [(2, 0, b"p")]
 
 
-def test_M5_a_committed_attempt_is_resolved_at_every_participant_before_its_record_goes() -> None:
+def test_M5_recovery_resolves_all_participants_before_forgetting_a_commit() -> None:
     async def story(gateway: FakeGateway) -> None:
         participants = [b"b", b"c", b"p", b"q"]
         gateway.holders.script(api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(50), participants))
@@ -42,7 +42,7 @@ def test_M5_a_committed_attempt_is_resolved_at_every_participant_before_its_reco
     assert gateway.holders.log[-1] == "Forget r1"
 
 
-def test_M5_a_participant_that_does_not_answer_keeps_the_record() -> None:
+def test_M5_commit_record_is_kept_while_a_participant_is_unavailable() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.script(
             api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(50), [b"b", b"c", b"p", b"q"])
@@ -54,8 +54,8 @@ def test_M5_a_participant_that_does_not_answer_keeps_the_record() -> None:
     assert "Forget r1" not in run(story).holders.log
 
 
-def test_M5_nobody_waits_for_a_participant_that_is_away() -> None:
-    """Its own keys stay locked as long; those of others, at healthy ranges, must not."""
+def test_M5_unavailable_participant_does_not_block_resolving_the_others() -> None:
+    """Only the keys of the unavailable range may stay locked."""
 
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.script(
@@ -68,8 +68,10 @@ def test_M5_nobody_waits_for_a_participant_that_is_away() -> None:
     assert (2, at(50), b"p") in resolves(run(story))
 
 
-def test_M6_too_old_and_still_prepared_was_never_committed() -> None:
-    """Else its keys stay locked for ever: nobody has a record, and the client is told nothing false."""
+def test_M6_prepared_writes_are_aborted_if_the_outcome_is_too_old_to_know() -> None:
+    """A commit's record is kept until all its writes are resolved, so this attempt never committed. Without the
+    abort, its keys would stay locked forever.
+    """
 
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.script(
@@ -80,7 +82,7 @@ def test_M6_too_old_and_still_prepared_was_never_committed() -> None:
     assert resolves(run(story)) == [(2, 0, b"p")]
 
 
-def test_R5_the_anchor_is_asked_where_it_is_now() -> None:
+def test_R5_recovery_follows_the_anchor_to_its_new_range() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.ranges[RangeId(1)] = descriptor(1, b"a", b"aa", 2)
         gateway.holders.ranges[RangeId(3)] = descriptor(3, b"aa", b"m", 2)

@@ -1,4 +1,4 @@
-"""Finding a key's range when the cache knows too little or too much of the past, in virtual time."""
+"""Routing a key to its range when the range cache is incomplete or stale."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.sim.machine.loop import VirtualLoop
 from txndb.txn.routing import RangeCache, encode_descriptor, meta_key
 
-BOUND_US = 120_000_000
+TIMEOUT_US = 120_000_000
 FIRST, SECOND = make_replica_id(NodeId(1), 1), make_replica_id(NodeId(2), 2)
 INDEX, DATA = descriptor(1, KEY_MIN, b"m"), descriptor(2, b"m", b"z")
 TOO_OLD = api.Refused("72000", "the snapshot is older than the versions kept")
 
 
 def run(story: Callable[[FakeGateway], Coroutine[Any, Any, None]], *ranges: RangeDescriptor) -> FakeGateway:
-    """A story beside which nothing else happens; waiting costs nothing."""
+    """Run a scenario with a fresh gateway in virtual time."""
     loop = VirtualLoop()
 
     async def whole() -> FakeGateway:
@@ -33,8 +33,8 @@ def run(story: Callable[[FakeGateway], Coroutine[Any, Any, None]], *ranges: Rang
         return gateway
 
     task = loop.create_task(whole())
-    loop.run_until_us(BOUND_US)
-    assert task.done(), "not done in time"
+    loop.run_until_us(TIMEOUT_US)
+    assert task.done(), "the scenario did not finish in time"
     return task.result()
 
 
@@ -42,8 +42,8 @@ def index_row(here: RangeDescriptor) -> api.Rows:
     return api.Rows(b"", [(meta_key(here.end), encode_descriptor(here))], Timestamp(0), b"")
 
 
-def test_R3_who_does_not_lead_teaches_the_newer_descriptor_it_has() -> None:
-    """The range's only replica known here has left its leadership to one added since: nobody else would tell."""
+def test_R3_newer_descriptor_in_a_redirect_updates_the_range_cache() -> None:
+    """Leadership moved to a replica that the cached descriptor lacks, so only the redirect can reveal it."""
     newer = RangeDescriptor(RangeId(1), b"a", b"m", (FIRST, SECOND), 2, 3)
     called: list[NodeId] = []
 
@@ -65,7 +65,7 @@ def test_R3_who_does_not_lead_teaches_the_newer_descriptor_it_has() -> None:
     assert called == [2]
 
 
-def test_R3_an_older_descriptor_teaches_nothing() -> None:
+def test_R3_older_descriptor_in_a_redirect_is_ignored() -> None:
     async def story(gateway: FakeGateway) -> None:
         older = RangeDescriptor(RangeId(1), b"a", b"z", (FIRST, SECOND), 1, 3)
         gateway.holders.script(api.Describe, 1, api.NotLeaseholder(RangeId(1), ReplicaId(0), False, older))
@@ -76,7 +76,7 @@ def test_R3_an_older_descriptor_teaches_nothing() -> None:
     run(story, descriptor(1, b"a", b"m", 4))
 
 
-def test_a_look_up_that_waited_longer_than_versions_are_kept_reads_the_index_anew() -> None:
+def test_range_lookup_is_retried_when_its_snapshot_is_too_old() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.holders.script(api.SnapshotScan, 1, TOO_OLD, TOO_OLD, index_row(DATA))
         assert await gateway.sender.route(b"p", gateway.sender.deadline_us()) == DATA
@@ -85,7 +85,7 @@ def test_a_look_up_that_waited_longer_than_versions_are_kept_reads_the_index_ane
     assert log == ["SnapshotScan r1"] * 3
 
 
-def test_a_node_that_nobody_told_where_range_1_is_waits_to_be_told() -> None:
+def test_routing_waits_until_the_first_range_is_known() -> None:
     async def story(gateway: FakeGateway) -> None:
         sender = gateway.sender
         gateway.sender.cache = RangeCache()
@@ -99,7 +99,7 @@ def test_a_node_that_nobody_told_where_range_1_is_waits_to_be_told() -> None:
     run(story, INDEX)
 
 
-def test_and_not_for_ever() -> None:
+def test_routing_times_out_if_the_first_range_stays_unknown() -> None:
     async def story(gateway: FakeGateway) -> None:
         gateway.sender.cache = RangeCache()
         with pytest.raises(UnavailableError, match="range 1 is not known"):
@@ -108,10 +108,10 @@ def test_and_not_for_ever() -> None:
     run(story, INDEX)
 
 
-def test_many_that_wait_for_one_range_do_not_ask_the_members_each() -> None:
+def test_requests_waiting_for_one_range_share_descriptor_refreshes() -> None:
     async def story(gateway: FakeGateway) -> None:
-        nobody = api.NotLeaseholder(RangeId(2), ReplicaId(0))
-        gateway.holders.script(api.Get, 2, *[nobody] * 20_000)
+        no_leaseholder = api.NotLeaseholder(RangeId(2), ReplicaId(0))
+        gateway.holders.script(api.Get, 2, *[no_leaseholder] * 20_000)
         waiting = [asyncio.ensure_future(gateway.begin().get([b"p"])) for _ in range(200)]
         await asyncio.sleep(10)
         assert 9 <= gateway.holders.asked <= 11

@@ -1,4 +1,4 @@
-"""`run`: how often, with which age, and what is left behind."""
+"""The retry loop `run`: the limit on attempts, the transaction's age across retries, and cleanup."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from txndb.txn.api import Txn
 from txndb.txn.run import run
 
 
-def test_work_that_loses_is_replayed_with_the_age_of_its_first_attempt() -> None:
+def test_retried_transaction_keeps_the_age_of_its_first_attempt() -> None:
     kv, ages = FakeKV(), []
     kv.fail_commits = 2
 
@@ -31,7 +31,7 @@ def test_work_that_loses_is_replayed_with_the_age_of_its_first_attempt() -> None
 @pytest.mark.parametrize(
     ("exhausted_message", "words"), [("", "told to fail"), ("the row is busy", "the row is busy")]
 )
-def test_it_gives_up_after_so_many_attempts(exhausted_message: str, words: str) -> None:
+def test_retry_error_is_raised_after_the_last_attempt(exhausted_message: str, words: str) -> None:
     kv = FakeKV()
     kv.fail_commits = 9
 
@@ -44,7 +44,7 @@ def test_it_gives_up_after_so_many_attempts(exhausted_message: str, words: str) 
     assert kv.fail_commits == 6
 
 
-def test_other_errors_are_the_callers_and_what_is_not_committed_is_dropped() -> None:
+def test_other_errors_propagate_and_uncommitted_writes_are_rolled_back() -> None:
     kv, seen = FakeKV(), list[Any]()
 
     async def work(txn: Txn) -> None:

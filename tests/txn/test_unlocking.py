@@ -1,4 +1,4 @@
-"""A savepoint releases every span that was locked after it, and no part that was locked before."""
+"""Rolling back to a savepoint releases the spans locked after it, except where they overlap earlier locks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ spans = st.tuples(keys, keys).filter(lambda span: span[0] < span[1])
 
 
 @given(st.lists(keys | spans, max_size=5), st.lists(spans, max_size=5))
-def test_only_the_earlier_locks_are_left(earlier, later) -> None:
+def test_rollback_to_a_savepoint_keeps_exactly_the_earlier_locks(earlier, later) -> None:
     def held_by(locks) -> HeldSpans:
         return HeldSpans((*(one if isinstance(one, tuple) else (one, one + b"\0")), SHARED) for one in locks)
 

@@ -53,7 +53,7 @@ def test_values_that_open_savepoints_keep_count_against_the_limit():
 
 
 @pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
-def test_a_row_that_is_written_many_times_counts_once(level):
+def test_rewritten_row_counts_once_toward_the_transaction_size_limit(level):
     world = LeaseWorld()
     world.at(1, "CREATE TABLE doc (id int PRIMARY KEY, n int, body text)")
     world.node(1).limits = replace(world.node(1).limits, transaction_bytes=50_000)

@@ -6,6 +6,6 @@ from pathlib import Path
 
 
 def canaries_of(path: Path) -> list[str]:
-    """The rules a script says it breaks without: its first line, `# canaries: K1 K3`."""
+    """Return the rules that the script's first line lists (`# canaries: K1 K3`). Disabling one must fail the script."""
     head = path.read_text(encoding="utf-8").partition("\n")[0]
     return head.removeprefix("# canaries:").split() if head.startswith("# canaries:") else []

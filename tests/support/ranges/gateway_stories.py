@@ -1,8 +1,8 @@
-"""What gateways ask of leaseholders, as stories: read-write transactions, snapshots, recoveries (`txndb.txn` in small).
+"""A small model of the gateway (`txndb.txn`): read-write transactions, snapshot reads and recovery.
 
-A story yields a key and what to ask whoever holds it, and is sent the answer. Requests are made for the ranges as they
-are, and delivered later: a split in between answers "moved", and what is left is asked anew, in parts cut elsewhere
-(R5). Who delivers, and when, and how often, is `tests.support.ranges.leaseholder_world`'s business.
+Each procedure is a generator that yields a key and a request for that key's leaseholder, and receives the response.
+If the range splits before delivery, the response is `Moved`, and the remaining keys are regrouped and resent (R5).
+`leaseholder_world` decides when and how often each request is delivered.
 """
 
 from __future__ import annotations
@@ -21,25 +21,25 @@ from txndb.txn.recovery import SpanPair, flatten, unflatten
 
 KEYS = [bytes([letter]) for letter in b"bcdefghijk"]
 PART_KEYS_MAX = 3
-NOWHERE = (b"", b"")
+EMPTY_SPAN = (b"", b"")
 
-Asked = tuple[bytes, api.Request]
+KeyedRequest = tuple[bytes, api.Request]
 Result = TypeVar("Result")
-Story = Generator[Asked, api.Response, Result]
+Procedure = Generator[KeyedRequest, api.Response, Result]
 
 WRITTEN = EXCLUSIVE
-"""How keys are locked that are to be written (K2)."""
+"""The lock mode for keys that will be written (K2)."""
 
-Again = api.Moved | api.NotLeaseholder
-"""Answers after which a gateway looks where the key is now, and asks anew."""
-
-
-class Lost(Exception):
-    """The attempt lost its locks, or its gateway gave it up."""
+Redirect = api.Moved | api.NotLeaseholder
+"""The responses after which a gateway looks up the key's range again and resends the request."""
 
 
-class Surroundings(Protocol):
-    """What a gateway knows."""
+class AttemptAborted(Exception):
+    """The attempt lost its locks, or its gateway abandoned it."""
+
+
+class GatewayEnvironment(Protocol):
+    """The environment that a model gateway needs."""
 
     rng: Random
     clock: Clock
@@ -49,26 +49,26 @@ class Surroundings(Protocol):
 
 
 class Transaction:
-    """What a story leaves behind for the judge."""
+    """The reads, writes and outcome of a transaction, recorded for the final check."""
 
-    def __init__(self, number: int, world: Surroundings) -> None:
+    def __init__(self, number: int, world: GatewayEnvironment) -> None:
         self.name = f"T{number}"
         self.world = world
         self.reads: list[tuple[bytes, bytes | None]] = []
         self.writes: dict[bytes, bytes | None] = {}
-        self.told: api.Outcome | None = None
-        """What its client was told; None: nothing yet."""
+        self.reported_outcome: api.Outcome | None = None
+        """The outcome that was reported to the client, or None if there is none yet."""
 
-    def remember(self, keys: Iterable[bytes], values: Iterable[bytes | None]) -> None:
-        """Note what was read."""
+    def record_reads(self, keys: Iterable[bytes], values: Iterable[bytes | None]) -> None:
+        """Record the values that were read."""
         self.reads += zip(keys, values, strict=True)
 
 
 class Snapshot(Transaction):
     """A read-only transaction: some keys, or all, as of one timestamp (S1)."""
 
-    def story(self) -> Story[None]:
-        """Ask range by range until every key is read."""
+    def run(self) -> Procedure[None]:
+        """Read the keys range by range."""
         world = self.world
         at = world.clock.latest()
         todo = world.rng.sample(KEYS, world.rng.choice((3, 6, len(KEYS))))
@@ -77,40 +77,41 @@ class Snapshot(Transaction):
             part = [key for key in todo if here.contains(key)]
             response = yield part[0], api.SnapshotGet(at, part)
             if isinstance(response, api.Values):
-                self.remember(part, response.values)
+                self.record_reads(part, response.values)
                 todo = [key for key in todo if key not in part]
-        self.told = api.Outcome(api.OutcomeStatus.COMMITTED, at, [])
+        self.reported_outcome = api.Outcome(api.OutcomeStatus.COMMITTED, at, [])
 
 
 class Writer(Transaction):
     """One attempt of a read-write transaction: locks in any order, then a commit in one phase or two."""
 
-    def __init__(self, number: int, world: Surroundings) -> None:
+    def __init__(self, number: int, world: GatewayEnvironment) -> None:
         super().__init__(number, world)
         rng = world.rng
-        age = number + (10 if rng.random() < 0.8 else 0)  # K3: the others are retries, which keep theirs
+        # A fifth of the attempts act as retries, which keep an older age (K3).
+        age = number + (10 if rng.random() < 0.8 else 0)
         self.txn = make_txn(self.name, age)
         for key in sorted(rng.sample(KEYS, rng.randint(1, 6))):
             self.writes[key] = self.name.encode() if rng.random() < 0.9 else None
         self.anchor = min(self.writes)
         self.spans: list[tuple[bytes, bytes | None, bytes]] = []
-        """What it locked, each under which token (K1)."""
+        """The locked spans, each with its lock token (K1)."""
         self.newest = Timestamp(0)
         self.asked: list[SpanPair] = []
         self.prepared: list[SpanPair] = []
 
-    def story(self) -> Story[None]:
-        """From the first lock to the last message after the commit."""
+    def run(self) -> Procedure[None]:
+        """Lock, commit, resolve the writes and release the locks."""
         try:
             yield from self._lock_everything()
             outcome = yield from self._one_phase()
             if outcome is None:
                 outcome = yield from self._two_phases()
-        except Lost:
+        except AttemptAborted:
             outcome = api.Outcome(api.OutcomeStatus.ABORTED, Timestamp(0), [])
             if self.asked:
                 outcome = yield from ask_outcome(self.txn.attempt, self.anchor)
-        self.told = outcome
+        self.reported_outcome = outcome
         done = (outcome.start, outcome.end)
         if outcome.status == api.OutcomeStatus.COMMITTED:
             yield from finish(self.txn.attempt, self.anchor, outcome.at, self.prepared, done)
@@ -118,8 +119,8 @@ class Writer(Transaction):
             yield from resolve(self.txn.attempt, Timestamp(0), self.asked, done)
         yield from self._release()
 
-    def _release(self) -> Story[None]:
-        """Wherever it may hold a lock, known or not."""
+    def _release(self) -> Procedure[None]:
+        """Release locks in every range, since a request may have been granted without the gateway knowing."""
         key = KEYS[0]
         while key <= KEYS[-1]:
             yield key, api.Release(self.txn, self._token_at(key), key)
@@ -127,7 +128,7 @@ class Writer(Transaction):
 
     # -- locks ---------------------------------------------------------------------------------------------
 
-    def _lock_everything(self) -> Story[None]:
+    def _lock_everything(self) -> Procedure[None]:
         rng = self.world.rng
         written = rng.sample(list(self.writes), len(self.writes))
         read = [key for key in KEYS if key not in self.writes and rng.random() < 0.2]
@@ -139,23 +140,23 @@ class Writer(Transaction):
         yield from self._get(written, WRITTEN)
         yield from self._get(read, SHARED)
 
-    def _get(self, todo: list[bytes], mode: int) -> Story[None]:
+    def _get(self, todo: list[bytes], mode: int) -> Procedure[None]:
         while todo:
             part = self._first_part(todo)
             response = yield part[0], api.Get(self.txn, self._token_at(part[0]), part, mode)
             if isinstance(response, api.Values):
                 self._locked([(key, None) for key in part], response)
-                self.remember(part, response.values)
+                self.record_reads(part, response.values)
                 todo = [key for key in todo if key not in part]
             else:
-                must_ask_again(response)
+                require_redirect(response)
 
     def _first_part(self, todo: list[bytes]) -> list[bytes]:
-        """Some keys of one range; how many differs from time to time."""
+        """Return a random number of keys that lie in the same range as the first key."""
         here = self.world.descriptor_of(todo[0])
         return [key for key in todo if here.contains(key)][: self.world.rng.randint(1, PART_KEYS_MAX)]
 
-    def _scan(self, start: bytes, end: bytes) -> Story[None]:
+    def _scan(self, start: bytes, end: bytes) -> Procedure[None]:
         while start < end:
             high = min(end, self.world.descriptor_of(start).end)
             token = self._token_at(start)
@@ -163,13 +164,13 @@ class Writer(Transaction):
             if isinstance(response, api.Rows):
                 self._locked([(start, high)], response)
                 rows, within = dict(response.rows), [key for key in KEYS if start <= key < high]
-                self.remember(within, [rows.get(key) for key in within])
+                self.record_reads(within, [rows.get(key) for key in within])
                 start = high
             else:
-                must_ask_again(response)
+                require_redirect(response)
 
     def _token_at(self, key: bytes) -> bytes:
-        """That of any span held in the range of the key (R3); b"" before the first."""
+        """Return the lock token for the key's range (R3), or empty bytes if no lock is held there."""
         here = self.world.descriptor_of(key)
         for start, end, token in self.spans:
             if start < here.end and (start >= here.start if end is None else end > here.start):
@@ -178,17 +179,17 @@ class Writer(Transaction):
 
     def _locked(self, spans: list[api.Span], response: api.Values | api.Rows) -> None:
         if self._token_at(spans[0][0]) not in (b"", response.token):
-            raise Lost  # K1: two entries of one attempt
+            raise AttemptAborted  # A new token means that the earlier locks were lost (K1).
         self.spans += [(start, end, response.token) for start, end in spans]
         self.newest = max(self.newest, response.newest)
 
     # -- commit --------------------------------------------------------------------------------------------
 
     def _candidate(self) -> Timestamp:
-        return max(self.world.clock.latest(), Timestamp(self.newest + 1))  # T5
+        return max(self.world.clock.latest(), Timestamp(self.newest + 1))  # above every version read (T5)
 
-    def _one_phase(self) -> Story[api.Outcome | None]:
-        """M2. None: its locks do not lie in one range, or no longer."""
+    def _one_phase(self) -> Procedure[api.Outcome | None]:
+        """Try a one-phase commit (M2). Return None if two phases are needed."""
         here = self.world.descriptor_of(self.anchor)
         if any(start < here.start or (end or start + b"\0") > here.end for start, end, _ in self.spans):
             return None
@@ -211,13 +212,13 @@ class Writer(Transaction):
                 return response
             if isinstance(response, api.NotLeaseholder):
                 ambiguous = ambiguous or response.unknown
-            elif ambiguous:  # M7
+            elif ambiguous:  # An earlier request may have committed (M7).
                 return (yield from ask_outcome(self.txn.attempt, self.anchor))
             else:
-                must_ask_again(response)
+                require_redirect(response)
                 return None
 
-    def _two_phases(self) -> Story[api.Outcome]:
+    def _two_phases(self) -> Procedure[api.Outcome]:
         rng = self.world.rng
         at, candidate, todo = Timestamp(0), self._candidate(), list(self.writes)
         while todo:
@@ -232,21 +233,21 @@ class Writer(Transaction):
                 self.prepared.append((part[0], part[-1]))
                 todo = todo[len(part) :]
             elif isinstance(response, api.Outcome) and response.status == api.OutcomeStatus.COMMITTED:
-                return response  # in one phase, by a message that came again after its answer
+                return response  # A late duplicate of the one-phase request has committed.
             else:
-                must_ask_again(response)
+                require_redirect(response)
             if rng.random() < 0.04:
-                raise Lost  # its client is gone
+                raise AttemptAborted  # Simulate a client that disconnects.
         yield from self._validate(at)
         while True:
             response = yield self.anchor, api.Decide(self.txn, self.anchor, at, flatten(self.prepared))
             if isinstance(response, api.Outcome):
                 return response
-            if not isinstance(response, Again):
+            if not isinstance(response, Redirect):
                 return (yield from ask_outcome(self.txn.attempt, self.anchor))
 
-    def _validate(self, at: Timestamp) -> Story[None]:
-        """M4: what was read and is not written, at the final c, wherever it is now."""
+    def _validate(self, at: Timestamp) -> Procedure[None]:
+        """Validate the read locks at the commit timestamp, in the ranges that now hold them (M4)."""
         todo = [span for span in self.spans if span[1] is not None or span[0] not in self.writes]
         while todo:
             start, end, token = todo.pop()
@@ -256,21 +257,21 @@ class Writer(Transaction):
                 end = here.end
             response = yield start, api.Validate(self.txn, token, [(start, end)], at)
             if not isinstance(response, api.Ok):
-                must_ask_again(response)
+                require_redirect(response)
                 todo.append((start, end, token))
 
 
-def must_ask_again(response: api.Response) -> None:
-    """Whatever else was answered says that the attempt lost."""
-    if not isinstance(response, Again):
-        raise Lost
+def require_redirect(response: api.Response) -> None:
+    """Raise `AttemptAborted` unless the response asks for a resend."""
+    if not isinstance(response, Redirect):
+        raise AttemptAborted
 
 
-# -- what also a stranger may do for an attempt ----------------------------------------------------------------
+# -- steps shared by gateways and recovery ----- ----------------------------------------------------------------
 
 
-def ask_outcome(attempt: AttemptId, anchor: bytes) -> Story[api.Outcome]:
-    """M7: the recorded outcome, or ABORTED, recorded now."""
+def ask_outcome(attempt: AttemptId, anchor: bytes) -> Procedure[api.Outcome]:
+    """Return the attempt's recorded outcome. If there is none, the anchor records ABORTED (M7)."""
     while True:
         response = yield anchor, api.Recover(attempt, anchor)
         if isinstance(response, api.Outcome):
@@ -278,9 +279,9 @@ def ask_outcome(attempt: AttemptId, anchor: bytes) -> Story[api.Outcome]:
 
 
 def resolve(
-    attempt: AttemptId, at: Timestamp, spans: list[SpanPair], done: SpanPair = NOWHERE
-) -> Story[None]:
-    """R3, R5: by key, until the intervals that the answers name cover every span."""
+    attempt: AttemptId, at: Timestamp, spans: list[SpanPair], done: SpanPair = EMPTY_SPAN
+) -> Procedure[None]:
+    """Send Resolve requests until the responding ranges cover every span, even across splits (R3, R5)."""
     covered = [done]
     for first, last in spans:
         key = first
@@ -295,16 +296,16 @@ def resolve(
 
 
 def finish(
-    attempt: AttemptId, anchor: bytes, at: Timestamp, spans: list[SpanPair], done: SpanPair = NOWHERE
-) -> Story[None]:
-    """M5: resolve every participant of a committed attempt, then let the record lose them."""
+    attempt: AttemptId, anchor: bytes, at: Timestamp, spans: list[SpanPair], done: SpanPair = EMPTY_SPAN
+) -> Procedure[None]:
+    """Resolve every participant of a committed attempt, then remove the participants from its record (M5)."""
     yield from resolve(attempt, at, spans, done)
     while not isinstance((yield anchor, api.Forget(attempt, anchor)), api.Ok):
         pass
 
 
-def recover(attempt: AttemptId, anchor: bytes, own: SpanPair) -> Story[None]:
-    """M7: end what a dead gateway left prepared, seen from the participant that holds `own`."""
+def recover(attempt: AttemptId, anchor: bytes, own: SpanPair) -> Procedure[None]:
+    """Finish the attempt of a dead gateway, on behalf of the participant that has prepared the span `own` (M7)."""
     outcome = yield from ask_outcome(attempt, anchor)
     if outcome.status == api.OutcomeStatus.COMMITTED:
         yield from finish(attempt, anchor, outcome.at, unflatten(outcome.participants) or [own])

@@ -1,19 +1,19 @@
-"""A seeded storm around the leaseholders of one key space, and what must hold through it.
+"""Seeded fault injection for the leaseholders of one key space, with checks of their guarantees.
 
-Gateways run transactions (`gateway_stories`) while ranges split, leases are transferred, terms end and take
-their last proposals along, replicas change, and gateways die. Messages wait, come twice, or so late that they were
-sent again meanwhile. One seed, one story.
+Gateways run transactions (`gateway_stories`) while ranges split, leases are transferred, leaders change and lose
+their last proposals, replicas change, and gateways crash. Messages are delayed, duplicated, or delivered after they
+were resent. The seed determines the whole run.
 
 Checked after every event:
 1. `validate()` of every leaseholder, lock table and replicated state.
-2. What is prepared is locked exclusively while its leaseholder serves (L1, R4). Else: two holders of one key.
+2. A serving leaseholder locks all prepared writes exclusively, so that no key has two writers (L1, R4).
 3. No request is answered twice.
-After the storm everything is delivered, and:
-4. Progress: every story ends, and no lock, prepare record or unfinished decision is left.
+Checked at the end, after the faults have stopped and all messages are delivered:
+4. Progress: every transaction ends, and no lock, prepare record or unfinished decision is left.
 5. Atomicity: the versions in the engine are those of the transactions that committed, each with all of its writes.
-6. Serializability: replayed one by one in order of their timestamps, they read what they had read, snapshots too.
+6. Serializability: running the transactions and snapshots serially in timestamp order gives the same reads.
 
-It does not look for real-time order: there is one clock.
+Real-time order is not checked, because there is only one clock.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ from random import Random
 from tests.support.golden import parse_command
 from tests.support.ranges.gateway_stories import (
     KEYS,
-    Asked,
+    KeyedRequest,
+    Procedure,
     Snapshot,
-    Story,
     Transaction,
     Writer,
     finish,
@@ -44,7 +44,7 @@ from txndb.storage import mvcc
 from txndb.txn.recovery import unflatten
 
 TRANSACTIONS = 8
-LIVING_MAX = 4
+CONCURRENT_MAX = 4
 RANGES_MAX = 5
 STEPS_MAX = 3000
 SETTLING_ROUNDS_MAX = 200
@@ -52,32 +52,32 @@ LINES_SHOWN = 60
 
 
 class Violation(AssertionError):
-    """Something that leaseholders promise together does not hold."""
+    """A guarantee of the leaseholders was violated."""
 
 
-class Errand:
-    """A story under way."""
+class GatewayTask:
+    """A running transaction or recovery of a model gateway."""
 
-    def __init__(self, story: Story[None]) -> None:
-        self._story = story
-        self.asks: Asked | None = next(story)
-        """What it wants to have delivered next."""
-        self.heard: api.Response | None = None
-        """The answer with which it can go on."""
+    def __init__(self, procedure: Procedure[None]) -> None:
+        self._procedure = procedure
+        self.next_request: KeyedRequest | None = next(procedure)
+        """The next request to deliver."""
+        self.pending_response: api.Response | None = None
+        """The response that has arrived and is not processed yet."""
 
-    def goes_on(self) -> bool:
-        """Take the answer in, if there is one; False: that was its end."""
-        if self.heard is not None:
-            heard, self.heard = self.heard, None
+    def advance(self) -> bool:
+        """Process the pending response, if any. Return False if the procedure has finished."""
+        if self.pending_response is not None:
+            pending_response, self.pending_response = self.pending_response, None
             try:
-                self.asks = self._story.send(heard)
+                self.next_request = self._procedure.send(pending_response)
             except StopIteration:
                 return False
         return True
 
 
 class LeaseholderWorld(RangeScript):
-    """Leaseholders, gateways and a network, all moved by one random sequence."""
+    """Leaseholders, gateways and a network, all driven by one seeded random generator."""
 
     def __init__(self, seed: int) -> None:
         super().__init__()
@@ -85,59 +85,61 @@ class LeaseholderWorld(RangeScript):
         self._command(f"range E={self.rng.choice((0, 0, 50))}")
         self._command("time 1000")
         self.begun: list[Transaction] = []
-        self.errands: dict[bytes, Errand] = {}
-        """By attempt (snapshots: by name), what gateways are about."""
-        self.recoveries: dict[bytes, Errand] = {}
-        """By attempt, what leaseholders have done for dead ones."""
-        self._asking: dict[int, Errand | None] = {}
-        """By request, who waits for its answer; None: nobody any more."""
-        self._late: list[Asked] = []
+        self.gateway_tasks: dict[bytes, GatewayTask] = {}
+        """The running transactions by attempt id, and the running snapshot reads by name."""
+        self.recoveries: dict[bytes, GatewayTask] = {}
+        """The running recoveries of abandoned transactions, by attempt id."""
+        self._waiting_tasks: dict[int, GatewayTask | None] = {}
+        """The task that waits for each request's response, or None if the response will be ignored."""
+        self._late: list[KeyedRequest] = []
         self._next_range = 2
-        self._lines_judged = 0
+        self._lines_checked = 0
         self._lateness = self.rng.choice((0.3, 0.6, 0.9))
-        unrest = self.rng.choice((0, 0.3, 1))
+        fault_rate = self.rng.choice((0, 0.3, 1))
         events: dict[Callable[[], None], float] = {
             self._deliver: 50,
             self._apply_some: 10,
             self._pass_time: 8,
             self._begin_transaction: 5,
             self._deliver_late: 25,
-            self._look_after_the_dead: 1,
-            self._split: 2 * unrest,
-            self._transfer: 0.6 * unrest,
-            self._lose_term: 0.6 * unrest,
-            self._change_replicas: 0.5 * unrest,
-            self._lose_gateway: 0.2 * unrest,
+            self._recover_abandoned: 1,
+            self._split: 2 * fault_rate,
+            self._transfer: 0.6 * fault_rate,
+            self._lose_term: 0.6 * fault_rate,
+            self._change_replicas: 0.5 * fault_rate,
+            self._lose_gateway: 0.2 * fault_rate,
         }
         self._events, self._weights = list(events), list(accumulate(events.values()))
 
-    # -- the story -----------------------------------------------------------------------------------------
+    # -- main loop -----------------------------------------------------------------------------------------
 
     def run(self) -> None:
-        """The storm, the calm after it, and the judgement."""
+        """Inject faults, recover, and check the results."""
         for _ in range(self.rng.randint(0, 2)):
             self._split()
             self._apply_to(len(self.at.log))
         for _ in range(STEPS_MAX):
             self.rng.choices(self._events, cum_weights=self._weights)[0]()
-            self._take_answers_in()
-            self._judge_now()
-            if len(self.begun) == TRANSACTIONS and not self.errands:
+            self._process_responses()
+            self._check_invariants()
+            if len(self.begun) == TRANSACTIONS and not self.gateway_tasks:
                 break
         self._settle()
-        self._judge_history()
+        self._check_history()
 
     def count_committed(self) -> int:
-        """How many read-write transactions were told that they committed."""
-        told = [each.told for each in self.begun if each.writes and each.told is not None]
-        return sum(outcome.status == api.OutcomeStatus.COMMITTED for outcome in told)
+        """Count the read-write transactions that were reported as committed."""
+        reported = [
+            each.reported_outcome for each in self.begun if each.writes and each.reported_outcome is not None
+        ]
+        return sum(outcome.status == api.OutcomeStatus.COMMITTED for outcome in reported)
 
-    def tell(self) -> str:
-        """The last that happened."""
+    def trace_tail(self) -> str:
+        """Return the last lines of the trace."""
         return "\n".join(self.lines[-LINES_SHOWN:])
 
     def _settle(self) -> None:
-        """Nothing disturbs any more; whatever is under way ends."""
+        """Run without faults until all transactions and recoveries have finished."""
         for _ in range(SETTLING_ROUNDS_MAX):
             while self._late:
                 self._deliver_late()
@@ -146,16 +148,18 @@ class LeaseholderWorld(RangeScript):
             for each in list(self.ranges.values()):
                 self.at = each
                 self._apply_to(len(each.log))
-            self._look_after_the_dead()
+            self._recover_abandoned()
             self._command("time 1000")
-            self._take_answers_in()
-            self._judge_now()
-            if not self.errands and not self.recoveries and all(map(is_at_rest, self.ranges.values())):
+            self._process_responses()
+            self._check_invariants()
+            if not self.gateway_tasks and not self.recoveries and all(map(is_at_rest, self.ranges.values())):
                 return
-        raise Violation(f"it does not come to rest: {[*self.errands, *self.recoveries]}")
+        raise Violation(
+            f"the ranges did not become idle; still running: {[*self.gateway_tasks, *self.recoveries]}"
+        )
 
     def _command(self, line: str) -> None:
-        """Do what a line of a golden script says."""
+        """Run one command in the syntax of the golden scripts."""
         self.say(line)
         command = parse_command(line, len(self.lines))
         getattr(self, f"_do_{command.name}")(command)
@@ -170,19 +174,19 @@ class LeaseholderWorld(RangeScript):
         return next(each for each in self.ranges.values() if each.state.descriptor.contains(key))
 
     def on_answer(self, handle: int, response: api.Response) -> None:
-        """An answer reaches its gateway."""
+        """Pass a response to the task that waits for it."""
         self.say(f"#{handle} {format_response(response)}")
-        if handle not in self._asking:
+        if handle not in self._waiting_tasks:
             raise Violation(f"request {handle} was answered twice")
-        errand = self._asking.pop(handle)
-        if errand is not None:
-            errand.heard = response
+        gateway_task = self._waiting_tasks.pop(handle)
+        if gateway_task is not None:
+            gateway_task.pending_response = response
 
-    def _hand_over(self, asked: Asked, errand: Errand | None) -> None:
+    def _send_to_leaseholder(self, asked: KeyedRequest, gateway_task: GatewayTask | None) -> None:
         key, request = asked
         self.requests += 1
         handle = self.requests
-        self._asking[handle] = errand
+        self._waiting_tasks[handle] = gateway_task
         holder = self._holder_of(key)
         self.say(f"#{handle} to r{holder.state.range_id}: {format_request(request)}")
         response = holder.leaseholder.handle(request, handle)
@@ -191,58 +195,58 @@ class LeaseholderWorld(RangeScript):
             self.on_answer(handle, response)
 
     def _deliver(self) -> None:
-        """One message arrives: at once, twice, or not before it was given up."""
-        under_way = [*self.errands.values(), *self.recoveries.values()]
-        ready = [each for each in under_way if each.asks is not None]
+        """Deliver one request. It may also be duplicated, or delayed until after its sender has timed out."""
+        under_way = [*self.gateway_tasks.values(), *self.recoveries.values()]
+        ready = [each for each in under_way if each.next_request is not None]
         if ready:
-            errand = self.rng.choice(ready)
-            asked, errand.asks = errand.asks, None
+            gateway_task = self.rng.choice(ready)
+            asked, gateway_task.next_request = gateway_task.next_request, None
             assert asked is not None
             again = self.rng.random() < self._lateness
             if again:
                 self._late.append(asked)
             if again and self.rng.random() < 0.5:
                 self.say(f"late: {format_request(asked[1])}")
-                errand.heard = api.NotLeaseholder(RangeId(0), ReplicaId(0), True)
+                gateway_task.pending_response = api.NotLeaseholder(RangeId(0), ReplicaId(0), True)
             else:
-                self._hand_over(asked, errand)
+                self._send_to_leaseholder(asked, gateway_task)
 
-    def _take_answers_in(self) -> None:
-        for errands in (self.errands, self.recoveries):
-            for attempt in [name for name, each in errands.items() if not each.goes_on()]:
-                del errands[attempt]
+    def _process_responses(self) -> None:
+        for gateway_tasks in (self.gateway_tasks, self.recoveries):
+            for attempt in [name for name, each in gateway_tasks.items() if not each.advance()]:
+                del gateway_tasks[attempt]
 
     def _deliver_late(self) -> None:
         if self._late:
-            self._hand_over(self._late.pop(self.rng.randrange(len(self._late))), None)
+            self._send_to_leaseholder(self._late.pop(self.rng.randrange(len(self._late))), None)
 
     # -- gateways ------------------------------------------------------------------------------------------
 
     def _begin_transaction(self) -> None:
-        if len(self.begun) == TRANSACTIONS or len(self.errands) == LIVING_MAX:
+        if len(self.begun) == TRANSACTIONS or len(self.gateway_tasks) == CONCURRENT_MAX:
             return
         number = len(self.begun) + 1
         if self.rng.random() < 0.3:
             snapshot = Snapshot(number, self)
             self.begun.append(snapshot)
-            self.errands[snapshot.name.encode()] = Errand(snapshot.story())
+            self.gateway_tasks[snapshot.name.encode()] = GatewayTask(snapshot.run())
         else:
             writer = Writer(number, self)
             self.begun.append(writer)
-            self.errands[writer.txn.attempt] = Errand(writer.story())
+            self.gateway_tasks[writer.txn.attempt] = GatewayTask(writer.run())
 
     def _lose_gateway(self) -> None:
-        """Somebody dies with what it was about."""
-        if self.errands:
-            attempt = self.rng.choice(list(self.errands))
-            dead = self.errands.pop(attempt)
+        """Abandon a random running transaction, as if its gateway had crashed."""
+        if self.gateway_tasks:
+            attempt = self.rng.choice(list(self.gateway_tasks))
+            dead = self.gateway_tasks.pop(attempt)
             self.say(f"lost: {attempt!r}")
-            for handle, errand in self._asking.items():
-                if errand is dead:
-                    self._asking[handle] = None
+            for handle, gateway_task in self._waiting_tasks.items():
+                if gateway_task is dead:
+                    self._waiting_tasks[handle] = None
 
-    def _look_after_the_dead(self) -> None:
-        """K5, M5, M7: what a leaseholder does when it hears of an attempt that no gateway knows it."""
+    def _recover_abandoned(self) -> None:
+        """Release the locks of abandoned attempts (K5), and recover those that are prepared (M7) or decided (M5)."""
         for each in self.ranges.values():
             holder = each.leaseholder
             if not holder.serving:
@@ -250,7 +254,7 @@ class LeaseholderWorld(RangeScript):
             for entry in list(holder.locks.entries.values()):
                 if entry.state not in (EntryState.ACTIVE, EntryState.PREPARED):
                     continue
-                if entry.attempt in self.errands or entry.attempt in self.recoveries:
+                if entry.attempt in self.gateway_tasks or entry.attempt in self.recoveries:
                     continue
                 record = holder.drop_dead(entry.attempt)
                 each.carry_out()
@@ -261,9 +265,9 @@ class LeaseholderWorld(RangeScript):
                 spans = unflatten(decision.participants)
                 self._recover(decision.attempt, finish(decision.attempt, decision.anchor, decision.at, spans))
 
-    def _recover(self, attempt: AttemptId, story: Story[None]) -> None:
-        if attempt not in self.errands and attempt not in self.recoveries:
-            self.recoveries[attempt] = Errand(story)
+    def _recover(self, attempt: AttemptId, procedure: Procedure[None]) -> None:
+        if attempt not in self.gateway_tasks and attempt not in self.recoveries:
+            self.recoveries[attempt] = GatewayTask(procedure)
 
     # -- ranges --------------------------------------------------------------------------------------------
 
@@ -279,10 +283,10 @@ class LeaseholderWorld(RangeScript):
         if count:
             self._command(f"on {self.at.state.range_id}")
             self._command(f"apply {count}")
-            self._begin_what_was_born()
+            self._start_new_ranges()
 
-    def _begin_what_was_born(self) -> None:
-        """The right halves of splits that have applied are led from now on, with or without a hand-over (R1)."""
+    def _start_new_ranges(self) -> None:
+        """Start a leaseholder for each range that a split has created, with or without a handover of locks (R1)."""
         for number in range(2, self._next_range):
             if number not in self.ranges and self.engine.get(keys.settings_key(RangeId(number))) is not None:
                 handed = number in self.handovers and self.rng.random() < 0.6
@@ -292,7 +296,7 @@ class LeaseholderWorld(RangeScript):
         here = self._choose_range().state.descriptor
         cuts = [key for key in KEYS if here.start < key < here.end]
         if cuts and len(self.ranges) < RANGES_MAX:
-            self._asking[self.requests + 1] = None
+            self._waiting_tasks[self.requests + 1] = None
             self._command(f"splitat {self.rng.choice(cuts).decode()} {self._next_range}")
             self._next_range += 1
 
@@ -300,13 +304,13 @@ class LeaseholderWorld(RangeScript):
         if self._choose_range().leaseholder.serving:
             self._command(f"on {self.at.state.range_id}")
             self._command("transfer")
-            self._begin_what_was_born()
+            self._start_new_ranges()
 
     def _lose_term(self) -> None:
         lost = self.rng.randint(0, len(self._choose_range().log))
         self._command(f"on {self.at.state.range_id}")
         self._command(f"newterm lost={lost}")
-        self._begin_what_was_born()
+        self._start_new_ranges()
 
     def _change_replicas(self) -> None:
         self._choose_range()
@@ -315,20 +319,20 @@ class LeaseholderWorld(RangeScript):
     def _pass_time(self) -> None:
         self._command(f"time {self.rng.choice((10, 100, 1000))}")
 
-    # -- judgement -----------------------------------------------------------------------------------------
+    # -- checks --- -----------------------------------------------------------------------------------------
 
-    def _judge_now(self) -> None:
-        if len(self.lines) == self._lines_judged:
+    def _check_invariants(self) -> None:
+        if len(self.lines) == self._lines_checked:
             return  # nothing happened
-        self._lines_judged = len(self.lines)
+        self._lines_checked = len(self.lines)
         for each in self.ranges.values():
             each.leaseholder.validate()
             each.state.validate()
             if each.leaseholder.serving:
-                self._judge_locks(each)
+                self._check_prepared_locks(each)
 
     @staticmethod
-    def _judge_locks(each: ScriptRange) -> None:
+    def _check_prepared_locks(each: ScriptRange) -> None:
         for attempt, record in each.state.prepares.items():
             entry = each.leaseholder.locks.entries.get(attempt)
             if entry is not None and entry.state is not EntryState.ACTIVE:
@@ -337,7 +341,7 @@ class LeaseholderWorld(RangeScript):
             where = f"range {each.state.range_id}"
             raise Violation(f"{where}: {attempt!r} is prepared without its locks: {entry}")
 
-    def _judge_history(self) -> None:
+    def _check_history(self) -> None:
         outcomes = [(self._outcome_of(each), each) for each in self.begun]
         committed = [(o.at, not each.writes, each) for o, each in outcomes if o is not None and o.at]
         committed.sort(key=lambda each: each[:2])
@@ -345,20 +349,20 @@ class LeaseholderWorld(RangeScript):
         found = {(key, at): value for key in KEYS for at, value in self._versions_of(key)}
         if versions != found:
             wrong = sorted(versions.items() ^ found.items(), key=lambda item: item[0])
-            told = " ".join(f"{each.name}:{format_stamp(at)}" for at, _, each in committed)
-            raise Violation(f"lost writes, or writes of nobody: {wrong}; committed: {told}")
+            summary = " ".join(f"{each.name}:{format_stamp(at)}" for at, _, each in committed)
+            raise Violation(f"lost or uncommitted writes: {wrong}; committed: {summary}")
         state: dict[bytes, bytes | None] = {}
         for at, _, each in committed:
             for key, value in each.reads:
                 if state.get(key) != value:
-                    before = f"where {state.get(key)!r} stands before it"
+                    before = f"but the serial order gives {state.get(key)!r}"
                     raise Violation(f"{each.name} at {format_stamp(at)} read {value!r} of {key!r}, {before}")
             state.update(each.writes)
 
     def _outcome_of(self, each: Transaction) -> api.Outcome | None:
-        """What its client was told; where it died before that, what it would be told."""
-        if each.told is not None or not isinstance(each, Writer):
-            return each.told
+        """Return the outcome reported to the client or, if the gateway crashed, the one recorded at the anchor."""
+        if each.reported_outcome is not None or not isinstance(each, Writer):
+            return each.reported_outcome
         record = self._holder_of(each.anchor).state.outcome(each.txn.attempt, each.anchor)
         return None if record is None else api.Outcome(record.status, record.at, [])
 
@@ -372,7 +376,7 @@ class LeaseholderWorld(RangeScript):
 
 
 def _is_exclusive(entry: LockEntry, key: bytes) -> bool:
-    """Found here, so that it holds where the product's own check is switched off (K2)."""
+    """Check for an exclusive lock without using the product's own check, which the canary K2 disables."""
     return entry.points.get(key) == EXCLUSIVE or entry.spans.covers(key, None, EXCLUSIVE)
 
 
@@ -382,7 +386,7 @@ def is_at_rest(each: ScriptRange) -> bool:
 
 
 def format_request(request: api.Request) -> str:
-    """What a failure shows of a request."""
+    """Format a request for the trace that a failure prints."""
     txn = getattr(request, "txn", None)
     attempt = txn.attempt if txn is not None else getattr(request, "attempt", b"")
     named = getattr(request, "keys", None) or [key for key, _ in getattr(request, "writes", [])]
@@ -392,12 +396,12 @@ def format_request(request: api.Request) -> str:
     return " ".join(words)
 
 
-def run_storm(seed: int) -> LeaseholderWorld:
-    """One story; what fails says from which seed, and what happened last."""
+def run_random_faults(seed: int) -> LeaseholderWorld:
+    """Run one seed. On failure, add the seed and the end of the trace to the exception."""
     world = LeaseholderWorld(seed)
     try:
         world.run()
     except (AssertionError, LookupError, TxndbError) as error:
-        error.add_note(f"{world.tell()}\nseed {seed}")
+        error.add_note(f"{world.trace_tail()}\nseed {seed}")
         raise
     return world

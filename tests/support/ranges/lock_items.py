@@ -12,7 +12,7 @@ from txndb.ranges.lockitems import (
 key = st.binary(max_size=2) | st.sampled_from([bytes([letter]) for letter in b"abcdefgh"])
 mode = st.sampled_from([SHARED, EXCLUSIVE])
 point = st.builds(lambda k, m: (k, None, m), key, mode)
-span = st.tuples(key, key, mode)  # empty and reversed ones too: the answer is the old one even there
+span = st.tuples(key, key, mode)  # This includes empty and reversed spans.
 items = st.lists(st.one_of(point, span), max_size=6)
 
 

@@ -1,7 +1,7 @@
-"""A Hypothesis state machine of the lock table: any order of requests, ends, proposals and splits.
+"""A Hypothesis state machine that runs lock requests, releases, proposals and splits in any order.
 
-After every step `validate()` holds. Progress (K3): when nothing more is asked and whoever has no request waiting ends,
-everybody who waits is granted or wounded, the oldest first among those in each other's way.
+`validate()` must pass after every step. The teardown checks progress (K3): as the unblocked transactions end, every
+waiter is granted its locks or wounded, and the oldest of conflicting waiters goes first.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class LockMachine(RuleBasedStateMachine):
         self.table = LockTable(RangeId(1), 1)
         self.count = 0
         self.held: dict[bytes, list[Item]] = {}
-        """What each living attempt was granted, as its gateway sees it."""
+        """The locks granted to each live attempt, as its gateway sees them."""
 
     def _living(self, state: EntryState | None = None) -> list[LockEntry]:
         entries = list(self.table.entries.values())
@@ -85,7 +85,7 @@ class LockMachine(RuleBasedStateMachine):
 
     @rule(cut=key)
     def split(self, cut: bytes) -> None:
-        """R1, R4: the halves together hold what was held; who waits touches the left only."""
+        """Split the table, and check that the halves together keep all locks and prepared writes (R1, R4)."""
         for waiter in self.table.waiters():
             if any((end or start + b"\0") > cut for start, end, _ in waiter.items):
                 self.table.cancel_wait(waiter.entry)
@@ -111,28 +111,26 @@ class LockMachine(RuleBasedStateMachine):
                         assert table.entries[attempt].covers(start, None)
         for attempt in [a for a in self.held if a not in self.table.entries]:
             del self.held[attempt]
-        for attempt in list(self.held):  # from here on the left alone is looked at
+        for attempt in list(self.held):  # Track only the left half from here on.
             self.held[attempt] = [i for i in self.held[attempt] if i[1] is None and i[0] < cut]
 
     @invariant()
-    def holds(self) -> None:
+    def granted_locks_are_held(self) -> None:
         self.table.validate()
         for attempt, held in self.held.items():
             entry = self.table.entries[attempt]
             assert all(entry.covers(start, end) for start, end, _ in held), "K1: a living entry lost a lock"
 
     def teardown(self) -> None:
-        """Progress: whoever waits for nothing ends; in the end nobody waits, and the oldest was never wounded."""
-        Deadlocks(self.table, []).on_time(1)  # every grace ends (K9)
+        """End unblocked transactions until no waiter is left, and check that the oldest waiter is never wounded."""
+        Deadlocks(self.table, []).on_time(1)  # Expire all grace periods before wounding (K9).
         self._drain()
         while list(self.table.waiters()):
             oldest = next(self.table.waiters())
             waiting = {w.entry.attempt for w in self.table.waiters()}
             ending = [e for e in self._living() if e.attempt not in waiting]
-            blocking = [e for e in ending if self._in_the_way(e, oldest.items)]
-            assert blocking, (
-                f"{oldest.entry} is the oldest who waits, and for nobody that can end: a deadlock"
-            )
+            blocking = [e for e in ending if self._conflicts(e, oldest.items)]
+            assert blocking, f"deadlock: no running transaction blocks the oldest waiter {oldest.entry}"
             self.held.pop(blocking[0].attempt, None)
             self.table.release(blocking[0])
             assert all(entry is not oldest.entry for entry, _ in self.table.wounded)
@@ -140,7 +138,7 @@ class LockMachine(RuleBasedStateMachine):
             self.table.validate()
 
     @staticmethod
-    def _in_the_way(entry: LockEntry, wanted: list[Item]) -> bool:
+    def _conflicts(entry: LockEntry, wanted: list[Item]) -> bool:
         held: list[Item] = [(k, None, m) for k, m in entry.points.items()]
         held += entry.spans
         return any(items_conflict(a, b) for a in held for b in wanted)

@@ -1,17 +1,17 @@
 """The commands of the lock table's golden scripts (`tests/golden/locks`).
 
-    table [term=N]                       begin
-    open NAME age=N [token=OLD]          a request of the attempt NAME arrives, naming the token OLD has (default: none)
-    lock NAME ITEM …                     ask for items: `k` shared point, `k!` exclusive, `a..c` shared span, `a..c!`
-    state NAME active|proposed|prepared|committing [bound=N] [writes=k,k]     what the leaseholder says of it
+    table [term=N]                       create the lock table
+    open NAME age=N [token=OLD]          open an entry for the attempt NAME, with the lock token of OLD (default: none)
+    lock NAME ITEM …                     request locks: `k` shared point, `k!` exclusive, `a..c` shared span, `a..c!`
+    state NAME active|proposed|prepared|committing [bound=N] [writes=k,k]     set the entry's state
     release NAME | wound NAME | cancel NAME | pump
-    committing KEY|A..B at=N             what a snapshot at N would wait for
+    committing KEY|A..B at=N             list the attempts that block a snapshot read at N
     adopt NAME age=N bound=N writes=k,k  rebuild an entry from a prepare record
-    split CUT                            clip; the right halves are printed and kept
-    right                                go on with a table that adopts the right halves
+    split CUT                            split at the key CUT, and print and save the entries' right halves
+    right                                continue with a table that adopts the right halves
     show
 
-After every command `validate()` runs and what was wounded and granted is printed.
+After every command `validate()` runs, and the wounded attempts and granted requests are printed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ from txndb.ranges.locks import EntryState, LockEntry, LockTable
 
 
 def make_txn(name: str, age: int) -> TxnMeta:
-    """An attempt named by up to 16 characters; its age's id is the name up to a dash (A- retries A)."""
+    """Create an attempt with a name of up to 16 characters. A trailing dash marks a retry: `A-` has the age id of
+    `A`.
+    """
     age_id = name.rstrip("-").encode()
     return TxnMeta(AttemptId(name.encode().ljust(16, b".")), Timestamp(age), age_id, NodeId(1), 1)
 

@@ -4,40 +4,41 @@ Keys are words, range 1 begins as [a, z). Timestamps are printed in microseconds
 end of that microsecond" and `+n` for a logical part. A scripted transaction NAME remembers, like a gateway, the token
 it got with each span, and age=N.
 
-    range [E=US]                           begin: range 1, led in term 6, the no-op applied
-    get NAME KEY… [x] [token=none] [wait=US]    lock (exclusively) and read, waiting for at most so long
-    get … grace=US                         wait for younger holders, for at most so long (K9)
-    probe ORIGIN HOLDER TARGET             a probe arrives
+    range [E=US]                           create range 1 with a leader in term 6; E is the clock error bound
+    get NAME KEY… [x] [token=none] [wait=US]    lock (x: exclusively) and read, waiting at most US
+    get … grace=US                         wait at most US before wounding younger holders (K9)
+    probe ORIGIN HOLDER TARGET             deliver a deadlock probe
     scan NAME FROM TO [x] [limit=N] [reverse=1] [wait=US]
     snapget AT KEY…                        snapshot reads; snapscan AT FROM TO; readindex AT FROM TO
-    onephase NAME k=v|k=- … [at=N] [before=N] [after=N] [reads=no]      candidate 0, unless at=
+    onephase NAME k=v|k=- … [at=N] [before=N] [after=N] [reads=no]      at: candidate timestamp (default 0)
     prepare NAME anchor=K k=v …            validate NAME at=N [K|A..B …]      default: everything read
     decide NAME anchor=K at=N K K …        (first and last key of each participant)
     resolve NAME at=N K … | recover NAME anchor=K | forget NAME anchor=K | release NAME | check NAME
-    onephase|prepare … [free=K,…] [absent=K,…]      with keys that it locks itself, and that must not exist
-    prepare … parallel=1 [listed_keys=K,…] [after=N]     of a parallel commit
+    onephase|prepare … [free=K,…] [absent=K,…]      free: keys to lock now; absent: keys that must not exist
+    prepare … parallel=1 [listed_keys=K,…] [after=N]     prepare for a parallel commit
     fence NAME K … | recover NAME anchor=K force=1 | forgetmany NAME …
-    settle NAME=AT[,K,K…] …                resolves, or with participants decisions
-    transfer_locks NAME SUCCESSOR                 from now on SUCCESSOR names the tokens of NAME
+    settle NAME=AT[,K,K…] …                resolve each attempt, or decide it if participants are given
+    transfer_locks NAME SUCCESSOR          SUCCESSOR takes over the locks and tokens of NAME
     downgrade NAME NUMBER [shared=K,…] [freed=K,…]
     splitat KEY ID
     apply [N]                              commit and apply N (default all) of the entries proposed, as one batch
     newterm [lost=N]                       another leader on the same replicated state; the last N proposals are lost
-    transfer [lost=N]                      the same by a transfer: `read_ts` and locks are handed over (L4)
-    birth ID [handover=no]                 the right half's leaseholder begins; on ID: later commands are for this range
-    time US                                the clock moves on, what is due happens
-    lease on|off [proposals=no]            the leader lease, and whether Raft takes proposals
+    transfer [lost=N]                      like newterm, but `read_ts` and locks are handed over (L4)
+    birth ID [handover=no]                 start the leaseholder of the range ID that a split created
+    on ID                                  send later commands to this range
+    time US                                advance the clock and fire due timers
+    lease on|off [proposals=no]            set whether the lease is valid and whether Raft accepts proposals
     drop NAME                              the gateway no longer knows the attempt (K5)
     ask [late]                             gateways are asked about their attempts (late: after a pause)
-    alive NAME                             its gateway says that the attempt lives
-    ticks US                               from now on every reading of the clock takes so long
-    early                                  the range's timer fires before its time, by a clock that is ahead
-    clockerror US                          what the node knows of its own clock's error
+    alive NAME                             the gateway confirms that the attempt is still running
+    ticks US                               make every later clock reading advance the time by US
+    early                                  fire the range's timer early
+    clockerror US                          set the node's estimate of its clock error
     replicas NODE…                         propose a change of replicas
-    gc AT | outcomegc NAME                 propose a collection (of attempts whose names sort before NAME)
+    gc AT | outcomegc NAME                 propose GC of versions, or of the outcomes whose names sort before NAME
     show | records
 
-`#n` is a request. Every command ends with `validate()` of every machine.
+`#n` is a request. Every command ends with `validate()` of every leaseholder and range state.
 """
 
 from __future__ import annotations
@@ -72,7 +73,7 @@ STATUS = {
 
 
 class VirtualTime:
-    """A `TimeSource` that moves when told to."""
+    """A `TimeSource` that the script advances."""
 
     def __init__(self) -> None:
         self.now_us = START_US
@@ -87,7 +88,7 @@ class VirtualTime:
         return self.now_us
 
     def leave_host(self) -> None:
-        """This clock is its own in any case."""
+        """Do nothing: this clock is not shared with a host."""
 
     def error_us(self, off_host: bool = False) -> int:
         return self.own_error_us
@@ -110,7 +111,9 @@ def format_stamp(at: int) -> str:
 
 
 class ScriptRange:
-    """One range: its state, its leaseholder of the moment, and what was proposed (the leaseholder's `Leadership`)."""
+    """One range with its state, leaseholder and pending proposals. It stands in for Raft as the leaseholder's
+    `Leadership`.
+    """
 
     def __init__(self, script: RangeScript, state: RangeState) -> None:
         self.script = script
@@ -120,12 +123,12 @@ class ScriptRange:
         self.appended = state.applied_index + 1  # the no-op
         self.leaseholder: Leaseholder
         self.out: list[Any] = []
-        """The leaseholder's outbox, and between its outputs, as text, what was proposed."""
+        """The leaseholder's outbox, interleaved with trace lines for its proposals."""
         self.lease = True
         self.accepts = True
 
     def lead(self, handover: Handover | None) -> None:
-        """Become leader of the present term, its no-op applied."""
+        """Apply the current term's no-op entry and start a new leaseholder."""
         entry = Entry(self.appended, self.term, KIND_NORMAL, b"")
         apply_entries(self.state, [entry])
         script = self.script
@@ -141,7 +144,7 @@ class ScriptRange:
         self.carry_out()
 
     def carry_out(self) -> None:
-        """What the last step of the leaseholder wants done."""
+        """Process the leaseholder's pending outputs."""
         while self.out:
             outputs = self.out[:]
             self.out.clear()
@@ -282,7 +285,7 @@ class RangeScript:
         self.at = self.ranges[range_id] = ScriptRange(self, state)
         self.at.lead(handover)
 
-    # -- what happens ----------------------------------------------------------------------------------------
+    # -- dispatch ---- ----------------------------------------------------------------------------------------
 
     def say(self, line: str) -> None:
         self.lines.append(line)
@@ -492,7 +495,7 @@ class RangeScript:
     def _do_splitat(self, command: Command) -> None:
         self._send(api.SplitAt(command.args[0].encode(), RangeId(int(command.args[1]))))
 
-    # -- the world -------------------------------------------------------------------------------------------
+    # -- environment -----------------------------------------------------------------------------------------
 
     def _do_apply(self, command: Command) -> None:
         at = self.at
@@ -607,7 +610,7 @@ class RangeScript:
         before = Timestamp(int.from_bytes(command.args[0].encode().ljust(8, b"."), "big"))
         self.at.propose(OutcomeGcCommand(self.at.term, here.generation, before, here.start, here.end, 100))
 
-    # -- looking ---------------------------------------------------------------------------------------------
+    # -- inspection ------------------------------------------------------------------------------------------
 
     def _do_show(self, command: Command) -> None:
         holder = self.at.leaseholder

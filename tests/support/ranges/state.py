@@ -26,7 +26,7 @@ def meta(number: int) -> TxnMeta:
     return TxnMeta(attempt(number), Timestamp(number), bytes(attempt(number)), NodeId(1), 1)
 
 
-def newborn(start: bytes = b"a", end: bytes = b"z") -> MemoryEngine:
+def bootstrap_engine(start: bytes = b"a", end: bytes = b"z") -> MemoryEngine:
     engine = MemoryEngine()
     batch = WriteBatch()
     bootstrap_batch(batch, RangeDescriptor(RangeId(1), start, end, (REPLICA,), 1, 2), REPLICA, Timestamp(0))

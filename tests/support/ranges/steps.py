@@ -9,7 +9,7 @@ from typing import Any
 
 
 def steps_of(call: Callable[[], Any]) -> int:
-    """How many instructions of Python a call runs."""
+    """Count the Python bytecode instructions that a call executes."""
     count = 0
 
     def trace(frame: FrameType, event: str, _: Any) -> Any:

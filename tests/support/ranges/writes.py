@@ -8,7 +8,7 @@ from txndb.ids import Timestamp
 from txndb.storage.engine import WriteBatch
 
 
-def begun() -> RangeScript:
+def start_range() -> RangeScript:
     script = RangeScript()
     script.handle(parse_command("range", 1))
     script.handle(parse_command("time 1000", 2))
@@ -16,7 +16,7 @@ def begun() -> RangeScript:
 
 
 def write(script: RangeScript, key: bytes, value: bytes | None, at: Timestamp) -> None:
-    """What an applied command does."""
+    """Write one version in the same way as an applied command does."""
     batch = WriteBatch()
     script.at.state.write_versions(batch, [(key, value)], at)
     script.engine.write(batch)

@@ -1,8 +1,8 @@
-"""A gateway for tests: a clock moved by hand, one node, and leaseholders that answer from a script.
+"""A fake gateway with a manual clock, one node and scripted leaseholders.
 
-`Leaseholders` plays every range: by default each request succeeds (locks are granted under token `t<range>`, nothing
-is stored). A test puts answers in front of that with `script`, or cuts the key space with `split`. Everything received
-is in `log`, one line each.
+`Leaseholders` stands in for every range. By default each request succeeds: locks are granted with the token
+`t<range>`, and nothing is stored. A test overrides responses with `script`, and splits ranges with `split`. `log` has
+one line for each request received.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from txndb.txn.upgrades import LostUpgrades
 
 START_US = 1_000_000_000
 Answer = api.Response | Exception | Callable[[Any], api.Response | None]
-"""A callable that returns None leaves its request without an answer."""
+"""A scripted response. If a callable returns None, the request stays unanswered."""
 
 
 class HandClock:
-    """A `TimeSource` that moves when told to; every reading of the monotonic clock costs a microsecond."""
+    """A `TimeSource` that the test advances. Each reading of the monotonic clock also adds a microsecond."""
 
     def __init__(self) -> None:
         self.now_us = START_US
@@ -47,7 +47,7 @@ class HandClock:
         return self.now_us
 
     def leave_host(self) -> None:
-        """This clock is its own in any case."""
+        """Do nothing: this clock is not shared with a host."""
 
     def error_us(self, off_host: bool = False) -> int:
         return 0
@@ -63,14 +63,14 @@ def descriptor(range_id: int, start: bytes, end: bytes, generation: int = 1) -> 
 
 @dataclass
 class Lease:
-    """A catalog lease: between which timestamps a transaction may commit."""
+    """A catalog lease: the interval in which a transaction's commit timestamp must lie."""
 
     not_before: Timestamp
     not_after: Timestamp
 
 
 class Leaseholders:
-    """The `KvClient`: every range's leaseholder, on this node."""
+    """A fake `KvClient` that acts as the local leaseholder of every range."""
 
     def __init__(self, ranges: list[RangeDescriptor]) -> None:
         self.node = NodeId(1)
@@ -82,7 +82,7 @@ class Leaseholders:
         self.time: HandClock
 
     def script(self, kind: type, range_id: int, *answers: Answer) -> None:
-        """The next requests of this kind at this range get these answers, in turn."""
+        """Queue the responses to the next requests of this type at this range."""
         self.scripted += [(kind, range_id, answer) for answer in answers]
 
     def split(self, range_id: int, cut: bytes, right_id: int) -> None:
@@ -92,14 +92,14 @@ class Leaseholders:
         self.ranges[RangeId(right_id)] = descriptor(right_id, cut, left.end, generation)
 
     def ask_descriptors(self) -> None:
-        """Nobody else is there to ask; it is counted."""
+        """Count the call. There are no other nodes to ask."""
         self.asked += 1
 
     def call_local(
         self, range_id: RangeId, request: api.Request, waiter: asyncio.Future[api.Response]
     ) -> api.Response | None:
         self.requests.append((range_id, request))
-        self.log.append(f"{type(request).__name__} r{range_id}{self._shown(request)}")
+        self.log.append(f"{type(request).__name__} r{range_id}{self._format_keys(request)}")
         for position, (kind, where, answer) in enumerate(self.scripted):
             if kind is type(request) and where == range_id:
                 del self.scripted[position]
@@ -109,7 +109,7 @@ class Leaseholders:
         return self._default(self.ranges[range_id], request)
 
     @staticmethod
-    def _shown(request: api.Request) -> str:
+    def _format_keys(request: api.Request) -> str:
         if isinstance(request, api.Get | api.Resolve):
             return " " + ",".join(key.decode() for key in request.keys)
         if isinstance(request, api.OnePhase | api.Prepare):
@@ -121,7 +121,7 @@ class Leaseholders:
         return ""
 
     @staticmethod
-    def _named(request: api.Request) -> list[tuple[bytes, bytes | None]]:
+    def _spans_of(request: api.Request) -> list[tuple[bytes, bytes | None]]:
         match request:
             case api.Get() | api.SnapshotGet():
                 return [(key, None) for key in request.keys]
@@ -144,8 +144,8 @@ class Leaseholders:
         return []
 
     def _default(self, here: RangeDescriptor, request: api.Request) -> api.Response:
-        """R3, and otherwise success."""
-        for start, end in self._named(request):
+        """Return `Moved` if the request has keys outside the range (R3), and otherwise a successful response."""
+        for start, end in self._spans_of(request):
             inside = here.contains(start) if end is None else here.contains_span(start, end)
             if not inside:
                 return api.Moved(list(self.ranges.values()))
@@ -186,7 +186,7 @@ class Leaseholders:
 
 
 class FakeGateway:
-    """The `Gateway` of one test; made inside a running loop."""
+    """A fake `Gateway`. It must be created inside a running event loop."""
 
     def __init__(self, *ranges: RangeDescriptor) -> None:
         self.node = NodeId(1)
@@ -209,7 +209,7 @@ class FakeGateway:
         self.version_in_use = 2
 
     def is_away(self, kind: type, range_id: int) -> None:
-        """The next request of this kind at this range gets no answer before its deadline."""
+        """Make the next request of this type at this range time out."""
 
         def wait(request: api.Request) -> api.Response:
             self.time.now_us += 100_000_000
@@ -237,7 +237,7 @@ class FakeGateway:
         return task
 
     async def rest(self) -> None:
-        """Let background work end; a node tells its errors, and goes on."""
+        """Wait for all background tasks and ignore their errors, which a real node would only log."""
         while self.background:
             with contextlib.suppress(TxndbError):
                 await self.background.pop(0)
@@ -253,7 +253,7 @@ class FakeGateway:
 
 
 def run(story: Callable[[FakeGateway], Coroutine[Any, Any, None]], *ranges: RangeDescriptor) -> FakeGateway:
-    """Run a test's story with a fresh gateway; at its end nothing runs and no attempt lives."""
+    """Run a scenario with a fresh gateway, wait for its background tasks, and return the gateway."""
 
     async def whole() -> FakeGateway:
         gateway = FakeGateway(*ranges)
