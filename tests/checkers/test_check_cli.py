@@ -234,7 +234,7 @@ def test_history_with_a_byte_order_mark_is_accepted(encoding: str) -> None:
     assert CliRunner().invoke(main, ["check", "-", "--model", "register"], input=text).exit_code == 0
 
 
-def test_invalid_key_stops_the_search_on_expensive_keys() -> None:
+def test_anomaly_on_one_key_stops_the_search_on_expensive_keys() -> None:
     lines = []
     for key, width in (("hard", 9), ("plain", 1)):
         appends = [{"process": n, "f": "append", "value": str(n)} for n in range(width)]

@@ -258,7 +258,7 @@ def test_malformed_history_has_an_unknown_verdict() -> None:
     assert text.valid is None and "not a list" in text.note
 
 
-def test_colon_prefixes_composite_keys_and_foreign_operations_are_tolerated() -> None:
+def test_parser_accepts_notation_variants_and_skips_non_transactions() -> None:
     ops: list[Op] = [
         Op(0, 0, ":invoke", "read", [[":append", [1, {"a": 1}], True]]),
         Op(0, 0, ":ok", "", [[":append", [1, {"a": 1}], True]]),

@@ -230,7 +230,7 @@ def test_a_log_shorter_than_its_commit_index_is_corruption(commit: int, applied:
         Raft(Options(ONE), log, HardState(1, ONE, commit), Config((ONE, TWO)), applied, 0, lambda stop: 0)
 
 
-def test_only_one_ready_may_be_outstanding() -> None:
+def test_only_one_ready_batch_may_be_outstanding() -> None:
     rig = Rig()
     rig.raft.campaign(LATE_US)
     ready = rig.raft.ready()
@@ -243,7 +243,7 @@ def test_only_one_ready_may_be_outstanding() -> None:
         rig.raft.advance(ready.number)
 
 
-def test_idle_leader_has_no_ready() -> None:
+def test_idle_leader_has_no_pending_work() -> None:
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO, THREE)
@@ -271,7 +271,7 @@ def test_every_flush_of_entries_carries_the_commit_index() -> None:
     assert ready.must_persist and ready.hard_state == HardState(rig.raft.term, ONE, 1)
 
 
-def test_transfer_that_expires_before_timeout_now_is_sent_keeps_the_lease() -> None:
+def test_leader_keeps_its_lease_if_the_transfer_target_never_catches_up() -> None:
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO)

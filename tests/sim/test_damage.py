@@ -62,7 +62,7 @@ def test_a_damaged_call_has_an_unknown_outcome(answer_only: bool) -> None:
     net.loop.dispose()
 
 
-def test_damaged_error_response_raises_damaged_error() -> None:
+def test_corrupted_error_response_is_reported_as_corruption() -> None:
     net = Net(NetworkOptions())
     caller = net.members[0]
     failures = set()

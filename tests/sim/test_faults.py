@@ -163,7 +163,7 @@ def test_injected_engine_sync_failure_occurs_only_once() -> None:
 # -- clocks
 
 
-def test_clock_jump_is_unreported_while_a_lost_bound_widens_the_error() -> None:
+def test_reported_clock_error_grows_on_lost_sync_but_not_on_a_jump() -> None:
     loop = VirtualLoop()
     clock = SimClock(loop, Random(1), ClockOptions(error_bound_us=0))
     clock.jump(5_000_000)

@@ -308,7 +308,8 @@ def test_p4_an_interrupted_snapshot_is_completed(log_holds_it: bool) -> None:
     assert replica.hard_state()[2] == 20
 
 
-def test_p4_unapplied_snapshot_intent_is_ignored_and_an_engine_beyond_it_is_corrupt() -> None:
+def test_p4_recovery_ignores_a_snapshot_that_was_never_installed() -> None:
+    """The logged intent does not excuse an applied index beyond the snapshot, which is still corruption."""
     log = open_log(new_disk(), create=True)
     replica = append(log, 1, 1, 10)
     replica.snapshot_intent(20, 1)

@@ -1,4 +1,4 @@
-"""What a fleet knows of its nodes, and what a client makes of it: who was disturbed, ended itself, did not know."""
+"""`Fleet` tracks which node processes were paused, killed or exited, and clients record unknown commit outcomes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
 
 
 @pytest.mark.process
-def test_a_paused_gateway_is_disturbed_until_it_goes_on(fleet: Fleet) -> None:
+def test_node_counts_as_disturbed_only_while_it_is_paused(fleet: Fleet) -> None:
     before_s = time.monotonic()
     fleet.pause(1)
     paused_s = time.monotonic()
@@ -40,26 +40,26 @@ def test_a_paused_gateway_is_disturbed_until_it_goes_on(fleet: Fleet) -> None:
 
 
 @pytest.mark.process
-def test_a_killed_node_comes_back_where_it_was(fleet: Fleet) -> None:
+def test_killed_node_restarts_at_the_same_address(fleet: Fleet) -> None:
     (gateway,) = fleet.gateways()
     fleet.kill(1)
-    assert fleet.state(1) is NodeState.DOWN and fleet.gateways() == [gateway], "clients may go on trying"
+    assert fleet.state(1) is NodeState.DOWN and fleet.gateways() == [gateway], "must stay listed as a gateway"
     assert fleet.restart_down_nodes() and fleet.gateways() == [gateway] and fleet.problems == []
     assert fleet.leaders() in ([1], []) and len(fleet.running()) == 1
 
 
 @pytest.mark.process
-def test_a_node_that_ends_itself_is_a_finding_unless_it_may(fleet: Fleet) -> None:
+def test_node_exit_is_reported_unless_it_was_expected(fleet: Fleet) -> None:
     for excuse in ("disk full", ""):
         fleet.excuse(1, excuse)
         process = fleet.running()[0].process
         came_up_s = time.monotonic()
         assert process is not None and fleet.problems == []
-        os.kill(process.pid, signal.SIGKILL)  # as if by itself: the fleet did not do it
+        os.kill(process.pid, signal.SIGKILL)  # Bypass the fleet, so that the exit looks spontaneous.
         process.wait()
         fleet.detect_exits()
         assert fleet.state(1) is NodeState.DOWN
-        assert not fleet.undisturbed(1, came_up_s, came_up_s), "a client sees the end before it is noticed"
+        assert not fleet.undisturbed(1, came_up_s, came_up_s), "the outage must start before its detection"
         if excuse:
             assert fleet.restart_down_nodes()
     assert len(fleet.problems) == 1 and "node 1 exited by itself (-9)" in fleet.problems[0]
@@ -73,8 +73,8 @@ def test_a_graceful_stop_ends_with_status_0(fleet: Fleet) -> None:
     assert fleet.restart_down_nodes()
 
 
-class Speechless:
-    """A connection whose node says nothing definite of a COMMIT."""
+class FailingCommitConnection:
+    """A stub connection that raises the given error on COMMIT."""
 
     broken = False
     idle = False
@@ -88,11 +88,11 @@ class Speechless:
         return StatementResult(sql, [])
 
     def close(self) -> None:
-        """Nothing is open."""
+        """Do nothing: the stub has no socket."""
 
 
 class Gateways:
-    """One node."""
+    """A stub fleet with a single gateway."""
 
     def gateways(self) -> list[tuple[int, str, int]]:
         return [(3, "nowhere", 1)]
@@ -106,17 +106,17 @@ class Gateways:
         (Error("there is one", sqlstate="23505"), ["error_23505", "fail"]),
     ],
 )
-def test_a_commit_without_a_definite_answer_is_in_doubt(
+def test_commit_error_is_recorded_as_unknown_unless_it_is_definite(
     monkeypatch: pytest.MonkeyPatch, error: Error, counted: list[str]
 ) -> None:
-    async def open_it(*_: object, **__: object) -> WireConnection:
-        return WireConnection(3, cast(Any, Speechless(error)), 1.0)
+    async def open_stub(*_: object, **__: object) -> WireConnection:
+        return WireConnection(3, cast(Any, FailingCommitConnection(error)), 1.0)
 
-    monkeypatch.setattr(WireConnection, "open", open_it)
+    monkeypatch.setattr(WireConnection, "open", open_stub)
     history, counts = History(), list[str]()
     began_s = time.monotonic()
 
-    async def story() -> WireClient:
+    async def scenario() -> WireClient:
         client = WireClient(
             0, Gateways(), Random(1), history, counts.append, clients=4, timeout_s=1, began_s=began_s
         )
@@ -127,7 +127,7 @@ def test_a_commit_without_a_definite_answer_is_in_doubt(
         assert not await client.operation("add", None, 5, lambda: client.transaction(body))
         return client
 
-    client = asyncio.run(story())
+    client = asyncio.run(scenario())
     assert counts == counted and [op.type for op in history.ops] == ["invoke", counted[-1]]
     unknown_outcomes = [(one.index, one.node) for one in client.unknown_outcomes]
     assert unknown_outcomes == ([(0, 3)] if counted[-1] == "info" else [])

@@ -1,4 +1,4 @@
-"""Nemeses against a real cluster under load: each does harm, and nothing wrong comes of it; a canary is told of."""
+"""Each nemesis (fault injector) has a measurable effect on a real cluster under load, and causes no violation."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ DELAY_S: Final = 0.1
 
 
 def dropped_packets(fleet: Fleet) -> float:
-    """How many packets between nodes were lost to the rules that are in force."""
+    """Count the packets between nodes that the current firewall rules have dropped."""
     assert isinstance(fleet.links, NamespaceLinks)
     spaces = [f"{fleet.links.tag}-n{number}" for number in fleet.numbers()]
     rules = "".join(run(["ip", "netns", "exec", name, "nft", "list", "ruleset"]) for name in spaces)
@@ -36,23 +36,23 @@ def dropped_packets(fleet: Fleet) -> float:
 
 
 def clock_error_s(fleet: Fleet) -> float:
-    """The most that a clock was moved by; 0 if some node tells another time than it should by now."""
+    """Return the largest injected clock offset, or 0 if a node's reported time does not match its offset."""
     moved_s = [0.0]
     for node in fleet.running():
         offset_s = float((fleet.directory / f"node{node.number}" / "clock").read_text())
         asked_s = time.time()
         try:
-            told_s = node.status()["time"]
-        except OSError:  # the other lane has just stopped it
+            reported_s = node.status()["time"]
+        except OSError:  # A concurrent fault has just stopped the node.
             continue
-        if not told_s - time.time() - 0.001 < offset_s < told_s - asked_s + 0.001:
+        if not reported_s - time.time() - 0.001 < offset_s < reported_s - asked_s + 0.001:
             return 0.0
         moved_s.append(abs(offset_s))
     return max(moved_s)
 
 
 def missing_bytes(fleet: Fleet) -> float:
-    """What the small disk lacks for its node to take writes."""
+    """Return how many more free bytes the small disk needs before its node accepts writes."""
     (number,) = fleet.setup.small_disks
     free = shutil.disk_usage(fleet.directory / f"node{number}" / "data").free
     return float(LOG_ROOM_BYTES_MIN - free)
@@ -68,11 +68,11 @@ EFFECTS: Final[dict[str, Callable[[Fleet], float]]] = {
 
 
 @pytest.fixture
-def seen(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
-    """The greatest effect that each nemesis had. Faults are short, so that each has its turn, and strong."""
+def max_effects(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
+    """Record the largest effect of each nemesis. Faults are made short and severe, so that all kinds run."""
     effects: dict[str, float] = {}
 
-    class Watched(nemesis.FaultContext):
+    class MeasuringContext(nemesis.FaultContext):
         kind = ""
 
         @contextmanager
@@ -86,7 +86,7 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
             if self.kind in EFFECTS:
                 effects[self.kind] = max(effects.get(self.kind, 0.0), EFFECTS[self.kind](self.fleet))
 
-    monkeypatch.setattr(nemesis, "FaultContext", Watched)
+    monkeypatch.setattr(nemesis, "FaultContext", MeasuringContext)
     monkeypatch.setattr(nemesis, "HOLD_S", (1.0, 1.5))
     monkeypatch.setattr(nemesis, "PAUSE_S", (0.1, 0.4))
     monkeypatch.setattr(nemesis, "_LOSSES", (30,))
@@ -94,8 +94,8 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
     return effects
 
 
-def go_on_until_each_has_ended(kinds, monkeypatch):
-    """How many faults fit into a run's seconds depends on the machine."""
+def run_until_all_faults_complete(kinds, monkeypatch):
+    """Extend the run until each kind of fault has completed once, however slow the machine is."""
     left, none_left = set(kinds), threading.Event()
     end, stop = nemesis.Journal.end, nemesis.Nemesis.stop
 
@@ -114,7 +114,7 @@ def go_on_until_each_has_ended(kinds, monkeypatch):
 
 
 def jepsen(directory: Path, workload: str, kinds: str, nodes: int, seconds: int) -> tuple[int, Any]:
-    """The exit status and the report of a run with one round."""
+    """Run one round of `txndb jepsen`, and return its exit status and report."""
     arguments = ["--workload", workload, "--nemesis", kinds, "--nodes", str(nodes), "--seconds", str(seconds)]
     arguments += ["--clients", "4", "--seed", "3", "--dir", str(directory), "--json"]
     result = CliRunner().invoke(main, ["jepsen", *arguments])
@@ -129,36 +129,37 @@ def jepsen(directory: Path, workload: str, kinds: str, nodes: int, seconds: int)
         ("append", ("clock-beyond",)),
     ],
 )
-def test_a_nemesis_does_harm_and_nothing_wrong_comes_of_it(
-    tmp_path: Path, seen: dict[str, float], workload: str, kinds: tuple[str, ...], monkeypatch
+def test_each_nemesis_takes_effect_without_causing_a_violation(
+    tmp_path: Path, max_effects: dict[str, float], workload: str, kinds: tuple[str, ...], monkeypatch
 ) -> None:
-    if missing := unavailable([*kinds, "loss"]):  # partitions are seen in namespaces only, as losses are
+    # Counting dropped packets needs network namespaces, as "loss" does.
+    if missing := unavailable([*kinds, "loss"]):
         pytest.skip("; ".join(missing.values()))
-    go_on_until_each_has_ended(kinds, monkeypatch)
+    run_until_all_faults_complete(kinds, monkeypatch)
     code, report = jepsen(tmp_path, workload, ",".join(kinds), 3, 4)
     assert code == 0, [(one["failure"], one["violations"]) for one in report["rounds"]]
     assert report["operations"]["ok"] > 20 and set(report["faults"]) == set(kinds)
-    story = (tmp_path / f"01-{workload}" / "nemesis.jsonl").read_text()
-    assert "membership" not in kinds or "node 4 has joined: up" in story
-    assert all(seen[kind] > 0.0 for kind in kinds if kind in EFFECTS), seen
+    journal_text = (tmp_path / f"01-{workload}" / "nemesis.jsonl").read_text()
+    assert "membership" not in kinds or "node 4 has joined: up" in journal_text
+    assert all(max_effects[kind] > 0.0 for kind in kinds if kind in EFFECTS), max_effects
 
 
 @pytest.mark.process
 def test_delays_make_every_write_slow(
-    tmp_path: Path, seen: dict[str, float], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, max_effects: dict[str, float], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Through the proxy, where the kernel has no netem."""
-    monkeypatch.setattr(nemesis, "HOLD_S", (2.5, 2.5))  # one delay, in which many a write has time to end
+    """If the kernel has no netem, the proxy injects the delay."""
+    monkeypatch.setattr(nemesis, "HOLD_S", (2.5, 2.5))  # Use one fault, long enough for many writes.
     monkeypatch.setattr(nemesis, "_some_links", lambda context: halves([1], [2, 3]) + halves([2], [3]))
     code, report = jepsen(tmp_path, "register", "delay", 3, 3)
     assert code == 0, [(one["failure"], one["violations"]) for one in report["rounds"]]
     assert report["operations"]["ok"] > 20 and set(report["faults"]) == {"delay"}
-    writes = written(tmp_path / "01-register")
+    writes = delayed_write_durations(tmp_path / "01-register")
     assert writes and min(writes) > DELAY_S
 
 
-def written(directory: Path) -> list[float]:
-    """How long each write took that began and ended while packets were delayed."""
+def delayed_write_durations(directory: Path) -> list[float]:
+    """Return the duration of each write that began and ended while packets were delayed."""
     times: dict[str, list[float]] = {"begin": [], "end": []}
     for line in (directory / "nemesis.jsonl").read_bytes().splitlines():
         event = msgspec.json.decode(line)
@@ -173,7 +174,7 @@ def written(directory: Path) -> list[float]:
             began[op["process"]] = at_s
         elif op["type"] == "ok" and op["f"] == "write":
             from_s = began[op["process"]]
-            # What set out just before the fault was not delayed.
+            # Skip writes near the start of the fault, which may not have been delayed.
             if any(
                 b + DELAY_S < from_s and at_s < e for b, e in zip(times["begin"], times["end"], strict=True)
             ):
@@ -182,15 +183,17 @@ def written(directory: Path) -> list[float]:
 
 
 @pytest.mark.process
-def test_a_living_gateway_that_drops_a_commit_is_a_violation(
+def test_lost_commit_response_from_a_healthy_gateway_is_a_violation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The canary of ambiguous outcomes: without it nobody would know whether they are found."""
+    """This checks that the harness detects unknown outcomes that no injected fault explains."""
     commits = 0
 
-    class Cut(psycopg.AsyncRawCursor[Any]):
+    class LossyCursor(psycopg.AsyncRawCursor[Any]):
         async def execute(self, query: Any, *args: Any, **options: Any) -> Any:
-            """Lose two answers. (A socket that is shut for reading still gives what comes soon enough.)"""
+            """Discard two COMMIT responses. Shutting down the socket would not suffice: a fast response still
+            arrives.
+            """
             nonlocal commits
             cursor = await super().execute(query, *args, **options)
             commits += query == b"COMMIT"
@@ -199,7 +202,7 @@ def test_a_living_gateway_that_drops_a_commit_is_a_violation(
                 raise psycopg.OperationalError("the connection is lost")
             return cursor
 
-    monkeypatch.setattr(psycopg, "AsyncRawCursor", Cut)
+    monkeypatch.setattr(psycopg, "AsyncRawCursor", LossyCursor)
     code, report = jepsen(tmp_path, "bank", "none", 1, 3)
     assert (code, report["ambiguous"], report["operations"]["info"]) == (1, 2, 2), report
     violations = report["rounds"][0]["violations"]

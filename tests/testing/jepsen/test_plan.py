@@ -1,4 +1,4 @@
-"""What `txndb jepsen` plans: rounds, nemeses that go together, partitions."""
+"""How `txndb jepsen` groups nemeses into rounds and chooses network partitions."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WITHOUT_DELAY = tuple(n for n in NEMESES if n not in ("delay", "clock-beyond"))
 WITHOUT_LOSS = tuple(n for n in NEMESES if n not in ("loss", "clock-beyond"))
 
 
-def test_all_nemeses_take_three_kinds_of_rounds() -> None:
+def test_running_all_nemeses_needs_three_kinds_of_rounds() -> None:
     beyond = tuple(n for n in NEMESES if n not in ("delay", "clock"))
     assert kinds_of(NEMESES, True, False) == [
         RoundKind(NETNS, WITHOUT_DELAY),
@@ -46,13 +46,13 @@ def test_all_nemeses_take_three_kinds_of_rounds() -> None:
         ((), False, False, [RoundKind(PROXY, ())]),
     ],
 )
-def test_what_goes_together(
+def test_incompatible_nemeses_get_separate_rounds(
     nemeses: tuple[str, ...], has_namespaces: bool, has_netem: bool, kinds: list[RoundKind]
 ) -> None:
     assert kinds_of(nemeses, has_namespaces, has_netem) == kinds
 
 
-def test_seconds_are_divided_and_what_is_missing_is_told() -> None:
+def test_plan_divides_the_time_among_rounds_and_lists_skipped_nemeses() -> None:
     rounds = plan_rounds(
         ("bank", "append"), ("kill", "loss"), {"loss": "no root"}, nodes=3, seconds=60, clients=5, seed=7
     )
@@ -64,7 +64,7 @@ def test_seconds_are_divided_and_what_is_missing_is_told() -> None:
     assert rounds[0].setup().small_disks == frozenset() and rounds[0].real_time
 
 
-def test_with_another_seed_a_workload_gets_another_kind_of_round() -> None:
+def test_seeds_rotate_which_workload_runs_with_clocks_beyond_the_bound() -> None:
     workloads = ("bank", "append", "register")
     found = {
         seed: [
@@ -78,13 +78,13 @@ def test_with_another_seed_a_workload_gets_another_kind_of_round() -> None:
     assert all(beyond.values()) and {i for places in beyond.values() for i in places} == {0, 1, 2}
 
 
-def test_the_command_names_what_it_does_not_know() -> None:
+def test_unknown_nemesis_is_rejected_with_a_list_of_valid_ones() -> None:
     result = CliRunner().invoke(main, ["jepsen", "--workload", "bank", "--nemesis", "meteor"])
     assert result.exit_code == 2 and "meteor" in result.output and "disk-full" in result.output
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_partition_cuts_what_its_name_says(seed: int) -> None:
+def test_partition_blocks_the_links_that_its_description_names(seed: int) -> None:
     nodes = [1, 2, 3, 4, 5]
     name, links = draw_partition(Random(seed), nodes, lambda: [4, 2])
     assert links and len(links) == len(set(links)) and all(a != b for a, b in links)
@@ -94,14 +94,14 @@ def test_a_partition_cuts_what_its_name_says(seed: int) -> None:
         (alone,) = [n for n in nodes if sum(n in link for link in links) == 8]
         assert f"node {alone} alone" in name and (alone == 4 or "leader" not in name)
     if name.startswith("ring"):
-        assert all(sum(n in link for link in links) == 4 for n in nodes), "each node hears two others"
+        assert all(sum(n in link for link in links) == 4 for n in nodes), "each node must keep two peers"
     if name.startswith("bridge"):
         whole = [n for n in nodes if not any(n in link for link in links)]
         assert len(whole) == 1 and name.startswith(f"bridge {whole[0]}")
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 4])
-def test_a_partition_of_few_nodes_cuts_something(nodes: int) -> None:
+def test_partition_of_a_small_cluster_blocks_at_least_one_link(nodes: int) -> None:
     drawn = [draw_partition(Random(seed), range(1, nodes + 1), lambda: []) for seed in range(60)]
     assert all(links for _, links in drawn)
     assert any(name.startswith("ring") for name, _ in drawn) == (nodes > 3)

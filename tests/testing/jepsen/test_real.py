@@ -1,4 +1,4 @@
-"""`txndb jepsen` as a whole, on real processes, and the faults that need root."""
+"""End-to-end tests of `txndb jepsen` with real processes, including the faults that need root."""
 
 from __future__ import annotations
 
@@ -32,8 +32,10 @@ from txndb.workloads.api import ConnectionLostError
 
 
 @pytest.mark.process
-def test_appends_under_kill_and_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nemesis, "HOLD_S", (0.5, 1.0))  # so that both have their turn, a pause first
+def test_append_workload_passes_under_kills_and_pauses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nemesis, "HOLD_S", (0.5, 1.0))  # Keep faults short, so that both kinds run.
     monkeypatch.setattr(nemesis, "PAUSE_S", (1.0, 1.5))
     arguments = ["--workload", "append", "--nemesis", "kill,pause", "--nodes", "3", "--seconds", "6"]
     result = CliRunner().invoke(
@@ -55,7 +57,7 @@ def processes_of(directory: Path) -> list[int]:
     """The processes whose command line names a directory."""
     found = []
     for entry in Path("/proc").iterdir():
-        with contextlib.suppress(OSError):  # it has just ended
+        with contextlib.suppress(OSError):  # The process has just exited.
             if entry.name.isdecimal() and str(directory).encode() in (entry / "cmdline").read_bytes():
                 found.append(int(entry.name))
     return found
@@ -63,28 +65,32 @@ def processes_of(directory: Path) -> list[int]:
 
 @pytest.mark.process
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_a_run_that_is_interrupted_leaves_nothing(tmp_path: Path, number: signal.Signals) -> None:
+def test_interrupted_run_leaves_no_processes_or_namespaces(tmp_path: Path, number: signal.Signals) -> None:
     command = [sys.executable, "-m", "txndb.shell.cli", "jepsen", "--workload", "bank", "--nemesis"]
     command += ["kill,partition", "--nodes", "2", "--seconds", "100", "--dir", str(tmp_path / "run")]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as run_of_it:
-        assert run_of_it.stdout is not None
-        seen = list(itertools.takewhile(lambda line: "100 s of" not in line, run_of_it.stdout))
+    with subprocess.Popen(
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    ) as jepsen_process:
+        assert jepsen_process.stdout is not None
+        seen = list(itertools.takewhile(lambda line: "100 s of" not in line, jepsen_process.stdout))
         assert len(processes_of(tmp_path)) == 3, seen
-        run_of_it.send_signal(number)
-        code, rest = run_of_it.wait(60), run_of_it.stdout.read()
+        jepsen_process.send_signal(number)
+        code, rest = jepsen_process.wait(60), jepsen_process.stdout.read()
     if number == signal.SIGKILL:
         remove_leftovers()
     else:
         assert code == 3 and "interrupted" in rest, rest
         assert (tmp_path / "run" / "01-bank" / "plot.svg").exists()
-    for pid in processes_of(tmp_path):  # a killed run's nodes end with their standard input
+    for pid in processes_of(tmp_path):  # After SIGKILL, the nodes exit when their standard input closes.
         with contextlib.suppress(ProcessLookupError):
             ended = os.pidfd_open(pid)
             select.select([ended], [], [], 20)
             os.close(ended)
     assert not processes_of(tmp_path)
     assert not [
-        name for name in namespaces.namespaces() if name.startswith(f"{namespaces.PREFIX}-{run_of_it.pid}-")
+        name
+        for name in namespaces.namespaces()
+        if name.startswith(f"{namespaces.PREFIX}-{jepsen_process.pid}-")
     ]
 
 
@@ -97,10 +103,10 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, str, i
 
 @pytest.mark.process
 @pytest.mark.parametrize("seed", range(6))
-def test_a_connection_speaks_in_every_way(node: tuple[int, str, int], seed: int) -> None:
-    async def story() -> None:
+def test_connection_works_in_each_protocol_mode(node: tuple[int, str, int], seed: int) -> None:
+    async def scenario() -> None:
         connection = await WireConnection.open(node, Random(seed), 10.0)
-        for _ in range(4):  # once more often than statements need to be prepared
+        for _ in range(4):  # Repeat until the driver has prepared the statement.
             assert (await connection.execute("SELECT $1::int + 1, $2::text", (seed, "ä"))).rows == [
                 (seed + 1, "ä")
             ]
@@ -115,12 +121,12 @@ def test_a_connection_speaks_in_every_way(node: tuple[int, str, int], seed: int)
         with pytest.raises(ConnectionLostError):
             await connection.execute("SELECT 1")
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.process
-def test_what_loses_is_told_apart_from_what_is_lost(node: tuple[int, str, int]) -> None:
-    async def story() -> None:
+def test_deadlock_raises_a_retry_error_not_a_lost_connection(node: tuple[int, str, int]) -> None:
+    async def scenario() -> None:
         one, two = [await WireConnection.open(node, Random(n), 10.0) for n in range(2)]
         await one.execute("CREATE TABLE IF NOT EXISTS pair (a INT PRIMARY KEY, b INT)")
         await one.execute("INSERT INTO pair VALUES (1, 0), (2, 0) ON CONFLICT DO NOTHING")
@@ -136,12 +142,12 @@ def test_what_loses_is_told_apart_from_what_is_lost(node: tuple[int, str, int]) 
         for each in (one, two):
             each.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.process
-def test_an_answer_that_does_not_come_is_given_up(node: tuple[int, str, int]) -> None:
-    async def story() -> Any:
+def test_response_timeout_raises_connection_lost(node: tuple[int, str, int]) -> None:
+    async def scenario() -> Any:
         one, two = [await WireConnection.open(node, Random(n), 0.5) for n in range(2)]
         await one.execute("CREATE TABLE IF NOT EXISTS held (a INT PRIMARY KEY)")
         await one.execute("INSERT INTO held VALUES (1) ON CONFLICT DO NOTHING")
@@ -153,11 +159,11 @@ def test_an_answer_that_does_not_come_is_given_up(node: tuple[int, str, int]) ->
         one.close()
         two.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.process
-def test_a_node_that_is_not_there_is_a_lost_connection() -> None:
+def test_unreachable_node_raises_connection_lost() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         with pytest.raises(ConnectionLostError, match="cannot connect to node 9"):
@@ -187,7 +193,7 @@ _DIAL = "import socket,sys; socket.create_connection((sys.argv[1], 7433), 0.7)"
 
 
 def reaches(links: NamespaceLinks, sender: int, host: str) -> bool:
-    """Whether a connection from a node (0: from outside) comes about."""
+    """Return whether node `sender` can connect to `host`. Sender 0 is outside the namespaces."""
     prefix = ["ip", "netns", "exec", f"{links.tag}-n{sender}"] if sender else []
     done = subprocess.run(
         [*prefix, sys.executable, "-S", "-c", _DIAL, host], capture_output=True, check=False
@@ -195,7 +201,7 @@ def reaches(links: NamespaceLinks, sender: int, host: str) -> bool:
     return done.returncode == 0
 
 
-def test_namespaces_cut_links_and_nothing_else(links: NamespaceLinks) -> None:
+def test_network_namespaces_block_only_the_selected_links(links: NamespaceLinks) -> None:
     places = {node: links.place(node) for node in (1, 2, 3)}
     host = places[2].rpc.partition(":")[0]
     command = [*places[2].prefix, sys.executable, "-S", "-c", _LISTEN, host]
@@ -207,7 +213,7 @@ def test_namespaces_cut_links_and_nothing_else(links: NamespaceLinks) -> None:
             links.block([(1, 2), (2, 1)])
             assert [reaches(links, sender, host) for sender in (0, 1, 3)] == [True, False, True]
             links.unblock([(1, 2), (2, 1)])
-            assert not reaches(links, 1, host), "it was blocked twice"
+            assert not reaches(links, 1, host), "the link was blocked twice and unblocked only once"
             links.unblock([(1, 2)])
             assert reaches(links, 1, host)
             links.lose([(1, 2)], 99)
@@ -228,8 +234,10 @@ print(time.monotonic() - began)
 """
 
 
-def test_only_chosen_links_are_slow(links: NamespaceLinks, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where the kernel has no netem, with a qdisc in its place that lets few bytes through."""
+def test_delay_affects_only_the_selected_links(
+    links: NamespaceLinks, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If the kernel has no netem, a rate-limiting qdisc stands in for it."""
     if not links.can_delay:
         monkeypatch.setattr(namespaces, "_DELAY", "tbf rate 8kbit burst 100 limit 100000")
     places = {node: links.place(node) for node in (1, 2, 3)}
@@ -249,7 +257,7 @@ def test_only_chosen_links_are_slow(links: NamespaceLinks, monkeypatch: pytest.M
     assert min(slow_s) > 0.4 > max([*others_s, refused_after_s(1, 2)])
 
 
-def test_what_a_killed_run_leaves_is_removed_and_what_a_living_one_has_is_not(links: NamespaceLinks) -> None:
+def test_cleanup_removes_only_the_namespaces_of_dead_runs(links: NamespaceLinks) -> None:
     gone = subprocess.Popen([sys.executable, "-c", "pass"])
     gone.wait()
     left = f"{namespaces.PREFIX}-{gone.pid}-1-n1"
@@ -284,7 +292,7 @@ def test_a_small_disk_fills_up_and_is_released(tmp_path: Path) -> None:
     assert not os.path.ismount(tmp_path / "data")
 
 
-def test_networks_of_one_process_follow_each_other_at_once() -> None:
+def test_namespace_network_can_be_recreated_right_after_closing() -> None:
     if why := namespaces.why_not():
         pytest.skip(why)
     for _ in range(2):

@@ -1,4 +1,4 @@
-"""What `txndb jepsen` keeps and tells: the history, the journal, the numbers, the picture, what logs say."""
+"""The output of `txndb jepsen`: the history, fault journal, statistics, plot, and tracebacks from node logs."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ def history() -> History:
     return made
 
 
-def test_numbers_of_a_report() -> None:
+def test_report_counts_operations_faults_and_the_longest_gap() -> None:
     ops = history().ops
     assert by_f(ops) == {"txn": {"ok": 2, "fail": 0, "info": 1}}
-    assert lost_writes("append", ops) == 0, "what nobody acknowledged may be gone"
+    assert lost_writes("append", ops) == 0, "an unacknowledged write does not count as lost"
     assert longest_gap_ms(ops, 0.0, 3.0) == 2_049
     assert fault_counts([JournalEntry(0, 1, "kill", ""), JournalEntry(0, 0, "note", "")]) == {"kill": 1}
 
@@ -52,7 +52,7 @@ def test_an_acknowledged_element_that_the_last_read_misses_is_lost() -> None:
     assert lost_writes("set", made.ops) == 1 and lost_writes("bank", made.ops) == 0
 
 
-def test_the_history_is_one_that_check_reads() -> None:
+def test_saved_history_is_readable_by_txndb_check() -> None:
     lines = b"\n".join(line_of(op) for op in history().ops)
     ops = read_history(lines)
     assert [(op.index, op.process, op.type) for op in ops] == [
@@ -61,7 +61,7 @@ def test_the_history_is_one_that_check_reads() -> None:
     assert ops[3].error == "08007: lost" and msgspec.json.decode(lines.splitlines()[2])["time"] == 51_000_000
 
 
-def test_the_picture_has_points_lines_and_bands() -> None:
+def test_plot_shows_operations_and_fault_intervals() -> None:
     faults = [JournalEntry(0.5, 1.5, "kill", "nodes <1>"), JournalEntry(1.0, 0.0, "partition", "still on")]
     picture = draw("append & more", history().ops, [*faults, JournalEntry(1, 1, "note", "healed")])
     root = ElementTree.fromstring(picture)
@@ -73,12 +73,12 @@ def test_the_picture_has_points_lines_and_bands() -> None:
     assert places[0] < places[1] < places[2] and all(LEFT <= x <= WIDTH - RIGHT for x in places)
 
 
-def test_a_picture_of_nothing_is_a_picture() -> None:
+def test_plot_of_an_empty_history_is_valid_xml() -> None:
     assert points([]) == []
     ElementTree.fromstring(draw("nothing", [], []))
 
 
-def test_the_journal_is_a_file_of_lines(tmp_path: Path) -> None:
+def test_journal_writes_one_json_line_per_event(tmp_path: Path) -> None:
     journal = Journal(tmp_path / "nemesis.jsonl", began_s=0.0)
     fault = journal.begin("kill", "nodes [1]")
     journal.note("node 2 did not come up")
@@ -110,7 +110,7 @@ def test_a_traceback_in_a_log_is_found(tmp_path: Path) -> None:
     )
 
 
-def test_a_traceback_of_an_error_that_ends_a_node_on_purpose_is_none(tmp_path: Path) -> None:
+def test_traceback_of_a_deliberate_fatal_error_is_not_reported(tmp_path: Path) -> None:
     log = tmp_path / "node.log"
     log.write_text(
         f'{STAMP} Exception in callback\nhandle: <Handle>\nTraceback (most recent call last):\n  File "x"\n'
