@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.fuzz.budget import seeds
-from tests.support.ranges import gateway_stories
+from tests.support.ranges import gateway_model
 from tests.support.ranges.leaseholder_world import Violation, run_random_faults
 from txndb.errors import InternalError
 from txndb.ranges.lockitems import SHARED
@@ -28,7 +28,7 @@ def test_random_faults_catch_a_disabled_rule(
 ) -> None:
     """The search starts at `first`, a seed that is known to catch the bug."""
     if canary == "K2":  # The canary does not patch the model gateways of this test.
-        monkeypatch.setattr(gateway_stories, "WRITTEN", SHARED)
+        monkeypatch.setattr(gateway_model, "WRITTEN", SHARED)
     with without([canary]), pytest.raises((Violation, InternalError)):
         for seed in range(first, first + 40):
             run_random_faults(seed)

@@ -51,7 +51,7 @@ def outcomes(state: RangeState, number: int, anchor: bytes) -> int:
     return record.status if record is not None else 0
 
 
-# -- batching and replay ----- --------------------------------------------------------------------------------
+# -- batching and replay --------------------------------------------------------------------------------------
 
 terms = st.sampled_from([TERM] * 9 + [TERM - 1])
 generations = st.sampled_from([1, 1, 1, 2, 2, 3])

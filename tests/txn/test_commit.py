@@ -33,19 +33,19 @@ def in_parts_of_two(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 2)
 
 
-# -- failures during a commit -- --------------------------------------------------------------------------------
+# -- failures during a commit -----------------------------------------------------------------------------------
 
 
 def test_R5_failed_commit_aborts_every_participant_that_was_sent_a_prepare() -> None:
     """An error does not prove that the prepare had no effect, because an earlier response may have been lost."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"p")
         gateway.holders.script(api.Prepare, 2, FULL)
         with pytest.raises(DiskFullError):
             await txn.commit()
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert log[log.index("Recover r1") :] == ["Recover r1", "Resolve r1 b", "Resolve r2 p"]
 
 
@@ -53,65 +53,65 @@ def test_R5_failed_commit_aborts_every_participant_that_was_sent_a_prepare() -> 
 def test_M7_prepared_writes_are_kept_unless_the_anchor_reports_an_abort(status: int) -> None:
     """Discarding them could lose the writes of a committed transaction."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"p")
         gateway.holders.script(api.Prepare, 2, WOUNDED)
         gateway.holders.script(api.Recover, 1, api.Outcome(status, at(5), []))
         with pytest.raises(RetryError):
             await txn.commit()
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert log[-1] == "Recover r1"
 
 
 def test_M7_outcome_is_unknown_if_the_recovery_request_fails() -> None:
     """A rejected recovery request says nothing about the commit that was sent before it."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b")
         gateway.holders.script(api.OnePhase, 1, UnavailableError("the answer was lost"), FULL)
         gateway.holders.script(api.Recover, 1, FULL)
         with pytest.raises(OutcomeUnknownError):
             await txn.commit()
 
-    gateway = run(story)
+    gateway = run(scenario)
     assert not gateway.living and "Release r1" not in gateway.holders.log
 
 
 def test_M7_commit_succeeds_if_a_prepare_finds_it_already_committed() -> None:
     """A one-phase commit got `Moved`, but a duplicate of its message committed. Reporting 40001 would be wrong."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"c")
         gateway.holders.script(api.OnePhase, 1, api.Moved([]))
         gateway.holders.script(api.Prepare, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(5), []))
         assert await txn.commit() == at(5)
 
-    assert run(story).holders.log == ["Get r1 b,c", "OnePhase r1 b,c", "Prepare r1 b,c"]
+    assert run(scenario).holders.log == ["Get r1 b,c", "OnePhase r1 b,c", "Prepare r1 b,c"]
 
 
 def test_M6_commit_sent_once_and_rejected_as_too_old_is_a_retry_error() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b")
         gateway.holders.script(api.OnePhase, 1, TOO_OLD)
         with pytest.raises(RetryError) as caught:
             await txn.commit()
         assert caught.value.detail == "Reason: it lasted longer than outcomes are kept."
 
-    assert run(story).holders.log[-1] == "Release r1"
+    assert run(scenario).holders.log[-1] == "Release r1"
 
 
 def test_M6_decision_sent_once_without_a_prepare_record_is_a_retry_error() -> None:
     """Recovery aborted the transaction, and that outcome has since been garbage collected."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"p")
         gateway.holders.script(api.Decide, 1, api.Wounded("its prepare record at the anchor is gone"))
         gateway.holders.script(api.Recover, 1, TOO_OLD)
         with pytest.raises(RetryError):
             await txn.commit()
 
-    assert not run(story).living
+    assert not run(scenario).living
 
 
 @pytest.mark.parametrize(
@@ -122,14 +122,14 @@ def test_M6_resent_commit_rejected_as_too_old_has_an_unknown_outcome(
 ) -> None:
     """The first request may have committed, and its outcome may have been garbage collected."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, *keys)
         gateway.holders.script(kind, 1, UnavailableError("the answer was lost"), answer)
         gateway.holders.script(api.Recover, 1, TOO_OLD)
         with pytest.raises(OutcomeUnknownError):
             await txn.commit()
 
-    run(story)
+    run(scenario)
 
 
 # -- parts -----------------------------------------------------------------------------------------------------
@@ -140,7 +140,7 @@ def test_K5_abort_releases_read_locks_even_if_the_anchor_is_unavailable() -> Non
     ten minutes while the anchor's range has no quorum.
     """
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.split(2, b"s", 3)
         for each in gateway.holders.ranges.values():
             gateway.sender.cache.insert(each)
@@ -150,11 +150,11 @@ def test_K5_abort_releases_read_locks_even_if_the_anchor_is_unavailable() -> Non
         txn.put(b"b", b"1")
         txn.put(b"p", b"1")
         gateway.holders.script(api.Prepare, 2, api.Wounded("its locks were lost"))
-        gateway.is_away(api.Recover, 1)
+        gateway.time_out_next(api.Recover, 1)
         with pytest.raises(RetryError):
             await txn.commit()
 
-    assert "Release r3" in run(story).holders.log
+    assert "Release r3" in run(scenario).holders.log
 
 
 @pytest.mark.parametrize(("version", "then"), [(1, ["Decide r1"]), (2, ["FixBound r1", "Decide r1"])])
@@ -163,11 +163,11 @@ def test_a_transaction_too_large_for_one_entry_is_prepared_in_parts(
 ) -> None:
     in_parts_of_two(monkeypatch)
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.version_in_use = version
         await (await write(gateway, b"b", b"c", b"d")).commit()
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert log[1 : 3 + len(then)] == ["Prepare r1 b,c", "Prepare r1 d", *then]
 
 
@@ -175,10 +175,10 @@ def test_prepare_requests_respect_the_entry_size_limit(monkeypatch: pytest.Monke
     """The first write of each part counts toward its size. Otherwise a resend could divide the keys differently."""
     monkeypatch.setattr(write_set, "ENTRY_WRITE_BYTES_MAX", 3)
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         await (await write(gateway, b"b", b"c", b"d", b"e")).commit()
 
-    prepares = [line for line in run(story).holders.log if line.startswith("Prepare")]
+    prepares = [line for line in run(scenario).holders.log if line.startswith("Prepare")]
     assert prepares == ["Prepare r1 b", "Prepare r1 c", "Prepare r1 d", "Prepare r1 e"]
 
 
@@ -188,12 +188,12 @@ def test_R5_remaining_parts_are_regrouped_after_a_split(
     """Otherwise the transaction could commit without some of its writes."""
     in_parts_of_two(monkeypatch)
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"c", b"g", b"h", b"k")
         gateway.holders.split(1, b"c", 3)
         await txn.commit()
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     prepares = [line for line in log if line.startswith("Prepare")]
     assert prepares == ["Prepare r1 b,c", "Prepare r1 b", "Prepare r3 c,g", "Prepare r3 h,k"]
 
@@ -204,27 +204,27 @@ def test_R5_remaining_parts_are_regrouped_after_a_split(
 def test_D1_transaction_without_writes_fails_if_its_catalog_lease_expired() -> None:
     """Its reads used a schema that may have changed since."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
         txn.commit_within(Lease(Timestamp(0), at(-500_000)))
         with pytest.raises(RetryError):
             await txn.commit()
 
-    assert not [line for line in run(story).holders.log if line.startswith("Validate")]
+    assert not [line for line in run(scenario).holders.log if line.startswith("Validate")]
 
 
 def test_D4_commit_without_writes_advances_the_gateway_clock() -> None:
     """Such a commit has no commit wait, but its catalog lease must still be released at a later timestamp."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
         txn.commit_within(Lease(at(900_000), at(2_000_000)))
         await txn.commit()
         assert gateway.clock.now() > at(900_000)
 
-    run(story)
+    run(scenario)
 
 
 # -- tokens, pages, savepoints ---------------------------------------------------------------------------------
@@ -233,7 +233,7 @@ def test_D4_commit_without_writes_advances_the_gateway_clock() -> None:
 def test_K1_lock_token_follows_the_locked_keys_after_a_split() -> None:
     """The locked key moved to the right-hand range, so a request to the left-hand range carries no token."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"k"])
         gateway.holders.split(1, b"f", 3)
@@ -241,12 +241,12 @@ def test_K1_lock_token_follows_the_locked_keys_after_a_split() -> None:
         await txn.get([b"b"])
         await txn.rollback()
 
-    requests = [(where, r.token) for where, r in run(story).holders.requests if isinstance(r, api.Get)]
+    requests = [(where, r.token) for where, r in run(scenario).holders.requests if isinstance(r, api.Get)]
     assert requests == [(1, b""), (1, b"t1"), (3, b"t1"), (1, b"")]
 
 
 def test_K4_span_lock_is_validated_at_its_new_range_after_a_split() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         async for _ in txn.scan(b"b", b"k"):
             pass
@@ -256,13 +256,13 @@ def test_K4_span_lock_is_validated_at_its_new_range_after_a_split() -> None:
             await txn.check()
         await txn.rollback()
 
-    run(story)
+    run(scenario)
 
 
 def test_bulk_lock_request_is_paged_and_yields_between_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(locking, "GET_KEYS_MAX", 2)
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         turns: list[int] = []
 
         async def other() -> None:
@@ -278,20 +278,20 @@ def test_bulk_lock_request_is_paged_and_yields_between_pages(monkeypatch: pytest
         assert turns == [0, 1, 2]
         await txn.rollback()
 
-    assert run(story).holders.log[:3] == ["Get r1 a,b", "Get r1 c,d", "Get r1 e"]
+    assert run(scenario).holders.log[:3] == ["Get r1 a,b", "Get r1 c,d", "Get r1 e"]
 
 
 def test_keys_are_grouped_by_range_regardless_of_their_order() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"c", b"p", b"d", b"q"])
         await txn.rollback()
 
-    assert run(story).holders.log[:2] == ["Get r1 b,c,d", "Get r2 p,q"]
+    assert run(scenario).holders.log[:2] == ["Get r1 b,c,d", "Get r2 p,q"]
 
 
 def test_rollback_to_a_savepoint_undoes_only_later_writes() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         txn.put(b"b", b"before")
         outer = txn.savepoint()
@@ -307,14 +307,14 @@ def test_rollback_to_a_savepoint_undoes_only_later_writes() -> None:
         assert txn.writes == {b"b": b"before"}
         await txn.rollback()
 
-    run(story)
+    run(scenario)
 
 
 # -- parallel commits ------------------------------------------------------------------------------------------
 
 
 def test_M8_parallel_commit_waits_for_the_highest_prepare_timestamp() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         txn = await write(gateway, b"b", b"p")
         gateway.holders.script(api.Prepare, 2, api.Prepared(at(900)))
@@ -325,12 +325,12 @@ def test_M8_parallel_commit_waits_for_the_highest_prepare_timestamp() -> None:
         gateway.time.now_us += 1000
         assert await committing == at(900)
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert log[log.index("Settle r1") :] == ["Settle r1", "Decide r1", "Resolve r2 p", "ForgetMany r1"]
 
 
 def test_M8_gateway_with_an_untrusted_clock_leaves_commit_wait_to_the_anchor() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         txn = await write(gateway, b"b", b"p")
 
@@ -342,15 +342,15 @@ def test_M8_gateway_with_an_untrusted_clock_leaves_commit_wait_to_the_anchor() -
         gateway.holders.script(api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(5), []))
         assert await txn.commit() == at(5)
 
-    (asked,) = [request for _, request in run(story).holders.requests if isinstance(request, api.Recover)]
+    (asked,) = [request for _, request in run(scenario).holders.requests if isinstance(request, api.Recover)]
     assert not asked.force
 
 
 def test_M8_contended_key_becomes_the_anchor() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         gateway.holders.script(api.Get, 2, api.Values(b"t2", [None], Timestamp(0), waited=True))
         await (await write(gateway, b"b", b"p")).commit()
 
-    prepares = [request for _, request in run(story).holders.requests if isinstance(request, api.Prepare)]
+    prepares = [request for _, request in run(scenario).holders.requests if isinstance(request, api.Prepare)]
     assert [(one.anchor, one.listed_keys) for one in prepares] == [(b"p", []), (b"p", [b"b", b"p"])]

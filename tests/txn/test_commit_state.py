@@ -71,8 +71,8 @@ def test_declined_commit_restarts_and_takes_its_locks_first():
 
 def test_outcome_is_unknown_if_the_anchor_does_not_answer():
     def silence_anchor(gateway):
-        gateway.is_away(api.OnePhase, 1)
-        gateway.is_away(api.Recover, 1)
+        gateway.time_out_next(api.OnePhase, 1)
+        gateway.time_out_next(api.Recover, 1)
 
     assert phases_of(commit("b", "b", silence_anchor)) == "locking deciding unknown"
 

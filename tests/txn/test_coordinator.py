@@ -29,26 +29,26 @@ def committed(micros: int) -> api.Outcome:
 
 
 def test_M2_transaction_within_one_range_commits_in_one_phase() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
         assert await txn.commit() > 0
 
-    gateway = run(story)
+    gateway = run(scenario)
     assert gateway.holders.log == ["Get r1 b", "OnePhase r1 b"]
     assert not gateway.living
 
 
 def test_M2_read_in_another_range_requires_two_phase_commit() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         await txn.get([b"p"])
         txn.put(b"b", b"1")
         await txn.commit()
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert log[:5] == ["Get r1 b", "Get r2 p", "Prepare r1 b", "Validate r2 p", "Decide r1"]
     assert log[5:] == ["Forget r1", "Release r2"], (
         "the decision resolves the anchor's writes, so only Forget and Release may follow"
@@ -56,57 +56,57 @@ def test_M2_read_in_another_range_requires_two_phase_commit() -> None:
 
 
 def test_M1_anchor_is_a_written_key() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"a"])
         txn.put(b"c", b"1")
         txn.put(b"q", b"1")
         await txn.commit()
 
-    anchors = {r.anchor for _, r in run(story).holders.requests if isinstance(r, api.Prepare | api.Decide)}
+    anchors = {r.anchor for _, r in run(scenario).holders.requests if isinstance(r, api.Prepare | api.Decide)}
     assert anchors == {b"c"}
 
 
 def test_M1_commit_without_writes_only_validates_and_releases() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"])
         assert await txn.commit() == 0
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert sorted(log[2:]) == ["Release r1", "Release r2", "Validate r1 b", "Validate r2 p"]
 
 
 def test_K2_every_key_written_is_locked_exclusively_before_commit_starts() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
         txn.put(b"b", b"1")
         txn.delete(b"c")
         await txn.commit()
 
-    requests = [r for _, r in run(story).holders.requests]
+    requests = [r for _, r in run(scenario).holders.requests]
     lock = requests[1]
     assert isinstance(lock, api.Get) and lock.mode == 2 and lock.keys == [b"b", b"c"] and lock.token == b"t1"
     assert isinstance(requests[2], api.OnePhase)
 
 
 def test_K1_later_requests_carry_the_lock_token() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
         await txn.get([b"c"])
         async for _ in txn.scan(b"d", b"f"):
             pass
 
-    tokens = [r.token for _, r in run(story).holders.requests if isinstance(r, api.Get | api.Scan)]
+    tokens = [r.token for _, r in run(scenario).holders.requests if isinstance(r, api.Get | api.Scan)]
     assert tokens == [b"", b"t1", b"t1"]
 
 
 def test_K1_changed_lock_token_aborts_the_transaction() -> None:
     """A new token means that the range lost the transaction's earlier locks."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
         gateway.holders.script(api.Get, 1, api.Values(b"other", [None], Timestamp(0)))
@@ -116,11 +116,11 @@ def test_K1_changed_lock_token_aborts_the_transaction() -> None:
             await txn.commit()
         await txn.rollback()
 
-    run(story)
+    run(scenario)
 
 
 def test_K1_span_lock_keeps_its_token_on_both_sides_of_a_split() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         async for _ in txn.scan(b"b", b"k"):
             pass
@@ -128,7 +128,7 @@ def test_K1_span_lock_keeps_its_token_on_both_sides_of_a_split() -> None:
         await txn.get([b"g"])
         await txn.check()
 
-    gateway = run(story)
+    gateway = run(scenario)
     tokens = {(where, r.token) for where, r in gateway.holders.requests if isinstance(r, api.Validate)}
     assert tokens == {(1, b"t1"), (3, b"t1")}
     gets = [(where, r.token) for where, r in gateway.holders.requests if isinstance(r, api.Get)]
@@ -136,7 +136,7 @@ def test_K1_span_lock_keeps_its_token_on_both_sides_of_a_split() -> None:
 
 
 def test_K4_lock_check_raises_40001_if_any_range_lost_its_locks() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"])
         await txn.check()
@@ -145,13 +145,13 @@ def test_K4_lock_check_raises_40001_if_any_range_lost_its_locks() -> None:
             await txn.check()
         assert caught.value.code == "40001" and "its locks were lost" in caught.value.detail
 
-    run(story)
+    run(scenario)
 
 
 def test_K4_lock_check_follows_a_split_to_the_new_range() -> None:
     """Treating `Moved` as success would miss locks that the new range has lost."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"k"])
         gateway.holders.split(1, b"f", 3)
@@ -160,11 +160,11 @@ def test_K4_lock_check_follows_a_split_to_the_new_range() -> None:
         with pytest.raises(RetryError):
             await txn.check()
 
-    run(story)
+    run(scenario)
 
 
 def test_K7_wounded_transaction_accepts_only_rollback() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
         txn.attempt.on_wound("an older transaction needed its locks")
@@ -175,11 +175,11 @@ def test_K7_wounded_transaction_accepts_only_rollback() -> None:
             await anext(txn.scan(b"a", b"b"))
         await txn.rollback()
 
-    assert run(story).holders.log == ["Get r1 b", "Release r1"]
+    assert run(scenario).holders.log == ["Get r1 b", "Release r1"]
 
 
 def test_K7_a_rollback_to_a_savepoint_does_not_revive_a_wounded_attempt() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
         mark = txn.savepoint()
@@ -191,11 +191,11 @@ def test_K7_a_rollback_to_a_savepoint_does_not_revive_a_wounded_attempt() -> Non
         assert txn.writes == {b"b": b"1"}
         await txn.rollback()
 
-    run(story)
+    run(scenario)
 
 
 def test_K7_canary_lets_a_wounded_transaction_continue() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         mark = txn.savepoint()
         txn.attempt.on_wound("an older transaction needed its locks")
@@ -203,11 +203,11 @@ def test_K7_canary_lets_a_wounded_transaction_continue() -> None:
         await txn.get([b"c"])
 
     with without(["K7"]):
-        run(story)
+        run(scenario)
 
 
 def test_K7_spans_read_before_a_rollback_to_a_savepoint_are_validated() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         mark = txn.savepoint()
         await txn.get([b"p"], Lock.EXCLUSIVE)
@@ -216,22 +216,22 @@ def test_K7_spans_read_before_a_rollback_to_a_savepoint_are_validated() -> None:
         txn.put(b"b", b"1")
         await txn.commit()
 
-    assert "Validate r2 p" in run(story).holders.log
+    assert "Validate r2 p" in run(scenario).holders.log
 
 
 def test_T5_commit_timestamp_is_above_every_version_read() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         gateway.holders.script(api.Get, 1, api.Values(b"t1", [b"0"], at(500_000)))
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
         assert await txn.commit() > at(500_000)
 
-    run(story)
+    run(scenario)
 
 
 def test_M4_reads_are_validated_at_the_commit_timestamp_before_the_decision() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"], Lock.EXCLUSIVE)
         async for _ in txn.scan(b"c", b"e"):
@@ -241,7 +241,7 @@ def test_M4_reads_are_validated_at_the_commit_timestamp_before_the_decision() ->
         gateway.holders.script(api.Prepare, 2, api.Prepared(at(900_000)))
         assert await txn.commit() == at(900_000)
 
-    gateway = run(story)
+    gateway = run(scenario)
     validations = [r for _, r in gateway.holders.requests if isinstance(r, api.Validate)]
     assert [(r.at, r.locks) for r in validations] == [(at(900_000), [(b"c", b"e")])]
     log = gateway.holders.log
@@ -249,7 +249,7 @@ def test_M4_reads_are_validated_at_the_commit_timestamp_before_the_decision() ->
 
 
 def test_M4_lost_read_lock_records_an_abort_at_the_anchor() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         await txn.get([b"p"])
@@ -258,13 +258,13 @@ def test_M4_lost_read_lock_records_an_abort_at_the_anchor() -> None:
         with pytest.raises(RetryError):
             await txn.commit()
 
-    gateway = run(story)
+    gateway = run(scenario)
     assert gateway.holders.log[3:] == ["Validate r2 p", "Recover r1", "Resolve r1 b", "Release r2"]
     assert not gateway.living
 
 
 def test_M7_lost_commit_response_is_recovered_from_the_recorded_outcome() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -273,11 +273,11 @@ def test_M7_lost_commit_response_is_recovered_from_the_recorded_outcome() -> Non
         gateway.holders.script(api.Recover, 1, committed(77))
         assert await txn.commit() == at(77)
 
-    run(story)
+    run(scenario)
 
 
 def test_M7_aborted_outcome_raises_a_retry_error() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -285,13 +285,13 @@ def test_M7_aborted_outcome_raises_a_retry_error() -> None:
         with pytest.raises(RetryError):
             await txn.commit()
 
-    assert not run(story).living
+    assert not run(scenario).living
 
 
 def test_M7_rejected_resend_of_a_commit_looks_up_the_outcome() -> None:
     """The first request may have committed, so the rejection of the second proves nothing."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -300,11 +300,11 @@ def test_M7_rejected_resend_of_a_commit_looks_up_the_outcome() -> None:
         gateway.holders.script(api.Recover, 1, committed(77))
         assert await txn.commit() == at(77)
 
-    run(story)
+    run(scenario)
 
 
 def test_M7_rejected_commit_that_was_sent_once_fails_and_releases_its_locks() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -312,7 +312,7 @@ def test_M7_rejected_commit_that_was_sent_once_fails_and_releases_its_locks() ->
         with pytest.raises(DiskFullError):
             await txn.commit()
 
-    gateway = run(story)
+    gateway = run(scenario)
     assert gateway.holders.log[-1] == "Release r1", "the locks must be released immediately"
     assert not gateway.living
 
@@ -320,7 +320,7 @@ def test_M7_rejected_commit_that_was_sent_once_fails_and_releases_its_locks() ->
 def test_M7_cancelled_commit_still_returns_the_recorded_outcome() -> None:
     """The task is cancelled twice: during the commit request, and again while it looks up the outcome."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -348,11 +348,11 @@ def test_M7_cancelled_commit_still_returns_the_recorded_outcome() -> None:
         answers[-1].set_result(committed(77))
         assert await commit == at(77)
 
-    run(story)
+    run(scenario)
 
 
 def test_M7_cancelled_commit_that_aborted_raises_cancellation_not_a_retry_error() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -368,11 +368,11 @@ def test_M7_cancelled_commit_that_aborted_raises_cancellation_not_a_retry_error(
         await asyncio.wait([commit])
         assert commit.cancelled() and not gateway.living
 
-    run(story)
+    run(scenario)
 
 
 def test_M7_cancel_after_a_lost_response_still_returns_the_recorded_outcome() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -399,11 +399,11 @@ def test_M7_cancel_after_a_lost_response_still_returns_the_recorded_outcome() ->
         answer.set_result(committed(77))
         assert await commit == at(77)
 
-    run(story)
+    run(scenario)
 
 
 def test_M7_without_a_quorum_the_outcome_is_unknown_never_aborted() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -417,11 +417,11 @@ def test_M7_without_a_quorum_the_outcome_is_unknown_never_aborted() -> None:
         with pytest.raises(OutcomeUnknownError):
             await txn.commit()
 
-    assert not run(story).living
+    assert not run(scenario).living
 
 
 def test_M7_a_wound_notice_after_the_commit_was_sent_changes_nothing() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -433,11 +433,11 @@ def test_M7_a_wound_notice_after_the_commit_was_sent_changes_nothing() -> None:
         gateway.holders.script(api.OnePhase, 1, wounding)
         assert await txn.commit() == at(77)
 
-    run(story)
+    run(scenario)
 
 
 def test_R5_one_phase_commit_falls_back_to_two_phases_after_a_split() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"g"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -445,7 +445,7 @@ def test_R5_one_phase_commit_falls_back_to_two_phases_after_a_split() -> None:
         gateway.holders.split(1, b"f", 3)
         await txn.commit()
 
-    gateway = run(story)
+    gateway = run(scenario)
     assert gateway.holders.log[1:] == [
         "OnePhase r1 b,g",
         "Prepare r1 b",
@@ -463,7 +463,7 @@ def test_R5_one_phase_commit_falls_back_to_two_phases_after_a_split() -> None:
 def test_R5_split_after_an_ambiguous_one_phase_commit_looks_up_the_outcome() -> None:
     """The one-phase commit may have succeeded, so falling back to two phases could commit twice."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"g"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -477,11 +477,11 @@ def test_R5_split_after_an_ambiguous_one_phase_commit_looks_up_the_outcome() -> 
         gateway.holders.script(api.Recover, 1, committed(77))
         assert await txn.commit() == at(77)
 
-    assert not any(line.startswith("Prepare") for line in run(story).holders.log)
+    assert not any(line.startswith("Prepare") for line in run(scenario).holders.log)
 
 
 def test_R5_a_split_between_lock_and_prepare_regroups_the_keys() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"g", b"p"], Lock.EXCLUSIVE)
         for key in (b"b", b"g", b"p"):
@@ -489,7 +489,7 @@ def test_R5_a_split_between_lock_and_prepare_regroups_the_keys() -> None:
         gateway.holders.split(1, b"f", 3)
         await txn.commit()
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert [line for line in log if line.startswith("Prepare")] == [
         "Prepare r1 b,g",
         "Prepare r2 p",
@@ -499,7 +499,7 @@ def test_R5_a_split_between_lock_and_prepare_regroups_the_keys() -> None:
 
 
 def test_R5_reads_are_validated_at_the_new_ranges_after_a_split_during_commit() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"p"], Lock.EXCLUSIVE)
         async for _ in txn.scan(b"c", b"k"):
@@ -514,7 +514,7 @@ def test_R5_reads_are_validated_at_the_new_ranges_after_a_split_during_commit() 
         gateway.holders.script(api.Prepare, 2, split_and_respond)
         assert await txn.commit() == at(900_000)
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert log[3:] == [
         "Validate r1 c..k",
         "Validate r1 c..f",
@@ -527,7 +527,7 @@ def test_R5_reads_are_validated_at_the_new_ranges_after_a_split_during_commit() 
 
 
 def test_R5_lock_lost_in_a_split_records_an_abort_at_the_anchor() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"p"], Lock.EXCLUSIVE)
         await txn.get([b"c", b"k"])
@@ -537,13 +537,13 @@ def test_R5_lock_lost_in_a_split_records_an_abort_at_the_anchor() -> None:
         with pytest.raises(RetryError):
             await txn.commit()
 
-    assert "Recover r2" in run(story).holders.log
+    assert "Recover r2" in run(scenario).holders.log
 
 
 def test_R3_both_halves_of_a_split_participant_are_resolved() -> None:
     """The participant splits after it has prepared. Both halves must be resolved before the anchor may forget them."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         keys = [b"b", b"p", b"t", b"y"]
         await txn.get(keys, Lock.EXCLUSIVE)
@@ -557,12 +557,12 @@ def test_R3_both_halves_of_a_split_participant_are_resolved() -> None:
         gateway.holders.script(api.Decide, 1, split_and_respond)
         await txn.commit()
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert log[log.index("Decide r1") + 1 :] == ["Resolve r2 p", "Resolve r2 s", "Resolve r3 s", "Forget r1"]
 
 
 def test_D1_commit_timestamp_beyond_the_catalog_lease_aborts() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
@@ -572,12 +572,12 @@ def test_D1_commit_timestamp_beyond_the_catalog_lease_aborts() -> None:
         with pytest.raises(RetryError):
             await txn.commit()
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert "Decide r1" not in log and "Recover r1" in log
 
 
 def test_D3_catalog_lease_renewed_during_a_commit_lets_it_succeed() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         lease = Lease(Timestamp(0), at(500_000))
 
         def renew(request: api.Prepare) -> api.Response:
@@ -592,11 +592,11 @@ def test_D3_catalog_lease_renewed_during_a_commit_lets_it_succeed() -> None:
         gateway.holders.script(api.Prepare, 2, renew)
         assert await txn.commit() == at(900_000)
 
-    assert "Decide r1" in run(story).holders.log
+    assert "Decide r1" in run(scenario).holders.log
 
 
 def test_T6_snapshot_timestamp_covers_clock_uncertainty_and_observed_timestamps() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.clock = Clock(gateway.time, 250)
         snapshot = gateway.snapshot()
         await snapshot.get([b"b"])
@@ -606,12 +606,12 @@ def test_T6_snapshot_timestamp_covers_clock_uncertainty_and_observed_timestamps(
         await later.get([b"b", b"p"])
         assert later.timestamp is not None and later.timestamp > at(900_000)
 
-    sent = [r.at for _, r in run(story).holders.requests if isinstance(r, api.SnapshotGet)]
+    sent = [r.at for _, r in run(scenario).holders.requests if isinstance(r, api.SnapshotGet)]
     assert len(sent) == 3 and sent[1] == sent[2]
 
 
 def test_own_writes_are_seen_in_scans() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         rows: list[tuple[bytes, bytes]] = [(b"b", b"old"), (b"d", b"old")]
         for reverse in (False, True):
             txn = gateway.begin()
@@ -625,7 +625,7 @@ def test_own_writes_are_seen_in_scans() -> None:
             assert found == sorted([(b"b", b"old"), (b"c", b"new"), (b"p", b"new")], reverse=reverse)
             await txn.rollback()
 
-    run(story)
+    run(scenario)
 
 
 async def cancel_lock_request(gateway: FakeGateway, txn: Transaction, key: bytes) -> None:
@@ -639,37 +639,37 @@ async def cancel_lock_request(gateway: FakeGateway, txn: Transaction, key: bytes
 
 
 def test_rollback_releases_the_locks_of_a_cancelled_request() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await cancel_lock_request(gateway, txn, b"p")
         await txn.rollback()
 
-    gateway = run(story)
+    gateway = run(scenario)
     assert gateway.holders.log == ["Get r2 p", "Release r2"]
     assert not gateway.living
 
 
 def test_commit_in_another_range_releases_the_locks_of_a_cancelled_request() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await cancel_lock_request(gateway, txn, b"p")
         await txn.get([b"b"], Lock.EXCLUSIVE)
         txn.put(b"b", b"1")
         await txn.commit()
 
-    assert run(story).holders.log == ["Get r2 p", "Get r1 b", "OnePhase r1 b", "Release r2"]
+    assert run(scenario).holders.log == ["Get r2 p", "Get r1 b", "OnePhase r1 b", "Release r2"]
 
 
 def test_commit_without_writes_releases_the_locks_of_a_cancelled_request() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await cancel_lock_request(gateway, txn, b"p")
         await txn.commit()
 
-    assert run(story).holders.log == ["Get r2 p", "Release r2"]
+    assert run(scenario).holders.log == ["Get r2 p", "Release r2"]
 
 
-# -- responses that exceed a frame -- -------------------------------------------------------------------------
+# -- responses that exceed a frame ----------------------------------------------------------------------------
 
 
 FIVE = [b"b", b"c", b"d", b"e", b"f"]
@@ -683,57 +683,59 @@ def echo(request: api.Get | api.SnapshotGet) -> api.Response | None:
 
 
 def test_get_is_split_when_its_response_is_too_large() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(api.Get, 1, *[echo] * 5)
         txn = gateway.begin()
         assert await txn.get(FIVE) == FIVE
         await txn.rollback()
-        await gateway.rest()
+        await gateway.wait_for_background()
 
-    log = run(story).holders.log
+    log = run(scenario).holders.log
     assert log[:5] == ["Get r1 b,c,d,e,f", "Get r1 b,c", "Get r1 d,e,f", "Get r1 d", "Get r1 e,f"]
     assert set(log[5:]) == {"Release r1"}
 
 
 def test_snapshot_get_is_split_when_its_response_is_too_large() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(api.SnapshotGet, 1, *[echo] * 5)
         assert await gateway.snapshot().get(FIVE) == FIVE
 
-    assert len(run(story).holders.log) == 5
+    assert len(run(scenario).holders.log) == 5
 
 
 def test_oversized_single_value_fails_and_rollback_releases_its_lock() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(api.Get, 1, api.ANSWER_TOO_LARGE)
         txn = gateway.begin()
         with pytest.raises(LimitError, match="answer of more than"):
             await txn.get([b"b"])
         await txn.rollback()
-        await gateway.rest()
+        await gateway.wait_for_background()
 
-    assert run(story).holders.log == ["Get r1 b", "Release r1"]
+    assert run(scenario).holders.log == ["Get r1 b", "Release r1"]
 
 
 def test_get_is_not_split_when_too_many_requests_are_waiting() -> None:
     """This error has the same SQLSTATE as an oversized response, but smaller requests would not help."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(api.Get, 1, api.Refused("54000", "too many requests wait"))
         with pytest.raises(LimitError, match="wait"):
             await gateway.begin().get(FIVE)
 
-    assert run(story).holders.log == ["Get r1 b,c,d,e,f"]
+    assert run(scenario).holders.log == ["Get r1 b,c,d,e,f"]
 
 
 def test_K5_unavailable_range_does_not_block_releasing_locks_elsewhere() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"])
-        gateway.is_away(api.Release, 1)
+        gateway.time_out_next(api.Release, 1)
         await txn.rollback()
 
-    released = [where for where, request in run(story).holders.requests if isinstance(request, api.Release)]
+    released = [
+        where for where, request in run(scenario).holders.requests if isinstance(request, api.Release)
+    ]
     assert released == [1, 2]
 
 
@@ -741,7 +743,7 @@ def test_K5_unavailable_range_does_not_block_releasing_locks_elsewhere() -> None
 def test_scan_yields_to_the_event_loop_between_empty_pages(locked: bool) -> None:
     """A local page never suspends the task, so filtering a large table could make the node miss its heartbeats."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         seen: list[bytes] = []
         turns: list[int] = []
 
@@ -760,11 +762,11 @@ def test_scan_yields_to_the_event_loop_between_empty_pages(locked: bool) -> None
         assert seen == [b"a", b"b", b"c", b"d"]
         assert turns == [1, 2, 3]
 
-    run(story)
+    run(scenario)
 
 
 def test_pushdown_requires_cluster_support_and_no_buffered_writes_in_the_span() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         txn.put(b"c", b"1")
         views = (SnapshotReads(gateway, None), txn)
@@ -773,11 +775,11 @@ def test_pushdown_requires_cluster_support_and_no_buffered_writes_in_the_span() 
         gateway.version_in_use = 1
         assert [view.can_push_down(b"a", b"c") for view in views] == [False, False]
 
-    run(story)
+    run(scenario)
 
 
 def test_retry_locks_a_key_exclusively_if_its_lock_upgrade_failed_before() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         first = gateway.begin()
         await first.get([b"b", b"c"])
         gateway.holders.script(api.Get, 1, api.Wounded("an older transaction needed its locks"))
@@ -789,5 +791,5 @@ def test_retry_locks_a_key_exclusively_if_its_lock_upgrade_failed_before() -> No
             await retry.get([key])
         await retry.rollback()
 
-    gets = [request for _, request in run(story).holders.requests if isinstance(request, api.Get)]
+    gets = [request for _, request in run(scenario).holders.requests if isinstance(request, api.Get)]
     assert [(get.keys, get.mode) for get in gets[2:]] == [([b"b"], 2), ([b"c"], 1)]

@@ -41,30 +41,30 @@ async def write_and_commit(txn: Transaction) -> None:
 
 @pytest.mark.parametrize("end", [Transaction.check, Transaction.commit, write_and_commit])
 def test_locks_are_checked_in_pages(end: Callable[[Transaction], Awaitable[object]]) -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get(KEYS)
         assert await count_yields(end(txn)) > PAGES
         await txn.rollback()
 
-    named = [r.locks for _, r in run(story).holders.requests if isinstance(r, api.Validate | api.OnePhase)]
+    named = [r.locks for _, r in run(scenario).holders.requests if isinstance(r, api.Validate | api.OnePhase)]
     assert max(len(locks) for locks in named) <= CHECKED_LOCKS_MAX
     assert sorted(start for locks in named for start, _ in locks) == KEYS
 
 
 def test_releasing_many_locks_yields_to_the_event_loop() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get(KEYS)
         assert await count_yields(held_locks.release(gateway.sender, txn.attempt)) >= PAGES
 
-    run(story)
+    run(scenario)
 
 
 def test_lock_check_regroups_its_pages_after_a_split() -> None:
     """If the range splits between two pages, all locks are checked again at their new ranges."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get(KEYS)
 
@@ -76,7 +76,7 @@ def test_lock_check_regroups_its_pages_after_a_split() -> None:
         await txn.check()
         await txn.rollback()
 
-    checked = [(r, v.locks) for r, v in run(story).holders.requests if isinstance(v, api.Validate)]
+    checked = [(r, v.locks) for r, v in run(scenario).holders.requests if isinstance(v, api.Validate)]
     left = {start for number, locks in checked[1:] if number == 1 for start, _ in locks}
     right = {start for number, locks in checked if number == 3 for start, _ in locks}
     assert left >= set(KEYS[: len(KEYS) // 2]) and right == set(KEYS[len(KEYS) // 2 :])

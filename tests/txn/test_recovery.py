@@ -24,48 +24,48 @@ def resolves(gateway: FakeGateway) -> list[tuple[int, Timestamp, bytes]]:
 
 
 def test_M7_recovery_aborts_a_transaction_without_a_recorded_outcome() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         assert (await recover(gateway)).status == api.OutcomeStatus.ABORTED
 
-    gateway = run(story)
+    gateway = run(scenario)
     assert gateway.holders.log[0] == "Recover r1" and resolves(gateway) == [(2, 0, b"p")]
 
 
 def test_M5_recovery_resolves_all_participants_before_forgetting_a_commit() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         participants = [b"b", b"c", b"p", b"q"]
         gateway.holders.script(api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(50), participants))
         await recover(gateway)
 
-    gateway = run(story)
+    gateway = run(scenario)
     assert resolves(gateway) == [(1, at(50), b"b"), (2, at(50), b"p")]
     assert gateway.holders.log[-1] == "Forget r1"
 
 
 def test_M5_commit_record_is_kept_while_a_participant_is_unavailable() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(
             api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(50), [b"b", b"c", b"p", b"q"])
         )
-        gateway.is_away(api.Resolve, 2)
+        gateway.time_out_next(api.Resolve, 2)
         with pytest.raises(UnavailableError):
             await recover(gateway)
 
-    assert "Forget r1" not in run(story).holders.log
+    assert "Forget r1" not in run(scenario).holders.log
 
 
 def test_M5_unavailable_participant_does_not_block_resolving_the_others() -> None:
     """Only the keys of the unavailable range may stay locked."""
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(
             api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(50), [b"b", b"c", b"p", b"q"])
         )
-        gateway.is_away(api.Resolve, 1)
+        gateway.time_out_next(api.Resolve, 1)
         with pytest.raises(UnavailableError):
             await recover(gateway)
 
-    assert (2, at(50), b"p") in resolves(run(story))
+    assert (2, at(50), b"p") in resolves(run(scenario))
 
 
 def test_M6_prepared_writes_are_aborted_if_the_outcome_is_too_old_to_know() -> None:
@@ -73,19 +73,19 @@ def test_M6_prepared_writes_are_aborted_if_the_outcome_is_too_old_to_know() -> N
     abort, its keys would stay locked forever.
     """
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(
             api.Recover, 1, api.Outcome(api.OutcomeStatus.UNKNOWN_TOO_OLD, Timestamp(0), [])
         )
         assert (await recover(gateway)).status == api.OutcomeStatus.UNKNOWN_TOO_OLD
 
-    assert resolves(run(story)) == [(2, 0, b"p")]
+    assert resolves(run(scenario)) == [(2, 0, b"p")]
 
 
 def test_R5_recovery_follows_the_anchor_to_its_new_range() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.ranges[RangeId(1)] = descriptor(1, b"a", b"aa", 2)
         gateway.holders.ranges[RangeId(3)] = descriptor(3, b"aa", b"m", 2)
         await recover(gateway)
 
-    assert run(story).holders.log[:2] == ["Recover r1", "Recover r3"]
+    assert run(scenario).holders.log[:2] == ["Recover r1", "Recover r3"]

@@ -23,13 +23,15 @@ INDEX, DATA = descriptor(1, KEY_MIN, b"m"), descriptor(2, b"m", b"z")
 TOO_OLD = api.Refused("72000", "the snapshot is older than the versions kept")
 
 
-def run(story: Callable[[FakeGateway], Coroutine[Any, Any, None]], *ranges: RangeDescriptor) -> FakeGateway:
+def run(
+    scenario: Callable[[FakeGateway], Coroutine[Any, Any, None]], *ranges: RangeDescriptor
+) -> FakeGateway:
     """Run a scenario with a fresh gateway in virtual time."""
     loop = VirtualLoop()
 
     async def whole() -> FakeGateway:
         gateway = FakeGateway(*ranges)
-        await story(gateway)
+        await scenario(gateway)
         return gateway
 
     task = loop.create_task(whole())
@@ -47,7 +49,7 @@ def test_R3_newer_descriptor_in_a_redirect_updates_the_range_cache() -> None:
     newer = RangeDescriptor(RangeId(1), b"a", b"m", (FIRST, SECOND), 2, 3)
     called: list[NodeId] = []
 
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         async def call(
             node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
         ) -> tuple[api.Response, bool]:
@@ -61,32 +63,32 @@ def test_R3_newer_descriptor_in_a_redirect_updates_the_range_cache() -> None:
         assert isinstance(answer, api.Description)
         assert await sender.route(b"b", sender.deadline_us()) == newer
 
-    run(story)
+    run(scenario)
     assert called == [2]
 
 
 def test_R3_older_descriptor_in_a_redirect_is_ignored() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         older = RangeDescriptor(RangeId(1), b"a", b"z", (FIRST, SECOND), 1, 3)
         gateway.holders.script(api.Describe, 1, api.NotLeaseholder(RangeId(1), ReplicaId(0), False, older))
         sender = gateway.sender
         await sender.send(b"b", api.Describe(b"b"), sender.deadline_us())
         assert (await sender.route(b"b", sender.deadline_us())).end == b"m"
 
-    run(story, descriptor(1, b"a", b"m", 4))
+    run(scenario, descriptor(1, b"a", b"m", 4))
 
 
 def test_range_lookup_is_retried_when_its_snapshot_is_too_old() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(api.SnapshotScan, 1, TOO_OLD, TOO_OLD, index_row(DATA))
         assert await gateway.sender.route(b"p", gateway.sender.deadline_us()) == DATA
 
-    log = run(story, INDEX).holders.log
+    log = run(scenario, INDEX).holders.log
     assert log == ["SnapshotScan r1"] * 3
 
 
 def test_routing_waits_until_the_first_range_is_known() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         sender = gateway.sender
         gateway.sender.cache = RangeCache()
         asked = asyncio.ensure_future(sender.route(b"p", sender.deadline_us()))
@@ -96,20 +98,20 @@ def test_routing_waits_until_the_first_range_is_known() -> None:
         sender.cache.insert(INDEX)
         assert await asked == DATA
 
-    run(story, INDEX)
+    run(scenario, INDEX)
 
 
 def test_routing_times_out_if_the_first_range_stays_unknown() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         gateway.sender.cache = RangeCache()
         with pytest.raises(UnavailableError, match="range 1 is not known"):
             await gateway.sender.route(b"p", gateway.sender.deadline_us(0))
 
-    run(story, INDEX)
+    run(scenario, INDEX)
 
 
 def test_requests_waiting_for_one_range_share_descriptor_refreshes() -> None:
-    async def story(gateway: FakeGateway) -> None:
+    async def scenario(gateway: FakeGateway) -> None:
         no_leaseholder = api.NotLeaseholder(RangeId(2), ReplicaId(0))
         gateway.holders.script(api.Get, 2, *[no_leaseholder] * 20_000)
         waiting = [asyncio.ensure_future(gateway.begin().get([b"p"])) for _ in range(200)]
@@ -118,4 +120,4 @@ def test_requests_waiting_for_one_range_share_descriptor_refreshes() -> None:
         gateway.holders.scripted.clear()
         await asyncio.gather(*waiting)
 
-    run(story)
+    run(scenario)

@@ -1,6 +1,6 @@
 """Seeded fault injection for the leaseholders of one key space, with checks of their guarantees.
 
-Gateways run transactions (`gateway_stories`) while ranges split, leases are transferred, leaders change and lose
+Gateways run transactions (`gateway_model`) while ranges split, leases are transferred, leaders change and lose
 their last proposals, replicas change, and gateways crash. Messages are delayed, duplicated, or delivered after they
 were resent. The seed determines the whole run.
 
@@ -23,7 +23,7 @@ from itertools import accumulate
 from random import Random
 
 from tests.support.golden import parse_command
-from tests.support.ranges.gateway_stories import (
+from tests.support.ranges.gateway_model import (
     KEYS,
     KeyedRequest,
     Procedure,
@@ -319,7 +319,7 @@ class LeaseholderWorld(RangeScript):
     def _pass_time(self) -> None:
         self._command(f"time {self.rng.choice((10, 100, 1000))}")
 
-    # -- checks --- -----------------------------------------------------------------------------------------
+    # -- checks ---------------------------------------------------------------------------------------------
 
     def _check_invariants(self) -> None:
         if len(self.lines) == self._lines_checked:

@@ -285,7 +285,7 @@ class RangeScript:
         self.at = self.ranges[range_id] = ScriptRange(self, state)
         self.at.lead(handover)
 
-    # -- dispatch ---- ----------------------------------------------------------------------------------------
+    # -- dispatch ---------------------------------------------------------------------------------------------
 
     def say(self, line: str) -> None:
         self.lines.append(line)

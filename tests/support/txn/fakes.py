@@ -33,7 +33,7 @@ Answer = api.Response | Exception | Callable[[Any], api.Response | None]
 """A scripted response. If a callable returns None, the request stays unanswered."""
 
 
-class HandClock:
+class ManualClock:
     """A `TimeSource` that the test advances. Each reading of the monotonic clock also adds a microsecond."""
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ class Leaseholders:
         self.log: list[str] = []
         self.asked = 0
         self.requests: list[tuple[int, api.Request]] = []
-        self.time: HandClock
+        self.time: ManualClock
 
     def script(self, kind: type, range_id: int, *answers: Answer) -> None:
         """Queue the responses to the next requests of this type at this range."""
@@ -192,7 +192,7 @@ class FakeGateway:
         self.node = NodeId(1)
         self.limits = NodeLimits(lock_wait_us=0)
         self.incarnation = 1
-        self.time = HandClock()
+        self.time = ManualClock()
         self.clock = Clock(self.time)
         self.holders = Leaseholders(list(ranges) or [descriptor(1, b"a", b"m"), descriptor(2, b"m", b"z")])
         self.holders.time = self.time
@@ -208,7 +208,7 @@ class FakeGateway:
         self.compile_program: ProgramCompiler = lambda program: lambda value: program in value
         self.version_in_use = 2
 
-    def is_away(self, kind: type, range_id: int) -> None:
+    def time_out_next(self, kind: type, range_id: int) -> None:
         """Make the next request of this type at this range time out."""
 
         def wait(request: api.Request) -> api.Response:
@@ -236,7 +236,7 @@ class FakeGateway:
         self.background.append(task)
         return task
 
-    async def rest(self) -> None:
+    async def wait_for_background(self) -> None:
         """Wait for all background tasks and ignore their errors, which a real node would only log."""
         while self.background:
             with contextlib.suppress(TxndbError):
@@ -252,13 +252,15 @@ class FakeGateway:
         return self.holders.log[position:]
 
 
-def run(story: Callable[[FakeGateway], Coroutine[Any, Any, None]], *ranges: RangeDescriptor) -> FakeGateway:
+def run(
+    scenario: Callable[[FakeGateway], Coroutine[Any, Any, None]], *ranges: RangeDescriptor
+) -> FakeGateway:
     """Run a scenario with a fresh gateway, wait for its background tasks, and return the gateway."""
 
     async def whole() -> FakeGateway:
         gateway = FakeGateway(*ranges)
-        await story(gateway)
-        await gateway.rest()
+        await scenario(gateway)
+        await gateway.wait_for_background()
         return gateway
 
     return asyncio.run(whole())

@@ -267,7 +267,7 @@ def require_redirect(response: api.Response) -> None:
         raise AttemptAborted
 
 
-# -- steps shared by gateways and recovery ----- ----------------------------------------------------------------
+# -- steps shared by gateways and recovery ----------------------------------------------------------------------
 
 
 def ask_outcome(attempt: AttemptId, anchor: bytes) -> Procedure[api.Outcome]:
