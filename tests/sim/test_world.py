@@ -1,6 +1,4 @@
-"""Whole simulations with a toy database: a correct one passes and injected bugs are detected. Also covers `txndb
-sim`.
-"""
+"""Whole simulations and the `txndb sim` command: a correct toy database passes, and injected bugs are detected."""
 
 from __future__ import annotations
 
