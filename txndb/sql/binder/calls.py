@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder.coerce import coerce, retype, type_display
 from txndb.sql.binder.collations import input_collation, under_collation, with_derived_collation
@@ -48,7 +49,7 @@ class RoutineCall(msgspec.Struct, frozen=True):
     collation: Collation | None = None
     """The collation of the arguments, which the parameters and the local variables take."""
 
-    def __call__(self, ctx: Any, *values: Any) -> Any:
+    def __call__(self, ctx: Any, *values: Datum) -> Datum:
         return ctx.routines.call(self, values)
 
 
@@ -71,7 +72,9 @@ def _with_domain_collation(catalog: Catalog, type_: SqlType, declared: ArgumentD
 def _collated_result(
     catalog: Catalog, function: FunctionDesc, result: SqlType, collation: Collation | None
 ) -> SqlType:
-    """A single result has the arguments' collation, or else its domain's. Each of several outputs has its domain's."""
+    """Return a routine's result type with its collation. A single result takes the collation of the arguments, or
+    else of its domain. With several outputs, each takes the collation of its own domain.
+    """
     outputs = function.outputs
     if len(outputs) > 1 or (outputs and function.procedure):
         return row_type(
@@ -177,7 +180,7 @@ def _call(
     inherited = None
     if (
         collation and collation != INDETERMINATE and not function.sql_body_kind
-    ):  # Such a body is bound at CREATE.
+    ):  # A SQL-standard body is bound at CREATE, so it cannot inherit a collation.
         inherited = collation.implicit
     types = tuple(
         under_collation(_with_domain_collation(st.catalog, concrete(a.type_oid), a), inherited)

@@ -12,10 +12,10 @@ the first type that it is coerced to.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql.binder.domains import base_type, find_domain
 from txndb.sql.binder.fields import all_fields, unless_null
@@ -71,7 +71,7 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, positi
         # Keep the value and drop its type modifier.
         return relabel(expr, target)
     if context == "e" and target.oid in resolve.POLYMORPHIC and can_coerce(source.oid, target.oid):
-        return expr  # it keeps its own type, as an argument would
+        return expr  # A cast to a polymorphic type keeps the value's own type.
     if source.oid == UNKNOWN.oid:
         done = _coerce_unknown(st, expr, target, context, position)
         if done is not None:
@@ -137,8 +137,11 @@ def _no_cast(source: SqlType, target: SqlType, context: str, position: int) -> E
 
 
 def _check_lifted_string(inferred: SqlType | None, target: SqlType) -> None:
-    """A parameter is parsed once and without a modifier. A literal is parsed for each use, as in `'42' IN (id, code)`,
-    and the fields of an interval type give a bare number its unit."""
+    """Raise `LiteralNeededError` if a parameter cannot replace the string literal that it was lifted from.
+
+    A parameter is parsed once and without a type modifier. A literal is parsed for each use, as in `'42' IN (id,
+    code)`, and the fields of an interval type give a bare number its unit.
+    """
     has_fields = target.oid == INTERVAL.oid and interval.fields_of(target.typmod)
     if has_fields or (inferred is not None and inferred.oid != target.oid):
         raise LiteralNeededError
@@ -180,10 +183,10 @@ def apply_cast(expr: Expr, target: SqlType, cast: Cast) -> Expr:
     return Call(target, name, (expr,), fn, cast.source, True, cast.volatility, cast.needs, cast=True)
 
 
-def _located(fn: Callable[..., Any], position: int) -> Callable[..., Any]:
+def _located(fn: Callable[..., Datum], position: int) -> Callable[..., Datum]:
     """Wrap a function so that its errors get a position."""
 
-    def read(*values: Any) -> Any:
+    def read(*values: Datum) -> Datum:
         try:
             return fn(*values)
         except TxndbError as error:

@@ -146,7 +146,9 @@ def recorded_collation(catalog: Catalog, column: ColumnDesc) -> int:
 
 
 def declared_collation(st: BindContext, expr: Expr) -> Collation | None:
-    """Return the collation that COLLATION FOR reports. Types leave out that of a column if it changes no order."""
+    """Return the collation that COLLATION FOR reports. A column's collation that does not affect ordering is not part
+    of its type, so it is read from the catalog.
+    """
     if expr.type.collation is not None or not expr.type.is_collatable:
         return expr.type.collation
     if not isinstance(expr, Col):
@@ -181,7 +183,7 @@ def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -
 
 
 def check_search(name: str, args: Sequence[Expr]) -> None:
-    """Refuse to look for a part of a text whose collation may call different bytes equal."""
+    """Reject a substring search under a nondeterministic collation, for which different bytes may be equal."""
     if name in _SEARCHES and not (derived(_collations_in(args)) or DEFAULT).deterministic:
         raise FeatureNotSupportedError(
             "nondeterministic collations are not supported for pattern matching or substring searches"

@@ -1,9 +1,11 @@
-"""Typed constants of stored definitions. Their stored form means one value in every session, also after a rename."""
+"""Typed constants of stored definitions. Their stored form denotes the same value in every session, also after a
+rename."""
 
 from __future__ import annotations
 
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.sql.catalog.definitions import Node, Value, node
 from txndb.sql.catalog.rowtypes import as_fields, attributes_of
@@ -18,7 +20,7 @@ def _needs_catalog(type_: SqlType) -> bool:
     return oid >= USER_TYPES or oid in REG_OIDS
 
 
-def stored_value(catalog: Catalog, type_: SqlType, value: Any) -> Value:
+def stored_value(catalog: Catalog, type_: SqlType, value: Datum) -> Value:
     """Return the stored form of a value."""
     if value is None:
         return None
@@ -42,7 +44,7 @@ def stored_value(catalog: Catalog, type_: SqlType, value: Any) -> Value:
     return node("object" if hasattr(catalog.by_id(value), "schema_id") else "label", value)
 
 
-def loaded_value(catalog: Catalog, type_: SqlType, stored: Value) -> Any:
+def loaded_value(catalog: Catalog, type_: SqlType, stored: Value) -> Datum:
     """Return the value of a stored form. An attribute that was added since is NULL."""
     if not isinstance(stored, Node):
         return None if stored is None else parse_text(type_, str(stored))

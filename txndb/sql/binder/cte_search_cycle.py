@@ -1,4 +1,4 @@
-"""SEARCH and CYCLE of a recursive common table: further columns, computed from the row that each row came of.
+"""SEARCH and CYCLE of a recursive CTE, which add columns that are computed from each row's parent row.
 
 | clause | column | in the first query | in the second |
 |---|---|---|---|

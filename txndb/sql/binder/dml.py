@@ -594,7 +594,8 @@ class DmlBinder:
             (p, transform(expr, lambda e: made.get(positions[e.id]) if isinstance(e, Col) else None))
             for p, expr in bound
         ]
-        if not any(value.text for _, value in found):  # older nodes rely on values outside the predicates
+        # Older nodes expect these values even for rows that are outside a partial index.
+        if not any(value.text for _, value in found):
             bound = list(guarded_by_predicates(table, dict(bound)).items())
         # During an index backfill, a row may still lack its values and move to a key that the backfill has passed.
         if assigned is None or not all(index.valid for index in table.indexes):

@@ -10,8 +10,8 @@ or assigned to the domain.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.binder.fields import all_fields, unless_null
 from txndb.sql.binder.restorer import restore
@@ -89,7 +89,7 @@ def constrained(st: BindContext, value: Expr, domain_id: int, binder: Callable[[
     return unless_null(value, lambda row: Call(row.type, "domains", (row, *tests), _first, None, False, "s"))
 
 
-def _first(value: Any, *_: Any) -> Any:
+def _first(value: Datum, *_: Datum) -> Datum:
     return value
 
 
@@ -104,7 +104,7 @@ def checked(st: BindContext, value: Expr, domain: TypeDesc, binder: Callable[[Sc
     ]
     names = [check.name for check in domain.checks]
 
-    def test(given: Any, *results: bool | None) -> Any:
+    def test(given: Datum, *results: bool | None) -> Datum:
         if given is None and domain.not_null:
             raise sql_error(SqlState.NOT_NULL_VIOLATION, f"domain {domain.name} does not allow null values")
         for name, result in zip(names, results, strict=True):

@@ -17,6 +17,7 @@ from typing import Any, Protocol
 import msgspec
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.calls import bind_routine
@@ -95,7 +96,7 @@ BindQuery = Callable[[ast.Query, Scope], tuple[Logical, list[str]]]
 
 
 class BindsQueries(Protocol):
-    """`queries.QueryBinder`, as the modules that it calls see it."""
+    """The interface of `queries.QueryBinder` for the modules that it imports, which avoids an import cycle."""
 
     st: BindContext
 
@@ -679,7 +680,9 @@ class ExprBinder:
         return made
 
     def _as_text(self, value: Expr) -> Expr:
-        """A literal in a row is text, until a cast of the row gives it the type that a definition stores."""
+        """Coerce an untyped field of a row to text. In a stored definition a literal stays `Untyped`, so that a later
+        cast of the row can determine the type to store.
+        """
         if self.st.resolver is not None and isinstance(value, Untyped):
             return Untyped(TEXT, value.value, value.position)
         return coerce(self.st, value, TEXT, "i")
@@ -887,7 +890,7 @@ class ExprBinder:
         return MinMax(args[0].type, tuple(args), name == "greatest", fns.binary_callable(less))
 
 
-def _with_only_field(compare: Callable[[Any, Any], Any], value: Any, row: tuple[Any]) -> Any:
+def _with_only_field(compare: Callable[[Datum, Datum], Datum], value: Datum, row: tuple[Datum]) -> Datum:
     return None if row[0] is None else compare(value, row[0])
 
 
@@ -990,7 +993,7 @@ def whole_row(statement: BindContext, scope: Scope, table: str, node: ast.Node) 
         missing = IsTest(BOOL, _through(statement, chain, mark), "NULL", False)
         return Case(type_, ((missing, Const(type_, None)),), row)
     for column, field in zip(columns, fields, strict=True):
-        # This is for a DML target. A FROM item that can be null-extended has a mark instead.
+        # A DML target is detected as missing by a NOT NULL column. A FROM item has an entry in `Scope.marks` instead.
         if isinstance(column.col, Col) and not column.col.nullable and current.schemas.get(table) is None:
             return Case(type_, ((IsTest(BOOL, field, "NULL", False), Const(type_, None)),), row)
     return row

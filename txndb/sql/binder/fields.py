@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from operator import itemgetter
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.binder.scope import BindContext, ScopeColumn
 from txndb.sql.catalog.descriptors import TableDesc
@@ -59,7 +59,7 @@ def named_field(st: BindContext, row: Expr, name: str, position: int = 0) -> Exp
     return field_at(row, *place_of_field(st, row.type, name, position))
 
 
-def with_field(made: type[Record], at: int, row: Record | None, value: Any) -> Record:
+def with_field(made: type[Record], at: int, row: Record | None, value: Datum) -> Record:
     """Return a row value with one field replaced. If the row was NULL, its other fields are NULL."""
     cells = [None] * len(made.types) if row is None else list(row)
     cells[at] = value

@@ -130,7 +130,7 @@ def _name_columns(
 
 
 def _resolve_derived(st: BindContext, item: ast.FromItem, scope: Scope, *, named: bool = True) -> None:
-    """Tell the resolver the columns of a FROM item that is no table or view. With `named` it stores their names."""
+    """Report the columns of a FROM item other than a table or view to the resolver. `named` also stores their names."""
     if resolver := st.resolving(item):
         name_derived_columns(scope.columns, resolver.range_number(item.pos))
         resolver.ranges[item.pos] = [column.name for column in scope.columns if column.listed and named]
@@ -177,7 +177,8 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
         for named, column in zip(scope.columns[before:], relation.columns, strict=True):
             named.starred = named.listed = not column.hidden
         scope.marks.update((alias, col) for col in cols if not col.nullable)
-        if relation.columns and relation.columns[-1].name == TABLEOID:  # it is a table in PostgreSQL
+        # This relation is a table in PostgreSQL, so it has `xmin`.
+        if relation.columns and relation.columns[-1].name == TABLEOID:
             xmin = Case(
                 XID, ((IsTest(BOOL, cols[-1], "NULL", True), xmin_of(tuple(cols))),), Const(XID, None)
             )
@@ -285,7 +286,8 @@ def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col
         if column.generated is None or not holds_index_expression(column):
             continue
         expr = binder.bind(restore(st.catalog, column.generated, table))
-        # Releases before 0.10 ignored some collations. The keys that they made from such expressions serve no query.
+        # Releases before 0.10 ignored some collations, so no query can use the keys that they built from such
+        # expressions.
         has_same_order = expr.type.collation is None or col.type.ordering == expr.type.ordering
         has_same_values = column.has_routine_collations or not _needs_routine_collations(st, expr)
         if has_same_order and has_same_values:
@@ -294,7 +296,7 @@ def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col
 
 
 def _needs_routine_collations(st: BindContext, expr: Expr) -> bool:
-    """Whether an expression orders jsonb by a collation, or passes a routine another one than the database's."""
+    """Whether an expression orders jsonb by a collation, or passes a non-default collation to a routine."""
     default_ordering = st.collation.ordering if st.collation else None
     for part in walk(expr):
         if part.type.ordering and not part.type.is_collatable:
@@ -365,9 +367,12 @@ def _bind_cte_rows(binder: BindsQueries, common: Cte, position: int) -> tuple[Lo
 
 
 def _is_materialized(common: Cte, plan: Logical) -> bool:
-    """As in PostgreSQL, a CTE is computed once if it says so or has several references. That is not possible if it
-    depends on an outer row or a recursion, and a recursive one stays inline so that a LIMIT can end it. One that only
-    selects from a table stays inline too, so that each reference can use the table's indexes."""
+    """Whether a CTE is computed once instead of being inlined at each reference.
+
+    As in PostgreSQL, it is if it is declared MATERIALIZED or has several references. That is not possible if it
+    depends on an outer row or a recursion. A recursive CTE stays inline so that a LIMIT can end it. So does one that
+    only selects from a table, so that each reference can use the table's indexes.
+    """
     wanted = common.table.materialized
     if wanted is None:
         only_selects = all(isinstance(node, Scan | Filter | Project | Barrier) for node in walk_plan(plan))

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.sql import functions as builtin
 from txndb.sql import types
@@ -162,14 +163,14 @@ def without_time_zone(st: BindContext, call: Expr) -> Expr:
     return make_operator(st, call.name, left, right)
 
 
-def plain_callable(call: Call) -> Callable[[Any, Any], Any]:
+def plain_callable(call: Call) -> Callable[[Datum, Datum], Datum]:
     """Return the operator as a Python function of two operands that are already cast to its argument types."""
     if call.needs is not None:
         raise FeatureNotSupportedError(f"operator {call.name} is not supported here")
     return call.fn
 
 
-def binary_callable(call: Call) -> Callable[[Any, Any], Any]:
+def binary_callable(call: Call) -> Callable[[Datum, Datum], Datum]:
     """Return the operator as a Python function of two operands, including their casts."""
     fn = plain_callable(call)
     left, right = (
@@ -178,7 +179,7 @@ def binary_callable(call: Call) -> Callable[[Any, Any], Any]:
     if left is None and right is None:
         return fn
 
-    def compare(a: Any, b: Any) -> Any:
+    def compare(a: Datum, b: Datum) -> Datum:
         return fn(left(a) if left is not None else a, right(b) if right is not None else b)
 
     return compare
@@ -252,7 +253,7 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
         given = (given[0].with_collation(declared_collation(st, args[0])),)
     fn = found.fn(given) if isinstance(found.fn, Generic) else found.fn
 
-    def with_session(context: Any, *values: Any) -> Any:
+    def with_session(context: Any, *values: Datum) -> Datum:
         return fn(context.session, *values)
 
     coerced = []
@@ -318,7 +319,7 @@ GATHER: Final = "\0gather"
 """The name of an aggregate that returns all its input, for user-defined aggregates. SQL cannot spell it."""
 
 
-def _gather(rows: list[tuple[Any, ...]], *values: Any) -> list[tuple[Any, ...]]:
+def _gather(rows: list[tuple[Datum, ...]], *values: Datum) -> list[tuple[Datum, ...]]:
     rows.append(values)
     return rows
 

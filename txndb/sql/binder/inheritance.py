@@ -11,10 +11,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.restorer import restore
 from txndb.sql.catalog.descriptors import ALWAYS_NULL, ColumnDesc, TableDesc
@@ -96,5 +97,5 @@ def partition_condition(exprs: ExprBinder, table: TableDesc) -> Expr:
     return And(BOOL, tuple(tests)) if len(tests) > 1 else tests[0] if tests else Const(BOOL, True)
 
 
-def _takes(partition_bounds: PartitionBounds, table_id: int, *key: Any) -> bool:
+def _takes(partition_bounds: PartitionBounds, table_id: int, *key: Datum) -> bool:
     return partition_bounds.find(key) == table_id

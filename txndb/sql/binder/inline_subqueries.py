@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from txndb.datum import Datum
 from txndb.sql.binder.scope import BindContext, Subquery
 from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, transform
@@ -33,7 +34,7 @@ class InlineQuery:
         """The executor builds this at the first run, and again when its `inputs` have changed."""
         self.inputs: CacheInputs | None = None
 
-    def __call__(self, ctx: Any, params: Sequence[Any], *values: Any) -> Any:
+    def __call__(self, ctx: Any, params: Sequence[Datum], *values: Datum) -> Datum:
         return ctx.routines.subquery(self, params, values)
 
 

@@ -4,9 +4,10 @@ Each scan that a clause reaches gets its lock strength and wait policy. For exam
 
     SELECT * FROM a, b WHERE a.x IN (SELECT x FROM c) FOR SHARE OF a FOR UPDATE OF b SKIP LOCKED
 
-makes the scan of `a` lock its rows shared, makes `b` a `LockTarget` of the `ClaimRows` node above the join, and leaves
-the scan of `c` an ordinary read. As in PostgreSQL, a table that several clauses name gets the strongest lock, and
-NOWAIT goes before SKIP LOCKED. A clause without OF does not reach into a CTE, whose tables are ordinary reads too.
+makes the scan of `a` lock its rows shared, makes `b` a `LockTarget` of the `ClaimRows` node above the join, and
+leaves the scan of `c` an ordinary read. As in PostgreSQL, a table that several clauses name gets the strongest lock,
+and NOWAIT takes precedence over SKIP LOCKED. A clause without OF does not reach into a CTE, whose tables are ordinary
+reads too.
 """
 
 from __future__ import annotations

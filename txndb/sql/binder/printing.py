@@ -1,4 +1,4 @@
-"""Stored definitions as SQL for one session: a name has its schema unless the session's search path finds it."""
+"""Prints stored definitions as SQL. A name is schema-qualified unless the session's search path finds it."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ class SqlRestorer(Restorer):
         return transform_tree(super().syntax(definition), self._simplified)
 
     def _simplified(self, node: ast.Node) -> ast.Node:
-        """Leave out what PostgreSQL leaves out."""
+        """Remove the redundant syntax that PostgreSQL omits when it prints a definition."""
         match node:
             case ast.Literal(kind="integer" | "numeric", value=number) if str(number)[0] == "-":
                 type_ = literal(node).type

@@ -1,6 +1,7 @@
 """The privileges that a statement requires, collected as names are resolved and checked before a plan exists.
 
-So any plan may be run. Plans are cached by role and catalog version, and depend on what grants the privileges (D9).
+A plan therefore needs no further check when it runs. Plans are cached by role and catalog version, and depend on the
+catalog objects that grant the privileges (rule D9).
 """
 
 from __future__ import annotations

@@ -107,7 +107,7 @@ class QueryBinder:
         self.st.define(query.with_, scope, query)
         try:
             plan, names = self._bind_body(query, scope, keep_unknown=keep_unknown)
-            if query.with_ties:  # the rows are chosen before the sort keys are cut off
+            if query.with_ties:  # The limit was already applied, while the sort keys were still available.
                 query = msgspec.structs.replace(query, limit=None)
             if query.limit is not None or query.offset is not None:
                 plan = self._limit(query, plan, scope)
@@ -244,7 +244,8 @@ class QueryBinder:
                 common_type([type_, column.type], body.op, position=place)
                 for type_, column, place in zip(types, right.columns, places, strict=True)
             ]
-            # As in PostgreSQL, the operands so far are combined in the types that they had.
+            # As in PostgreSQL, earlier operands are combined in their own common types, and only the result is
+            # coerced.
             if common != types:
                 inputs = [self.retype(self.coerce_unknown_outputs(combined(), common), common)]
                 types = common
@@ -677,7 +678,7 @@ class SelectBinder:
         return cols
 
     def _key_column(self, key: Expr, name: str, places: ExprIndex, exprs: list[Expr], cols: list[Col]) -> Col:
-        """Return the projection's column for a key, which is added if it is no output."""
+        """Return the projection's column for a key. A key that is not an output column is added to the projection."""
         if (at := places.get(key)) is not None:
             return cols[at]
         places.append(key)

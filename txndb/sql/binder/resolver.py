@@ -35,9 +35,11 @@ from txndb.sql.types.core import SqlType, type_owner
 T = TypeVar("T")
 POSITION_SHIFT: Final = 32
 _BY_NAME: Final = ("regclass", "regrole", "regnamespace")
-"""Indexes, roles and schemas are outside the dependency graph, and an index gets a new id when it is rebuilt."""
+"""The reg* types whose constants are stored by name instead of by id. Indexes, roles and schemas are outside the
+dependency graph, and an index gets a new id when it is rebuilt.
+"""
 OWN_TABLE: Final = ""
-"""The range of the table that holds the definition. Others that no FROM item defines are named, as "new" is."""
+"""The range name of the table that owns the definition. Other ranges without a FROM item have names such as "new"."""
 
 
 def with_unique_positions(tree: T) -> T:
@@ -83,7 +85,7 @@ class Resolver:
         self.joins: dict[int, list[Node]] = {}
         """The conditions that USING or NATURAL stands for."""
         self.ranges: dict[int, list[Value]] = {}
-        """The columns of a FROM item that is no stored relation."""
+        """The columns of each FROM item that is not a stored relation."""
         self.locked: dict[int, int | str | None] = {}
         self.insert_columns: dict[int, tuple[str, ...]] = {}
         self.duplicates: dict[int, ast.Node] = {}
@@ -107,7 +109,9 @@ class Resolver:
     def function_range(
         self, position: int, columns: Sequence[ResolvedColumn], results: Sequence[SqlType]
     ) -> None:
-        """Give origins to the columns of functions in FROM. A result of a composite type follows that type."""
+        """Set the stored references of the columns of functions in FROM. The columns of a composite result refer to
+        the attributes of its type.
+        """
         number = self.range_number(position)
         left = iter(columns)
         stored: list[Value] = []
@@ -239,7 +243,7 @@ class Resolver:
         return None
 
     def _argument(self, syntax: ast.Expr, cast: SqlType | None) -> Value:
-        """The explicit cast keeps a dump from choosing an overload that was created later."""
+        """Store a function argument with an explicit cast, so that restoring a dump cannot choose a newer overload."""
         if isinstance(syntax, ast.NamedArg):
             return node("named", syntax.name, self._argument(syntax.value, cast))
         return self._store(syntax) if cast is None else node("cast", self._store(syntax), type_node(cast))
@@ -307,7 +311,8 @@ class Resolver:
     def _dml(self, syntax: ast.Insert | ast.Update | ast.Delete | ast.Merge) -> Node:
         outer = self._target
         given: dict[str, Value] = {}
-        if (relation := self.relations.get(syntax.table.pos)) is not None:  # an action of MERGE names none
+        # An action of MERGE has no table name of its own.
+        if (relation := self.relations.get(syntax.table.pos)) is not None:
             self._target = self._catalog.by_id(int(str(relation.fields[0])))
             given["alias"] = self._range(syntax.table.pos, syntax.alias)
         if isinstance(syntax, ast.Insert):
@@ -321,7 +326,7 @@ class Resolver:
 def name_stored_columns(
     columns: Sequence[ResolvedColumn], relation: TableDesc | ViewDesc, range_: int | str, owner: int
 ) -> None:
-    """Give the columns of a table or view their origins. Those after the stored ones are system columns."""
+    """Set the stored references of a table's or view's columns. Those after the stored ones are system columns."""
     positions = [column.position for column in relation.columns if not column.hidden]
     for column, position in zip(columns, positions, strict=False):
         column.range, column.origin = range_, node("column", range_, owner, position, 0)
@@ -329,7 +334,7 @@ def name_stored_columns(
 
 
 def name_derived_columns(columns: Sequence[ResolvedColumn], range_: int | str) -> None:
-    """Give origins to columns whose names never change. Columns of the same name are numbered."""
+    """Set the stored references of columns whose names never change. Columns of the same name are numbered."""
     seen: Counter[str] = Counter()
     for column in columns:
         column.range, column.origin = range_, node("output", range_, column.name, seen[column.name])

@@ -48,7 +48,7 @@ def _unique(wanted: str, taken: Iterable[str]) -> str:
 
 
 def _ranges(tree: Value) -> Iterator[tuple[Node, Node]]:
-    """Yield the ranges that one query level defines, each with what it ranges over."""
+    """Yield the ranges (FROM items) that one query level defines, each with the source of its rows."""
     if isinstance(tree, Node):
         match tree.kind, tree.fields:
             case ("query" | "from sample", (inner, *_)) | ("select", (_, inner, *_)):
@@ -228,7 +228,7 @@ class Restorer:
         return ast.FieldSelect(self._load(base), self._name_of(owner_id, position))
 
     def _make_composite(self, owner_id: int, *fields: Value) -> ast.RowExpr:
-        """An attribute that was added since is NULL."""
+        """Restore a composite value as a row constructor. Attributes that were added after it was stored are NULL."""
         given = dict(zip(fields[::2], map(self._load, fields[1::2]), strict=True))
         positions = [column.position for column in self.find(owner_id).columns if not column.hidden]
         return ast.RowExpr(tuple(_as_one_value(given.get(at, ast.Literal("null", None))) for at in positions))
@@ -261,7 +261,7 @@ class Restorer:
         return ast.Alias(self._aliases[number], self._column_names(number, columns))
 
     def _column_names(self, number: Value, columns: Any) -> tuple[str, ...]:
-        """Name the columns of a range that is no stored relation, and remember how to refer to each."""
+        """Name the columns of a range that is not a stored relation, and remember how to refer to each."""
         keyed: list[tuple[tuple[Value, ...], str]] = []
         seen: Counter[str] = Counter()
         for slot, item in enumerate(columns.fields):
@@ -292,5 +292,5 @@ def unique_names(names: list[str]) -> tuple[str, ...]:
 
 
 def _as_one_value(expr: ast.Expr) -> ast.Expr:
-    """In a list, `t.*` would stand for the columns instead of the row."""
+    """Wrap `t.*` in COALESCE, so that in a list it stands for the whole row instead of its columns."""
     return ast.FunctionCall(("coalesce",), (expr,), oid=ast.BUILT_IN) if isinstance(expr, ast.Star) else expr

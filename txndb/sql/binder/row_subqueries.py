@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.calls import RoutineCall
@@ -22,7 +22,7 @@ from txndb.sql.types.core import BOOL, row_type
 from txndb.sql.types.ordering import group_key
 from txndb.sqlstate import SqlState
 
-Compare = Callable[[Any, Any], Any]
+Compare = Callable[[Datum, Datum], Datum]
 
 
 class RowQuery:
@@ -83,7 +83,8 @@ def _row(fields: Sequence[Expr]) -> Expr:
 
 
 def equality_key(value: Expr) -> Expr:
-    """Return the key by which a value is hashed. It is no value of the type, so it must not be folded to a constant."""
+    """Return the key by which a value is hashed. The key is not a value of the type, so it must not be folded to a
+    constant."""
     key = group_key(value.type)
     return value if key is None else Call(value.type, "key", (value,), key, volatility="s")
 
@@ -94,7 +95,9 @@ def without_equality_key(expr: Expr) -> Expr:
     return expr.children()[0] if is_key else expr
 
 
-def _quantify(op: str, tests: list[tuple[Compare, Compare]], every: bool, row: Any, rows: Any) -> bool | None:
+def _quantify(
+    op: str, tests: list[tuple[Compare, Compare]], every: bool, row: Datum, rows: Datum
+) -> bool | None:
     outcome: bool | None = every
     for other in rows:
         found = _compare(op, tests, row, other)
@@ -105,7 +108,7 @@ def _quantify(op: str, tests: list[tuple[Compare, Compare]], every: bool, row: A
     return outcome
 
 
-def _compare(op: str, tests: list[tuple[Compare, Compare]], left: Any, right: Any) -> bool | None:
+def _compare(op: str, tests: list[tuple[Compare, Compare]], left: Datum, right: Datum) -> bool | None:
     """Compare two rows by their first unequal pair. An earlier NULL makes order unknown, but not inequality."""
     unknown = False
     for (equal, test), a, b in zip(tests, left, right, strict=True):

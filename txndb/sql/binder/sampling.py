@@ -6,14 +6,16 @@ A seed therefore selects the same rows on every node and through every index. Wi
 from __future__ import annotations
 
 import hashlib
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.expressions import ExprBinder
 from txndb.sql.binder.subqueries import InitPlans
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call
 from txndb.sql.plan.logical import Filter, Logical, Scan
+from txndb.sql.types import EvalContext
 from txndb.sql.types.core import BOOL, FLOAT4, FLOAT8, RECORD
 from txndb.sqlstate import SqlState
 
@@ -56,7 +58,7 @@ def _rule(percent: float | None, seed: float | None) -> tuple[float, float]:
     return percent / 100 * 256**_HASH_BYTES, seed
 
 
-def _is_taken(_context: Any, rule: tuple[float, float], *key: Any) -> bool:
+def _is_taken(_context: EvalContext, rule: tuple[float, float], *key: Datum) -> bool:
     bound, seed = rule
     return (
         int.from_bytes(hashlib.blake2b(repr((seed, key)).encode(), digest_size=_HASH_BYTES).digest()) < bound

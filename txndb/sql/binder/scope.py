@@ -30,7 +30,7 @@ from txndb.sqlstate import SqlState
 
 
 class ScopeColumn(msgspec.Struct):
-    """One name in a scope. A column merged by USING is also there under its tables' names, not unqualified."""
+    """A column name in a scope. The two columns that USING merges remain accessible, but only by qualified names."""
 
     name: str
     table: str
@@ -38,7 +38,7 @@ class ScopeColumn(msgspec.Struct):
     unqualified: bool = True
     starred: bool = True
     listed: bool = True
-    """Whether it is one of `table.*`."""
+    """Whether `table.*` includes this column."""
     source: tuple[RelationPrivileges, int] | None = None
     """The privileges required on its relation, and its position in that relation."""
     origin: Node | None = None
@@ -104,7 +104,7 @@ Subquery = tuple[Col, Logical, ApplyKind, tuple[tuple[Col, int], ...]]
 
 
 class BindsExprs(Protocol):
-    """`expressions.ExprBinder`, as the modules that it calls see it."""
+    """The interface of `expressions.ExprBinder` for the modules that it imports, which avoids an import cycle."""
 
     st: BindContext
     scope: Scope
@@ -133,7 +133,9 @@ class BindContext:
     shares_snapshot = False
     """Whether it calls a user's function that is not volatile, and may read any table at its snapshot."""
     needs_own_transaction = False
-    """Whether it calls a built-in that could tell its transaction from a shared one (rule B4)."""
+    """Whether it calls a built-in that would behave differently in a transaction shared with other sessions (rule
+    B4).
+    """
     all_typed = False
     """Whether a parameter whose type nothing determines is an error (42P18)."""
     lifted_strings: frozenset[int] = frozenset()
@@ -319,7 +321,8 @@ class BindContext:
         must_be_here(self.info, name)
         path = self.schemas_of(name.parts, name.pos)
         filled = self.catalog.descriptors.get(self.required_privileges.fill_target_id)
-        if isinstance(filled, TableDesc) and name.parts == (filled.name,):  # the query means another table
+        # The query of CREATE TABLE AS must not find the table that it is filling.
+        if isinstance(filled, TableDesc) and name.parts == (filled.name,):
             path = tuple(one for one in path if one != self.catalog.descriptors[filled.schema_id].name)
         for schema in path if name.schema is not None else ("pg_catalog", *path):
             if (virtual := self.virtual.find(schema, name.name)) is not None:
@@ -478,7 +481,7 @@ class Scope:
         return made
 
     def table_key(self, qualifier: Sequence[str]) -> str:
-        """Return the key of the table that a qualifier means. Raise 42P09 if it needs a schema to tell."""
+        """Return the key of the table that a qualifier refers to. Raise 42P09 if it is ambiguous without a schema."""
         table = qualifier[-1]
         if qualifier[1:]:
             return key if (key := f"{qualifier[-2]}.{table}") in self.schemas else table

@@ -7,8 +7,9 @@ FROM t WHERE EXISTS (SELECT FROM u WHERE u.a = t.a)
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.scope import BindContext, BindsExprs, Scope, Subquery
@@ -83,7 +84,7 @@ def reached(column: Col) -> Expr:
     return Call(column.type, "reached", (column,), _raise_if_failed)
 
 
-def _raise_if_failed(value: Any) -> Any:
+def _raise_if_failed(value: Datum) -> Datum:
     if isinstance(value, SubqueryFailure):
         raise sql_error(value.code, value.message, detail=value.detail, hint=value.hint)
     return value

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.binder.coerce import coerce, type_display
 from txndb.sql.binder.fields import field_at, place_of_field, with_field
@@ -92,7 +92,7 @@ def _hstore_key(binder: BindsExprs, places: list[Place]) -> Expr:
 
 
 def _call(
-    type_: SqlType, name: str, args: list[Expr], fn: Callable[..., Any], *, strict: bool = True
+    type_: SqlType, name: str, args: list[Expr], fn: Callable[..., Datum], *, strict: bool = True
 ) -> Call:
     return Call(type_, name, tuple(args), fn, None, strict)
 

@@ -9,11 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 from zlib import crc32
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.encoding.rows import pack_row, written
 from txndb.sql.binder.inheritance import TABLEOID, is_append_rel, key_of
 from txndb.sql.binder.privileges import RelationPrivileges
@@ -35,10 +36,10 @@ class Ctid(msgspec.Struct, frozen=True):
 
     space: KeySpace
 
-    def locate(self, *key: Any) -> tuple[KeySpace, Key]:
+    def locate(self, *key: Datum) -> tuple[KeySpace, Key]:
         return self.space, key
 
-    def __call__(self, env: EvalContext, *key: Any) -> int:
+    def __call__(self, env: EvalContext, *key: Datum) -> int:
         return env.ctids.of_row(env.txn_time_us, self.space, key)
 
 
@@ -48,11 +49,11 @@ class ChildCtid(msgspec.Struct, frozen=True, eq=False):
     keys: Mapping[int, tuple[KeySpace, Sequence[int]]]
     """The key space and the positions of the key columns, by table id."""
 
-    def locate(self, table_id: int, row: Sequence[Any]) -> tuple[KeySpace, Key]:
+    def locate(self, table_id: int, row: Sequence[Datum]) -> tuple[KeySpace, Key]:
         space, positions = self.keys[table_id]
         return space, tuple([row[position] for position in positions])
 
-    def __call__(self, env: EvalContext, table_id: int, row: Sequence[Any]) -> int:
+    def __call__(self, env: EvalContext, table_id: int, row: Sequence[Datum]) -> int:
         return env.ctids.of_row(env.txn_time_us, *self.locate(table_id, row))
 
 
@@ -83,9 +84,7 @@ def system_columns(
 
     visible = {c.name: col for c, col in zip(table.columns, cols, strict=True) if not c.hidden}
     table_oid = key[0] if is_append_rel(table) else of_row(Const(OID, table.id))
-    catalog = catalog.tracking(
-        None
-    )  # A statement must not hold up DDL on relatives whose rows it does not read.
+    catalog = catalog.tracking(None)  # Reading one table must not block DDL on other tables of its hierarchy.
     ctid: Ctid | ChildCtid = Ctid(_key_space(catalog, table))
     xmin = xmin_of(tuple(visible.values()))
     if is_append_rel(table):
@@ -117,12 +116,12 @@ def xmin_of(values: tuple[Expr, ...]) -> Expr:
     return Call(XID, "xmin", values, _checksum, strict=False, volatility="s")
 
 
-def _checksum(*values: Any) -> int:
+def _checksum(*values: Datum) -> int:
     """Return a positive number of 31 bits, because applications cast `xmin` and `xmax` to integer."""
     return crc32(pack_row(list(map(written, values)))) & 0x7FFF_FFFF or 1
 
 
-def _child_checksum(positions: Mapping[int, Sequence[int]], table_id: int, row: Sequence[Any]) -> int:
+def _child_checksum(positions: Mapping[int, Sequence[int]], table_id: int, row: Sequence[Datum]) -> int:
     return _checksum(*[row[position] for position in positions[table_id]])
 
 

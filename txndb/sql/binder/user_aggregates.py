@@ -13,6 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.collations import input_collation, under_collation
@@ -23,7 +24,7 @@ from txndb.sql.catalog.descriptors import AggregateDesc, Callee, FunctionDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Col, Const, Expr, WindowCall, columns_of, walk
-from txndb.sql.types import parse_text
+from txndb.sql.types import EvalContext, parse_text
 from txndb.sql.types.core import SqlType
 
 Applier = Callable[[tuple[str, ...], Sequence[Expr]], Expr]
@@ -50,7 +51,7 @@ class UserAggregate:
         self._start = desc.start
         self._nulls = (None,) * len(given)
 
-    def __call__(self, ctx: Any, rows: Sequence[tuple[Any, ...]]) -> Any:
+    def __call__(self, ctx: EvalContext, rows: Sequence[tuple[Datum, ...]]) -> Datum:
         state = None if self._start is None else parse_text(self._state, self._start, ctx)
         if self.step.strict:
             rows = [row for row in rows if None not in row]
@@ -83,7 +84,7 @@ def plain_call(call: Expr) -> Call:
     return call
 
 
-def _value(expr: Any, row: Sequence[Any], ctx: Any) -> Any:
+def _value(expr: Any, row: Sequence[Datum], ctx: EvalContext) -> Datum:
     if not isinstance(expr, Call):
         return row[-expr.id] if isinstance(expr, Col) else expr.value
     args = [_value(arg, row, ctx) for arg in expr.args]
@@ -105,7 +106,7 @@ def as_aggregate(binder: BindsExprs, node: ast.FunctionCall, call: Expr, apply: 
             "a user-defined aggregate that uses only columns of an outer query is not supported",
             position=node.pos,
         )
-    # The arguments have been bound twice. The call's are kept, so the subqueries of the others must go.
+    # The arguments were bound twice. Keep those of `call`, and drop the subqueries of the duplicates.
     gathered = replace(gathered, args=call.args)
     binder.applies[known:] = [one for one in binder.applies[known:] if one[0].id in columns_of(gathered)]
     given = [arg.type.with_typmod(-1) for arg in call.args]

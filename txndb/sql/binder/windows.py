@@ -11,10 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
 from txndb.sql.binder.coerce import coerce, type_display, unify
@@ -223,8 +223,10 @@ def _offset(
     return offset, limit
 
 
-def _defined_limit(end: str, limit: Any, value: Any) -> Any:
-    """An infinite distance from an infinite value reaches all numbers, though the difference is NaN."""
+def _defined_limit(end: str, limit: Datum, value: Datum) -> Datum:
+    """Replace a frame limit that is NaN by `end`, unless the row's value is NaN too. An infinite offset from an
+    infinite value gives NaN, but the frame must cover all numbers.
+    """
     return type(limit)(end) if limit != limit and value == value else limit
 
 
