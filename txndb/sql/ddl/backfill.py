@@ -48,7 +48,7 @@ from txndb.txn.run import run
 BUFFERED_ROWS_MAX = 2000
 CHUNK_ROWS = 2000
 INGESTED_ROWS = 1000
-"""The number of entries in one log entry. Other transactions wait while a replica applies it, for about 3 ms."""
+"""The number of index entries in one Raft log entry. Other transactions wait about 3 ms while a replica applies it."""
 SORTED_ROWS = 16_000
 """The number of entries that are sorted together before they are written. Sorting them takes about 10 ms."""
 PAGE_ROWS = 500

@@ -19,13 +19,13 @@ from txndb.sql.executor.vector_index import CENTROID_CODE_MAX, is_angular, quant
 from txndb.sql.types.embeddings import Array, load, numpy
 
 CENTROID_BYTES_MAX: Final = 256 * 1024
-"""The table's descriptor holds the centroids."""
+"""The size limit for an index's centroids, which are stored in the table's descriptor."""
 LISTS_MAX: Final = 1024
 SAMPLE_BYTES_MAX: Final = 32 * 1024 * 1024
 SAMPLE_ROWS_MAX: Final = 20_000
 LIST_ROWS_MIN: Final = 50
 DIVIDED_ROWS_MIN: Final = 5000
-"""Fewer rows stay in one list, which is read in a few milliseconds."""
+"""An index with fewer rows than this has a single list, which is read in a few milliseconds."""
 ROUNDS: Final = 8
 ROWS_AT_ONCE: Final = 512
 

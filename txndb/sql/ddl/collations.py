@@ -1,4 +1,4 @@
-"""CREATE COLLATION and ALTER COLLATION, the collations of columns, and the versions of those of indexes."""
+"""CREATE and ALTER COLLATION, the collations of columns, and the collation versions that indexes record."""
 
 from __future__ import annotations
 

@@ -253,7 +253,7 @@ def _with_default(c: DdlContext, old: ColumnDesc, new: ColumnDesc) -> ColumnDesc
 
 
 def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
-    """Bind again what reads a column whose type changes. As in PostgreSQL, constants keep their types."""
+    """Rebind the definitions that read a column whose type changes. As in PostgreSQL, constants keep their types."""
 
     def draft(_part: object, _field: str, one: Definition) -> Definition:
         return Draft(restore(c.catalog, one, table)) if new.position in one.own_columns else one

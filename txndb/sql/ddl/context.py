@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.scope import BindContext
+from txndb.sql.binder.variables import Variables
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.acl.lists import Owned, new_acl
 from txndb.sql.catalog.descriptors import (
@@ -59,7 +60,7 @@ class DdlContext:
     run_plan: Callable[[Plan, ExecContext], Awaitable[int]]
     """Runs a DML statement that is part of the DDL, and returns the number of rows that it wrote."""
     changed: bool = False
-    variables: Any = None
+    variables: Variables | None = None
     """The routine variables that the query of CREATE TABLE … AS may use. Their types are in `param_types`."""
     param_types: Sequence[SqlType | None] = ()
     notices: list[tuple[str, str, str]] = field(default_factory=list)

@@ -63,7 +63,7 @@ class Draft(Definition):
 
 
 def syntax_of(catalog: Catalog, definition: Definition | None, table: TableDesc | None = None) -> Any:
-    """Return syntax that names columns, so that it can be compared with, or defined for, another table's."""
+    """Return a definition as syntax with column names, for comparing or copying it between tables."""
     if definition is None:
         return None
     return definition.syntax if isinstance(definition, Draft) else restore(catalog, definition, table)
@@ -124,7 +124,7 @@ def define_query(st: BindContext, query: ast.Query) -> Definition:
 def define_default(st: BindContext, column: ColumnDesc, expr: ast.Expr) -> Definition:
     def bind(syntax: ast.Expr) -> None:
         value = bind_default(st, column, syntax)
-        # Reading an array checks its elements.
+        # As in PostgreSQL, the elements of an array literal are checked against their domain when it is parsed.
         if isinstance(value, CheckElements) and isinstance(syntax, ast.Literal):
             try:
                 row_tuple(Codegen({}, 0), (value,))((), (), st.context)
@@ -221,7 +221,9 @@ def bind_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: 
 
 
 def _is_mutable(part: Expr) -> bool:
-    """Whether a call's value may depend on the session. A literal is stored as a value, and a domain changes none."""
+    """Whether a call's value may depend on the session. Casts of literals do not count, because they are stored as
+    values. Nor do domain checks, which change no value.
+    """
     part = part.equal if isinstance(part, IsDistinct) else part
     if not isinstance(part, Call) or part.volatility == "i" or part.name.startswith("domain"):
         return False

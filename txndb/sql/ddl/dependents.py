@@ -92,7 +92,7 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
 async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: bool) -> None:
     """Drop objects or parts with all that depends on them. Without `cascade`, raise 2BP01 for a normal dependent."""
     causes: dict[Address, Address | None] = dict.fromkeys(addresses)
-    """What each dependent was reached from; None if it is dropped anyway."""
+    """For each dependent, the object whose drop cascades to it, or None if it is dropped even without CASCADE."""
     queue = list(causes)
     for address in queue:
         for source, _, automatic in edges_to(c, address):
@@ -124,7 +124,9 @@ async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: 
 
 
 def _turn(c: DdlContext, address: Address) -> tuple[int, bool]:
-    """Columns go last. Before them goes the primary key, whose removal gives the other indexes new ids."""
+    """Return the sort key for the order in which parts are dropped. Columns come last. The primary key follows the
+    other indexes, because its removal gives them new ids.
+    """
     found = c.catalog.descriptors[address.object_id]
     return list(PARTS).index(address.part), isinstance(found, TableDesc) and address.key == found.primary.id
 

@@ -109,7 +109,7 @@ def _relation(c: DdlContext, node: ast.Drop, name: ast.Name) -> Descriptor | Non
     found = c.relation(name)
     kind = node.kind.lower()
     if node.kind == "TABLE" and found is None:
-        found = maybe_table(c.catalog, c.info, name)  # it raises for an index
+        found = maybe_table(c.catalog, c.info, name)  # This raises an error if the name is an index.
     if found is None:
         _missing_schema(c, name, node.if_exists)
         c.missing(SqlState.UNDEFINED_TABLE, f'{kind} "{name.name}"', node.if_exists)

@@ -61,7 +61,8 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
     if not c.check_name_free(table.schema_id, index.name, node.if_not_exists):
         return "CREATE INDEX"
     later = node.concurrently and c.kv.version_in_use >= Since.CONCURRENT_INDEXES
-    if not later and table.stored_width > old.stored_width:  # before cluster version 5
+    # Only indexes from before cluster version 5 add stored columns.
+    if not later and table.stored_width > old.stored_width:
         table = await rewrite_with_values(c, old, table, bind_index_columns(c, table, [index]))
     index = await with_centroids(c, table, index, locking=not later)
     index = replace(index, id=await c.new_ids(1), valid=not later)

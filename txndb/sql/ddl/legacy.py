@@ -68,7 +68,9 @@ from txndb.versions import Since
 
 _PUBLIC: Final = ("public",)
 _LISTED_IDS: Final = 1 << 29
-"""A listed extension has an id from here on, which every node computes alike. The id counter never gets this far."""
+"""The first id for extensions that are stored only as names. Every node derives the same ids, and the id counter
+never gets this far.
+"""
 
 
 class _TextContext(BindContext):
@@ -196,8 +198,9 @@ def _write_extension_lists(c: DdlContext, before: Catalog) -> None:
 
 
 async def resolve_catalog(virtual: VirtualSchemas, loaded: Catalog, known: Catalog | None = None) -> Catalog:
-    """Bind the texts of a catalog that was just loaded. What it shares with `known` has been bound before, and is
-    bound again only if an object that it uses has changed: an older node may have given the name another meaning."""
+    """Bind the text definitions of a catalog that was just loaded. Those that are also in `known` are bound again
+    only if an object that they use has changed, because an older node may have given its name another meaning.
+    """
     changes = loaded.changes_since(known or Catalog(0, ()))
     if any(isinstance(old or new, DatabaseDesc | ExtensionDesc) for old, new in changes):
         loaded = _with_listed_extensions(loaded)
@@ -229,7 +232,7 @@ async def load_resolved(
 
 
 def _with_plain_operators(_: object, __: str, one: Definition) -> Definition:
-    """The older releases do not read OPERATOR(public.=), and find an extension's operator without it."""
+    """Remove the schemas of operators. Older releases cannot parse OPERATOR(public.=), and do not need it."""
 
     def change(tree: Node) -> Node:
         match tree:
@@ -276,7 +279,7 @@ def _with_texts(c: DdlContext, owner: Any) -> Descriptor:
 
 
 def _names(found: Descriptor | None) -> set[object]:
-    """Return all that a text may spell of an object."""
+    """Return the names by which SQL text may refer to an object, its columns or its labels, and its schema's id."""
     parts = (*getattr(found, "columns", ()), *getattr(found, "labels", ()))
     return {*(part.name for part in parts), getattr(found, "name", ""), getattr(found, "schema_id", 0)}
 

@@ -32,7 +32,7 @@ def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
 
 
 def place_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> tuple[int, str, int]:
-    """Return the arguments with which the catalog finds the named relation or index."""
+    """Return the arguments for looking up the named relation or index in the catalog."""
     return info.database_id, name.name, schema_id_of(catalog, info, name)
 
 

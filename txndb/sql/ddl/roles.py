@@ -86,7 +86,7 @@ def _verifier(c: DdlContext, password: str | None) -> str:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, f"a password hash can have at most {ITERATIONS_MAX} iterations"
         )
-    # Testing a hash of more iterations would hold up the node.
+    # Only a hash with few iterations is tested against the empty password, because more would block the node.
     if not password or (given is not None and given.iterations <= ITERATIONS and given.matches("")):
         c.note("empty string is not a valid password, clearing password")
         return ""

@@ -57,7 +57,8 @@ async def alter_owned(c: DdlContext, sequence_id: int, options: ast.SequenceOpti
         await _restart(c, changed, changed.start if options.restart == "START" else options.restart)
         return
     if _counting(found) != _counting(changed):
-        # The counter becomes exact, and independent of the old options. That changes nothing if this is rolled back.
+        # Reset the counter to the last value used, so that it no longer depends on the old options. That is harmless
+        # if the transaction rolls back.
         counter = await sequence_state(c).cache.set(found)
         if c.kv.version_in_use < Since.SEQUENCE_LEASES and _counting(found)[:2] != _counting(changed)[:2]:
             if counter.is_called:
