@@ -3,9 +3,11 @@ job if it is detached."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import groupby
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.ids import Timestamp, physical_us
 from txndb.sql.backup.archive import MANIFEST, Archive, BadFileError, Manifest, name_prefix
@@ -54,7 +56,9 @@ _RESTORE_ANOTHER: Final = (
 _REPLACE: Final = "Put the file back from a copy, or take a full backup and then delete the older ones."
 
 
-async def run(session: Session, node: BackupStatement, _s: Source, params: Any, _b: Block | None) -> Result:
+async def run(
+    session: Session, node: BackupStatement, _s: Source, params: Sequence[Datum], _b: Block | None
+) -> Result:
     """Run BACKUP, RESTORE or SHOW BACKUPS."""
     archive = await open_archive(session, node)
     found: list[Manifest] | int
@@ -101,7 +105,7 @@ def columns(node: BackupStatement) -> tuple[ColumnInfo, ...]:
     return (*_COLUMNS, *text_columns("cluster_id")) if "details" in dict(node.options) else _COLUMNS
 
 
-def _row(backup: Manifest) -> tuple[Any, ...]:
+def _row(backup: Manifest) -> tuple[Datum, ...]:
     times = (physical_us(Timestamp(at)) - UNIX_EPOCH_US for at in (backup.since, backup.at))
     kind = "incremental" if backup.base else "full"
     size = sum(file.size for file in backup.files)
@@ -169,7 +173,7 @@ async def backup_details(session: Session, node: BackupStatement, archive: Archi
 
 
 async def _restore(
-    session: Session, node: BackupStatement, archive: Archive, params: Any
+    session: Session, node: BackupStatement, archive: Archive, params: Sequence[Datum]
 ) -> list[Manifest] | int:
     require_writable(session, "RESTORE")
     at = as_of_timestamp(session.services, session.env, node.as_of, params) if node.as_of else None

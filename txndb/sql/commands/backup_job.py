@@ -47,11 +47,11 @@ _TAKE_FULL: Final = "Take a full backup: BACKUP … INTO without LATEST IN."
 
 
 class BackupPlan(msgspec.Struct):
-    """What a backup copies. It is fixed once, so that all runs of the job copy the same."""
+    """The data that a backup copies. It is chosen once, so that every run of the job copies the same data."""
 
     manifest: Manifest
     known: list[Index]
-    """The indexes that the base has."""
+    """The indexes that the base backup contains."""
     spared: tuple[int, ...]
     """The tables that are not copied, and so need no protection from garbage collection."""
 
@@ -61,7 +61,7 @@ class BackupPlan(msgspec.Struct):
 
 
 class BackupDetails(LocationDetails, kw_only=True):
-    """What a backup job is to do. The job of a schedule makes its plan when it first runs."""
+    """The parameters of a backup job. A scheduled job makes its plan when it first runs."""
 
     target: TargetNames
     is_incremental: bool

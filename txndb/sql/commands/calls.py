@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import cast
 
+from txndb.datum import Datum
 from txndb.errors import RetryError, TxndbError, sql_error
 from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.routines.runtime import Routines
@@ -17,7 +18,7 @@ from txndb.sqlstate import SqlState
 
 
 async def run_routine(
-    session: Session, node: CallProcedure | Do, source: Source, params: Sequence[Any], block: Block | None
+    session: Session, node: CallProcedure | Do, source: Source, params: Sequence[Datum], block: Block | None
 ) -> Result:
     """Run the routine in `block`, or in a transaction of its own that is retried until anything commits (rule K6)."""
     if block is not None:
@@ -52,7 +53,7 @@ async def _run(
     session: Session,
     node: CallProcedure | Do,
     source: Source,
-    params: Sequence[Any],
+    params: Sequence[Datum],
     block: Block,
     *,
     may_commit: bool,

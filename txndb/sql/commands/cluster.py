@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
 
+from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
@@ -15,7 +16,7 @@ from txndb.sqlstate import SqlState
 
 
 async def configure_zone(
-    session: Session, node: ConfigureZone, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ConfigureZone, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """ALTER TABLE or ALTER RANGE DEFAULT … CONFIGURE ZONE."""
     _before_change(session, block, "CONFIGURE ZONE")
@@ -39,7 +40,7 @@ async def configure_zone(
 
 
 async def set_cluster_setting(
-    session: Session, node: SetClusterSetting, _s: Source, _p: Any, block: Block | None
+    session: Session, node: SetClusterSetting, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """SET and RESET CLUSTER SETTING."""
     _before_change(session, block, "SET CLUSTER SETTING")
@@ -53,14 +54,16 @@ def setting_columns(node: ShowClusterSetting) -> tuple[ColumnInfo, ...]:
 
 
 async def show_cluster_setting(
-    session: Session, node: ShowClusterSetting, _s: Source, _p: Any, _b: Any
+    session: Session, node: ShowClusterSetting, _s: Source, _p: Sequence[Datum], _b: Block | None
 ) -> Result:
     """SHOW CLUSTER SETTING and SETTINGS."""
     found = session.services.admin.control.settings(node.name)
     return Result("SHOW", setting_columns(node), [row[1:] if node.name else row for row in found])
 
 
-async def alter_node(session: Session, node: AlterNode, _s: Source, _p: Any, block: Block | None) -> Result:
+async def alter_node(
+    session: Session, node: AlterNode, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     """Run ALTER NODE. The cluster carries out the change in the background."""
     _before_change(session, block, "ALTER NODE")
     await session.services.admin.control.alter_node(node.node, node.action)

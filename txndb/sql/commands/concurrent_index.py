@@ -54,7 +54,7 @@ class IndexBuildDetails(msgspec.Struct, frozen=True):
     """The details of a job that builds indexes. Each index stores its own checkpoint."""
 
     indexes: list[tuple[int, int]]
-    """The table id and index id of each."""
+    """The table id and index id of each index to build."""
 
 
 async def build_indexes(
@@ -126,9 +126,9 @@ class ConcurrentIndexBuild:
         return await self._transactions.autocommit(end, lock_wait_us=lock_wait_us)
 
     async def _backfill_batch(self) -> bool:
-        """Backfill one batch, and return whether it was the last. The transaction poses as younger than every writer,
-        so that it loses all conflicts. After a conflict the batch shrinks, and a single row queues for locks
-        normally."""
+        """Backfill one batch, and return whether it was the last. The transaction has the priority of one younger
+        than every writer, so that it loses all conflicts. After a conflict the batch shrinks, and a single row queues
+        for locks normally."""
         if self._rows == 1:
             done = await self._transactions.autocommit(self._step)
         else:

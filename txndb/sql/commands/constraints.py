@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.executor.constraint_queue import run_deferred_checks
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result
@@ -18,7 +20,7 @@ from txndb.sqlstate import SqlState
 
 
 async def set_constraints(
-    session: Session, node: ast.SetConstraints, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.SetConstraints, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """Run SET CONSTRAINTS. Constraints that become immediate are checked at once."""
     if block is None:
@@ -48,8 +50,8 @@ async def set_constraints(
     return Result("SET CONSTRAINTS")
 
 
-def _find(catalog: Catalog, info: Any, name: ast.Name, *, deferred: bool) -> list[int]:
-    """The ids of the deferrable constraints of that name: all in the first schema that has any."""
+def _find(catalog: Catalog, info: SessionInfo, name: ast.Name, *, deferred: bool) -> list[int]:
+    """Return the ids of the deferrable constraints with this name, from the first schema that has any."""
     everything = catalog.tracking(None).tables(info.database_id)  # later DDL need not abort the transaction
     for schema_name in (name.schema,) if name.schema is not None else info.search_path:
         schema = catalog.schema(schema_name, info.database_id)

@@ -1,13 +1,13 @@
-"""DDL in a session: in its transaction, or in one of its own that is replayed while it loses. Also SPLIT AT."""
+"""Runs DDL in the session's transaction, or in one of its own that is retried after conflicts. Also runs SPLIT AT."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.commands.concurrent_index import IndexBuildDetails, build_indexes, ddl_context
@@ -30,9 +30,9 @@ from txndb.sql.session.session import Session
 
 
 async def run_ddl_statement(
-    session: Session, node: ast.Statement, source: Source, params: Any, block: Block | None
+    session: Session, node: ast.Statement, source: Source, params: Sequence[Datum], block: Block | None
 ) -> Result:
-    """CREATE, DROP, ALTER, TRUNCATE."""
+    """Run a CREATE, DROP, ALTER or TRUNCATE statement."""
     if isinstance(node, ast.CreateTable | ast.CreateTableAs):
         session.temporary.on_commit.pop(node.name.name, None)
         if node.persistence == "TEMPORARY" and node.on_commit in ("DROP", "DELETE ROWS"):
@@ -42,7 +42,8 @@ async def run_ddl_statement(
         return await _reindex_each_table(session, node, source)
     if block is not None:
         return await _ddl_in_block(session, node, source, block, params)
-    # An older user of what it changes may wound it with each renewal of its lease: all of that is one wait for a lock.
+    # An older transaction that uses a changed object may wound the DDL each time it renews its lease. All those
+    # retries together count as one lock wait.
     wait_us = session.context.timeouts.lock_us or session.services.kv.limits.lock_wait_us
     if isinstance(node, ast.CreateIndex | ast.Reindex) and node.concurrently and has_jobs(session.services):
         return await _build_as_job(session, node, source, wait_us)
@@ -66,7 +67,7 @@ async def _reindex_each_table(session: Session, node: ast.Reindex, source: Sourc
 
 
 async def _ddl_in_block(
-    session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Any]
+    session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Datum]
 ) -> Result:
     """Run DDL that further statements of its transaction may follow."""
     discards_rows = block.reads_committed and isinstance(node, ast.Truncate | ast.Drop)
@@ -98,7 +99,7 @@ async def _build_as_job(session: Session, node: ast.Statement, source: Source, w
 
 
 async def _ddl_in(
-    session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Any] = ()
+    session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Datum] = ()
 ) -> DdlOutcome:
     context = partial(ddl_context, session, block, STATEMENTS[type(node)].name)
     c = await context()
@@ -127,9 +128,9 @@ def splits(node: ast.Statement) -> list[ast.SplitAt]:
 
 
 async def alter(
-    session: Session, node: ast.AlterTable, source: Source, p: Any, block: Block | None
+    session: Session, node: ast.AlterTable, source: Source, p: Sequence[Datum], block: Block | None
 ) -> Result:
-    """ALTER TABLE or INDEX; SPLIT AT changes no descriptor, but ranges."""
+    """Run ALTER TABLE or ALTER INDEX. SPLIT AT splits ranges and changes no descriptor."""
     if not splits(node):
         return await run_ddl_statement(session, node, source, p, block)
     if len(splits(node)) != len(node.actions):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error, statement_name
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import ROOT_ROLE_ID
@@ -53,7 +54,7 @@ from txndb.sql.session.settings import display_name
 from txndb.sql.session.statement_kinds import runs_alone
 from txndb.sqlstate import SqlState
 
-Handler = Callable[[Session, Any, Source, Sequence[object], Block | None], Coroutine[Any, Any, Result]]
+Handler = Callable[[Session, Any, Source, Sequence[Datum], Block | None], Coroutine[Any, Any, Result]]
 
 
 class UtilityStatements:
@@ -64,7 +65,7 @@ class UtilityStatements:
         session: Session,
         node: ast.Statement,
         source: Source,
-        params: Sequence[object],
+        params: Sequence[Datum],
         block: Block | None,
     ) -> Result:
         """Run one statement. `block` is the open transaction, if any."""
@@ -129,7 +130,12 @@ class UtilityStatements:
 
 
 async def _as_superuser(
-    handler: Handler, session: Session, node: ast.Statement, source: Source, params: Any, block: Block | None
+    handler: Handler,
+    session: Session,
+    node: ast.Statement,
+    source: Source,
+    params: Sequence[Datum],
+    block: Block | None,
 ) -> Result:
     context = session.context
     # Root needs no catalog lookup, because the cluster may be in need of repair.

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.errors import ColumnarError, FeatureNotSupportedError, sql_error
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import SchemaDesc, TableDesc
@@ -144,7 +145,7 @@ def _schema_name(catalog: Catalog, table: TableDesc) -> str:
 
 
 async def explain_statement(
-    session: Session, node: ast.Explain, source: Source, params: Any, block: Block | None
+    session: Session, node: ast.Explain, source: Source, params: Sequence[Datum], block: Block | None
 ) -> Result:
     options = _options(node)
     if options.trace:  # a trace shows the activity of other sessions
@@ -166,8 +167,8 @@ async def explain_statement(
 
 
 async def _explained(
-    session: Session, node: ast.Explain, source: Source, params: Sequence[Any], block: Block | None
-) -> tuple[Source, Sequence[Any]]:
+    session: Session, node: ast.Explain, source: Source, params: Sequence[Datum], block: Block | None
+) -> tuple[Source, Sequence[Datum]]:
     """Return the query or DML statement to explain, and the values of its parameters."""
     if isinstance(node.statement, ast.CreateTableAs) and node.analyze:
         raise FeatureNotSupportedError(
@@ -213,5 +214,5 @@ def _format_of(node: ast.Explain) -> str:
 
 
 def explain_columns(node: ast.Explain) -> tuple[ColumnInfo, ...]:
-    """The one column of its result."""
+    """Return the single result column of EXPLAIN."""
     return (ColumnInfo("QUERY PLAN", _COLUMN_OIDS.get(_format_of(node), TEXT_OID)),)

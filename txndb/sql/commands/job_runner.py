@@ -62,7 +62,7 @@ class LocationDetails(msgspec.Struct, kw_only=True):
 
     location: str
     marker: str = ""
-    """A file that is in the location, and in no other directory of the same name."""
+    """The name of a file by which a node tells the job's location from another directory with the same path."""
     key: BackupKey | None = None
 
     async def open_archive(self, services: SqlServices, phase: str) -> Archive:
@@ -184,8 +184,9 @@ def _prune_soon(services: SqlServices) -> None:
 
 
 def _is_transient(error: TxndbError, *, is_adopted: bool) -> bool:
-    """Whether the job is to be tried again. A statement that waits for its job is not kept beyond its lock timeout, or
-    for a store that has never answered."""
+    """Whether the job should be retried after this error. A lock timeout or an unreachable location is retried only
+    for an adopted job, so that a waiting statement fails promptly.
+    """
     if isinstance(error, LockTimeoutError | LocationUnreachableError):
         return is_adopted
     return error.retryable or isinstance(error, OutcomeUnknownError | SnapshotTooOldError)
@@ -249,8 +250,9 @@ async def submit(
     *,
     detached: bool,
 ) -> bool:
-    """Store a job by the transaction `create`, and see it to its end unless it is detached. Return whether this session
-    has finished it."""
+    """Store a job by running the transaction `create`, and run or await it unless it is detached. Return whether this
+    session has finished it.
+    """
     services = session.services
     claim = Claim(services.jobs, record) if detached else services.jobs.claim(record)
     async with attending(session, claim):

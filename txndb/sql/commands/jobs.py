@@ -1,10 +1,11 @@
-"""SHOW JOBS, CANCEL JOB, PAUSE JOB and RESUME JOB. A role sees and controls jobs as it does sessions."""
+"""SHOW JOBS, CANCEL JOB, PAUSE JOB and RESUME JOB. They need the same privileges as viewing or ending a session."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.catalog.acl.checker import AclChecker
 from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
@@ -67,7 +68,9 @@ async def _find_job(session: Session, job_id: int) -> JobRecord:
     return job
 
 
-async def show_jobs(session: Session, node: ShowJobs, _s: Source, _p: Any, block: Block | None) -> Result:
+async def show_jobs(
+    session: Session, node: ShowJobs, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     services = session.services
     may = await _checker(session, block)
     if node.job_id is None:
@@ -84,7 +87,7 @@ async def show_jobs(session: Session, node: ShowJobs, _s: Source, _p: Any, block
 
 
 async def control_job(
-    session: Session, node: ControlJob, source: Source, _p: Any, _b: Block | None
+    session: Session, node: ControlJob, source: Source, _p: Sequence[Datum], _b: Block | None
 ) -> Result:
     services = session.services
     tag = f"{node.verb} JOB"

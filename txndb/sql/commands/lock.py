@@ -13,10 +13,10 @@ Snapshots never wait. As with any lock, an older transaction may take it away; t
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import nullcontext
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.encoding.keys import index_prefix, table_prefix
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.scope import BindContext
@@ -38,7 +38,7 @@ _USERS, _MAINTAINER = 0, 1
 
 
 async def lock_tables(
-    session: Session, node: ast.LockTables, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.LockTables, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     if block is None:
         raise sql_error(
@@ -94,6 +94,6 @@ async def _lock(txn: Txn, table: TableDesc, mode: str) -> None:
         await txn.get([index_prefix(table.id, _MAINTAINER)])
         rows = table.primary.id
         async for _ in txn.scan(index_prefix(table.id, rows), index_prefix(table.id, rows + 1)):
-            pass  # reading is what locks
+            pass  # The scan itself takes the shared lock.
     else:
         await txn.lock_span(table_prefix(table.id), table_prefix(table.id + 1))

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import Any, cast
+from typing import cast
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.domains import find_domain
@@ -31,7 +32,7 @@ from txndb.sqlstate import SqlState
 
 
 async def prepare(
-    session: Session, node: ast.Prepare, source: Source, _p: Any, block: Block | None
+    session: Session, node: ast.Prepare, source: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     if node.name in session.prepared.by_statement:
         raise sql_error(
@@ -60,7 +61,7 @@ def _with_parameters(text: str, node: ast.Statement | None, types: tuple[SqlType
 
 
 async def execute(
-    session: Session, node: ast.Execute, source: Source, params: Any, block: Block | None
+    session: Session, node: ast.Execute, source: Source, params: Sequence[Datum], block: Block | None
 ) -> Result:
     prepared, values = await bind_arguments(session, node, block)
     is_in_function = bool(routines_of(session.env).call_stack.places)
@@ -71,7 +72,7 @@ async def execute(
 
 async def bind_arguments(
     session: Session, node: ast.Execute, block: Block | None
-) -> tuple[Source, Sequence[Any]]:
+) -> tuple[Source, Sequence[Datum]]:
     """Return the statement that an EXECUTE names, and the values of its parameters."""
     found = session.prepared.find(node.name)
     if found is None:
@@ -95,7 +96,7 @@ async def bind_arguments(
 
 
 async def _test_domains(
-    session: Session, prepared: PreparedStatement, values: Sequence[Any], block: Block | None
+    session: Session, prepared: PreparedStatement, values: Sequence[Datum], block: Block | None
 ) -> None:
     """Fail if an argument of EXECUTE violates its domain. A query does it, because a CHECK may call functions."""
     with reading(session.services, block) as used:
@@ -112,7 +113,9 @@ async def _test_domains(
     await session.run_inner(query, values, block)
 
 
-async def deallocate(session: Session, node: ast.Deallocate, _s: Source, _p: Any, _b: Any) -> Result:
+async def deallocate(
+    session: Session, node: ast.Deallocate, _s: Source, _p: Sequence[Datum], _b: Block | None
+) -> Result:
     if node.name is None:
         session.prepared.clear()
         return Result("DEALLOCATE ALL")
@@ -121,7 +124,7 @@ async def deallocate(session: Session, node: ast.Deallocate, _s: Source, _p: Any
 
 
 async def declare(
-    session: Session, node: ast.DeclareCursor, source: Source, params: Any, block: Block | None
+    session: Session, node: ast.DeclareCursor, source: Source, params: Sequence[Datum], block: Block | None
 ) -> Result:
     cursors.must_be_supported(node)
     if block is None and not node.hold:
@@ -137,7 +140,9 @@ async def declare(
     return Result("DECLARE CURSOR")
 
 
-async def fetch(session: Session, node: ast.FetchCursor, _s: Source, _p: Any, block: Block | None) -> Result:
+async def fetch(
+    session: Session, node: ast.FetchCursor, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     """FETCH and MOVE."""
     portal = session.queries.portals.get(node.name)
     if portal is not None:
@@ -150,7 +155,9 @@ async def fetch(session: Session, node: ast.FetchCursor, _s: Source, _p: Any, bl
     return await cursors.run_fetch(session.queries.cursors, node)
 
 
-async def close(session: Session, node: ast.CloseCursor, _s: Source, _p: Any, _b: Any) -> Result:
+async def close(
+    session: Session, node: ast.CloseCursor, _s: Source, _p: Sequence[Datum], _b: Block | None
+) -> Result:
     if node.name is not None and node.name in session.queries.portals:
         session.close_portal(node.name)
         return Result("CLOSE CURSOR")
@@ -164,19 +171,25 @@ async def close(session: Session, node: ast.CloseCursor, _s: Source, _p: Any, _b
     return Result("CLOSE CURSOR ALL")
 
 
-async def listen(session: Session, node: ast.Listen, _s: Source, _p: Any, block: Block | None) -> Result:
+async def listen(
+    session: Session, node: ast.Listen, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     """LISTEN and UNLISTEN."""
     session.inbox.queue_action(("listen" if node.on else "unlisten", node.channel, ""), block)
     return Result("LISTEN" if node.on else "UNLISTEN")
 
 
-async def notify(session: Session, node: ast.Notify, _s: Source, _p: Any, block: Block | None) -> Result:
+async def notify(
+    session: Session, node: ast.Notify, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     session.context.info.running = block
     session.inbox.notify(node.channel, node.payload)
     return Result("NOTIFY")
 
 
-async def discard(session: Session, node: ast.Discard, _s: Source, _p: Any, block: Block | None) -> Result:
+async def discard(
+    session: Session, node: ast.Discard, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     if node.target == "ALL":
         session.prepared.clear()
         session.queries.end()

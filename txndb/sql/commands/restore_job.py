@@ -45,7 +45,7 @@ from txndb.txn.run import run
 
 
 class RestoreDetails(LocationDetails, kw_only=True):
-    """What a restore job is to do."""
+    """The parameters of a restore job."""
 
     backup: str
     """The name of the last backup of the chain."""
@@ -191,8 +191,9 @@ class _RestoreRun:
             await txn.rollback()
 
     async def _mark_late_rows(self, job_id: int) -> None:
-        """Mark the rows of a job that has not succeeded as garbage again. Its end did that, but this run may have been
-        so slow that some of its rows arrived after the collector had finished."""
+        """Mark the rows of a failed or canceled job as garbage again. Ending the job already did so, but a slow run
+        may have written more rows after the garbage collector finished.
+        """
 
         async def mark(txn: Txn) -> None:
             mark_garbage(txn, [new for _, new in self._details.indexes])
@@ -205,7 +206,7 @@ class _RestoreRun:
     async def _publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
         before = c.catalog
         await self._restore.publish(c, selection, ids)
-        # Some tables have lost their parents.
+        # Partitions may have been restored without their parents.
         await follow_parents(c, before, BackupStatement("RESTORE", self._details.location, ()), cascade=False)
         block.set_catalog(c.catalog)
 

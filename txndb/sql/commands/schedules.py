@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.commands.backup import backup_details, describe, open_archive
 from txndb.sql.commands.backup_job import BackupDetails, check_same_target, latest_backup
@@ -26,7 +28,7 @@ from txndb.sql.jobs.schedules import (
 from txndb.sql.jobs.tables import SCHEDULE_COLUMNS, schedule_row, schedule_rows
 from txndb.sql.parse.jobtree import ControlSchedule, CreateSchedule, ShowSchedules
 from txndb.sql.session.api import Result
-from txndb.sql.session.block import reading
+from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
@@ -68,7 +70,7 @@ def _check_options(node: CreateSchedule) -> dict[str, str]:
 
 
 def _retention_us(text: str) -> int:
-    """Convert an interval. A month counts as 31 days, so that no backup goes earlier than was meant."""
+    """Convert an interval to microseconds. A month counts as 31 days, so that no backup is deleted too early."""
     if re.fullmatch(
         r"[\s\d.+]++m?\s*", text, re.IGNORECASE
     ):  # an interval reads these as seconds and minutes
@@ -86,7 +88,9 @@ def _retention_us(text: str) -> int:
     return total_us
 
 
-async def create_schedule(session: Session, node: CreateSchedule, _s: Source, _p: Any, _b: Any) -> Result:
+async def create_schedule(
+    session: Session, node: CreateSchedule, _s: Source, _p: Sequence[Datum], _b: Block | None
+) -> Result:
     services = session.services
     options = _check_options(node)
     require_jobs(session, "CREATE SCHEDULE")
@@ -157,12 +161,16 @@ def _may_create(session: Session, node: CreateSchedule, new: Schedule, others: l
     return True
 
 
-async def show_schedules(session: Session, _n: ShowSchedules, _s: Source, _p: Any, _b: Any) -> Result:
+async def show_schedules(
+    session: Session, _n: ShowSchedules, _s: Source, _p: Sequence[Datum], _b: Block | None
+) -> Result:
     rows = await schedule_rows(session.services.kv)
     return Result(f"SHOW {len(rows)}", COLUMNS, rows)
 
 
-async def control_schedule(session: Session, node: ControlSchedule, _s: Source, _p: Any, _b: Any) -> Result:
+async def control_schedule(
+    session: Session, node: ControlSchedule, _s: Source, _p: Sequence[Datum], _b: Block | None
+) -> Result:
     """Run DROP, PAUSE or RESUME SCHEDULE. A job that is running goes on."""
     services = session.services
     tag = f"{node.verb} SCHEDULE"

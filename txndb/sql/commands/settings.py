@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import nullcontext
-from typing import Any
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import DatabaseDesc, RoleDesc, Setting
 from txndb.sql.catalog.parameters import SETTINGS
@@ -35,7 +36,7 @@ from txndb.versions import Since
 
 
 async def set_setting(
-    session: Session, node: ast.SetParameter, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.SetParameter, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     name = node.name
     value = _set_value(node)
@@ -67,7 +68,7 @@ def _set_value(node: ast.SetParameter) -> str | None:
 
 
 async def reset_setting(
-    session: Session, node: ast.ResetParameter, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.ResetParameter, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     settings = session.context.settings
     if node.name is None:
@@ -81,18 +82,20 @@ async def reset_setting(
 
 
 async def show_setting(
-    session: Session, node: ast.ShowParameter, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.ShowParameter, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     parameters = FunctionParameters(session.transactions)
     if node.name == "all":
-        rows: list[tuple[Any, ...]] = [(one.name, parameters.show(key), "") for key, one in SETTINGS.items()]
+        rows: list[tuple[Datum, ...]] = [
+            (one.name, parameters.show(key), "") for key, one in SETTINGS.items()
+        ]
         return Result("SHOW", text_columns("name", "setting", "description"), rows)
     value = parameters.show(node.name)
     return Result("SHOW", text_columns(display_name(node.name)), [(value,)])
 
 
 async def alter_settings(
-    session: Session, node: ast.AlterSettings, source: Source, _p: Any, block: Block | None
+    session: Session, node: ast.AlterSettings, source: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """ALTER DATABASE or ROLE … SET or RESET. It affects the sessions that begin afterwards, and a tenant's
     settings affect all."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
+from txndb.datum import Datum
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo
@@ -33,12 +33,12 @@ _DETAIL_COLUMNS = (
 
 
 async def show_ranges(
-    session: Session, node: ast.ShowRanges, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.ShowRanges, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     with reading(session.services, block) as used:
         catalog = await used.tracking_catalog()
     _, start, end = span_of(catalog, session.context.info, node.name, node.kind)
-    rows: list[tuple[Any, ...]] = []
+    rows: list[tuple[Datum, ...]] = []
     for one in await session.services.admin.ranges(start, end):
         keys = key_text(catalog, one.start), key_text(catalog, one.end)
         marks = (_array_text(one.dead), _array_text(one.learning), one.missing)
@@ -69,7 +69,7 @@ def _array_text(nodes: Sequence[int]) -> str:
 
 
 def objects_columns(node: ast.ShowObjects) -> tuple[ColumnInfo, ...]:
-    """The result columns of SHOW TABLES and its like."""
+    """Return the result columns of SHOW TABLES and similar statements."""
     names = {
         "TABLES": ("schema_name", "table_name", "type"),
         "DATABASES": ("database_name",),
@@ -81,17 +81,17 @@ def objects_columns(node: ast.ShowObjects) -> tuple[ColumnInfo, ...]:
 
 
 async def show_objects(
-    session: Session, node: ast.ShowObjects, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.ShowObjects, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
-    """SHOW TABLES, DATABASES, SCHEMAS, COLUMNS, INDEXES."""
+    """Run SHOW TABLES, DATABASES, SCHEMAS, COLUMNS or INDEXES."""
     with reading(session.services, block) as used:
         catalog = await used.tracking_catalog()
     rows = object_rows(catalog, session.context.info, node)
     return Result(f"SHOW {len(rows)}", objects_columns(node), rows)
 
 
-def object_rows(catalog: Catalog, info: SessionInfo, node: ast.ShowObjects) -> list[tuple[Any, ...]]:
-    """SHOW TABLES, DATABASES, SCHEMAS, COLUMNS, INDEXES."""
+def object_rows(catalog: Catalog, info: SessionInfo, node: ast.ShowObjects) -> list[tuple[Datum, ...]]:
+    """Return the rows of SHOW TABLES, DATABASES, SCHEMAS, COLUMNS or INDEXES."""
     match node.kind:
         case "TABLES":
             tables = sorted(catalog.tables(info.database_id), key=lambda t: t.name)
@@ -113,7 +113,7 @@ def object_rows(catalog: Catalog, info: SessionInfo, node: ast.ShowObjects) -> l
             for c in table.columns
             if not c.hidden
         ]
-    rows: list[tuple[Any, ...]] = []
+    rows: list[tuple[Datum, ...]] = []
     for index in ((table.primary,) if table.has_primary_key else ()) + table.indexes:
         names = ", ".join(
             table.column_at(p).name + (" DESC" if d else "")

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.session import modes
@@ -15,7 +16,9 @@ from txndb.sql.session.transactions import Transactions
 from txndb.sqlstate import SqlState
 
 
-async def begin(session: Session, node: ast.Begin, _s: Source, params: Any, block: Block | None) -> Result:
+async def begin(
+    session: Session, node: ast.Begin, _s: Source, params: Sequence[Datum], block: Block | None
+) -> Result:
     """BEGIN and START TRANSACTION."""
     tag = "START TRANSACTION" if node.start else "BEGIN"
     transactions = session.transactions
@@ -51,7 +54,9 @@ def _chain(transactions: Transactions, ended: Block) -> None:
     )
 
 
-async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block: Block | None) -> Result:
+async def commit(
+    session: Session, node: ast.Commit, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     _check_in_block(session, "COMMIT", node.chain)
     if block is None:
         return Result("COMMIT")
@@ -68,7 +73,9 @@ async def commit(session: Session, node: ast.Commit, _s: Source, _p: Any, block:
     return Result("ROLLBACK" if block.failed else "COMMIT")
 
 
-async def rollback(session: Session, node: ast.Rollback, _s: Source, _p: Any, block: Block | None) -> Result:
+async def rollback(
+    session: Session, node: ast.Rollback, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     _check_in_block(session, "ROLLBACK", node.chain)
     if block is not None:
         session.transactions.leave(keep_settings=False)
@@ -85,14 +92,16 @@ def _in_block(block: Block | None, what: str) -> Block:
 
 
 async def savepoint(
-    session: Session, node: ast.Savepoint, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.Savepoint, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     settings = session.context.settings
     _in_block(block, "SAVEPOINT").savepoint(node.name, settings.values, settings.replaced)
     return Result("SAVEPOINT")
 
 
-async def release(session: Session, node: ast.Release, _s: Source, _p: Any, block: Block | None) -> Result:
+async def release(
+    session: Session, node: ast.Release, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     """RELEASE SAVEPOINT."""
     found = _in_block(block, "RELEASE SAVEPOINT")
     found.release_savepoint(node.name)
@@ -101,7 +110,7 @@ async def release(session: Session, node: ast.Release, _s: Source, _p: Any, bloc
 
 
 async def rollback_to(
-    session: Session, node: ast.RollbackTo, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.RollbackTo, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """ROLLBACK TO SAVEPOINT."""
     found = _in_block(block, "ROLLBACK TO SAVEPOINT")
@@ -112,7 +121,7 @@ async def rollback_to(
 
 
 async def set_transaction(
-    session: Session, node: ast.SetTransaction, _s: Source, params: Any, block: Block | None
+    session: Session, node: ast.SetTransaction, _s: Source, params: Sequence[Datum], block: Block | None
 ) -> Result:
     """SET TRANSACTION, and SET SESSION CHARACTERISTICS."""
     if node.session:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.catalog.descriptors import DATABASE_OWNER_ID, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
@@ -33,7 +34,7 @@ Target = tuple[TableDesc, Sequence[str]]
 
 
 async def vacuum(
-    session: Session, node: ast.Vacuum | ast.Analyze, _s: Source, _p: Any, block: Block | None
+    session: Session, node: ast.Vacuum | ast.Analyze, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
     """Run VACUUM or ANALYZE."""
     services = session.services
@@ -123,7 +124,7 @@ def _check_columns(table: TableDesc, names: Sequence[str]) -> None:
 async def _analyze(
     session: Session, writer: Block | None, named: TableDesc, names: Sequence[str], verbose: bool
 ) -> None:
-    """Analyze a table. The result of a transaction that has written is stored only if that `writer` commits."""
+    """Analyze a table. If the open transaction `writer` has written, the statistics are stored only if it commits."""
     services = session.services
     statistics = session.services.statistics
     if writer is not None and writer.txn is not None:

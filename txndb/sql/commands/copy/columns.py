@@ -10,10 +10,11 @@ import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.sql import types
 from txndb.sql.commands.copy.fields import Column
 from txndb.sql.types.core import BPCHAR, NUMERIC, TEXT_OIDS, VARCHAR
@@ -22,7 +23,7 @@ from txndb.sql.types.numeric.decimals import numeric_precision_scale
 from txndb.sql.types.representations import Parser
 from txndb.sql.types.typmods import character_length
 
-ColumnParser = Callable[[Column, types.EvalContext], Sequence[Any]]
+ColumnParser = Callable[[Column, types.EvalContext], Sequence[Datum]]
 
 
 def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
@@ -35,7 +36,7 @@ def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
     elif column_type.typmod >= 0 and column_type.oid in (BPCHAR.oid, VARCHAR.oid):
         bulk = _strings(character_length(column_type.typmod), padded=column_type.oid == BPCHAR.oid)
 
-    def parse_column(column: Column, env: types.EvalContext) -> Sequence[Any]:
+    def parse_column(column: Column, env: types.EvalContext) -> Sequence[Datum]:
         if bulk is not None:
             texts = [field for field in column if field is not None]
             values = bulk(texts)
@@ -48,12 +49,12 @@ def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
     return parse_column
 
 
-def _integers(bits: int) -> Callable[[list[str]], list[Any] | None]:
+def _integers(bits: int) -> Callable[[list[str]], list[Datum] | None]:
     """Return a bulk parser for integers as JSON writes them, which msgspec reads several times as fast as `int`."""
     bounds = msgspec.Meta(ge=-(1 << bits - 1), le=(1 << bits - 1) - 1)
     decode = msgspec.json.Decoder(list[Annotated[int, bounds]]).decode
 
-    def parse(texts: list[str]) -> list[Any] | None:
+    def parse(texts: list[str]) -> list[Datum] | None:
         try:
             values: list[int] = decode(f"[{','.join(texts)}]")
         except msgspec.DecodeError:
@@ -63,8 +64,8 @@ def _integers(bits: int) -> Callable[[list[str]], list[Any] | None]:
     return parse
 
 
-def _floats(texts: list[str]) -> list[Any] | None:
-    """The values of texts without exponents and names, and short enough to be in range; None for others."""
+def _floats(texts: list[str]) -> list[Datum] | None:
+    """Parse floats in bulk. Return None if a text has an exponent, is a name such as NaN, or may be out of range."""
     if not texts or not _PLAIN_NUMBERS.fullmatch("".join(texts)) or max(map(len, texts)) > _FLOAT_DIGITS_SAFE:
         return None
     try:
@@ -73,10 +74,10 @@ def _floats(texts: list[str]) -> list[Any] | None:
         return None
 
 
-def _strings(length: int, *, padded: bool) -> Callable[[list[str]], list[Any] | None]:
+def _strings(length: int, *, padded: bool) -> Callable[[list[str]], list[Datum] | None]:
     """Return a bulk parser for CHAR(n) and VARCHAR(n) texts that fit the length."""
 
-    def parse(texts: list[str]) -> list[Any] | None:
+    def parse(texts: list[str]) -> list[Datum] | None:
         if max(map(len, texts), default=0) > length:
             return None
         return [text.ljust(length) for text in texts] if padded else texts
@@ -84,14 +85,14 @@ def _strings(length: int, *, padded: bool) -> Callable[[list[str]], list[Any] | 
     return parse
 
 
-def _numerics(precision: int, scale: int) -> Callable[[list[str]], list[Any] | None]:
+def _numerics(precision: int, scale: int) -> Callable[[list[str]], list[Datum] | None]:
     """Return a bulk parser for NUMERIC texts that have exactly the type's scale and fit its precision."""
     if not 0 <= scale < precision:
         return lambda texts: None
     places = rf"\.[0-9]{{{scale}}}" if scale else ""
     fitting = re.compile(rf"(?>-?[0-9]{{1,{precision - scale}}}{places}\n)*+")
 
-    def parse(texts: list[str]) -> list[Any] | None:
+    def parse(texts: list[str]) -> list[Datum] | None:
         # NUMERIC has no negative zero
         return (
             list(map(Decimal, texts)) if _all_match(fitting, texts) and "-0" not in "\n".join(texts) else None
@@ -106,8 +107,8 @@ def _all_match(lines: re.Pattern[str], texts: list[str]) -> bool:
     return lines.fullmatch(joined) is not None and joined.count("\n") == len(texts)
 
 
-def _dates(texts: list[str]) -> list[Any] | None:
-    """The values of DATE texts like 2024-01-31; None for others."""
+def _dates(texts: list[str]) -> list[Datum] | None:
+    """Parse dates like 2024-01-31 in bulk. Return None if any text has another form."""
     if not _all_match(_DATES, texts):
         return None
     try:
@@ -116,10 +117,10 @@ def _dates(texts: list[str]) -> list[Any] | None:
         return None
 
 
-def _timestamps(lines: re.Pattern[str], epoch: datetime) -> Callable[[list[str]], list[Any] | None]:
-    """The values of texts like 2024-01-31 10:11:12.5, with an offset where the type has a zone; None for others."""
+def _timestamps(lines: re.Pattern[str], epoch: datetime) -> Callable[[list[str]], list[Datum] | None]:
+    """Return a bulk parser for texts like 2024-01-31 10:11:12.5, with an offset if the type has a time zone."""
 
-    def parse(texts: list[str]) -> list[Any] | None:
+    def parse(texts: list[str]) -> list[Datum] | None:
         if not _all_match(lines, texts):
             return None
         try:

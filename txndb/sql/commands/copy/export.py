@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Any
 
 from msgspec.structs import replace
 
@@ -19,6 +18,7 @@ from txndb.sql.commands.copy.binary import HEADER, TRAILER, row_writer
 from txndb.sql.commands.copy.layout import Layout, copied_columns, layout_of
 from txndb.sql.commands.copy.writing import header_line, line_writer
 from txndb.sql.ddl.lookup import maybe_table
+from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.writer import in_turns
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import OutputColumn
@@ -89,8 +89,9 @@ class CopyTo:
             )
 
     async def start(self, execution: Execution) -> None:
-        """Read and encode the first rows. For a statement that writes these are all, so nothing fails after its own
-        transaction has committed."""
+        """Read and encode the first rows. A statement that writes is read to its end, so that nothing can fail after
+        its implicit transaction has committed.
+        """
         result = await ToResult(self._guard, streams=True).receive(execution)
         self._rest = result.rest
         self._may_be_cancelled = not execution.commits_at_once
@@ -117,7 +118,7 @@ class CopyTo:
             await self._guard.run(self.then(), self._since_s)
         self.tag = f"COPY {self._count}"
 
-    def _encode(self, rows: list[Any]) -> list[bytes]:
+    def _encode(self, rows: list[Row]) -> list[bytes]:
         lines = self._lines(rows)
         if self.binary and lines and not self._count:  # The header goes with the first row.
             lines[0] = HEADER + lines[0]

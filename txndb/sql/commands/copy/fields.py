@@ -57,7 +57,7 @@ def _with_null(column: Column, null: str) -> Column:
 
 
 class TextFields:
-    """The text format. An escape gives a byte: several may form one character."""
+    """Splits records of the text format. Each escape stands for one byte, so several may form one character."""
 
     def __init__(self, layout: Layout) -> None:
         self._delimiter = layout.delimiter
@@ -121,7 +121,7 @@ def _byte(found: re.Match[bytes]) -> bytes:
 
 
 class CsvFields:
-    """The csv format. A field may be quoted in part; only one without any quote can be NULL."""
+    """Splits CSV records. A field may be partly quoted, and only a field without quotes can be NULL."""
 
     def __init__(self, layout: Layout) -> None:
         self._delimiter = layout.delimiter
@@ -154,7 +154,7 @@ class CsvFields:
         return self._split_quoted(record)
 
     def _apply_force(self, column: Column, at: int) -> Column:
-        """A column under FORCE_NOT_NULL (the NULL string stays text) and FORCE_NULL (it is NULL in quotes too)."""
+        """Apply FORCE_NOT_NULL (the NULL string stays text) and FORCE_NULL (it is NULL even in quotes) to a column."""
         null = self._null
         no_null = self._force_not_null[at]
         unquoted = self._force_null[at]

@@ -8,10 +8,11 @@ transaction that needs a retry fails with 40001.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from operator import add
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import (
     FeatureNotSupportedError,
     QueryCanceledError,
@@ -48,7 +49,9 @@ PIECE_BYTES_MAX = 16 * 1024
 """This much input is parsed at once, in a few milliseconds, before the node's other tasks get a turn."""
 
 
-async def start_copy(session: Session, node: ast.Copy, _s: Source, _p: object, block: Block | None) -> Result:
+async def start_copy(
+    session: Session, node: ast.Copy, _s: Source, _p: Sequence[Datum], block: Block | None
+) -> Result:
     """Start a COPY. The result holds the object through which the caller sends or receives the data."""
     if node.direction == "FROM":
         return await _copy_from(session, node, block)
@@ -150,7 +153,7 @@ class CopyFrom:
         return self.session.guard.running_timeout(self.since_s)
 
     async def write(self, chunk: bytes) -> None:
-        """Take a chunk; errors end the COPY and fail its transaction."""
+        """Process a chunk of the client's data. An error ends the COPY and fails its transaction."""
         await self._run_guarded(self._take(chunk))
 
     async def _run_guarded(self, work: Awaitable[None]) -> None:
@@ -248,9 +251,11 @@ class CopyFrom:
 
 
 def _stored_rows(found: Executable) -> Batch:
-    """A function from the values read to rows as the table stores them, with defaults for the columns that the data
-    lacks. The plan is that of one row of parameters; the parameters become columns of the values read, which have
-    the table's types already."""
+    """Return a function that turns parsed COPY rows into stored rows, with defaults for the omitted columns.
+
+    The plan is an INSERT of one row of parameters. Each parameter becomes a column of the parsed rows, whose values
+    already have the table's types.
+    """
     plan = found.plan.root
     assert isinstance(plan, InsertPlan) and isinstance(plan.source, ConstantRows)
     count = len(found.param_types)
@@ -272,7 +277,7 @@ def _stored_rows(found: Executable) -> Batch:
     floor = rowid.min_rowid
 
     def with_rowids(rows: Any, params: Any, context: Any) -> Any:
-        """Hidden row ids are drawn together, as one more column."""
+        """Allocate the hidden row ids of a whole batch, append them as a column, and build the stored rows."""
         rowids = context.session.sequences.next_rowids(len(rows), floor)
         return project(list(map(add, rows, zip(rowids))), params, context)
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.sql.commands.copy.layout import Layout
 from txndb.sql.executor.codegen import Row
 from txndb.sql.types.encodings import encode
 
-Formatter = Callable[[Any], str]
+Formatter = Callable[[Datum], str]
 """A function that converts a value to text."""
 ColumnWriter = Callable[[list[str]], list[str]]
 """A function that escapes or quotes the texts of a column."""
@@ -25,7 +26,7 @@ def line_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[Se
     delimiter = layout.delimiter
     encoding = layout.encoding
 
-    def fields(column: Sequence[Any], format_: Formatter, write: ColumnWriter) -> list[str]:
+    def fields(column: Sequence[Datum], format_: Formatter, write: ColumnWriter) -> list[str]:
         if None not in column:
             return write(list(map(format_, column)))
         written = iter(write([format_(value) for value in column if value is not None]))
