@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
-
+from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.executor.routine_runtime import TriggerEvent
 from txndb.sql.types.core import REGCONFIG, TSVECTOR
@@ -45,7 +44,7 @@ def update_search_column(firing: TriggerEvent) -> Record:
     is_assigned = any(firing.table.column_at(position).name in sources for position in firing.assigned)
     if firing.old is not None and not is_assigned and all(row[at] == firing.old[at] for at in places):
         return row
-    cells: list[Any] = list(row)
+    cells: list[Datum] = list(row)
     cells[place] = words.to_vector(oid, *(row[at] for at in places if row[at] is not None), gap=0)
     return type(row)(cells)
 

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
+from txndb.datum import Datum
 from txndb.errors import (
     FeatureNotSupportedError,
     LimitError,
@@ -30,6 +31,7 @@ from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.catalog.without_effect import is_setting_without_effect
+from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.routine_bodies import DeclaredType
@@ -141,7 +143,7 @@ class CallStack:
                 return cast(T, found[0])
             wait(block.renew())
 
-    def convert(self, value: Any, source: SqlType, target: DeclaredType) -> Any:
+    def convert(self, value: Datum, source: SqlType, target: DeclaredType) -> Datum:
         """Convert a value as an assignment to the target type does."""
         wanted = target.type
         if value is None:
@@ -183,7 +185,7 @@ class CallStack:
 
     # --- statements
 
-    def run(self, found: Executable, values: Sequence[Any], wanted: int = 0) -> tuple[int, list[Any]]:
+    def run(self, found: Executable, values: Sequence[Datum], wanted: int = 0) -> tuple[int, list[Row]]:
         """Run a planned statement. A query may stop after the first `wanted` rows."""
         self.step(STEPS_OF_SQL)
         x = self.context.exec_context(self.block, self.catalog(), ())
@@ -191,7 +193,7 @@ class CallStack:
         execution = Execution(self.session.transactions, self.block, found, x, values)
         return wait(execution.run(partial(found.first, count=wanted) if wanted else found.run))
 
-    def utility(self, source: Source, values: Sequence[Any]) -> Result:
+    def utility(self, source: Source, values: Sequence[Datum]) -> Result:
         """Run a utility statement."""
         node = source.node
         session = self.session
@@ -306,7 +308,7 @@ class CallStack:
 
 
 def in_use(what: str, table: str) -> SqlError:
-    """Build the error for a violation of invariant 4."""
+    """Return the error (55006) for DDL on a table that a running statement is using."""
     return sql_error(
         SqlState.OBJECT_IN_USE,
         f'cannot {what} "{table}" because it is being used by active queries in this session',

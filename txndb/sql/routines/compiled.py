@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.sql.binder.coerce import coerce_explicitly
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.fields import all_fields, unless_null
@@ -13,16 +14,17 @@ from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.catalog.descriptors import FunctionDesc
 from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.executor.codegen import Codegen, row_tuple
+from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.routine_bodies import BoundBody, DeclaredType
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.plan.physical import ConstantRows, Plan, ProjectRows
+from txndb.sql.types import EvalContext
 from txndb.sql.types.core import UNKNOWN, SqlType
 from txndb.sql.types.nested.records import class_of
 
-Convert = Callable[[Any, Any], Any]
+Convert = Callable[[Datum, EvalContext], Datum]
 """A conversion: (value, evaluation context) -> value."""
 
 
@@ -41,7 +43,7 @@ class PlannedStatement:
         """A fast path for a single expression that reads no table: `((), variables, env) -> (value,)`."""
 
 
-def _evaluator(plan: Plan) -> Callable[[Any, Sequence[Any], Any], Any] | None:
+def _evaluator(plan: Plan) -> Callable[[Row, Sequence[Datum], EvalContext], Row] | None:
     match plan.root:
         case ProjectRows(input=ConstantRows(exprs=((),)), exprs=(expr,)) | ConstantRows(exprs=((expr,),)):
             subqueries = any(isinstance(e, Call) and isinstance(e.fn, InlineQuery) for e in walk(expr))

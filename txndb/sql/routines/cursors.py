@@ -4,10 +4,11 @@ one to its client. All rows are read at OPEN."""
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any, cast
+from typing import cast
 
 from txndb.errors import sql_error
 from txndb.sql.bridge import wait
+from txndb.sql.executor.codegen import Row
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.plan.physical import OutputColumn
@@ -20,7 +21,7 @@ from txndb.sql.types.nested.records import Record, class_of
 from txndb.sqlstate import SqlState
 
 
-async def _single_batch(rows: list[Any]) -> AsyncIterator[list[Any]]:
+async def _single_batch(rows: list[Row]) -> AsyncIterator[list[Row]]:
     yield rows
 
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, NamedTuple, cast
+from typing import NamedTuple, cast
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.calls import gives_whole_result
 from txndb.sql.binder.domains import find_domain
@@ -15,6 +16,7 @@ from txndb.sql.binder.scope import BindContext
 from txndb.sql.binder.variables import TRANSITION, Variables, not_assigned
 from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import fields_of, use_type
+from txndb.sql.executor.codegen import Row
 from txndb.sql.optimizer.routine_bodies import DeclaredType, declared_fields
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
@@ -34,19 +36,19 @@ class StatementOutcome(NamedTuple):
     """A statement's result. `made` is the class of its rows, or None if it returns none."""
 
     affected: int
-    rows: list[Any]
+    rows: list[Row]
     made: type[Record] | None
 
 
 class Activation:
-    """The frame of one call. `may_commit` means that only CALL and DO separate it from a client in autocommit."""
+    """The frame of one call. `may_commit` means that it was reached only through CALL and DO, in autocommit mode."""
 
     def __init__(self, call_stack: CallStack, program: CompiledRoutine, *, may_commit: bool = False) -> None:
         self.call_stack = call_stack
         self.program = program
         self.may_commit = may_commit
         self.declared = program.body.declared
-        self.values: list[Any] = [None] * len(self.declared)
+        self.values: list[Datum] = [None] * len(self.declared)
         self.env = call_stack.context.env
 
     # --- plans
@@ -77,7 +79,7 @@ class Activation:
 
     # --- expressions
 
-    def evaluate(self, sql: pl.Sql) -> tuple[Any, SqlType]:
+    def evaluate(self, sql: pl.Sql) -> tuple[Datum, SqlType]:
         """An expression's value and type."""
         if not isinstance(sql.node, ast.Query):
             raise sql_error(SqlState.SYNTAX_ERROR, "INTO is not allowed in an expression")
@@ -93,7 +95,7 @@ class Activation:
             raise sql_error(SqlState.CARDINALITY_VIOLATION, "query returned more than one row")
         return rows[0][0] if rows else None, types[0]
 
-    def value(self, sql: pl.Sql, wanted: SqlType) -> Any:
+    def value(self, sql: pl.Sql, wanted: SqlType) -> Datum:
         """Evaluate an expression and convert it to the wanted type."""
         value, type_ = self.evaluate(sql)
         return value if type_ is wanted else self.call_stack.convert(value, type_, DeclaredType(wanted))
@@ -113,7 +115,7 @@ class Activation:
             return self._run(self.planned(sql), self.values, wanted)
         return self._utility(self._source(sql), self.values)
 
-    def rows(self, sql: pl.Sql | pl.Dynamic) -> tuple[list[Any], type[Record]]:
+    def rows(self, sql: pl.Sql | pl.Dynamic) -> tuple[list[Row], type[Record]]:
         """All rows of a statement that must have a result, and their class."""
         _, rows, made = self.query(sql)
         if made is None:
@@ -123,11 +125,11 @@ class Activation:
         return rows, made
 
     def _must_be_volatile(self, what: str) -> None:
-        """Raise unless this function and its callers are volatile. Otherwise their statement relies on no writes."""
+        """Raise unless this function and all its callers are volatile. A non-volatile call is assumed not to write."""
         if self.call_stack.steady:
             raise FeatureNotSupportedError(f"{what} is not allowed in a non-volatile function")
 
-    def _run(self, planned: PlannedStatement, values: Sequence[Any], wanted: int) -> StatementOutcome:
+    def _run(self, planned: PlannedStatement, values: Sequence[Datum], wanted: int) -> StatementOutcome:
         found = planned.found
         if planned.evaluate is not None:
             return StatementOutcome(1, [planned.evaluate((), values, self.env)], planned.made)
@@ -135,7 +137,7 @@ class Activation:
             self._must_be_volatile(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
         return StatementOutcome(*self.call_stack.run(found, values, wanted), planned.made)
 
-    def _utility(self, source: Source, values: Sequence[Any]) -> StatementOutcome:
+    def _utility(self, source: Source, values: Sequence[Datum]) -> StatementOutcome:
         if (
             not isinstance(source.node, ast.SetParameter | ast.ShowParameter)
             or self.program.function.volatility != "v"
@@ -152,7 +154,7 @@ class Activation:
         )
         return StatementOutcome(int(count) if count.isdigit() else len(result.rows), result.rows, made)
 
-    def _parameter(self, sql: pl.Sql) -> tuple[Any, SqlType]:
+    def _parameter(self, sql: pl.Sql) -> tuple[Datum, SqlType]:
         """Evaluate an argument of EXECUTE … USING. It passes on only the collation of its domain."""
         value, type_ = self.evaluate(sql)
         if type_.collation is None:
@@ -202,7 +204,7 @@ class Activation:
         """Return a variable's declaration."""
         return cast(pl.Routine, self.program.body.code).variables[slot]
 
-    def assign(self, place: pl.Place, value: Any, type_: SqlType) -> None:
+    def assign(self, place: pl.Place, value: Datum, type_: SqlType) -> None:
         """Assign a value of type `type_` to a variable or to one of its fields."""
         slot = place.slot
         if place.field:
@@ -215,7 +217,7 @@ class Activation:
             raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, message)
         self.values[slot] = self.call_stack.convert(value, type_, self.declared[slot])
 
-    def _assign_field(self, place: pl.Place, value: Any, type_: SqlType) -> None:
+    def _assign_field(self, place: pl.Place, value: Datum, type_: SqlType) -> None:
         row = self.values[place.slot]
         rows = self.declared[place.slot].type
         name = self.variable(place.slot).name
@@ -234,7 +236,7 @@ class Activation:
         made, at, declared = self.call_stack.cached((rows, type(row), place.field), find)
         self.values[place.slot] = with_field(made, at, row, self.call_stack.convert(value, type_, declared))
 
-    def assign_row(self, places: Sequence[pl.Place], row: Sequence[Any] | None, made: type[Record]) -> None:
+    def assign_row(self, places: Sequence[pl.Place], row: Sequence[Datum] | None, made: type[Record]) -> None:
         """Assign for INTO: a row variable takes all columns, and others one each. A missing row assigns NULLs."""
         if row is None:
             row = [None] * len(made.types)
@@ -272,7 +274,7 @@ class Activation:
                 SqlState.DATATYPE_MISMATCH, "function return row and query-specified return row do not match"
             )
 
-    def result(self, value: Any, type_: SqlType) -> Any:
+    def result(self, value: Datum, type_: SqlType) -> Datum:
         """Convert a value to the function's result type."""
         row = self.call_stack.convert(value, type_, self.program.result)
         outputs = self.program.function.outputs
@@ -283,7 +285,7 @@ class Activation:
         return row
 
 
-def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Any:
+def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Datum:
     """Run a SQL function, and return the first row of its last statement, or all rows for a set."""
     function = frame.program.function
     result = frame.program.result.type

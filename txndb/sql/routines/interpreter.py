@@ -11,6 +11,7 @@ from contextlib import closing
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
+from txndb.datum import Datum
 from txndb.errors import LimitError, TxndbError, sql_error
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.catalog.signatures import signature_of
@@ -49,7 +50,7 @@ class _Procedures(Protocol):
     """The part of `runtime.Routines` that runs DO and CALL."""
 
     def do(self, node: Do, *, may_commit: bool) -> None: ...
-    def call_procedure(self, found: Executable, params: Sequence[Any], *, may_commit: bool) -> Any: ...
+    def call_procedure(self, found: Executable, params: Sequence[Datum], *, may_commit: bool) -> Datum: ...
 
 
 class Interpreter:
@@ -63,7 +64,7 @@ class Interpreter:
         self._at: pl.Step = routine.block
         self._row_count = 0
         self._handled: TxndbError | None = None
-        self._returned: list[tuple[Any]] = []
+        self._returned: list[tuple[Datum]] = []
 
     def where(self) -> str:
         """Return this call's line for an error's context."""
@@ -75,7 +76,7 @@ class Interpreter:
         )
         return f"PL/pgSQL function {name} line {self._at.line} at {self._at.title}"
 
-    def run(self) -> Any:
+    def run(self) -> Datum:
         """Run the function and return its result. A set is returned as rows of one column."""
         self.frame.set_found(False)
         self._block(self._routine.block)
@@ -180,7 +181,7 @@ class Interpreter:
 
     # --- results
 
-    def _outputs(self) -> Any:
+    def _outputs(self) -> Datum:
         program = self.frame.program
         values = [self.frame.values[slot] for slot in program.outputs]
         return (
@@ -189,7 +190,7 @@ class Interpreter:
             else values[0]
         )
 
-    def _result(self, sql: pl.Sql) -> Any:
+    def _result(self, sql: pl.Sql) -> Datum:
         frame = self.frame
         value, type_ = frame.evaluate(sql)
         wanted = frame.program.result.type
@@ -207,7 +208,7 @@ class Interpreter:
             self._returned = [(self._result(step.value),)]
         return step
 
-    def _add_result_row(self, value: Any) -> None:
+    def _add_result_row(self, value: Datum) -> None:
         if len(self._returned) >= ROWS_HELD_MAX:
             raise LimitError(f"a function may return at most {ROWS_HELD_MAX} rows")
         self._returned.append((value,))

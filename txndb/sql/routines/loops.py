@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from typing import Any
 
 from txndb.errors import sql_error
 from txndb.sql.bridge import wait
+from txndb.sql.executor.codegen import Row
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.routines.cursors import cursor_of, open_cursor, row_class
@@ -48,7 +48,7 @@ def _numbers(frame: Activation, slot: int, over: pl.Counting) -> Generator[None,
 
 
 def _rows(
-    frame: Activation, places: Sequence[pl.Place], rows: list[Any], made: type[Record]
+    frame: Activation, places: Sequence[pl.Place], rows: list[Row], made: type[Record]
 ) -> Generator[None, None, None]:
     if not rows:
         frame.assign_row(places, None, made)

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar, cast
 
 from msgspec.structs import replace
 
+from txndb.datum import Datum
 from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.binder.calls import RoutineCall
@@ -22,7 +23,7 @@ from txndb.sql.catalog.rowtypes import row_type_of, use_type
 from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
-from txndb.sql.executor.codegen import Codegen, row_condition
+from txndb.sql.executor.codegen import Codegen, Row, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.apply import Apply
@@ -41,15 +42,16 @@ from txndb.sql.routines.frame import Activation, run_sql_function
 from txndb.sql.routines.interpreter import Interpreter
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
+from txndb.sql.types import EvalContext
 from txndb.sql.types.core import TRIGGER, VOID
 from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
 
 DEPTH_MAX: Final = 1000
-"""Calls inside each other."""
+"""The maximum depth of nested function calls."""
 CALLS_A_STACK: Final = 4
-"""So many share Python's limit on recursion."""
+"""After this many nested calls, execution moves to a new stack, to stay below Python's recursion limit."""
 
 
 class Routines:
@@ -77,7 +79,7 @@ class Routines:
         outer = call_stack.block if call_stack.running else None  # a cursor WITH HOLD has another
         block = call_stack.block = self._context.info.running = cast(Block, x.work.block)
         alone = transactions.current is None and block.txn is not None
-        if alone:  # to its functions a statement's own transaction is one like any other
+        if alone:  # Called functions must see an implicit transaction as the session's current one.
             transactions.current = block
         view = call_stack.view
         call_stack.view = x.view
@@ -93,8 +95,8 @@ class Routines:
             if alone:
                 transactions.detach_autocommit()
 
-    def subquery(self, query: InlineQuery, params: Sequence[Any], outer: tuple[Any, ...]) -> Any:
-        """The value of a subquery in the midst of an expression."""
+    def subquery(self, query: InlineQuery, params: Sequence[Datum], outer: tuple[Datum, ...]) -> Datum:
+        """Run a subquery that is inlined in an expression, and return its value."""
         x, _, known = self._running()
         count = len(query.param_types)
         if query.inputs is None or not query.inputs.unchanged_in(x.catalog):
@@ -134,12 +136,12 @@ class Routines:
     def call(
         self,
         call: RoutineCall,
-        values: Sequence[Any],
+        values: Sequence[Datum],
         firing: TriggerEvent | None = None,
         *,
         may_commit: bool = False,
-    ) -> Any:
-        """A function's result for the values of its inputs."""
+    ) -> Datum:
+        """Call a function with these argument values, and return its result."""
         self._running()
         function = self.call_stack.cached(
             ("function", call.function_id), lambda st: _function(st, call.function_id)
@@ -157,10 +159,10 @@ class Routines:
         self,
         function: FunctionDesc,
         call: RoutineCall,
-        values: Sequence[Any],
+        values: Sequence[Datum],
         firing: TriggerEvent | None,
         may_commit: bool,
-    ) -> Any:
+    ) -> Datum:
         settings = function.settings
         with self.call_stack.settings(settings) if settings else nullcontext():
             program = self._program(call, firing and firing.trigger)
@@ -173,7 +175,7 @@ class Routines:
                     frame.values[slot] = value
             return self._run(frame)
 
-    def _run(self, frame: Activation) -> Any:
+    def _run(self, frame: Activation) -> Datum:
         call_stack = self.call_stack
         function = frame.program.function
         code = frame.program.body.code
@@ -197,7 +199,7 @@ class Routines:
         except RecursionError:
             raise sql_error(SqlState.STATEMENT_TOO_COMPLEX, "stack depth limit exceeded") from None
         except TxndbError as error:
-            # of a statement that the client has not sent
+            # The position and row refer to a statement in the function, not to the client's statement.
             error.position = 0
             error.row = None
             error.context = error.context or call_stack.backtrace()
@@ -207,13 +209,13 @@ class Routines:
             call_stack.steady -= steady
             call_stack.view = view
 
-    def call_procedure(self, found: Executable, params: Sequence[Any], *, may_commit: bool) -> Any:
-        """CALL, whose plan gives the arguments; the row of the outputs."""
+    def call_procedure(self, found: Executable, params: Sequence[Datum], *, may_commit: bool) -> Datum:
+        """Run CALL with the arguments that its plan computes, and return the row of output parameters."""
         _, (arguments,) = self.call_stack.run(found, params)
         return self.call(cast(RoutineCall, found.plan.procedure), arguments, may_commit=may_commit)
 
     def do(self, node: Do, *, may_commit: bool) -> None:
-        """DO."""
+        """Run the anonymous code block of a DO statement."""
         check_language(node.language)
         if node.language != "plpgsql":
             raise FeatureNotSupportedError(
@@ -229,8 +231,8 @@ class Routines:
 
     # --- triggers
 
-    def fire(self, firing: TriggerEvent) -> Any:
-        """Call a trigger's function; the row that it returns."""
+    def fire(self, firing: TriggerEvent) -> Datum:
+        """Call a trigger's function, and return the row that it returns."""
         trigger = firing.trigger
         table = firing.table
         if trigger.built_in:
@@ -248,9 +250,9 @@ class Routines:
             self.trigger_depth -= 1
 
     def holds(self, firing: TriggerEvent) -> bool:
-        """A trigger's WHEN."""
+        """Whether a trigger's WHEN condition is true for this event."""
 
-        def make(st: BindContext) -> Callable[[Any, Sequence[Any], Any], bool]:
+        def make(st: BindContext) -> Callable[[Row, Sequence[Datum], EvalContext], bool]:
             assert firing.trigger.when is not None
             use_type(st.catalog, row_type_of(firing.table).oid)
             condition = bind_when(st, firing.table, restore(st.catalog, firing.trigger.when, firing.table))
@@ -271,8 +273,8 @@ def _function(st: BindContext, function_id: int) -> FunctionDesc:
 
 def _of_trigger(
     st: BindContext, trigger: TriggerDesc, table: TableDesc
-) -> tuple[RoutineCall, tuple[Any, ...]]:
-    """Its call, and the variables from TG_RELID on."""
+) -> tuple[RoutineCall, tuple[Datum, ...]]:
+    """Return the call of a trigger's function, and the values of the variables TG_RELID to TG_ARGV."""
     st.catalog.note((table.id,))
     schema = st.catalog.by_id(table.schema_id)
     arguments = with_bounds(list(trigger.arguments), (0,)) if trigger.arguments else None
