@@ -1,7 +1,7 @@
 """Translates aggregates and window functions.
 
 Each aggregate is computed from a few of DuckDB's: count, sum, min, max, bool_and and bool_or. All of these can be
-computed in parts, beside the ranges, and then be combined.
+computed in parts, on the nodes that hold the ranges, and then be combined.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ def _float_sum(name: str, value: Value, accumulate: Accumulate) -> Value:
     if name == "avg":
         count = Value(f"CAST(nullif({accumulate('count', value.sql)}, 0) AS DOUBLE)", FLOAT8, ROWS_MAX)
         return v.float_arithmetic("/", total, count)
-    # DuckDB's sum begins at 0, but that of negative zeros is -0.
+    # DuckDB starts a sum at +0, but a sum of negative zeros must be -0.
     is_negative = accumulate("bool_and", f"signbit({value.sql})")
     return total._replace(sql=f"(CASE WHEN {is_negative} THEN -abs({total.sql}) ELSE {total.sql} END)")
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NoReturn, Protocol
+from typing import Final, NoReturn, Protocol
 
+from txndb.datum import Datum
 from txndb.errors import ColumnarError
 from txndb.sql.columnar import values as v
 from txndb.sql.columnar.values import FAILS, Value
@@ -35,8 +36,8 @@ class Arguments(Protocol):
     zone: Zone
 
     def value(self, expr: Expr) -> Value: ...
-    def constant(self, expr: Expr) -> Any: ...
-    def parameter(self, value: Any, type_: t.SqlType) -> Value: ...
+    def constant(self, expr: Expr) -> Datum: ...
+    def parameter(self, value: Datum, type_: t.SqlType) -> Value: ...
 
 
 def refuse(call: Call) -> NoReturn:
@@ -268,7 +269,9 @@ def _ascii(sql: str) -> str:
 
 
 def _matches_in_linear_time(pattern: str) -> bool:
-    """If a pattern has _ or an escape, DuckDB tries every position for each % but those at the end."""
+    """Whether DuckDB matches a LIKE pattern in linear time. If the pattern has _ or an escape, DuckDB tries every
+    position for each % except trailing ones.
+    """
     searches = pattern.replace("\\\\", "_").replace("\\%", "_").rstrip("%").count("%")
     if searches and ("_" in pattern or "\\" in pattern):
         return searches == 1 and len(pattern.encode()) <= BACKTRACKING_BYTES_MAX
@@ -305,7 +308,9 @@ def _like(given: Arguments, call: Call) -> Value:
 
 
 def _substring(given: Arguments, call: Call) -> Value:
-    """DuckDB counts negative positions from the end, so only constants that are not negative are translated."""
+    """Translate substring, but only for non-negative constants, because DuckDB counts negative positions from the
+    end.
+    """
     if call.args[0].type.oid not in _TEXTS or any(arg.type.oid != t.INT4.oid for arg in call.args[1:]):
         refuse(call)
     text = given.value(call.args[0])

@@ -101,7 +101,7 @@ def _inputs_of(expr: ex.Expr, left: Collection[int]) -> set[str]:
 
 
 def _may_be_residual(expr: ex.Expr) -> bool:
-    """Return whether DuckDB could make a join's comparison of a condition, other than an equality."""
+    """Whether DuckDB could turn a condition into a join comparison other than an equality."""
     if isinstance(expr, ex.Not | ex.And):
         return any(map(_operator, ex.walk(expr)))
     return _operator(expr) not in ("", "=")

@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from txndb.datum import Datum
 from txndb.errors import ColumnarError
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.bridge import yield_point
@@ -36,15 +37,16 @@ def _duckdb_type(type_: SqlType) -> str:
 
 
 class Parameters:
-    """The constants of one translation. `known` has their values by the identities of their expressions. The planner
-    has none, and learns here which it must provide."""
+    """The constants of one translation. `known` maps the `id` of each constant expression to its value. The planner
+    passes None, and uses the translation to find out which constants are needed.
+    """
 
-    def __init__(self, known: Mapping[int, Any] | None) -> None:
+    def __init__(self, known: Mapping[int, Datum] | None) -> None:
         self._known = known
         self.wanted: dict[int, ex.Expr] = {}
         self.values: dict[str, Any] = {}
 
-    def constant(self, expr: ex.Expr) -> Any:
+    def constant(self, expr: ex.Expr) -> Datum:
         if isinstance(expr, ex.Const):
             return expr.value
         if not is_constant(expr):
@@ -52,7 +54,7 @@ class Parameters:
         self.wanted[id(expr)] = expr
         return None if self._known is None else self._known[id(expr)]
 
-    def add(self, value: Any, type_: SqlType) -> Value:
+    def add(self, value: Datum, type_: SqlType) -> Value:
         yield_point(5)
         stored = _duckdb_type(type_)
         bound = 0

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import count
 from typing import Any, Final, NamedTuple
 
+from txndb.datum import Datum
 from txndb.errors import ColumnarError
 from txndb.sql.catalog.columnar import (
     ColumnarSql,
@@ -52,7 +53,7 @@ class Relation(NamedTuple):
     order: tuple[tuple[str, str], ...] = ()
     """The keys and directions of the order that the rows must have."""
     beside: CopiedTable | None = None
-    """The table beside whose ranges it runs, while it is a fragment."""
+    """For a fragment of a distributed query: the table on whose nodes it runs."""
 
     @property
     def from_where(self) -> str:
@@ -82,12 +83,14 @@ class SelectList:
 
 
 class Translator:
-    """Translates one plan, or raises `ColumnarError`. Without arguments it only tries to, for the planner."""
+    """Translates one plan, or raises `ColumnarError`. The planner creates it without arguments, to test whether a
+    plan can be translated.
+    """
 
     def __init__(
         self,
         summaries: Summaries | None = None,
-        constants: Mapping[int, Any] | None = None,
+        constants: Mapping[int, Datum] | None = None,
         zone: Zone = UTC,
         *,
         is_distributed: bool = False,
@@ -174,7 +177,9 @@ class Translator:
         return rows if rows.beside is None else self._closed(rows)
 
     def _input(self, node: lo.Logical) -> Relation:
-        """Translate the input of an operator, which joins the input's fragment unless it reads other queries."""
+        """Translate an operator's input. The operator becomes part of the input's fragment unless it reads other
+        queries.
+        """
         rows = self._relation(node.inputs()[0])
         return self._gathered(rows) if any(map(reads_outer, lo.exprs_of(node))) else rows
 
@@ -254,7 +259,7 @@ class Translator:
         value = Value(f"{alias}.c{column.position}", col.type, (1 << summary.bits) - 1, scale)
         if (
             col.type.kind == "int" and summary.bits == 8 * col.type.length
-        ):  # only the lowest integer needs them all
+        ):  # Only the magnitude of the type's minimum needs all of its bits.
             return value._replace(bound=1 << summary.bits - 1)
         if col.type.kind != "decimal" or lowest == scale:
             return value
@@ -273,7 +278,9 @@ class Translator:
         return self._filtered(self._input(node), node.conditions)
 
     def _barrier(self, node: lo.Barrier) -> Relation:
-        """DuckDB moves no condition below a LIMIT. Otherwise its failure on a hidden row would show in EXPLAIN."""
+        """Translate a security barrier as a LIMIT, below which DuckDB moves no condition. Otherwise a condition could
+        fail on a hidden row, and EXPLAIN would show that.
+        """
         rows = self._relation(node.input)
         return self._closed(rows, f"{rows.order_by} LIMIT {ROWS_MAX}")
 

@@ -29,7 +29,7 @@ class Value(NamedTuple):
     sql: str
     type: SqlType
     bound: int = 0
-    """No magnitude of `sql` is greater."""
+    """An upper bound on the absolute value of `sql`."""
     scale: int = 0
     """A numeric is `sql` divided by ten to this power. A float has at most this many binary digits after the point."""
     display_scale: str = ""
@@ -212,7 +212,7 @@ def numeric_text(value: Value) -> str:
 
 
 def as_float(sql: str, bound: int, scale: int) -> Value:
-    """Return a computed float, which is certain to have neither overflowed nor underflowed."""
+    """Return a computed float. Raise `ColumnarError` if its bounds allow an overflow or underflow."""
     if max(bound.bit_length(), scale) > FLOAT_BITS_MAX:
         raise ColumnarError("floating-point values may overflow or underflow")
     return Value(sql, FLOAT8, 2 * bound, scale)
