@@ -20,7 +20,7 @@ _OPERATIONS = {
 
 
 def describe_columnar(query: lo.Logical, printer: ExprPrinter, scans: ScanDescriber) -> Node:
-    """Return the node of a part, and let the printer learn its columns."""
+    """Return the EXPLAIN node of a columnar subplan, and register its columns with the expression printer."""
     relations = []
     filters = []
     operations = dict[str, None]()

@@ -1,6 +1,6 @@
 """Turns a physical plan into the tree of nodes that PostgreSQL would show for it.
 
-Projections are no nodes. A filter, or the subplan of an expression, belongs to the node below it. Each operator is told
+Projections get no node. A filter, or the subplan of an expression, belongs to the node below it. Each operator is told
 which of its columns are wanted above, and these make up its output and its width.
 """
 
@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count
 from typing import Any, Final, cast
 
+from txndb.datum import Datum
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.explain.columnar import describe_columnar
@@ -39,7 +40,7 @@ class PlanDescriber:
         self,
         plan: ph.Plan,
         env: EvalContext,
-        values: Sequence[Any] | None = None,
+        values: Sequence[Datum] | None = None,
         schema_of: Callable[[TableDesc], str] | None = None,
     ) -> None:
         self._plan = plan
@@ -98,7 +99,7 @@ class PlanDescriber:
         return expr.type.length if expr.type.length > 0 else WIDTH_UNKNOWN
 
     def _define(self, operator: ph.Physical, exprs: Sequence[Expr], first_slot: int = 0) -> None:
-        """Learn the expressions of the operator's columns, from a slot on."""
+        """Register the expressions of the operator's columns with the printer, starting at a given slot."""
         made = [(i, exprs[slot - first_slot]) for i, slot in operator.layout.items() if slot >= first_slot]
         self._printer.define(made)
         self._widths |= {column_id: self._width(expr) for column_id, expr in made}

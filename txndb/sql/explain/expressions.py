@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Sequence
 from typing import Any, Final, NamedTuple, cast
 
+from txndb.datum import Datum
 from txndb.errors import TxndbError
 from txndb.sql.bridge import yield_point
 from txndb.sql.optimizer.values import call, is_cheap
@@ -56,9 +57,9 @@ class ColumnText(NamedTuple):
 
 
 class ExprPrinter:
-    """Prints the expressions of one plan. It learns of columns as their operators are described, inputs first."""
+    """Prints the expressions of one plan. Columns are registered as their operators are described, inputs first."""
 
-    def __init__(self, values: Sequence[Any] | None, env: EvalContext, *, qualifies: bool) -> None:
+    def __init__(self, values: Sequence[Datum] | None, env: EvalContext, *, qualifies: bool) -> None:
         self.columns: dict[int, ColumnText] = {}
         self.outer_params: dict[int, str] = {}
         self.qualifies = qualifies
@@ -67,12 +68,12 @@ class ExprPrinter:
         self._env = env
 
     def name(self, column_id: int, alias: str, name: str) -> None:
-        """Learn of a column of a relation."""
+        """Register the name of a relation's column."""
         bare = quote_ident(name)
         self.columns[column_id] = ColumnText(bare, f"{quote_ident(alias)}.{bare}")
 
     def define(self, definitions: Iterable[tuple[int, Expr]]) -> None:
-        """Learn of computed columns, which are printed as their expressions."""
+        """Register computed columns, which are printed as their expressions."""
         made = {}
         for column_id, expr in definitions:
             texts = ColumnText(self.text(expr, self.columns), self.text(expr, ()))
@@ -81,7 +82,9 @@ class ExprPrinter:
         self.columns |= made
 
     def text(self, expr: Expr, bare: Container[int] | None = None) -> str:
-        """Print an expression. `bare` holds the columns that are not qualified, if not as `qualifies` says."""
+        """Print an expression. The columns in `bare` are unqualified. Without it, `qualifies` decides for all
+        columns.
+        """
         if bare is None:
             bare = () if self.qualifies else self.columns
         return deparse(self._syntax(self.with_values(expr), bare))

@@ -25,7 +25,7 @@ from txndb.sql.executor.operators.combined_scan import Combination, CombinedScan
 from txndb.sql.executor.operators.inverted_scan import InvertedScan
 from txndb.sql.executor.operators.locking_scan import LockingScan
 from txndb.sql.executor.operators.lookup_join import LookupJoin
-from txndb.sql.executor.operators.pairing import Pairing
+from txndb.sql.executor.operators.pairing import Candidates, Marks, Pairing
 from txndb.sql.executor.operators.scan import Fetcher
 from txndb.sql.explain.nodes import Actual, Node
 from txndb.sql.plan import physical as ph
@@ -100,7 +100,7 @@ class Meter:
         modification.run = measured  # type: ignore[method-assign]
 
     def take_time(self, whole: Actual, other_us: int = 0) -> None:
-        """Take the time of the operator that does this one's work, less what it has spent on something else."""
+        """Set the time of a fused operator to the time of `whole`, which does its work, minus `other_us`."""
         self.actual.startup_us = self.actual.total_us = max(0, whole.total_us - other_us)
 
 
@@ -116,7 +116,7 @@ class Instrumentation(Builder):
         self._meters: dict[int, tuple[object, Meter]] = {}
         """Each part of the plan and its meter, by the identity of the part."""
         self._derivations: list[Callable[[], None]] = []
-        """After the run, these compute the figures of the scans that are no operators of their own."""
+        """Callbacks that compute, after the run, the figures of scans that are fused into other operators."""
         self._executable = made = Executable(catalog, self.plan, builder=self)
         if isinstance(made.operator, ModifyTable):
             self._meter(self.plan.root).statement(made.operator)
@@ -136,7 +136,7 @@ class Instrumentation(Builder):
             self._add_columnar_times(self.plan.root.columnar, x.work.columnar_us)
 
     def _add_columnar_times(self, node: ph.Physical, spent_us: dict[int, int]) -> None:
-        """The parts have run before all operators, so their time is added to those above them."""
+        """Add the time of each columnar subplan to the operators above it, because it ran before they started."""
         actual = self._meter(node).actual
         extra_us = sum(
             spent_us.get(number, 0) for number in {part.number for part in ph.columnar_parts(node)}
@@ -178,7 +178,9 @@ class Instrumentation(Builder):
         return self._meter(node).operator(built)
 
     def _pushed_down_aggregation(self, node: ph.HashAggregate) -> Operator:
-        """The scan's rows never reach this node, so the leaseholders count them with one more aggregate."""
+        """Measure a pushed-down aggregation. Its input never reaches the gateway, so an extra aggregate counts the
+        rows.
+        """
         spec = functions.resolve_aggregate("count", [])
         counting = replace(node, aggregates=(*node.aggregates, Aggregate(spec.result, "count", (), spec)))
         scan = self._meter(node.input)
@@ -232,13 +234,15 @@ class _CountingPairing(Pairing, kw_only=True):
     plain: Pairing
     actual: Actual
 
-    def join(self, x: ExecContext, lefts: Rows, candidates: Any, marks: Any = None) -> AsyncIterator[Rows]:
+    def join(
+        self, x: ExecContext, lefts: Rows, candidates: Candidates, marks: Marks | None = None
+    ) -> AsyncIterator[Rows]:
         self.actual.loops += len(lefts)
         self.actual.rows += sum(map(len, candidates))
         return self.plain.join(x, lefts, candidates, marks)
 
     def join_one(
-        self, x: ExecContext, left: Row, pieces: AsyncIterator[Sequence[Row]], marks: Any = None
+        self, x: ExecContext, left: Row, pieces: AsyncIterator[Sequence[Row]], marks: Marks | None = None
     ) -> AsyncIterator[Rows]:
         async def counted() -> AsyncIterator[Sequence[Row]]:
             async for rows in pieces:
@@ -277,7 +281,7 @@ _PARTS: Final = (
 
 
 def _copied(part: Any, ctes: dict[int, ph.Physical]) -> Any:
-    """Copy a plan, so that a part that stands in two places is measured twice. The references to a CTE share theirs."""
+    """Copy a plan, so that a subplan that occurs twice gets two meters. All references to a CTE share one copy."""
     if isinstance(part, ph.SharedRows):
         if part.number not in ctes:
             ctes[part.number] = _copied(part.input, ctes)

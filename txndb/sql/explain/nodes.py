@@ -12,7 +12,7 @@ Properties = dict[str, Any]
 
 
 class Actual(msgspec.Struct):
-    """What a node did under ANALYZE. Rows and times are sums over all loops, and times include the inputs."""
+    """Measurements of a node under ANALYZE. Rows and times are sums over all loops, and times include the inputs."""
 
     loops: int = 0
     rows: int = 0

@@ -59,7 +59,7 @@ class ScanDescriber:
         )
 
     def derived(self, type_: str, key: str, name: str, operator: ph.Physical) -> Node:
-        """Return the scan of something that is no table, and learn the names of its columns."""
+        """Return the scan node of a relation other than a table, and register the names of its columns."""
         item = self.from_item(operator)
         alias = self.unique_alias((item and item.alias) or name or "*VALUES*")
         for column_id, slot in operator.layout.items():
@@ -71,7 +71,7 @@ class ScanDescriber:
         return self.on(type_, key, name, alias)
 
     def name_columns(self, table: TableDesc, alias: str, positions: dict[int, int]) -> None:
-        """Learn the names of a table's columns, from the position of each id."""
+        """Register the names of a table's columns, given the position of each column id."""
         for column_id, position in positions.items():
             column = table.column_at(position)
             self.alias_of[column_id] = alias
