@@ -1,1 +1,1 @@
-"""The SQL layer: types, parse, catalog, plan, exec, session, in that order of dependence."""
+"""The SQL layer: parses, binds, optimizes and executes statements in sessions."""

@@ -59,7 +59,7 @@ class JobAdopter:
         self.on_time()
 
     def on_time(self) -> None:
-        """Called about once a second."""
+        """Look for jobs and schedules if a poll is due. The node calls this about once a second."""
         if self._next_poll_us <= self._monotonic_us() and not self._is_polling and has_jobs(self._services):
             self._is_polling, self._next_poll_us = True, self._monotonic_us() + self._idle_poll_us
             self._services.host.spawn(self._poll(), "job adoption")
@@ -107,7 +107,7 @@ class JobAdopter:
             task.add_done_callback(lambda _: self._tasks.pop(number))
 
     async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Run work whose failure must not stop the node, as a statement's does not."""
+        """Run background work and contain its errors, so that they cannot stop the node."""
         try:
             with suppress(
                 ClaimLostError, TxndbError
@@ -120,7 +120,8 @@ class JobAdopter:
 
     async def _may_adopt(self, record: JobRecord) -> bool:
         """Whether this node sees the job's location, and not just a directory of the same name (rule J7). The node at
-        which the job was created needs no such proof, and after a while none does: the run then fails."""
+        which the job was created needs no such proof, and after `UNREACHABLE_US` any node may adopt the job, so that
+        it fails instead of waiting forever."""
         services = self._services
         if record.type is JobType.SCHEMA_CHANGE or record.owner.node == services.host.node:
             return True

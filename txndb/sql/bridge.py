@@ -10,7 +10,8 @@ back. Nothing is evaluated twice, no thread or task is added, and other statemen
 
 Parsing, planning and compiling never wait, but on a long statement they take longer than a leader's lease lasts. They
 run `interruptible` and call `yield_point` as they go, much as PostgreSQL calls CHECK_FOR_INTERRUPTS: the event loop
-gets a turn there, and a cancel or a timeout is raised there. Steps are counted and not timed, so that runs repeat.
+gets a turn there, and a cancel or a timeout is raised there. Steps are counted and not timed, so that simulator runs
+are reproducible.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class _BridgeGreenlet(greenlet):
 
 
 def _share_context(new: G) -> G:
-    """A greenlet begins with empty context variables. The statement's trace and the simulator need the task's."""
+    """Give a new greenlet the task's context variables, which the statement's trace and the simulator need."""
     new.gr_context = getcurrent().gr_context
     return new
 

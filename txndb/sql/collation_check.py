@@ -30,7 +30,7 @@ from txndb.txn.gather import gather
 from txndb.versions import Since
 
 SAMPLE_WAIT_S: Final = 5.0
-"""A login waits no longer for the samples to be read, because a range may have no quorum."""
+"""The longest that a login waits for the samples to be read, because a range may have no quorum."""
 
 
 class CollationCheck:

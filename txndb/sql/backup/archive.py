@@ -1,12 +1,13 @@
 """The files of backups, formats 1 and 2.
 
     NAME/started        written first by a job: a node that can read it may adopt the job
-    NAME/000000.data    pages of versions (`txndb.storage.history`), each with the index that it is of
+    NAME/000000.data    pages of versions (`txndb.storage.history`), each tagged with its index
     NAME/000001-2.data  the same, written by the job's second run
     NAME.manifest       without it there is no backup
     NAME/done           empty, written after the manifest: it tells a lost manifest from a backup that failed
 
-A name begins with the backup's time. A manifest is JSON behind a line with its SHA-256, and has that of each file. A
+A name begins with the backup's time. A manifest is JSON, preceded by a line with its SHA-256. It lists the
+SHA-256 of each data file. A
 file is a msgpack list of pages, compressed by zlib. No data file is ever changed.
 
 Format 2 adds the files of later runs, and encryption (`txndb.sql.backup.encryption`). An encrypted manifest is wrapped
@@ -123,7 +124,7 @@ class Manifest(msgspec.Struct, kw_only=True):
 
 
 class Envelope(msgspec.Struct):
-    """An encrypted manifest. One in clear decodes as this too, without a `ciphertext`."""
+    """The wrapper of an encrypted manifest. An unencrypted manifest also decodes as one, without a `ciphertext`."""
 
     format: int
     encryption: Derivation | None = None

@@ -71,7 +71,7 @@ class Position(msgspec.Struct, frozen=True):
 
 
 class BackupCheckpoint(msgspec.Struct, frozen=True):
-    """Some of the files that are written. The last checkpoint has the position after all of them."""
+    """A checkpoint that lists some of the written files. The last checkpoint has the position at which to resume."""
 
     files: list[DataFile]
     position: Position
@@ -97,7 +97,7 @@ class BackupCopy:
         self._checkpoint_number = self._first_file = 0
 
     async def run(self, known: Collection[Index], ranges: Ranges, saved: list[BackupCheckpoint]) -> None:
-        """Copy all that follows the saved checkpoints. The base has the `known` indexes."""
+        """Copy the data that the saved checkpoints do not cover. `known` lists the indexes in the base backup."""
         backup = self._backup
         progress = self._archive.progress
         position = await self._resume(saved) if saved else Position()

@@ -35,7 +35,7 @@ class OtherClusterKeyError(SqlError):
 
 
 class Derivation(msgspec.Struct, frozen=True):
-    """How a key is derived from the user's secret. It is stored in clear."""
+    """How a key is derived from the user's secret. It is stored unencrypted."""
 
     function: str
     salt: str
@@ -112,8 +112,8 @@ class Keyring:
         derivation: Derivation | None,
         run_blocking: Callable[[Callable[[], BackupKey]], Awaitable[BackupKey]],
     ) -> BackupKey | None:
-        """Return the key of a backup, or None if neither it nor the keyring has one. A backup in clear is refused if
-        there is a key, because anyone who can write to the location could have put it there."""
+        """Return the key of a backup, or None if neither it nor the keyring has one. An unencrypted backup is refused
+        if there is a key, because anyone who can write to the location could have put it there."""
         if derivation is None:
             if self.function:
                 hint = "Leave the passphrase or key out, and give encrypted backups a location of their own."

@@ -53,7 +53,8 @@ async def delete_expired(
     expired = partial(expired_backups, backups, list(archive.faults), newest, cutoff)
     if expired(await fence()):
         await archive.verify_files(await archive.chain(newest))
-        # Increments go before their bases, and a manifest last, so that a later run finds the rest.
+        # Delete incremental backups before their bases, and each manifest last, so that a later run can finish the
+        # work.
         for backup in expired(await fence()):
             await fence()
             await _delete_files(archive, backup.name)

@@ -37,7 +37,7 @@ T = TypeVar("T")
 RENEWALS_PER_CLAIM: Final = 5
 RETRY_DELAY_MAX_US: Final = 60_000_000
 RUNS_MAX: Final = 100
-"""A job fails instead of starting more often, because it may be what stops its nodes."""
+"""A job fails after this many runs, because it may itself be crashing the nodes that run it."""
 _ADOPTION_WAIT_US: Final = 1_000_000
 
 
@@ -111,7 +111,7 @@ class JobRegistry:
         return await run(self.kv, take)
 
     async def read_details(self, job_id: int, kind: type[T]) -> T:
-        """Read what a job is to do. Raise `ClaimLostError` if it has ended."""
+        """Read a job's parameters. Raise `ClaimLostError` if the job has ended."""
         (row,) = await self.kv.snapshot().get([state_key(job_id, DETAILS_SLOT)])
         if row is None:
             raise ClaimLostError

@@ -214,7 +214,8 @@ async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, erro
 async def set_status(kv: KV, job_id: int, status: Status, now_us: int, reason: str) -> JobRecord | None:
     """Cancel, pause or resume a job, whichever node runs it, and return its record. A finished job stays as it is.
 
-    The transaction poses as the oldest, so it aborts a last step of the job that is waiting with the record locked."""
+    The transaction has the highest priority, so it aborts a last step of the job that is waiting with the record
+    locked."""
 
     async def change(txn: Txn) -> JobRecord | None:
         record = await read_active(txn, job_id)

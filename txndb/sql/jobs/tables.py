@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
+from txndb.datum import Datum
 from txndb.encoding.values import Interval
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
@@ -14,7 +15,7 @@ from txndb.sql.types.core import FLOAT8, INT8, INTERVAL, TEXT, TIMESTAMPTZ
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.txn.api import KV
 
-Row = tuple[Any, ...]
+Row = tuple[Datum, ...]
 JOB_COLUMNS: Final = {
     "job_id": INT8,
     "job_type": TEXT,
