@@ -53,7 +53,7 @@ int8_div: Final = int_divider(int8_of)
 
 
 def int_mod(a: int, b: int) -> int:
-    """The remainder, signed as the dividend."""
+    """Return the remainder, which has the sign of the dividend."""
     if a >= 0 and b > 0:
         return a % b
     if b == 0:
@@ -108,7 +108,7 @@ def float_div(a: float, b: float) -> float:
 
 
 def single(operation: Callable[[float, float], float]) -> Callable[[float, float], float]:
-    """A FLOAT4 operation: the FLOAT8 one, rounded to single precision."""
+    """Wrap a FLOAT8 operation so that its result is rounded to FLOAT4."""
     return lambda a, b: to_single(operation(a, b))
 
 
@@ -208,7 +208,7 @@ _BEYOND_TIMESTAMPS: Final = calendar.TIMESTAMP_END + 2 * calendar.DAY_US
 
 
 def date_as_timestamp(days: int) -> int:
-    """A date for comparison with timestamps; never out of range."""
+    """Convert a date so that it can be compared with timestamps. This never raises a range error."""
     if calendar.is_infinite_date(days):
         return calendar.INFINITY if days > 0 else calendar.MINUS_INFINITY
     return min(days * calendar.DAY_US, _BEYOND_TIMESTAMPS)
@@ -220,7 +220,7 @@ def date_as_timestamptz(ctx: EvalContext, days: int) -> int:
 
 
 def timestamp_as_timestamptz(ctx: EvalContext, local_us: int) -> int:
-    """A local time for comparison with instants; never out of range."""
+    """Convert a local time so that it can be compared with TIMESTAMPTZ values. This never raises a range error."""
     if calendar.is_infinite(local_us):
         return local_us
     return local_us - ctx.zone.offset_of_local(local_us) * calendar.SECOND_US

@@ -42,7 +42,7 @@ _ARRAY_ELEMENTS_MAX: Final = 0x07FFFFFF
 
 
 def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Encoder:
-    """Value to the bytes of the binary format; `ctx` knows the labels of enumerated types."""
+    """Return the function that encodes a value in the binary format. `ctx` supplies the labels of enum types."""
     if sql_type.category == "E":
         return text_encoder(sql_type, ctx)
     found = values_of(sql_type).encode
@@ -70,7 +70,7 @@ def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Enc
 
 
 def binary_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Decoder:
-    """Bytes of the binary format to a value; the type's modifier is applied as on assignment."""
+    """Return the function that decodes the binary format. It applies the type's modifier as an assignment does."""
     base = _base_decoder(sql_type, ctx)
     apply = typmod_applier(sql_type, explicit=False)
     if apply is None:
@@ -112,7 +112,7 @@ _UPPER_INFINITE = 16
 
 
 def _encode_range(value: str, encode: Encoder) -> bytes:
-    """Flags, then the bounds that are there with their lengths."""
+    """Encode a range as a byte of flags, followed by the length and the bytes of each bound that it has."""
     found = ranges.parts(value)
     if found is None:
         return bytes((_EMPTY,))

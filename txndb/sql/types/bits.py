@@ -64,7 +64,7 @@ def fit_bit(length: int, explicit: bool) -> Callable[[str], str]:
 
 
 def fit_varbit(length: int, explicit: bool) -> Callable[[str], str]:
-    """BIT VARYING(n)."""
+    """Return the coercion to BIT VARYING(n)."""
 
     def fit(value: str) -> str:
         if len(value) > length and not explicit:

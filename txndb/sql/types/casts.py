@@ -47,21 +47,21 @@ class Cast(msgspec.Struct, frozen=True):
 
 
 def int2_of(value: int) -> int:
-    """A number as SMALLINT, or 22003."""
+    """Return a number as SMALLINT, or raise 22003."""
     if -32768 <= value <= 32767:
         return value
     raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "smallint out of range")
 
 
 def int4_of(value: int) -> int:
-    """A number as INT, or 22003."""
+    """Return a number as INT, or raise 22003."""
     if -2147483648 <= value <= 2147483647:
         return value
     raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "integer out of range")
 
 
 def int8_of(value: int) -> int:
-    """A number as BIGINT, or 22003."""
+    """Return a number as BIGINT, or raise 22003."""
     if -9223372036854775808 <= value <= 9223372036854775807:
         return value
     raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "bigint out of range")
@@ -73,7 +73,7 @@ def oid_of_int4(value: int) -> int:
 
 
 def oid_of_int8(value: int) -> int:
-    """A BIGINT as OID, or 22003."""
+    """Return a BIGINT as OID, or raise 22003."""
     if 0 <= value <= 0xFFFFFFFF:
         return value
     raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "OID out of range")
@@ -107,7 +107,7 @@ def numeric_to_float4(value: Decimal) -> float:
 
 
 def date_to_timestamptz(ctx: EvalContext, days: int) -> int:
-    """Midnight in the session's zone."""
+    """Convert a date to its midnight in the session's time zone."""
     if calendar.is_infinite_date(days):
         return calendar.date_to_timestamp(days)
     return calendar.from_zone(calendar.date_to_timestamp(days), ctx.zone)
@@ -139,7 +139,7 @@ def char_to_int4(value: str) -> int:
 
 
 def int4_to_char(value: int) -> str:
-    """An internal "char" of a code."""
+    """Convert a character code to the one-byte type "char"."""
     if not -128 <= value <= 127:
         raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, '"char" out of range')
     return chr(value) if value > 0 else ""
@@ -283,7 +283,7 @@ def find_cast(source: SqlType, target: SqlType, context: Context = "explicit") -
     ):
         return Cast(
             bits.of_integer(target.typmod)
-        )  # it takes the last bits, where the modifier would take the first
+        )  # This cast keeps the rightmost bits. Applying the modifier would keep the leftmost.
     base = _base_cast(source, target, context)
     if base is None or target.typmod < 0 or (source.oid == target.oid and source.typmod == target.typmod):
         return base
@@ -330,7 +330,7 @@ def _input_cast(target: SqlType) -> Cast | None:
         return None
     parse = text_parser(target if target.oid == t.INTERVAL.oid else target.base)
     element = find_type(target.element)
-    if target.name not in ("regconfig", "regdictionary") and (  # those are all built in
+    if target.name not in ("regconfig", "regdictionary") and (  # Their names are all built in.
         _reads_session(target)
         or target.oid in _TEXT_NEEDS_SESSION
         or (element is not None and element.oid in _TEXT_NEEDS_SESSION)
@@ -352,7 +352,7 @@ def _output_cast(source: SqlType) -> Cast:
             t.BYTEA.oid,
             t.FLOAT4.oid,
             t.FLOAT8.oid,
-        )  # as in PostgreSQL, despite their settings
+        )  # These casts are immutable as in PostgreSQL, although settings affect them.
         return Cast(lambda ctx, v: text_formatter(source, ctx)(v), None, _SESSION, "i" if immutable else "s")
     formatter = text_formatter(source)
     return Cast(formatter, "str({0})" if formatter is str else None)
@@ -402,7 +402,7 @@ def can_coerce(source_oid: int, target_oid: int) -> bool:
     if target_oid == t.ANYENUM.oid:
         return t.USER_TYPES <= source_oid < t.ROW_TYPES and source_oid % 2 == 0
     if source_oid == t.RECORD.oid and target_oid >= t.ROW_TYPES:
-        return target_oid % 2 == 0  # field by field, which the binder does
+        return target_oid % 2 == 0  # The binder converts the record field by field.
     source = find_type(source_oid)
     target = find_type(target_oid)
     if source is None or target is None:
@@ -415,5 +415,5 @@ def can_coerce(source_oid: int, target_oid: int) -> bool:
 
 
 def all_casts() -> list[tuple[int, int, Context, bool]]:
-    """(source, target, context, whether the value changes) of every row of the table, for pg_cast."""
+    """List the casts for pg_cast, each as (source, target, context, whether the value changes)."""
     return [(source, target, row[0], row[1].fn is not None) for (source, target), row in _TABLE.items()]

@@ -1,7 +1,7 @@
-"""Collations, and how that of an expression follows from those of its parts (PostgreSQL 15 documentation, 24.2.1).
+"""Collations, and the rules that derive an expression's collation (PostgreSQL 15 documentation, 24.2.1).
 
-A text type carries its collation (`SqlType.collation`), and all that orders, groups or indexes values follows the type.
-Without one, text is ordered by code point.
+A text type carries its collation (`SqlType.collation`). Sorting, grouping and indexing all take it from the type.
+Without a collation, text is ordered by code point.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from txndb.sql.types import icu
 from txndb.sqlstate import SqlState
 
 CODE_POINT_COLLATIONS: Final = {"default": 100, "C": 950, "POSIX": 951, "ucs_basic": 12340, "C.UTF-8": 12341}
-"""The oids of the collations that need no library. The default orders otherwise in a database with a locale."""
+"""The oids of the collations that need no ICU library. In a database with a locale, "default" uses that locale."""
 _ICU_OIDS: Final = 1 << 31
-"""The oids of ICU's collations are hashes of their names above this, so they do not depend on its version."""
+"""An ICU collation's oid is this base plus a hash of its name, so it does not depend on ICU's version."""
 _SYSTEM_LOCALE: Final = re.compile(r"([a-z]{2,3}_[A-Z]{2})(\.(utf8|UTF-8))?")
 
 
 class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A built-in collation, which has a name, or a user's, which has an id."""
+    """A built-in collation, identified by its name, or a user-defined one, identified by its id."""
 
     name: str = ""
     id: int = 0
     locale: str = ""
     """The ICU locale, or "" for the order of code points."""
     deterministic: bool = True
-    """Whether texts are equal only if their bytes are."""
+    """Whether two texts are equal only if their bytes are equal."""
     explicit: bool = False
     """Whether a COLLATE clause of the expression has chosen it."""
 
@@ -43,7 +43,7 @@ class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def ordering(self) -> tuple[str, bool] | None:
-        """What the order and the equality depend on, or None for those of code points."""
+        """The properties that determine order and equality, or None if texts compare by code point."""
         return (self.locale, self.deterministic) if self.locale else None
 
     @property
@@ -59,7 +59,7 @@ class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
 
 DEFAULT: Final = Collation("default")
 INDETERMINATE: Final = Collation("indeterminate")
-"""It stands for implicit collations that conflict. That is an error only where one is needed."""
+"""The result of conflicting implicit collations. It causes an error only where a collation is needed."""
 
 
 def icu_locale(system_locale: str) -> str:
@@ -75,7 +75,7 @@ def built_in(name: str) -> Collation | None:
     locale = icu_locale(name) if _SYSTEM_LOCALE.fullmatch(name) else name.removesuffix("-x-icu")
     if locale == name:
         return None
-    icu.collator("und")  # A missing library is a better reason than an unknown name.
+    icu.collator("und")  # If ICU is missing, report that instead of an unknown collation.
     return Collation(name, locale=locale) if locale in icu.locales() else None
 
 
@@ -91,7 +91,7 @@ def built_in_by_oid() -> dict[int, Collation]:
 
 
 def derived(collations: Iterable[Collation | None]) -> Collation | None:
-    """Return the collation that results from these. An explicit one wins, and the default yields to any other."""
+    """Combine the collations of operands. An explicit one has the highest priority, and the default the lowest."""
     given = [one for one in collations if one is not None]
     strongest = (
         [one for one in given if one.explicit] or [one for one in given if one.name != DEFAULT.name] or given

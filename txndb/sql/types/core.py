@@ -46,8 +46,10 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     fields: tuple[tuple[str, SqlType], ...] = ()
     """For a row type, the names and types of the fields if they are known."""
     collation: Collation | None = None
-    """For text and arrays of text, the collation if it is not that of code points by default. A jsonb value has one
-    only as the operand of an ordering (`binder.collations`)."""
+    """The collation of a text or an array of texts. None means the default order, by code point.
+
+    A jsonb value has a collation only as the operand of an ordering (`binder.collations`).
+    """
 
     def with_collation(self, collation: Collation | None) -> SqlType:
         return self if collation == self.collation else msgspec.structs.replace(self, collation=collation)
@@ -63,12 +65,12 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def ordering(self) -> tuple[str, bool] | None:
-        """What the order of texts depends on, or None if it is that of code points or the type is no text."""
+        """The collation's `ordering`, or None if the type is not text or is ordered by code point."""
         return None if self.collation is None else self.collation.ordering
 
     @property
     def is_nondeterministic(self) -> bool:
-        """Whether its collation calls some different texts equal."""
+        """Whether different texts can compare equal under the type's collation."""
         return self.collation is not None and not self.collation.deterministic
 
     def with_typmod(self, typmod: int) -> SqlType:
@@ -146,7 +148,7 @@ def _registering(make: Callable[P, TypeDefinition]) -> Callable[P, SqlType]:
 _define: Final = _registering(TypeDefinition)
 _basic: Final = partial(_define, stored_since=1)
 _ranked: Final = partial(_basic, extremes=True)
-"""These two define the types that the first release could store, without and with min() and max()."""
+"""`_basic` and `_ranked` define types that every cluster version can store. `_ranked` adds min() and max()."""
 _internal: Final = partial(_define, comparisons=False, stored_since=0)
 
 
@@ -235,7 +237,7 @@ def _vector(oid: int, name: str, since: int, preferred: bool = False) -> SqlType
 
 
 VECTOR: Final = _vector(13902, "vector", Since.EXTENSION_TYPES, preferred=True)
-"""It is preferred so that a call such as `l2_normalize('[3,4]')`, which names no type, is not ambiguous."""
+"""`vector` is a preferred type, so that an untyped call such as `l2_normalize('[3,4]')` is not ambiguous."""
 HALFVEC: Final = _vector(13906, "halfvec", Since.HALF_VECTORS)
 HSTORE: Final = _define(
     13904, 13905, "hstore", "U", hstore.VALUES, stored_since=Since.EXTENSION_TYPES, extension="hstore"
@@ -327,7 +329,7 @@ def type_extension(oid: int) -> str:
 
 
 def values_of(sql_type: SqlType) -> Representation:
-    """Return the representation of a type. That of an array or of a user's type has no functions."""
+    """Return the representation of a type. For arrays and user-defined types, its functions are all None."""
     found = DEFINITIONS.get(sql_type.oid)
     return Representation(sql_type.kind) if found is None else found.values
 
@@ -365,7 +367,7 @@ def all_types() -> tuple[SqlType, ...]:
 
 
 def type_by_oid(oid: int) -> SqlType:
-    """The type with this OID; 42704 when there is none."""
+    """Return the type with this OID. Raise 42704 when there is none."""
     found = find_type(oid)
     if found is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f"type with OID {oid} does not exist")
@@ -402,9 +404,10 @@ def is_type_name(name: str) -> bool:
 
 
 def lookup_type(name: str, modifiers: Sequence[int] = (), *, quoted: bool = False) -> SqlType:
-    """The type a SQL type name means. `quoted` tells `"char"` (one byte) from CHAR (blank-padded).
+    """Return the type that a SQL type name denotes.
 
-    `name` is folded, words parted by one space; a trailing `[]` (or more) asks for the array type.
+    `name` must be case-folded, with one space between words. One or more trailing `[]` select the array type.
+    `quoted` distinguishes `"char"` (one byte) from CHAR (blank-padded).
     """
     dimensions = 0
     while name.endswith("[]"):
@@ -462,7 +465,7 @@ def _float_of(modifiers: Sequence[int]) -> SqlType:
 
 
 def format_type(oid: int, typmod: int | None = None) -> str:
-    """The SQL spelling of a type, as PostgreSQL's `format_type`; None = no modifier given."""
+    """Return a type's SQL spelling, like PostgreSQL's `format_type`. `typmod` is None if none was given."""
     if oid == 0:
         return "-"
     if oid >= USER_TYPES:

@@ -24,11 +24,11 @@ from txndb.sqlstate import SqlState
 
 DIMENSIONS_MAX: Final = 16_000
 DISTANCES: Final = {"<->": "l2", "<#>": "ip", "<=>": "cosine", "<+>": "l1"}
-"""The distance operators, with their names in those of the operator classes."""
+"""Maps each distance operator to the name of its metric in operator classes, such as the l2 of vector_l2_ops."""
 _ELEMENT_BYTES: Final = {"vector": 4, "halfvec": 2}
 """The precision of each type, as the size of an element in its binary form."""
 _BATCH_BYTES: Final = 256 * 1024
-"""Distances are computed for this much at a time, which stays in the processor's cache."""
+"""Distances are computed in batches of this many bytes, which fit in the processor's cache."""
 Array = Any
 
 
@@ -54,7 +54,7 @@ def _rounded(name: str, elements: Sequence[float] | Array) -> Array:
 
 
 def make(elements: Sequence[float] | Array, name: str = "vector") -> bytes:
-    """Return some numbers as a value of the type `name`, or raise if there is none."""
+    """Convert numbers to a value of the type `name`. Raise if their count or one of them is invalid for that type."""
     np = numpy()
     if not len(elements):
         raise sql_error(SqlState.DATA_EXCEPTION, f"{name} must have at least 1 dimension")

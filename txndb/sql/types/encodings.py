@@ -1,4 +1,4 @@
-"""Character sets by PostgreSQL's names: UTF-8 and those of one byte a character are converted, others known by name."""
+"""Character sets under PostgreSQL's names. Only UTF-8 and single-byte sets can be converted."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def find_encoding(name: str) -> Encoding | None:
 
 
 def invalid_bytes(encoding: str, data: bytes) -> SqlError:
-    """22021 for data that starts with a wrong sequence."""
+    """Return the error 22021 for data that starts with an invalid byte sequence."""
     length = min(utf8_length(data[0]) if encoding == UTF8.name else 1, _BYTES_SHOWN_MAX)
     return sql_error(
         SqlState.CHARACTER_NOT_IN_REPERTOIRE,
@@ -86,7 +86,7 @@ def invalid_bytes(encoding: str, data: bytes) -> SqlError:
 
 
 def utf8_length(first: int) -> int:
-    """How many bytes the character has that this byte begins; 1 for one that begins none."""
+    """Return the length of the UTF-8 sequence that starts with this byte, or 1 if the byte cannot start one."""
     return 1 if first < 0xC0 or first >= 0xF8 else 2 if first < 0xE0 else 3 if first < 0xF0 else 4
 
 
@@ -133,7 +133,7 @@ class Decoder:
 
 
 def encode(text: str, encoding: Encoding) -> bytes:
-    """Text for a client; 22P05 for a character that the encoding lacks."""
+    """Encode text for a client. Raise 22P05 for a character that the encoding lacks."""
     try:
         return text.encode(encoding.codec)
     except UnicodeEncodeError as wrong:

@@ -1,4 +1,4 @@
-"""The `hstore` type. A value is a JSON object of strings and nulls, with its keys by length and then by their bytes."""
+"""The `hstore` type. A value is a JSON object of strings and nulls, with keys sorted by length and then by bytes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def load(value: str) -> Pairs:
 
 
 def make(pairs: Iterable[tuple[str | None, str | None]]) -> str:
-    """Return the value with these pairs. Of several with one key, the first counts."""
+    """Build an hstore from pairs. If a key is repeated, its first pair is kept."""
     found: Pairs = {}
     for key, value in pairs:
         if key is None:

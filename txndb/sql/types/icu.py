@@ -38,7 +38,7 @@ def _functions() -> dict[str, Callable[..., Any]]:
     path = ctypes.util.find_library("icui18n") or ctypes.util.find_library("icucore")
     if path is None:
         return {}
-    library = ctypes.PyDLL(path)  # Its calls are too short to release the interpreter's lock for.
+    library = ctypes.PyDLL(path)  # ICU's calls are so short that releasing the GIL would not pay off.
     suffix = next(one for one in _SUFFIXES if hasattr(library, f"ucol_open{one}"))
     found = {name: getattr(library, name + suffix) for name in _SIGNATURES}
     for name, (result, *arguments) in _SIGNATURES.items():
@@ -102,8 +102,9 @@ class Collator:
         return f"ICU {_read_version('u_getVersion')} (keys {digest.hexdigest()})"
 
     def key(self, text: str) -> bytes:
-        """Return bytes that sort as the text does. They end with their only zero."""
-        units = text.encode("utf-16", "surrogatepass")[2:]  # in the machine's byte order, without the mark
+        """Return the sort key of a text. It ends with a zero byte, and contains no other."""
+        # Use native byte order, and drop the byte order mark.
+        units = text.encode("utf-16", "surrogatepass")[2:]
         size = 2 * len(units) + 16
         while True:
             buffer = ctypes.create_string_buffer(size)

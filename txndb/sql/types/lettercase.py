@@ -1,4 +1,4 @@
-"""Upper and lower case, one character for one: ß stays ß, and a text keeps its length."""
+"""Case conversion that maps each character to exactly one character, so ß stays ß and a text keeps its length."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """INET and CIDR: addresses of hosts and networks.
 
-A value is its text: an INET without a mask that covers the whole address, a CIDR always with one. Values are ordered by
-their networks' bits, shorter masks first, then by the address (`order_key`).
+A value is held as its text. An INET omits the mask if it covers the whole address, and a CIDR always has one. Values
+are ordered by their network bits, then with shorter masks first, then by address (`order_key`).
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def parts(value: str) -> tuple[IpAddress, int]:
 
 
 def _spelled(host: IpAddress) -> str:
-    """An IPv4 address inside an IPv6 one is written with dots, whatever the version of Python does."""
+    """Format an address. An IPv4 address embedded in an IPv6 one is written with dots on every Python version."""
     high, low = divmod(int(host), 1 << 32)
     if host.version == 6 and (high == 0xFFFF or (high == 0 and low > 0xFFFF)):
         return f"::{'ffff:' if high else ''}{IPv4Address(low)}"
@@ -82,7 +82,7 @@ def _mask(text: str, host: IpAddress, whole: str, type_name: str) -> int:
 
 
 def parse_cidr(text: str) -> str:
-    """A CIDR literal; missing bytes are zero, and without a mask it covers those that are written."""
+    """Parse a CIDR literal. Omitted bytes are zero, and the default mask covers at least the bytes that are written."""
     host, slash, mask = text.strip(" ").partition("/")
     if digits := _HEXADECIMAL.fullmatch(host):
         host = ".".join(map(str, bytes.fromhex(digits[1] + "0" * (len(digits[1]) % 2))))
@@ -189,7 +189,7 @@ def hostmask(value: str) -> str:
 
 
 def abbreviate(value: str) -> str:
-    """abbrev(inet)."""
+    """Implement `abbrev(inet)`."""
     address, mask = parts(value)
     return _text(address, mask)
 
@@ -209,7 +209,7 @@ def abbreviate_cidr(value: str) -> str:
 
 
 def set_mask_length(value: str, mask: int) -> str:
-    """set_masklen(inet, int); -1 is the whole address."""
+    """Implement set_masklen(inet, int). The length -1 makes the mask cover the whole address."""
     address, _ = parts(value)
     mask = address.max_prefixlen if mask == -1 else mask
     if not 0 <= mask <= address.max_prefixlen:
@@ -222,7 +222,7 @@ def same_family(a: str, b: str) -> bool:
 
 
 def merge(a: str, b: str) -> str:
-    """inet_merge: the least network that holds both."""
+    """Implement inet_merge: return the smallest network that contains both."""
     if not same_family(a, b):
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot merge addresses from different families")
     (one, one_mask) = parts(a)
@@ -241,12 +241,12 @@ def within_or_equal(a: str, b: str) -> bool:
 
 
 def within(a: str, b: str) -> bool:
-    """a << b."""
+    """Implement `a << b`."""
     return within_or_equal(a, b) and mask_length(a) > mask_length(b)
 
 
 def overlaps(a: str, b: str) -> bool:
-    """a && b."""
+    """Implement `a && b`."""
     return within_or_equal(a, b) or within_or_equal(b, a)
 
 
@@ -257,7 +257,7 @@ def _moved(address: IpAddress, number: int, mask: int) -> str:
 
 
 def plus(value: str, count: int) -> str:
-    """inet + bigint."""
+    """Implement `inet + bigint`."""
     address, mask = parts(value)
     return _moved(address, int(address) + count, mask)
 
@@ -267,7 +267,7 @@ def minus(value: str, count: int) -> str:
 
 
 def difference(a: str, b: str) -> int:
-    """inet - inet."""
+    """Implement `inet - inet`."""
     if not same_family(a, b):
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot subtract inet values of different sizes")
     found = int(parts(a)[0]) - int(parts(b)[0])
@@ -292,6 +292,6 @@ either: Final = _bitwise(int.__or__)
 
 
 def inverted(value: str) -> str:
-    """~ inet."""
+    """Implement `~ inet`."""
     address, mask = parts(value)
     return _moved(address, int(address) ^ ((1 << address.max_prefixlen) - 1), mask)

@@ -19,7 +19,7 @@ class OperatorClass(NamedTuple):
     name: str
     type_oid: int
     family: str
-    """What the index stores for a value: one of the kinds of terms in `gin_keys`, "range" or "vector"."""
+    """The kind of entries that the index stores: a family of terms in `gin_keys`, "range" or "vector"."""
     operators: tuple[str, ...]
     """The operators that it serves, with the column on the left."""
     is_default: bool = True

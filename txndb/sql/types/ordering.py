@@ -1,13 +1,13 @@
 """Order, equality and hashing of values, per type.
 
-`sort_key(type)` maps a value to something whose Python order is the type's SQL order, `group_key(type)` to something
-hashable whose equality is the type's SQL equality (GROUP BY, DISTINCT, hash joins). None means that the value itself
-will do. The caller handles NULL.
-Text compares by its collation, or else by code point (for UTF-8 the same as by byte).
-CHAR(n) ignores trailing blanks. NaN equals itself and is greatest. Intervals compare at 30 days a month.
-Arrays compare element by element, NULL elements last;
-where one's elements begin the other's, the shorter is less, and of equal ones that with fewer dimensions.
-Records compare field by field, each as its type does, NULL fields last and equal to each other.
+`sort_key(type)` returns a key function under which Python's order is the type's SQL order. `group_key(type)` returns
+one whose keys are hashable and follow SQL equality (for GROUP BY, DISTINCT and hash joins). Both return None if the
+values can serve as their own keys. The caller handles NULL.
+
+Text compares by its collation, or else by code point (for UTF-8 the same as by byte). CHAR(n) ignores trailing
+blanks. NaN equals itself and is greatest. Intervals compare at 30 days a month. Arrays compare element by element,
+with NULL elements last. If one array is a prefix of the other, it sorts first, and if all elements are equal, the
+array with fewer dimensions does. Records compare field by field, with NULL fields last and equal to each other.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Reversed:
 
 
 def sort_key(sql_type: SqlType) -> Key | None:
-    """The ordering key function of a type, None when values order by themselves."""
+    """Return the ordering key function of a type, or None when values order by themselves."""
     if sql_type.kind == "float":
         return float_sort_key
     if sql_type.kind == "decimal":
@@ -66,7 +66,7 @@ def sort_key(sql_type: SqlType) -> Key | None:
 
 
 def group_key(sql_type: SqlType) -> Key | None:
-    """The equality key function of a type, None when values compare and hash by themselves."""
+    """Return the equality key function of a type, or None when values compare and hash by themselves."""
     if sql_type.is_nondeterministic:
         return sort_key(sql_type)
     return _not_nan if sql_type.kind in ("float", "decimal") else _usual_key(sql_type, group_key)

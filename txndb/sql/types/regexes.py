@@ -1,13 +1,15 @@
-r"""POSIX regular expressions as PostgreSQL's "advanced" ones (manual, section 9.7.3), on the `regex` module.
+"""POSIX regular expressions in PostgreSQL's "advanced" flavor (manual, section 9.7.3), run by the `regex` module.
 
-A pattern is translated character by character, and what PostgreSQL refuses is refused with the same message; nothing of
-the module's own syntax gets through. Compiled patterns are cached by text.
-Invariants
-1. Of the matches at the leftmost place the longest is found, unless the pattern has a lazy quantifier.
-2. A search takes MATCH_S_MAX at most, then it is given up with 54001: the node's core is one thread, and some patterns
-   try exponentially many ways. Short texts under simple patterns need no clock (`quick_characters`).
-What differs: with lazy and greedy quantifiers in one pattern each is what it says, the first does not rule the others;
-a repeated group that could match nothing in its last turn may be reported as empty.
+A pattern is translated character by character, so the module's own syntax is never exposed. Patterns that PostgreSQL
+rejects are rejected with the same message. Compiled patterns are cached by text.
+
+A search finds the longest match at the leftmost position, unless the pattern has a lazy quantifier. It raises 54001
+after MATCH_S_MAX, because the node's core is one thread and some patterns backtrack exponentially. Simple patterns on
+short texts run without a timeout (`quick_characters`).
+
+There are two differences from PostgreSQL. If a pattern mixes lazy and greedy quantifiers, each keeps its own
+greediness, and the first does not override the others. A repeated group whose last repetition can match the empty
+string may be reported as empty.
 """
 
 from __future__ import annotations
@@ -137,7 +139,7 @@ class _Translator:
         self._grow(1)
 
     def _grow(self, size: int) -> None:
-        """Count what is appended to the innermost open group."""
+        """Add `size` to the expanded size of the innermost open group, and raise if it exceeds the limit."""
         self.last_size = size
         self.sizes[-1] += size
         if self.sizes[-1] > PATTERN_CHARACTERS_MAX:
@@ -231,7 +233,8 @@ class _Translator:
         elif letter in tuple("123456789") and not self._is_octal():
             found = _NUMBER.match(self.text, self.at + 1)
             assert found is not None
-            constrained = any(not repeatable for repeatable, _ in self.open)  # a lookahead has none of them
+            # A lookaround constraint may not contain back references.
+            constrained = any(not repeatable for repeatable, _ in self.open)
             if constrained or _small(found[0]) not in self.closed:
                 raise _invalid("invalid backreference number")
             self._atom(f"(?:\\{found[0]})", 1 + len(found[0]))
@@ -239,7 +242,7 @@ class _Translator:
             self._atom(regex.escape(self._character(), literal_spaces=True), 0)
 
     def _is_octal(self) -> bool:
-        """Whether digits after a backslash are a character's code and no group's number."""
+        """Whether the digits after a backslash are an octal character code instead of a back reference."""
         found = _NUMBER.match(self.text, self.at + 1)
         return found is not None and len(found[0]) > 1 and _small(found[0]) > self.groups
 
@@ -284,7 +287,7 @@ class _Translator:
         self._atom(f"[{'^' if negated else ''}{''.join(items)}]", 1)
 
     def _item(self) -> str:
-        """A class, a character or a range of characters."""
+        """Consume one item of a bracket expression: a class, a character or a range of characters."""
         if self.text.startswith("[:", self.at):
             name = self._named(":")
             if name not in _CLASSES:
@@ -387,7 +390,7 @@ def _compiled(text: str, flags: str, longest: bool) -> Compiled:
 
 
 def _without_prefix(text: str, flags: str) -> tuple[str, str]:
-    """A pattern without its director (***= or ***:) and its embedded options, which join the flags."""
+    """Strip the prefix ***= or ***: and embedded options. Return the pattern and the updated flags."""
     if text.startswith("***="):
         return text[4:], flags + "q"
     text = text.removeprefix("***:")

@@ -51,7 +51,7 @@ class Representation(NamedTuple):
     """The kind and conversion for encoding values in keys; None means the value itself."""
 
 
-# The quantifiers are possessive: a text of a million digits that ends badly is refused in one pass, not in as many.
+# The quantifiers are possessive, so that a long text with an invalid end is rejected without backtracking.
 _INTEGER: Final = re.compile(r"\s*+([+-]?)(?=[0-9])0*+([0-9]*+)\s*+\Z", re.ASCII)
 _FLOAT: Final = re.compile(
     r"\s*+[+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?\s*+\Z", re.ASCII
@@ -68,14 +68,14 @@ _BOOL_WORDS: Final = {"true": True, "false": False, "yes": True, "no": False, "o
 
 
 def invalid_syntax(type_name: str, text: str) -> NoReturn:
-    """22P02, the error of most input functions."""
+    """Raise 22P02, the error of most input functions for a malformed text."""
     raise sql_error(
         SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type {type_name}: "{text}"'
     )
 
 
 def _int_parser(name: str, bits: int, *, wraps: bool = False) -> Parser:
-    """With `wraps` the type is unsigned, and also reads the signed number of the same bits."""
+    """Return an integer parser. With `wraps` the type is unsigned, and negative input wraps around."""
     low = -(2 ** (bits - 1))
     high = 2 ** (bits - 1 + wraps) - 1
     safe = len(str(high))
@@ -98,7 +98,7 @@ def _int_parser(name: str, bits: int, *, wraps: bool = False) -> Parser:
 
 
 def parse_bool(text: str, ctx: EvalContext) -> bool:
-    """A unique prefix of true, false, yes, no, on, off; or 1, 0."""
+    """Parse a boolean: 1, 0, or a unique prefix of true, false, yes, no, on or off."""
     if text in _BOOL_TEXTS:
         return _BOOL_TEXTS[text]
     word = text.strip(BLANKS).lower()
@@ -119,7 +119,7 @@ def _special_float(type_name: str, text: str) -> float:
 
 
 def parse_float(text: str, ctx: EvalContext) -> float:
-    """FLOAT8; 22003 where the value over- or underflows."""
+    """Parse a FLOAT8. Raise 22003 on overflow or underflow."""
     if _FLOAT.match(text) is None:
         return _special_float("double precision", text)
     value = float(text)
@@ -135,7 +135,7 @@ def _has_nonzero_digit(text: str) -> bool:
 
 
 def parse_float4(text: str, ctx: EvalContext) -> float:
-    """FLOAT4, rounded to single precision."""
+    """Parse a FLOAT4, rounding to single precision."""
     if _FLOAT.match(text) is None:
         return _special_float("real", text)
     value = float(text)
@@ -147,7 +147,7 @@ def parse_float4(text: str, ctx: EvalContext) -> float:
 
 
 def to_single(value: float) -> float:
-    """The nearest single-precision value; 22003 on overflow, and where nothing is left of a value."""
+    """Round to single precision. Raise 22003 on overflow, or if a nonzero value rounds to zero."""
     try:
         result = float(struct.unpack("!f", struct.pack("!f", value))[0])
     except OverflowError:
@@ -167,7 +167,7 @@ def parse_text_value(text: str, ctx: EvalContext) -> str:
 
 
 def parse_name(text: str, ctx: EvalContext) -> str:
-    """NAME: cut to 63 bytes at a character."""
+    """Parse a NAME, truncating it to 63 bytes at a character boundary."""
     if len(text) * 4 <= NAME_BYTES_MAX:
         return text
     return text.encode()[:NAME_BYTES_MAX].decode(errors="ignore")
@@ -180,7 +180,7 @@ def parse_char_internal(text: str, ctx: EvalContext) -> str:
 
 
 def parse_bytea(text: str, ctx: EvalContext) -> bytes:
-    """Hex (`\\x…`) or escape format."""
+    """Parse a BYTEA in hex (`\\x…`) or escape format."""
     if text.startswith("\\x"):
         return parse_hex(text[2:])
     if "\\" not in text:
@@ -204,7 +204,7 @@ def parse_bytea(text: str, ctx: EvalContext) -> bytes:
 
 
 def parse_hex(digits: str) -> bytes:
-    """Hexadecimal digits, white space between pairs allowed; 22023 otherwise."""
+    """Parse pairs of hexadecimal digits, with optional white space between pairs. Raise 22023 for any other text."""
     try:
         return bytes.fromhex(digits)
     except ValueError:
@@ -219,7 +219,7 @@ def parse_hex(digits: str) -> bytes:
 
 
 def parse_uuid(text: str, ctx: EvalContext) -> bytes:
-    """Any of PostgreSQL's groupings, with or without braces."""
+    """Parse a UUID, with or without braces, and with hyphens wherever PostgreSQL allows them."""
     match = _UUID.match(text)
     if match is None or text.startswith("{") != text.endswith("}"):
         invalid_syntax("uuid", text)
@@ -231,7 +231,7 @@ def format_float(value: float) -> str:
     text = repr(value)
     if "n" in text:
         return "NaN" if value != value else ("Infinity" if value > 0 else "-Infinity")
-    if 1e15 <= abs(value) < 1e16:  # Python goes over to exponents one power of ten later
+    if 1e15 <= abs(value) < 1e16:  # Python switches to exponent form one power of ten later than PostgreSQL.
         digits = text.lstrip("-").replace(".", "").rstrip("0")
         return f"{'-' if value < 0 else ''}{digits[0]}{'.' if digits[1:] else ''}{digits[1:]}e+15"
     return text.removesuffix(".0")
@@ -270,13 +270,13 @@ def format_identity(value: str) -> str:
 
 
 def decode_text(data: bytes) -> str:
-    """Bytes as a value of type text; 22021 if they are not UTF-8 or hold a zero byte."""
+    """Decode bytes as a text value. Raise 22021 if they are not UTF-8 or contain a zero byte."""
     text = decode_utf8(data)
     return text if b"\0" not in data else str(parse_text_value(text, DEFAULT_CONTEXT))
 
 
 def decode_utf8(data: bytes) -> str:
-    """The text of client bytes; 22021 names the first bytes that are not UTF-8."""
+    """Decode a client's bytes as UTF-8. Raise 22021 with the first invalid bytes."""
     try:
         return str(data, "utf-8")
     except UnicodeDecodeError as error:
@@ -438,7 +438,7 @@ def _decode_uuid(data: bytes) -> bytes:
 
 
 def strip_blanks(value: str) -> str:
-    """CHAR(n) to text drops the padding."""
+    """Remove trailing blanks, as the cast from CHAR(n) to text does."""
     return value.rstrip(" ")
 
 

@@ -97,7 +97,7 @@ def text_parser(sql_type: SqlType) -> Parser:
     if sql_type.typmod < 0:
         return base
     if sql_type.oid == INTERVAL.oid:
-        # The modifier also says what a bare number counts: INTERVAL '5' DAY.
+        # The modifier also gives the unit of a bare number, as in INTERVAL '5' DAY.
         return lambda text, ctx: interval.parse_interval(text, sql_type.typmod)
     apply = typmod_applier(sql_type, explicit=False)
     if apply is None:
@@ -140,7 +140,7 @@ def _base_parser(sql_type: SqlType) -> Parser:
 
 
 def parse_text(sql_type: SqlType, text: str, ctx: EvalContext = DEFAULT_CONTEXT) -> Datum:
-    """One literal's value; for many of one type take `text_parser`."""
+    """Parse one literal. Use `text_parser` for many values of one type."""
     return text_parser(sql_type)(text, ctx)
 
 
@@ -159,7 +159,7 @@ def _rounded_formatter(digits: int) -> Formatter:
 
 
 def _styled(oid: int, ctx: EvalContext) -> Formatter | None:
-    """The output function of a type whose text the session's settings have changed."""
+    """Return a type's output function under non-default style settings, or None if the default one applies."""
     styles = ctx.styles
     if oid in (FLOAT4.oid, FLOAT8.oid) and styles.float_digits < 1:
         return _rounded_formatter((6 if oid == FLOAT4.oid else 15) + styles.float_digits)
@@ -228,7 +228,7 @@ def _reg_formatter(sql_type: SqlType, ctx: EvalContext) -> Formatter:
 
 
 def format_text(sql_type: SqlType, value: Datum, ctx: EvalContext = DEFAULT_CONTEXT) -> str:
-    """One value's text; for many of one type take `text_formatter`."""
+    """Format one value. Use `text_formatter` for many values of one type."""
     return text_formatter(sql_type, ctx)(value)
 
 
@@ -247,7 +247,7 @@ _SAFE_DIGITS: Final = {INT2.oid: 4, INT4.oid: 9, INT8.oid: 18}
 
 
 def text_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Callable[[Datum], bytes]:
-    """Value to the bytes of the text format. Not for NULL."""
+    """Return the function that encodes a non-NULL value in the text format."""
     found = _ENCODERS.get(sql_type.oid)
     if found is not None and ctx.styles.bytea == "hex":
         return found
@@ -260,7 +260,7 @@ def text_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Calla
 
 
 def text_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Callable[[bytes], Datum]:
-    """Bytes of the text format to a value. Not for NULL."""
+    """Return the function that decodes a non-NULL value from the text format."""
     parser = text_parser(sql_type)
     if parser is parse_text_value:
         return decode_text
@@ -269,7 +269,7 @@ def text_decoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Calla
         try:
             text = str(data, "utf-8")
         except UnicodeDecodeError:
-            text = decode_utf8(data)  # raises
+            text = decode_utf8(data)  # This raises the SQL error for the invalid bytes.
         return parser(text, ctx)
 
     if digits := _SAFE_DIGITS.get(sql_type.oid):

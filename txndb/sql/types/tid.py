@@ -57,7 +57,7 @@ def decode(data: bytes) -> int:
 
 
 def _tid(number: int) -> int:
-    """Return the tid of a number from 1."""
+    """Convert a row number, counted from 1, to a tid. Offset 0 of each block is skipped."""
     return number + (number - 1) // _OFFSETS
 
 
@@ -88,7 +88,8 @@ class Ctids:
             return tid
         self._enter(transaction)
         row = space.table_id, key
-        while (known := self._rows.setdefault(tid, row)) != row and repr(known) != repr(row):  # NaN
+        # The keys are also compared by repr, because a NaN does not equal itself.
+        while (known := self._rows.setdefault(tid, row)) != row and repr(known) != repr(row):
             tid = _tid(_HALF + 1 + _hash(tid, key) % _HALF)
         if len(self._rows) > HASHED_CTIDS_MAX:
             raise LimitError(

@@ -93,7 +93,7 @@ def fit_char(value: str, length: int) -> str:
 
 
 def cut_char(value: str, length: int) -> str:
-    """CHAR(n) by explicit cast."""
+    """Cast explicitly to CHAR(n), which truncates or pads the text."""
     return value[:length].ljust(length)
 
 

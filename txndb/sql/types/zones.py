@@ -50,18 +50,18 @@ class Zone:
         return _offset_seconds(instant.astimezone(self._info))
 
     def offset_of_local(self, local_us: int) -> int:
-        """Seconds east of UTC that a wall-clock time of this zone means."""
+        """Return the offset, in seconds east of UTC, that applies to a wall-clock time in this zone."""
         if self.fixed is not None:
             return self.fixed
         wall = (_EPOCH + timedelta(microseconds=_into_range(local_us))).replace(tzinfo=self._info)
         first = _offset_seconds(wall)
         second = _offset_seconds(wall.replace(fold=1))
-        # A repeated hour has the smaller offset as its second reading (standard time); a skipped one keeps the
-        # offset of before the jump, which is the first reading.
+        # The smaller offset is right in both cases. For a repeated hour it is standard time, and for a skipped hour
+        # it is the offset before the transition.
         return min(first, second)
 
     def abbreviation_at(self, instant_us: int) -> str:
-        """What to_char's TZ prints for an instant."""
+        """Return the zone's abbreviation at an instant, as to_char prints it for TZ."""
         if self._info is None:
             found = _ABBREVIATION.match(self.name)
             return self.name if found is None else found[1] or found[2]
@@ -105,7 +105,9 @@ _POSIX: Final = re.compile(r"(?:<[A-Za-z0-9:+-]+>|[A-Za-z]{3,})?([+-]?)(\d{1,3})
 
 @lru_cache(maxsize=256)
 def zone_by_name(name: str) -> Zone:
-    """The zone a name means: IANA name, abbreviation, or POSIX form (positive = west); 22023 when unknown."""
+    """Return the zone a name means: IANA name, abbreviation, or POSIX form (positive = west). Raise 22023 when
+    unknown.
+    """
     found = find_zone(name)
     if found is None:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'time zone "{name}" not recognized')

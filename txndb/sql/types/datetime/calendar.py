@@ -107,14 +107,14 @@ def out_of_range(what: str = "timestamp") -> NoReturn:
 
 
 def checked(stamp_us: int) -> int:
-    """A computed timestamp, if it is in range."""
+    """Return a computed timestamp unchanged, or raise 22008 if it is out of range."""
     if TIMESTAMP_MIN <= stamp_us < TIMESTAMP_END:
         return stamp_us
     out_of_range()
 
 
 def checked_date(days: int) -> int:
-    """A computed date, if it is in range."""
+    """Return a computed date unchanged, or raise 22008 if it is out of range."""
     if DATE_MIN <= days < DATE_END:
         return days
     out_of_range("date")
@@ -145,7 +145,7 @@ def format_date(days: int) -> str:
 
 
 _cached_date: Final = lru_cache(maxsize=4096)(format_date)
-"""Timestamps of one result mostly share a few days."""
+"""Formatted dates are cached, because the timestamps of one result mostly fall on a few days."""
 
 
 def format_time(time_us: int) -> str:
@@ -197,12 +197,12 @@ def format_timestamptz(stamp_us: int, zone: Zone) -> str:
 
 
 def to_zone(stamp_us: int, zone: Zone) -> int:
-    """The wall-clock time in a zone of an instant."""
+    """Convert an instant to the wall-clock time in a zone."""
     return stamp_us if is_infinite(stamp_us) else stamp_us + zone.offset_at(stamp_us) * SECOND_US
 
 
 def from_zone(local_us: int, zone: Zone) -> int:
-    """The instant a wall-clock time in a zone means."""
+    """Convert a wall-clock time in a zone to an instant."""
     if is_infinite(local_us):
         return local_us
     return checked(local_us - zone.offset_of_local(local_us) * SECOND_US)

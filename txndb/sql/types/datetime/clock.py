@@ -1,7 +1,8 @@
 """TIME and TIMETZ: times of day.
 
-A TIME is microseconds since midnight, up to and with 24:00. A TIMETZ is one int too, whose order is the type's: the
-instant it means on one day, in microseconds UTC, above 18 bits for its offset in seconds west.
+A TIME is a number of microseconds since midnight, up to and including 24:00. A TIMETZ is packed into one int that
+sorts in the type's order. The high bits hold the time in microseconds UTC, and the low 18 bits hold the offset in
+seconds west.
 """
 
 from __future__ import annotations
@@ -38,12 +39,12 @@ def timetz_parts(value: int) -> tuple[int, int]:
 
 
 def parse_time(text: str, ctx: EvalContext) -> int:
-    """A TIME literal; a date and a zone in it are ignored."""
+    """Parse a TIME literal, ignoring any date and zone in it."""
     return read_time(text, "time", ctx)[0]
 
 
 def parse_timetz(text: str, ctx: EvalContext) -> int:
-    """A TIMETZ literal; without a zone in it the session's is meant, as of today."""
+    """Parse a TIMETZ literal. If it has no zone, use today's offset of the session's zone."""
     time_us, east = read_time(text, "time with time zone", ctx)
     return timetz_of(time_us, -_offset_today(ctx.zone, ctx) if east is None else -east)
 
@@ -53,7 +54,7 @@ def _offset_today(zone: Zone, ctx: EvalContext) -> int:
 
 
 def format_timetz(value: int) -> str:
-    """As 10:30:00+02."""
+    """Format a TIMETZ, as in 10:30:00+02."""
     time_us, west = timetz_parts(value)
     return calendar.format_time(time_us) + calendar.format_offset(-west)
 
@@ -69,7 +70,7 @@ def _in_day(time_us: int) -> int:
 
 
 def decode_time(data: bytes) -> int:
-    """The binary form of a TIME."""
+    """Decode the binary form of a TIME."""
     if len(data) != _INT8.size:
         _bad("time without time zone")
     return _in_day(_INT8.unpack(data)[0])
@@ -83,7 +84,7 @@ def encode_timetz(value: int) -> bytes:
 
 
 def decode_timetz(data: bytes) -> int:
-    """The binary form of a TIMETZ."""
+    """Decode the binary form of a TIMETZ."""
     if len(data) != _TIMETZ.size:
         _bad("time with time zone")
     time_us, west = _TIMETZ.unpack(data)
@@ -120,7 +121,7 @@ def tz_subtract_interval(value: int, span: Interval) -> int:
 
 
 def between(a_us: int, b_us: int) -> Interval:
-    """a - b of two TIMEs."""
+    """Return the interval `a - b` between two TIMEs."""
     return Interval(0, 0, a_us - b_us)
 
 
@@ -144,7 +145,7 @@ def date_and_timetz(days: int, value: int) -> int:
 
 
 def of_timestamp(stamp_us: int) -> int | None:
-    """The time of day; infinity has none."""
+    """Return a timestamp's time of day, or None if the timestamp is infinite."""
     return None if calendar.is_infinite(stamp_us) else stamp_us % DAY_US
 
 

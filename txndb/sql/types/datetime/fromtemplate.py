@@ -150,7 +150,7 @@ class TemplateFields:
         value = int(digits)
         if key in ("MS", "US"):
             return int(value * 10 ** max((3 if key == "MS" else 6) - len(digits), 0))
-        if key == "year" and width < 4 and len(digits) < 4:  # the one nearest to 2020
+        if key == "year" and width < 4 and len(digits) < 4:  # Choose the year nearest to 2020.
             return value + (2000 if value < 70 else 1900 if value < 100 else 2000 if value < 520 else 1000)
         return value % 7 + 1 if name == "ID" else value
 
@@ -253,7 +253,7 @@ def to_date(text: str, template: str) -> int:
 
 
 def to_timestamp(ctx: EvalContext, text: str, template: str) -> int:
-    """to_timestamp(text, template); without an offset, in the session's zone."""
+    """Implement to_timestamp(text, template). A text without an offset is read in the session's zone."""
     found = TemplateFields(text, template)
     local = found.days() * DAY_US + found.time_us()
     east = found.offset()

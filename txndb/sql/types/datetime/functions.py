@@ -1,7 +1,8 @@
 """Functions of dates, timestamps and intervals: date_trunc, extract, date_part, age, make_*, zone conversions.
 
-Where a time zone matters the value is an instant and the context's zone its wall clock. Field names fold case and take
-PostgreSQL's plurals and abbreviations; an unknown one is 22023, one the type does not have 0A000.
+A TIMESTAMPTZ is an instant, whose fields are computed in the context's time zone. Field names are case-insensitive,
+and PostgreSQL's plurals and abbreviations are accepted. An unknown field raises 22023, and a field that the type
+lacks raises 0A000.
 """
 
 from __future__ import annotations
@@ -127,7 +128,11 @@ def date_trunc_in_zone(field: str, stamp_us: int, zone_name: str) -> int:
 
 
 def _trunc_in_zone(field: str, stamp_us: int, zone: Zone) -> int:
-    """A unit below a day keeps the instant's own offset: an hour that occurs twice begins twice."""
+    """Truncate an instant in a zone.
+
+    For units shorter than a day the instant's own offset is kept, so the two occurrences of a repeated hour stay
+    distinct.
+    """
     local = calendar.to_zone(stamp_us, zone)
     if _FIXED_STEPS.get(_unit(field), DAY_US) < DAY_US or calendar.is_infinite(local):
         return stamp_us - (local - date_trunc(field, local, _STAMPTZ))
@@ -197,7 +202,7 @@ def _without_zero(year: int) -> int:
 
 
 def _extract(field: str, local_us: int, type_name: str, epoch_us: int) -> Decimal | None:
-    """A field of a wall-clock time; `epoch_us` is what 'epoch' counts."""
+    """Extract a field from a wall-clock time. The field 'epoch' is computed from `epoch_us` instead."""
     unit = _unit(field)
     known = unit in _MONOTONIC or unit in _CALENDAR_FIELDS or unit in _FIXED_STEPS or unit in _ZONE_FIELDS
     if known and calendar.is_infinite(local_us):
@@ -232,7 +237,7 @@ def extract_timestamptz(ctx: EvalContext, field: str, stamp_us: int) -> Decimal 
 
 @lru_cache(maxsize=4096)
 def extract_date(field: str, days: int) -> Decimal | None:
-    """Fields of a date; those of a time of day are not supported."""
+    """Extract a field from a date. Time-of-day fields are not supported."""
     unit = _unit(field)
     if unit in _FIXED_STEPS and unit != "day":
         _unsupported(field, "date")
@@ -307,7 +312,7 @@ def part_timestamptz(ctx: EvalContext, field: str, stamp_us: int) -> float | Non
 
 
 def part_date(field: str, days: int) -> float | None:
-    """date_part of a date is that of its midnight."""
+    """Implement date_part for a date, which is treated as a timestamp at midnight."""
     return _as_float(extract_timestamp(field, calendar.date_to_timestamp(days)))
 
 
@@ -401,7 +406,7 @@ def make_timestamptz(
 def make_timestamptz_in(
     year: int, month: int, day: int, hour: int, minute: int, second: float, zone_name: str
 ) -> int:
-    """make_timestamptz(…, zone)."""
+    """Implement `make_timestamptz(…, zone)`."""
     local = make_timestamp(year, month, day, hour, minute, second)
     east = read_offset(zone_name)  # unlike in AT TIME ZONE, a bare number is east
     if east == OFFSET_SECONDS_END or zone_name[:1].isdigit():
@@ -472,7 +477,7 @@ def make_interval(
 
 
 def from_unix_seconds(seconds: float) -> int:
-    """to_timestamp(float8)."""
+    """Implement `to_timestamp(float8)`."""
     if seconds != seconds:
         raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "timestamp cannot be NaN")
     if seconds in (float("inf"), float("-inf")):
@@ -484,7 +489,7 @@ def from_unix_seconds(seconds: float) -> int:
 
 
 def date_bin(stride: Interval, stamp_us: int, origin_us: int) -> int:
-    """The start of the stride-long bin, counted from the origin, that a timestamp is in."""
+    """Implement date_bin: return the start of a timestamp's bin. Bins are one stride long and aligned to the origin."""
     if calendar.is_infinite(stamp_us):
         return stamp_us
     if calendar.is_infinite(origin_us):

@@ -35,7 +35,7 @@ def out_of_range() -> NoReturn:
 
 
 def make(months: int, days: int, microseconds: int) -> Interval:
-    """An interval with its parts checked against int32, int32 and int64."""
+    """Build an interval, checking that months and days fit in an int32 and microseconds in an int64."""
     if not (_INT32_MIN <= months <= _INT32_MAX and _INT32_MIN <= days <= _INT32_MAX):
         out_of_range()
     if not _INT64_MIN <= microseconds <= _INT64_MAX:
@@ -53,7 +53,7 @@ def key_form(value: Interval) -> bytes:
     return (sort_key(value) + (1 << 127)).to_bytes(16, "big")
 
 
-# unit -> (months, days, microseconds) of one
+# The length of each unit as (months, days, microseconds).
 _UNITS: Final[dict[str, tuple[int, int, int]]] = {
     name: parts
     for names, parts in (
@@ -85,7 +85,7 @@ _TOKEN: Final = re.compile(
     re.VERBOSE | re.ASCII,
 )
 _CHARACTERS_MAX: Final = 256
-"""Longer texts are no intervals; PostgreSQL's buffer has that size (src/backend/utils/adt/datetime.c)."""
+"""The length limit of an interval literal. It is the size of PostgreSQL's buffer (src/backend/utils/adt/datetime.c)."""
 _ISO_PART: Final = re.compile(rf"({_NUMBER})([YMWDHS])", re.ASCII)
 
 # bit positions of the fields in an INTERVAL's typmod (PostgreSQL's INTERVAL_MASK) and the unit each means
@@ -129,14 +129,17 @@ class _Sum:
         self._seen: set[tuple[int, int, int]] = set()
 
     def claim(self, *units: str) -> None:
-        """Each field may be given once; a fraction of a second gives its milliseconds and microseconds too."""
+        """Mark these units as given, and raise ValueError if one was given before.
+
+        Seconds with a fraction also count as giving milliseconds and microseconds.
+        """
         parts = {_UNITS[unit] for unit in units}
         if parts & self._seen:
             raise ValueError(units)
         self._seen |= parts
 
     def add(self, number: str, unit: str) -> None:
-        """Count a number of one unit."""
+        """Add an amount of one unit to the interval."""
         months, days, micros = _UNITS[unit]
         value = Decimal("".join(number.split()))
         if months:
@@ -165,7 +168,7 @@ def _rounded(value: Decimal) -> int:
 
 
 def parse_interval(text: str, typmod: int = -1) -> Interval:
-    """The value of an INTERVAL literal; 22007 when malformed, 22008/22015 when out of range."""
+    """Return the value of an INTERVAL literal. Raise 22007 when malformed, 22008/22015 when out of range."""
     body = text.strip(BLANKS)
     try:
         if len(body) > _CHARACTERS_MAX:
@@ -235,7 +238,10 @@ def _add_single(parts: _Sum, number: str, unit: str) -> None:
 
 
 def _add_compound(parts: _Sum, kind: str, token: str, from_minutes: bool) -> None:
-    """Add years and months, or a time. Two numbers are hours and minutes, unless a fraction or MINUTE TO SECOND."""
+    """Add a `years-months` token or a time token.
+
+    A time `a:b` means hours and minutes. With a fraction, or under MINUTE TO SECOND, it means minutes and seconds.
+    """
     negative = token[0] == "-"
     body = token.lstrip("+-")
     if kind == "yearmonth":
@@ -337,7 +343,7 @@ def truncated(value: int, step: int) -> int:
 
 
 def split(value: int, step: int) -> tuple[int, int]:
-    """Quotient and remainder, both signed as the value."""
+    """Return the quotient and the remainder, both with the sign of the value."""
     whole = abs(value) // step
     return (whole, value - whole * step) if value >= 0 else (-whole, value + whole * step)
 
@@ -351,19 +357,19 @@ def whole_microseconds(seconds: float) -> int:
 
 
 def scale(value: Interval, factor: float) -> Interval:
-    """interval * float8, remainders cascaded down."""
+    """Implement `interval * float8`. Fractions of months and days carry over to the smaller units."""
     return _cascaded(value.months * factor, value.days * factor, value.microseconds * factor)
 
 
 def divide(value: Interval, divisor: float) -> Interval:
-    """interval / float8; 22012 for zero."""
+    """Implement `interval / float8`. Raise 22012 if the divisor is zero."""
     if divisor == 0:
         raise sql_error(SqlState.DIVISION_BY_ZERO, "division by zero")
     return _cascaded(value.months / divisor, value.days / divisor, value.microseconds / divisor)
 
 
 def _cascaded(exact_months: float, exact_days: float, exact_micros: float) -> Interval:
-    """The interval of fractional parts; 22008 when one is out of range or no number."""
+    """Build an interval, carrying fractions over to smaller units. Raise 22008 if a part is out of range or NaN."""
     if not (abs(exact_months) < _MICROSECONDS_END and abs(exact_days) < _MICROSECONDS_END):
         out_of_range()
     months = int(exact_months)
@@ -382,7 +388,7 @@ def _cascaded(exact_months: float, exact_days: float, exact_micros: float) -> In
 
 
 def _cleaned(value: float) -> float:
-    """Round to microseconds, against the noise of binary fractions."""
+    """Round to six decimal places, to remove floating-point error."""
     return round(value * 1e6) / 1e6
 
 
@@ -416,20 +422,20 @@ def add_to_timestamptz(stamp_us: int, span: Interval, zone: Zone) -> int:
 
 
 def between(a_us: int, b_us: int) -> Interval:
-    """timestamp - timestamp: whole days and the rest."""
+    """Implement `timestamp - timestamp`. The result has whole days and a remaining time."""
     if calendar.is_infinite(a_us) or calendar.is_infinite(b_us):
         raise sql_error(SqlState.DATETIME_FIELD_OVERFLOW, "cannot subtract infinite timestamps")
     return justify_hours(Interval(0, 0, a_us - b_us))
 
 
 def _carried(large: int, small: int, unit: int) -> tuple[int, int]:
-    """Move whole units of the small field into the large one; both have one sign after it."""
+    """Carry whole units from the small field into the large one, and give both fields the same sign."""
     whole, rest = split(small, unit)
     return _same_sign(large + whole, rest, unit)
 
 
 def _same_sign(large: int, small: int, unit: int) -> tuple[int, int]:
-    """Lend or borrow one unit so that the small field, less than a unit, has the large one's sign."""
+    """Move one unit between the fields if their signs differ. `small` must be less than one unit."""
     if large > 0 and small < 0:
         return large - 1, small + unit
     if large < 0 and small > 0:
@@ -438,13 +444,13 @@ def _same_sign(large: int, small: int, unit: int) -> tuple[int, int]:
 
 
 def justify_hours(value: Interval) -> Interval:
-    """Move whole 24-hour spans into days, one sign for both."""
+    """Convert whole 24-hour spans to days, and give the days and the time the same sign."""
     days, micros = _carried(value.days, value.microseconds, DAY_US)
     return make(value.months, days, micros)
 
 
 def justify_days(value: Interval) -> Interval:
-    """Move whole 30-day spans into months, one sign for both."""
+    """Convert whole 30-day spans to months, and give the months and the days the same sign."""
     months, days = _carried(value.months, value.days, MONTH_DAYS)
     return make(months, days, value.microseconds)
 

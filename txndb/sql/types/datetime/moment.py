@@ -43,11 +43,14 @@ _OFFSET: Final = re.compile(r"([+-])\s*(\d{1,9})(?::(\d{0,9})(?::(\d{0,9}))?)?",
 _FIRST: Final = {"YMD": "year", "DMY": "day", "MDY": "month"}
 _NEXT: Final = {"y": "month", "m": "day", "ym": "day", "d": "month", "md": "year"}
 _CHARACTERS_MAX: Final = 153
-"""Longer texts are no dates; PostgreSQL's buffer has that size (src/backend/utils/adt/datetime.c)."""
+"""The length limit of a date literal. It is the size of PostgreSQL's buffer (src/backend/utils/adt/datetime.c)."""
 
 
 def read_offset(text: str) -> int | None:
-    """+02, -0330 or +5:45 as seconds east; None for another text, OFFSET_SECONDS_END for one out of range."""
+    """Parse an offset such as +02, -0330 or +5:45 into seconds east.
+
+    Return None if the text is not an offset, and OFFSET_SECONDS_END if it is out of range.
+    """
     found = _OFFSET.fullmatch(text)
     if found is None:
         return None

@@ -1,4 +1,4 @@
-"""Literals of DATE, TIMESTAMP and TIMESTAMPTZ. ISO forms take one regular expression; all others, `ParsedDateTime`."""
+"""Parses DATE, TIMESTAMP and TIMESTAMPTZ literals: ISO forms by a regular expression, others by `ParsedDateTime`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _ISO_STAMP: Final = re.compile(
 
 
 def _special_local(word: str, ctx: EvalContext) -> int:
-    """The wall-clock value of a special word (not 'epoch')."""
+    """Return the wall-clock time for a word such as 'now', 'today' or 'infinity'. The caller handles 'epoch'."""
     if word == "infinity":
         return calendar.INFINITY
     if word == "-infinity":
@@ -88,7 +88,7 @@ def parse_timestamp(text: str, ctx: EvalContext) -> int:
 
 
 def parse_timestamptz(text: str, ctx: EvalContext) -> int:
-    """The instant of a TIMESTAMPTZ literal; without a zone in it the session's is meant."""
+    """Parse a TIMESTAMPTZ literal. If it has no zone, use the session's zone."""
     match = _ISO_STAMP.match(text)
     if match is not None and (local := _iso_fields(match)) is not None:
         if match[9] is not None:
@@ -112,7 +112,7 @@ def parse_timestamptz(text: str, ctx: EvalContext) -> int:
 
 
 def read_time(text: str, what: str, ctx: EvalContext) -> tuple[int, int | None]:
-    """The time of day and the offset in seconds east, None without one, of a TIME or TIMETZ literal."""
+    """Parse a TIME or TIMETZ literal into the time of day and the offset in seconds east, which is None if absent."""
     moment = ParsedDateTime(text, what, ctx.styles.order, clock=True)
     if moment.special == "now":
         return _special_local("now", ctx) % DAY_US, None

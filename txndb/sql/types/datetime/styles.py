@@ -1,4 +1,4 @@
-"""Dates, timestamps and intervals in other styles than the usual ones: the settings DateStyle and IntervalStyle."""
+"""Formats dates, timestamps and intervals under non-default settings of DateStyle and IntervalStyle."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from txndb.sql.types.zones import Zone
 
 
 def format_date(styles: Styles, days: int) -> str:
-    """12/17/1997, 17.12.1997 or 12-17-1997."""
+    """Format a date in a non-ISO style: 12/17/1997, 17.12.1997 or 12-17-1997."""
     if calendar.is_infinite_date(days):
         return calendar.format_date(days)
     year, month, day = calendar.civil_of(days)
@@ -20,7 +20,7 @@ def format_date(styles: Styles, days: int) -> str:
 
 
 def format_timestamp(styles: Styles, zone: Zone | None, stamp_us: int) -> str:
-    """12/17/1997 07:37:16 PST, or Wed Dec 17 07:37:16 1997 PST."""
+    """Format a timestamp in a non-ISO style, such as 12/17/1997 07:37:16 PST or Wed Dec 17 07:37:16 1997 PST."""
     if calendar.is_infinite(stamp_us):
         return calendar.format_timestamp(stamp_us)
     days, time_us = divmod(stamp_us if zone is None else calendar.to_zone(stamp_us, zone), DAY_US)
@@ -36,7 +36,7 @@ def format_timestamp(styles: Styles, zone: Zone | None, stamp_us: int) -> str:
 
 
 def _counts(value: Interval) -> list[str]:
-    """Years, months, days, hours, minutes and seconds, each with its sign; empty for none."""
+    """Return the years, months, days, hours, minutes and seconds as signed texts. A zero becomes an empty text."""
     hours, rest = split(value.microseconds, HOUR_US)
     minutes, rest = split(rest, MINUTE_US)
     seconds = f"{rest / SECOND_US:.6f}".rstrip("0").rstrip(".") if rest else ""
@@ -44,7 +44,7 @@ def _counts(value: Interval) -> list[str]:
 
 
 def iso_interval(value: Interval) -> str:
-    """P1Y2M3DT4H5M6.7S."""
+    """Format an interval in the style iso_8601, as in P1Y2M3DT4H5M6.7S."""
     parts = [count and count + unit for count, unit in zip(_counts(value), "YMDHMS", strict=True)]
     date = "".join(parts[:3])
     time = "".join(parts[3:])
@@ -52,7 +52,7 @@ def iso_interval(value: Interval) -> str:
 
 
 def verbose_interval(value: Interval) -> str:
-    """@ 1 year 2 mons -3 days ago."""
+    """Format an interval in the style postgres_verbose, as in `@ 1 year 2 mons -3 days ago`."""
     ago = (value.months or value.days or value.microseconds) < 0
     if ago:
         value = Interval(-value.months, -value.days, -value.microseconds)

@@ -54,7 +54,7 @@ _LOWER_FIELDS: Final = re.compile(
 
 
 def _with_upper_fields(template: str) -> str:
-    """Numeric fields may be written in lower case; text fields keep theirs, as it says how to spell the value."""
+    """Convert a template's numeric fields to upper case. Text fields stay, as their case sets the output's."""
     out = []
     for part in re.split(
         r'(\\"|"(?:[^"\\]|\\.)*"?|MONTH|Month|month|MON|Mon|mon|DAY|Day|day|DY|Dy|dy|a\.m\.|p\.m\.|am|pm'
@@ -258,7 +258,8 @@ def _interval_text(piece: Piece, span: Interval) -> str:
     if name.upper() in _HALF_DAYS:
         return _half_day(name, span.microseconds // (3600 * SECOND_US))
     if name in ("RM", "rm"):
-        # Whole years count as December, and months before the beginning from the year's end.
+        # Negative months count back from the end of the year. Whole years print as December, or as January if they
+        # are negative.
         month = months + 13 if months < 0 else months or (12 if years > 0 else 1)
         return _roman(month, piece) if span.months else ""
     if name == "Q" and not months:
@@ -276,12 +277,12 @@ def _interval_text(piece: Piece, span: Interval) -> str:
 
 
 def _signed(value: int, width: int) -> tuple[int, int]:
-    """A number and its least width, to which a minus sign is added."""
+    """Return a number and its minimum width, which is one more if it needs a minus sign."""
     return value, width + (value < 0)
 
 
 def _interval_clock(name: str, span: Interval) -> tuple[int, int] | None:
-    """A field of the time and its width."""
+    """Return the value and the width of a template field for an interval's time part."""
     seconds, micro = split(span.microseconds, SECOND_US)
     if name in ("SSSS", "SSSSS"):
         return seconds, 0
@@ -296,7 +297,7 @@ def _interval_clock(name: str, span: Interval) -> tuple[int, int] | None:
 
 
 def _interval_days(name: str, span: Interval) -> tuple[int, int] | None:
-    """A field of the years, months and days, and its width."""
+    """Return the value and the width of a template field for an interval's years, months and days."""
     years, months = split(span.months, 12)
     if name in ("YYYY", "YYY", "YY", "Y"):
         value = years if name == "YYYY" else split(years, 10 ** len(name))[1]
@@ -315,7 +316,7 @@ def _interval_days(name: str, span: Interval) -> tuple[int, int] | None:
 
 
 def _interval_date(name: str, span: Interval) -> tuple[int, int] | None:
-    """A field of the calendar date that the interval's parts would be; month 0 is the December before."""
+    """Return a field's value and width, treating the interval as a calendar date. Month 0 is the previous December."""
     year, month = divmod(span.months - 1, 12)
     days = calendar.days_of(year, month + 1, 1) + span.days - 1
     if name == "J":

@@ -60,12 +60,12 @@ def opening(text: str) -> str:
 
 
 def json_member(text: str, key: str) -> str | None:
-    """json -> text; of equal keys the last counts."""
+    """Implement `json -> text`. If the key is repeated, its last value is returned."""
     return dict(members(text)).get(key) if opening(text) == "{" else None
 
 
 def json_item(text: str, index: int) -> str | None:
-    """json -> int; negative ones count from the end."""
+    """Implement `json -> int`. A negative index counts from the end."""
     if opening(text) != "[":
         return None
     parts = list(items(text))
@@ -80,7 +80,7 @@ def _flat(items: list[Datum]) -> list[Datum]:
 
 
 def json_path(text: str, path: list[str | None]) -> str | None:
-    """json #> text[]."""
+    """Implement `json #> text[]`."""
     found: str | None = text
     for step in _flat(path):
         if found is None or step is None:
@@ -141,43 +141,43 @@ def _walk(value: Any, path: Sequence[str | None]) -> Any:
 
 
 def member(text: str, key: str) -> str | None:
-    """jsonb -> text."""
+    """Implement `jsonb -> text`."""
     return _shown(_member(load(text), key))
 
 
 def _outer_item(text: str, index: int) -> Any:
-    """An element; a scalar is an array of one here, as in PostgreSQL."""
+    """Return an element of a top-level array. As in PostgreSQL, a scalar counts as an array of one element."""
     value = load(text)
     return _item(value if type(value) in (dict, list) else [value], index)
 
 
 def item(text: str, index: int) -> str | None:
-    """jsonb -> int."""
+    """Implement `jsonb -> int`."""
     return _shown(_outer_item(text, index))
 
 
 def member_text(text: str, key: str) -> str | None:
-    """jsonb ->> text."""
+    """Implement `jsonb ->> text`."""
     return _plain(_member(load(text), key))
 
 
 def item_text(text: str, index: int) -> str | None:
-    """jsonb ->> int."""
+    """Implement `jsonb ->> int`."""
     return _plain(_outer_item(text, index))
 
 
 def path(text: str, steps: list[str | None]) -> str | None:
-    """jsonb #> text[]."""
+    """Implement `jsonb #> text[]`."""
     return _shown(_walk(load(text), _flat(steps)))
 
 
 def path_text(text: str, steps: list[str | None]) -> str | None:
-    """jsonb #>> text[]."""
+    """Implement `jsonb #>> text[]`."""
     return _plain(_walk(load(text), _flat(steps)))
 
 
 def subscripted(text: str, *steps: str) -> str | None:
-    """jsonb[a][b]…"""
+    """Implement `jsonb[a][b]…`."""
     return path(text, list(steps))
 
 
@@ -243,12 +243,12 @@ def _part(value: Any, where: Any) -> Any:
 
 
 def delete_key(text: str, key: str) -> str:
-    """jsonb - text."""
+    """Implement `jsonb - text`."""
     return delete_keys(text, [key])
 
 
 def delete_keys(text: str, keys: list[str | None]) -> str:
-    """jsonb - text[]."""
+    """Implement `jsonb - text[]`."""
     if any(isinstance(key, list) for key in keys):
         raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
     value = _container(text, "delete from")
@@ -258,7 +258,7 @@ def delete_keys(text: str, keys: list[str | None]) -> str:
 
 
 def delete_index(text: str, index: int) -> str:
-    """jsonb - int."""
+    """Implement `jsonb - int`."""
     value = _container(text, "delete from")
     if type(value) is dict:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "cannot delete from object using integer index")
@@ -313,7 +313,7 @@ def _remove(value: Any, where: Any) -> Any:
 
 
 def delete_path(text: str, path: list[str | None]) -> str:
-    """jsonb #- text[]."""
+    """Implement `jsonb #- text[]`."""
     value = _container(text, "delete path in")
     return dump(_changed(value, path, _remove)) if path and value else text
 
@@ -335,7 +335,7 @@ def _setter(new: Any, create: bool) -> Change:
 
 
 def set_path(text: str, path: list[str | None], new: str, create: bool = True) -> str:
-    """jsonb_set."""
+    """Implement `jsonb_set`."""
     value = _container(text, "set path in")
     return dump(_changed(value, path, _setter(load(new), create))) if path and (value or create) else text
 
@@ -367,7 +367,7 @@ def set_path_lax(
 
 
 def insert_path(text: str, path: list[str | None], new: str, after: bool = False) -> str:
-    """jsonb_insert."""
+    """Implement `jsonb_insert`."""
     value = _container(text, "set path in")
     item = load(new)
 
@@ -429,7 +429,7 @@ def _without_nulls(value: Any) -> Any:
 
 
 def strip_json_nulls(text: str) -> str:
-    """json_strip_nulls, which writes what is left without blanks."""
+    """Implement json_strip_nulls. The result has no white space between tokens."""
     kind = opening(text)
     if kind == "{":
         kept = [(key, value) for key, value in members(text) if value != "null"]
@@ -443,18 +443,18 @@ _KINDS: Final = {"{": "object", "[": "array", '"': "string", "t": "boolean", "f"
 
 
 def type_name(text: str) -> str:
-    """json_typeof, jsonb_typeof."""
+    """Implement `json_typeof` and `jsonb_typeof`."""
     return _KINDS.get(opening(text), "number")
 
 
 def array_length(text: str) -> int:
-    """json_array_length, jsonb_array_length."""
+    """Implement `json_array_length` and `jsonb_array_length`."""
     must_be("[", text, "get array length of")
     return sum(1 for _ in items(text))
 
 
 def must_be(kind: str, text: str, what: str) -> None:
-    """22023 unless the value is an array (`[`) or an object (`{`)."""
+    """Raise 22023 unless the value is of the expected kind: `[` for an array, or `{` for an object."""
     found = opening(text)
     if found != kind:
         other = {"{": "a non-array", "[": "an array"}.get(found, "a scalar")

@@ -49,7 +49,7 @@ class _Place(NamedTuple):
 
 
 class _Run:
-    """One evaluation: the mode, the value that `$` is, and the variables."""
+    """The state of one evaluation of a path: the mode, the value of `$`, and the variables."""
 
     def __init__(self, mode: str, root: Any, variables: Any, ctx: EvalContext | None) -> None:
         if type(variables) is not dict:
@@ -396,23 +396,23 @@ def _run(
 
 
 def query_array(*args: Datum, ctx: EvalContext | None = None) -> str:
-    """jsonb_path_query_array."""
+    """Implement `jsonb_path_query_array`."""
     return dump(_run(*args, ctx=ctx)[0])
 
 
 def query_first(*args: Datum, ctx: EvalContext | None = None) -> str | None:
-    """jsonb_path_query_first."""
+    """Implement `jsonb_path_query_first`."""
     found, _ = _run(*args, ctx=ctx)
     return dump(found[0]) if found else None
 
 
 def query_rows(*args: Datum, ctx: EvalContext | None = None) -> Iterator[tuple[str]]:
-    """jsonb_path_query."""
+    """Implement `jsonb_path_query`."""
     return ((dump(found),) for found in _run(*args, ctx=ctx)[0])
 
 
 def exists(*args: Datum, ctx: EvalContext | None = None) -> bool | None:
-    """jsonb_path_exists, @?."""
+    """Implement `jsonb_path_exists` and `@?`."""
     found, failed = _run(*args, ctx=ctx, any_=True)
     return None if failed else bool(found)
 
@@ -420,7 +420,7 @@ def exists(*args: Datum, ctx: EvalContext | None = None) -> bool | None:
 def match(
     value: str, path: str, variables: str = "{}", silent: bool = False, *, ctx: EvalContext | None = None
 ) -> bool | None:
-    """jsonb_path_match, @@."""
+    """Implement `jsonb_path_match` and `@@`."""
     found, _ = _run(value, path, variables, silent, ctx=ctx)
     only: object = found[0] if len(found) == 1 else found
     if only is None or isinstance(only, bool):

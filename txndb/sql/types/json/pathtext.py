@@ -1,7 +1,7 @@
-"""The text of SQL/JSON paths, both ways: `$.items[*] ? (@.price > $max).name`.
+"""Parses and prints SQL/JSON paths, such as `$.items[*] ? (@.price > $max).name`.
 
-A JSONPATH value is its text in PostgreSQL's own spelling. `parse` gives a tree of tuples, whose first item says what
-it is.
+A JSONPATH value is the path's text as PostgreSQL prints it. `parse` returns a tree of tuples, in which the first item
+of each tuple is the kind of node.
 """
 
 from __future__ import annotations
@@ -314,7 +314,7 @@ def _unquoted(text: str) -> str:
 
 
 def like_regex(value: str, pattern: str, flags: str) -> bool:
-    """A test by one of PostgreSQL's regular expressions, under XQuery's flags."""
+    """Return whether a text matches a PostgreSQL regular expression under XQuery flags."""
     if flags.strip("ismxq"):
         detail = f'Unrecognized flag character "{flags.strip("ismxq")[0]}" in LIKE_REGEX predicate.'
         raise sql_error(SqlState.SYNTAX_ERROR, "invalid input syntax for type jsonpath", detail=detail)

@@ -33,30 +33,30 @@ def _scalar(text: str, kind: str, type_name: str) -> Any:
 
 
 def boolean(text: str) -> bool:
-    """jsonb to boolean."""
+    """Cast jsonb to boolean."""
     found: bool = _scalar(text, "boolean", "boolean")
     return found
 
 
 def number(type_name: str) -> Callable[[str], Decimal]:
-    """jsonb to numeric."""
+    """Return the cast from jsonb to numeric. `type_name` is the target type for error messages."""
     return lambda text: Decimal(_scalar(text, "numeric", type_name))
 
 
 def integer(type_name: str, bits: int) -> Callable[[str], int]:
-    """jsonb to an integer type."""
+    """Return the cast from jsonb to an integer type."""
     of_text = number(type_name)
     bound = 1 << bits
     return lambda text: decimals.to_int(of_text(text), -bound, bound - 1, type_name)
 
 
 def double(text: str) -> float:
-    """jsonb to double precision."""
+    """Cast jsonb to double precision."""
     return decimals.to_float(number("double precision")(text))
 
 
 def real(text: str) -> float:
-    """jsonb to real."""
+    """Cast jsonb to real."""
     try:
         found: float = struct.unpack("!f", struct.pack("!f", decimals.to_float(number("real")(text))))[0]
     except OverflowError:

@@ -116,7 +116,7 @@ def _key_order(key: str) -> tuple[int, str]:
 
 
 def pretty(text: str) -> str:
-    """jsonb_pretty: a line an item, four blanks a level."""
+    """Implement jsonb_pretty, which prints one item per line and indents each level by four spaces."""
     return _indented(load(text), "\n")
 
 
@@ -145,7 +145,7 @@ def order_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, .
     value = load(text)
     if type(value) in (dict, list):
         return _order(value, string_key)
-    # A scalar counts as an array of one, which is more than an empty array.
+    # A scalar counts as an array of one element, so it sorts after an empty array.
     return 4, 1, False, (_order(value, string_key),)
 
 

@@ -82,7 +82,7 @@ def parse_array(text: str, parse_element: Callable[[str], Datum]) -> list[Datum]
 
 
 def _bounded(items: list[Datum], written: str, text: str) -> list[Datum]:
-    """An array with the dimensions that are written before it: `[0:2]=`."""
+    """Apply the explicit bounds that precede an array literal, such as `[0:2]=`."""
     texts = [(low, high) if high else ("1", low) for low, high in _BOUND.findall(written)]
     pairs = [(Decimal(low), Decimal(high)) for low, high in texts]  # `int` refuses very long texts.
     sizes = []
@@ -156,7 +156,7 @@ def _item_text(item: Datum, format_element: Callable[[Datum], str]) -> str:
 
 
 def parse_vector(text: str, parse_element: Callable[[str], Datum]) -> list[Datum]:
-    """int2vector and oidvector: elements parted by white space."""
+    """Parse an int2vector or an oidvector, whose elements are separated by white space."""
     return [parse_element(item) for item in text.split()]
 
 
@@ -168,7 +168,7 @@ _RECORD_QUOTES: Final = re.compile(r'[(),"\\\s]')
 
 
 def format_record(value: Sequence[Datum]) -> str:
-    """A row value whose fields are given as texts (the caller formats them) or None."""
+    """Format a row value from its fields, each of which is already a text or None."""
     parts = []
     for item in value:
         if item is None:

@@ -1,7 +1,7 @@
 """Multiranges: sets of ranges of one type.
 
-A value is the values of its ranges in order, parted by blanks; none is empty, and no two overlap or meet. A range is
-therefore a multirange too, and all functions here take either.
+A value is a text that lists its range values in order, separated by spaces. No range is empty, and no two overlap or
+are adjacent. A range value is therefore also a valid multirange, and all functions here accept both.
 """
 
 from __future__ import annotations
@@ -17,7 +17,8 @@ from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sqlstate import SqlState
 
-# A possessive group is atomic as well: before Python 3.11.5 its failed last try may keep what it has read.
+# The possessive groups are also atomic, because before Python 3.11.5 a failed last repetition may still consume
+# input.
 _MEMBER: Final = r'empty|[\[(](?>[^\\"\])]|\\.|"(?>[^"\\]|\\.)*+")*+[\])]'
 _FLAGS: Final = re.DOTALL | re.IGNORECASE
 _LITERAL: Final = re.compile(rf"\{{\s*+(?:(?:{_MEMBER})\s*+(?>,\s*+(?:{_MEMBER})\s*+)*+)?\}}", _FLAGS)

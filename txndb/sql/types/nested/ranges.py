@@ -1,8 +1,8 @@
 """Ranges: int4range, int8range, numrange, daterange, tsrange, tstzrange.
 
-A value is a text, `[5,10)`, whose bounds are written as the element type's internal numbers, a NUMERIC behind an n; a
-missing one is infinite. Ranges of integers and dates always include their lower bound and exclude their upper one, so
-that equal ranges are equal texts; of numrange equal ones may be written differently, therefore ranges compare by
+A value is a text such as `[5,10)`. Its bounds are the element type's internal numbers, a NUMERIC bound has the prefix
+`n`, and a missing bound is infinite. Integer and date ranges always include the lower bound and exclude the upper
+one, so equal ranges have equal texts. Equal numranges may have different texts, so ranges are compared by
 `order_key`.
 """
 
@@ -112,7 +112,7 @@ def _moved(bound: int | None, by_one: bool, discrete: tuple[int, int, str]) -> i
 
 @lru_cache(maxsize=4096)
 def parts(value: str) -> Range | None:
-    """The bounds of a value; None for the empty range."""
+    """Return the bounds of a value, or None for the empty range."""
     if value == EMPTY:
         return None
     low, high = value[1:-1].split(",")
@@ -133,7 +133,7 @@ def _malformed(text: str, detail: str) -> NoReturn:
 
 
 def parse_range(oid: int, text: str, parse: Callable[[str], Datum]) -> str:
-    """A literal; `parse` reads a bound."""
+    """Parse a range literal, using `parse` for each bound."""
     body = text.strip(" \t\n\r\v\f")
     if body.lower() == EMPTY:
         return EMPTY
@@ -168,7 +168,7 @@ def _unquoted(found: re.Match[str]) -> str:
 
 
 def format_range(value: str, show: Callable[[Datum], str]) -> str:
-    """The text of a value; `show` writes a bound."""
+    """Format a range, using `show` for each bound."""
     found = parts(value)
     if found is None:
         return EMPTY
@@ -213,7 +213,7 @@ def key_form(value: str) -> bytes:
 
 
 def contains_element(value: str, element: Datum) -> bool:
-    """range @> element."""
+    """Implement `range @> element`."""
     found = parts(value)
     element = _comparable(element)
     if found is None:
@@ -224,7 +224,7 @@ def contains_element(value: str, element: Datum) -> bool:
 
 
 def contains(a: str, b: str) -> bool:
-    """range @> range."""
+    """Implement `range @> range`."""
     whole = parts(a)
     part = parts(b)
     if part is None or whole is None:
@@ -240,28 +240,28 @@ def _before(a: Range, b: Range) -> bool:
 
 
 def overlaps(a: str, b: str) -> bool:
-    """range && range."""
+    """Implement `range && range`."""
     one = parts(a)
     other = parts(b)
     return one is not None and other is not None and not (_before(one, other) or _before(other, one))
 
 
 def left_of(a: str, b: str) -> bool:
-    """range << range."""
+    """Implement `range << range`."""
     one = parts(a)
     other = parts(b)
     return one is not None and other is not None and _before(one, other)
 
 
 def not_right_of(a: str, b: str) -> bool:
-    """range &< range."""
+    """Implement `range &< range`."""
     one = parts(a)
     other = parts(b)
     return one is not None and other is not None and _high_key(one) <= _high_key(other)
 
 
 def not_left_of(a: str, b: str) -> bool:
-    """range &> range."""
+    """Implement `range &> range`."""
     one = parts(a)
     other = parts(b)
     return one is not None and other is not None and _low_key(one) >= _low_key(other)
@@ -272,7 +272,7 @@ def _meets(a: Range, b: Range) -> bool:
 
 
 def adjacent(a: str, b: str) -> bool:
-    """range -|- range."""
+    """Implement `range -|- range`."""
     one = parts(a)
     other = parts(b)
     return one is not None and other is not None and (_meets(one, other) or _meets(other, one))
@@ -284,7 +284,10 @@ def _of(low: Range, high: Range) -> str:
 
 
 def merge(a: str, b: str) -> str:
-    """range_merge: the least range that holds both. Of two equal bounds it has the second, as in PostgreSQL."""
+    """Implement range_merge: return the smallest range that contains both.
+
+    If two bounds are equal, the second range's bound is used, as in PostgreSQL.
+    """
     one = parts(a)
     other = parts(b)
     if one is None or other is None:
@@ -293,14 +296,14 @@ def merge(a: str, b: str) -> str:
 
 
 def union(a: str, b: str) -> str:
-    """range + range."""
+    """Implement `range + range`."""
     if EMPTY not in (a, b) and not overlaps(a, b) and not adjacent(a, b):
         raise sql_error(SqlState.DATA_EXCEPTION, "result of range union would not be contiguous")
     return merge(a, b)
 
 
 def intersection(a: str, b: str) -> str:
-    """range * range."""
+    """Implement `range * range`."""
     one = parts(a)
     other = parts(b)
     if one is None or other is None or not overlaps(a, b):
@@ -309,7 +312,7 @@ def intersection(a: str, b: str) -> str:
 
 
 def difference(a: str, b: str) -> str:
-    """range - range."""
+    """Implement `range - range`."""
     one = parts(a)
     other = parts(b)
     if one is None or other is None or not overlaps(a, b):
@@ -326,7 +329,7 @@ def difference(a: str, b: str) -> str:
 
 
 def constructor(oid: int) -> Callable[..., str]:
-    """int4range(lower, upper [, bounds])."""
+    """Implement `int4range(lower, upper [, bounds])`."""
 
     def build(lower: Datum, upper: Datum, bounds: str | None = "[)") -> str:
         if bounds is None:

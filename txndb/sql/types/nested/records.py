@@ -1,8 +1,7 @@
-"""Values of rows, `ROW(…)` and a table's name used as a value: tuples that know the types and names of their
-fields.
+"""Row values, as made by `ROW(…)` or a whole-row reference: tuples that carry their fields' types and names.
 
-A record's type does not say what its fields are, so the value does; each combination of types has a class of its own,
-made once. A record of another origin, a plain tuple, has texts and booleans only.
+The type `record` does not describe the fields, so the value must. Each combination of field types has its own cached
+class. A plain tuple may also serve as a record if it holds only texts and booleans.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ def record_class(types: tuple[SqlType, ...], names: tuple[str, ...] = ()) -> typ
 
 
 def field_names(value: tuple[Datum, ...]) -> tuple[str, ...]:
-    """The names of a row value's fields: f1, f2 … where nothing has named them."""
+    """Return the names of a row value's fields. Unnamed fields are called f1, f2 and so on."""
     names = value.names if isinstance(value, Record) else ()
     return names or tuple(f"f{at}" for at in range(1, len(value) + 1))
 
@@ -54,7 +53,7 @@ def field_types(value: tuple[Datum, ...]) -> tuple[SqlType, ...]:
 
 
 def check_similar(a: tuple[Datum, ...], b: tuple[Datum, ...]) -> None:
-    """42804 unless two row values have fields of the same types."""
+    """Raise 42804 unless two row values have fields of the same types."""
     for at, (one, other) in enumerate(zip(field_types(a), field_types(b), strict=False), 1):
         if one.oid != other.oid:
             names = f"{format_type(one.oid)} and {format_type(other.oid)}"
@@ -74,7 +73,7 @@ def class_of(fields: Sequence[tuple[str, SqlType]]) -> type[Record]:
 
 
 def type_of_record(value: tuple[Datum, ...]) -> SqlType:
-    """The type that says what the fields of this value are."""
+    """Return the row type that describes the fields of this value."""
     return row_type(zip(field_types(value), field_names(value), strict=True))
 
 
@@ -88,7 +87,7 @@ def _unquoted(found: re.Match[str]) -> str:
 
 
 def split_record(text: str, count: int) -> list[str | None]:
-    """The texts of the `count` fields of a row value's text; 22P02."""
+    """Split a row literal into the texts of its `count` fields. Raise 22P02 if it is malformed."""
 
     def malformed(detail: str) -> SqlError:
         return sql_error(

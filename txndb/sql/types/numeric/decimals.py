@@ -63,7 +63,7 @@ _TWO: Final = Decimal(2)
 NAN: Final = Decimal("NaN")
 INFINITY: Final = Decimal("Infinity")
 _QUANTA: Final = tuple(Decimal(1).scaleb(-scale) for scale in range(64))
-# Possessive, so that a long text that ends badly is refused in one pass.
+# The quantifiers are possessive, so that a long text with an invalid end is rejected without backtracking.
 _TEXT: Final = re.compile(
     r"\s*+([+-]?(?:[0-9]++(?>\.[0-9]*+)?+|\.[0-9]++)(?:[eE][+-]?[0-9]++)?)\s*+\Z", re.ASCII
 )
@@ -107,7 +107,7 @@ def scale_of(value: Decimal) -> int:
 
 
 def parse_numeric(text: str) -> Decimal:
-    """The value of a NUMERIC literal; 22P02 when malformed."""
+    """Return the value of a NUMERIC literal. Raise 22P02 when malformed."""
     if len(text) < _PLAIN_CHARACTERS_MAX and _PLAIN.match(text):
         value = Decimal(text)
         return value if value else value.copy_abs()
@@ -126,7 +126,7 @@ def parse_numeric(text: str) -> Decimal:
 
 
 def normalize(value: Decimal) -> Decimal:
-    """Bring a Decimal into the form of invariant 1."""
+    """Give a Decimal an exponent of at most 0 and no negative zero (invariant 1)."""
     if not value.is_finite():
         return value
     exponent = value.as_tuple().exponent
@@ -346,7 +346,7 @@ def sign(value: Decimal) -> Decimal:
 
 
 def compare(a: Decimal, b: Decimal) -> int:
-    """-1, 0 or 1; NaN is equal to itself and greatest."""
+    """Compare two values, and return -1, 0 or 1. NaN equals itself and is greater than all other values."""
     if a.is_nan() or b.is_nan():
         return a.is_nan() - b.is_nan()
     return (a > b) - (a < b)
@@ -386,17 +386,17 @@ def sort_key(value: Decimal) -> tuple[bool, Decimal]:
 
 
 def from_float(value: float, digits: int = 15) -> Decimal:
-    """As the cast from FLOAT8, which keeps 15 significant digits."""
+    """Cast FLOAT8 to NUMERIC, keeping 15 significant digits."""
     return NAN if value != value else normalize(Decimal(f"{value:.{digits}g}"))
 
 
 def from_float4(value: float) -> Decimal:
-    """As the cast from FLOAT4: 6 significant digits."""
+    """Cast FLOAT4 to NUMERIC, keeping 6 significant digits."""
     return from_float(value, 6)
 
 
 def to_int(value: Decimal, low: int, high: int, type_name: str) -> int:
-    """Round to an integer within bounds; 22003 with the type's SQL name otherwise."""
+    """Round to an integer. If it is out of bounds, raise 22003 with the type's SQL name."""
     if not value.is_finite():
         what = "NaN" if value.is_nan() else "infinity"
         raise sql_error(SqlState.FEATURE_NOT_SUPPORTED, f"cannot convert {what} to {type_name}")
@@ -418,7 +418,7 @@ def to_float(value: Decimal) -> float:
 
 
 def trim_scale(value: Decimal) -> Decimal:
-    """Without trailing zeros after the point."""
+    """Remove the trailing zeros after the decimal point."""
     if not value.is_finite():
         return value
     return normalize(value.normalize(_EXACT))
@@ -432,7 +432,7 @@ def scale_or_null(value: Decimal) -> int | None:
 def square_root(value: Decimal, scale: int) -> Decimal:
     """The square root rounded to `scale` digits; `value` is finite and not negative."""
     result = round_to(_root(value, max(value.adjusted() // 2, 0) + scale + 12), scale)
-    # The digits beyond may have been a five only by rounding.
+    # The root was rounded twice, which may have made it one unit too large.
     boundary = _SCALED.subtract(result, _SCALED.multiply(quantum(scale + 1), Decimal(5)))
     if result and _SCALED.multiply(boundary, boundary) > value:
         return _SCALED.subtract(result, quantum(scale))

@@ -1,7 +1,7 @@
 """exp and ln to thousands of digits in milliseconds, where libmpdec's own take half a second.
 
 Both work on integers that stand for fractions of 2^bits. The argument is brought near 0 (exp: halved) or near 1 (ln:
-by square roots), a short series is summed, and the steps are undone. The last GUARD_BITS take up what is lost by that.
+by square roots), a short series is summed, and the steps are undone. The last GUARD_BITS absorb the rounding errors.
 Up to SHORT_DIGITS libmpdec is faster and does the work.
 """
 
@@ -34,7 +34,7 @@ def ln(value: Decimal, context: Context) -> Decimal:
 
 
 def exp(value: Decimal, context: Context) -> Decimal:
-    """e to a power of less than a few thousands, to the context's precision."""
+    """Compute e^x to the context's precision, for x up to a few thousand."""
     if context.prec <= SHORT_DIGITS:
         return value.exp(context)
     bits = _bits(context.prec) + 16
@@ -48,7 +48,7 @@ def _bits(digits: int) -> int:
 
 
 def _ln(value: int, bits: int) -> int:
-    """ln by 2 artanh((x - 1) / (x + 1)) of the 2^_HALVINGS-th root."""
+    """Compute a fixed-point logarithm: take _HALVINGS square roots, then sum the series 2 artanh((x - 1) / (x + 1))."""
     for _ in range(_HALVINGS):
         value = math.isqrt(value << bits)
     one = 1 << bits
@@ -69,7 +69,7 @@ def _ln_10(bits: int) -> int:
 
 
 def _exp(value: int, bits: int) -> int:
-    """e^x by the series of x / 2^_HALVINGS, squared as often."""
+    """Compute a fixed-point e^x: sum the series for x / 2^_HALVINGS, then square the result _HALVINGS times."""
     term = total = 1 << bits
     value >>= _HALVINGS
     count = 1

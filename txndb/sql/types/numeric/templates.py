@@ -98,7 +98,7 @@ def _parse(template: str) -> _Template:
 
 
 def real_to_char(value: float, template: str) -> str:
-    """to_char(real, template)."""
+    """Implement `to_char(real, template)`."""
     return number_to_char(value, template, _REAL_DIGITS)
 
 
@@ -162,7 +162,7 @@ def _with_exponent(text: str, parsed: _Template) -> str:
 
 
 def _digits(number: Decimal, parsed: _Template) -> tuple[str, str]:
-    """The digits before (padded to the template's places, '' when they do not fit) and after the point."""
+    """Return the padded digits before the point, and the digits after it. If they do not fit, all are `#`."""
     if not number.is_finite():
         return "", ""
     rounded = decimals.round_to(number.copy_abs(), parsed.after)
@@ -174,7 +174,7 @@ def _digits(number: Decimal, parsed: _Template) -> tuple[str, str]:
 
 
 def _positional(number: Decimal, parsed: _Template, shown: int) -> str:
-    """The number under a template, with so many digits after the point at most."""
+    """Format a number by a template, with at most `shown` digits after the point."""
     if number.is_finite():
         before, after = _digits(number, parsed)
         after = after[:shown]
@@ -274,7 +274,7 @@ def ordinal(number: int, suffix: str) -> str:
 
 
 def to_number(text: str, template: str) -> Decimal | None:
-    """to_number: the template says which characters may be digits; a text shorter than it is done early."""
+    """Implement to_number. The template says which characters may be digits, and reading stops where the text ends."""
     if not template:
         return None
     parsed = _parse(template)
@@ -334,7 +334,7 @@ class _Reader:
             count = count - 1
 
     def _digit(self) -> None:
-        """One place of the template: a digit, the point, or a character that is dropped."""
+        """Consume the input for one digit position: a digit, the decimal point, or a character that is ignored."""
         text = self.text
         self.at += text[self.at] == " "
         if self.at < len(text) and not self.digits and not self.sign and text[self.at] in "+-<":

@@ -96,7 +96,8 @@ def needed(query: Query) -> list[list[str]]:
     right = needed(query.right)
     if query.sign == "|":
         return left + right
-    if len(left) > 1 and len(right) > 1:  # their product may be huge, and one side will do
+    # Combining both sides may give too many sets, and either side alone is a necessary condition.
+    if len(left) > 1 and len(right) > 1:
         return left if all(left) else right
     return [a + b for a in left for b in right]
 
@@ -171,7 +172,7 @@ def _by_distance(found: list[list[Places]], weights: list[float]) -> float:
 
 
 def rank(weights: Sequence[Datum], value: str, wanted: str, method: int = 0) -> float:
-    """ts_rank."""
+    """Implement `ts_rank`."""
     vector = vectors.load(value)
     query = queries.load(wanted)
     checked = _checked(weights)

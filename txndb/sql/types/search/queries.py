@@ -66,7 +66,7 @@ class _Parser:
         return self._fail() if self._sign or self._at < len(self._text) else found
 
     def _above(self, level: int) -> Query:
-        """An operand, and the operators behind it that bind tighter than `level`."""
+        """Parse an operand, and the following operators that bind tighter than `level`."""
         sign = self._sign
         left: Query
         if sign in ("!", "("):
@@ -146,7 +146,7 @@ def show(value: str) -> str:
 
 
 def nodes(query: Query) -> Iterator[Lexeme | Joined]:
-    """Each operator, then its right side, then its left."""
+    """Yield all nodes of a query: each operator, then its right operand, then its left operand."""
     todo = [query]
     while todo:
         if (one := todo.pop()) is not None:

@@ -1,4 +1,4 @@
-"""TSVECTOR: a document's lexemes with their places. A value is its text, `'cat':3A 'fat':2,11`."""
+"""TSVECTOR: a document's lexemes with their positions. A value is held as its text, as in `'cat':3A 'fat':2,11`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from txndb.errors import sql_error
 from txndb.sqlstate import SqlState
 
 Places = dict[int, int]
-"""Weights by ascending position: 0 for D, to 3 for A."""
+"""Maps a lexeme's positions, in ascending order, to their weights: from 0 for D to 3 for A."""
 Vector = dict[str, Places]
 
 WEIGHTS: Final = "DCBA"
@@ -66,7 +66,7 @@ def load(value: str) -> Vector:
 
 
 def make(entries: Iterable[tuple[str, Places]], places_max: int = _PLACES_MAX) -> str:
-    """The value of lexemes in any order, repeated or not."""
+    """Build a TSVECTOR from lexemes in any order. The positions of repeated lexemes are merged."""
     merged: Vector = {}
     for lexeme, places in entries:
         known = merged.setdefault(lexeme, {})
@@ -152,19 +152,19 @@ def set_weight(value: str, letter: str, only: list[str] | None = None) -> str:
 
 
 def of_weights(value: str, letters: list[str]) -> str:
-    """ts_filter."""
+    """Implement `ts_filter`."""
     weights = set(map(_weight, letters))
     kept = ((x, {at: w for at, w in places.items() if w in weights}) for x, places in load(value).items())
     return make(entry for entry in kept if entry[1])
 
 
 def delete_lexemes(value: str, lexemes: list[str]) -> str:
-    """ts_delete."""
+    """Implement `ts_delete`."""
     return make(entry for entry in load(value).items() if entry[0] not in lexemes)
 
 
 def of_lexemes(lexemes: list[str]) -> str:
-    """array_to_tsvector."""
+    """Implement `array_to_tsvector`."""
     if not all(lexemes):
         code, what = (
             (SqlState.ZERO_LENGTH_CHARACTER_STRING, "empty strings")

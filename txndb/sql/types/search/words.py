@@ -83,7 +83,7 @@ def configuration(name: str) -> int:
 
 
 def dictionary(name: str) -> int:
-    """Return the oid of a text search dictionary. That of an extension may be in any schema."""
+    """Return the oid of a text search dictionary. An extension's dictionary may be qualified by any schema."""
     for oid, known in DICTIONARIES.items():
         if _unquoted(name).rpartition(".")[2] in (known.removeprefix("public."), str(oid)):
             return oid

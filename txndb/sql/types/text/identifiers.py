@@ -18,7 +18,7 @@ _ESCAPE: Final = re.compile(
 
 
 def parse_ident(text: str, strict: bool = True) -> list[str]:
-    """The parts of a qualified name; what follows it matters only if `strict`."""
+    """Split a qualified name into its parts. Text after the name is an error only if `strict`."""
     parts: list[str] = []
     at = _after_blanks(text, 0)
     while True:
@@ -60,7 +60,7 @@ def _after_blanks(text: str, at: int) -> int:
 
 
 def unistr(text: str) -> str:
-    r"""The text with its escapes \XXXX, \+XXXXXX, \uXXXX and \UXXXXXXXX put in."""
+    r"""The text with its escapes \XXXX, \+XXXXXX, \uXXXX and \UXXXXXXXX decoded."""
 
     def character(found: re.Match[str]) -> str:
         if found[1]:

@@ -1,7 +1,7 @@
 """LIKE and ILIKE.
 
-A pattern is cut at its %s, and what is between them is looked for in order, without going back. Compiled patterns are
-cached by text; the functions are pure.
+A pattern is split at each `%` into runs, which are searched for in order and without backtracking. Compiled patterns
+are cached by text, and the functions are pure.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from txndb.sqlstate import SqlState
 
 Matcher = Callable[[str], bool]
 Run = list[str | None]
-"""The characters between two %s of a pattern; None is any one character."""
+"""The characters of a pattern between two `%` wildcards. None stands for the wildcard `_`."""
 
 
 @lru_cache(maxsize=1024)
@@ -49,7 +49,9 @@ def like_matcher(pattern: str, escape: str = "\\") -> Matcher:
 
 
 def _in_order(first: Run, middle: list[Run], last: Run) -> Matcher:
-    """The test whether a text begins with a run, ends with another, and has the others between them in order."""
+    """Return a matcher for texts that begin with `first`, end with `last`, and have the `middle` runs in order
+    between.
+    """
     begins = _test_at(first)
     ends = _test_at(last)
     start = len(first)
@@ -78,14 +80,16 @@ def ilike_matcher(pattern: str) -> Matcher:
 
 
 def _ends_escaping(pattern: str, escape: str) -> bool:
-    """Whether a pattern's last character escapes nothing."""
+    """Whether a pattern ends with an escape character that has nothing to escape."""
     if not escape or not pattern.endswith(escape):
         return False
     return (len(pattern) - len(pattern.rstrip(escape))) % 2 == 1
 
 
 def _unfinished(passes: Matcher) -> Matcher:
-    """The test of a pattern that ends with its escape character: an error only where a match gets that far."""
+    """Return the matcher for a pattern that ends with its escape character. It raises only if a match reaches that
+    end.
+    """
 
     def test(value: str) -> bool:
         if passes(value):
@@ -98,7 +102,7 @@ def _unfinished(passes: Matcher) -> Matcher:
 
 
 def _runs(pattern: str, escape: str) -> list[Run]:
-    """A pattern cut at its %s; those in the middle are not empty."""
+    """Split a pattern into runs at each `%`. Only the first and the last run can be empty."""
     runs: list[Run] = [[]]
     at = 0
     while at < len(pattern):
@@ -120,7 +124,7 @@ def _text(run: Run) -> str:
 
 
 def _test_at(run: Run) -> Callable[[str, int], bool]:
-    """Whether a run is at a place of a text that has enough characters left."""
+    """Return a function that tests whether a run occurs at a position. The text must have enough characters left."""
     if None not in run:
         text = _text(run)
         return lambda value, at: value.startswith(text, at)
@@ -129,9 +133,9 @@ def _test_at(run: Run) -> Callable[[str, int], bool]:
 
 
 def _finder(run: Run) -> Callable[[str, int], int]:
-    """Where the first occurrence of a run from a place on ends; -1 without one.
+    """Return a function that finds the end of a run's first occurrence at or after a position, or returns -1.
 
-    The first leaves the most room for the runs after it, so that no place is ever tried again.
+    The first occurrence leaves the most room for later runs, so matching never has to backtrack.
     """
     size = len(run)
     if None not in run:

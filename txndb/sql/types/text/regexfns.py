@@ -32,7 +32,7 @@ def substring(value: str, pattern: str) -> str | None:
 
 
 def substring_similar(value: str, pattern: str, escape: str) -> str | None:
-    """substring(value SIMILAR pattern ESCAPE escape)."""
+    """Implement `substring(value SIMILAR pattern ESCAPE escape)`."""
     return substring(value, similar_to_regex(pattern, escape))
 
 
@@ -71,7 +71,7 @@ def regexp_match(value: str, pattern: str, flags: str = "") -> list[str | None] 
 
 
 def regexp_matches(value: str, pattern: str, flags: str = "") -> list[list[str | None]]:
-    """As `regexp_match`, of all matches under the flag g."""
+    """Implement regexp_matches, which is like `regexp_match` but returns every match under the flag g."""
     return list(map(_groups, itertools.islice(find_all(value, pattern, flags), None if "g" in flags else 1)))
 
 
@@ -85,7 +85,7 @@ def _positive(name: str, value: int, least: int = 1) -> None:
 
 
 def _nth(function: str, value: str, pattern: str, start: int, count: int, flags: str) -> Match | None:
-    """The count-th match from a place on."""
+    """Return match number `count`, searching from the position `start`. Both count from 1."""
     _positive("start", start)
     _positive("n", count)
     _not_global(function, flags)
@@ -95,7 +95,7 @@ def _nth(function: str, value: str, pattern: str, start: int, count: int, flags:
 def regexp_instr(
     value: str, pattern: str, start: int = 1, count: int = 1, end: int = 0, flags: str = "", group: int = 0
 ) -> int:
-    """Where a match begins or (with `end` 1) what follows it; 0 without one."""
+    """Return the position at which a match begins, or the position after it if `end` is 1. Return 0 without a match."""
     if end not in (0, 1):
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'invalid value for parameter "endoption": {end}')
     _positive("subexpr", group, 0)
@@ -108,7 +108,7 @@ def regexp_instr(
 def regexp_replace_from(
     value: str, pattern: str, replacement: str, start: int, count: int = 1, flags: str = ""
 ) -> str:
-    """The text with the count-th match from a place on replaced; with all for 0."""
+    """Replace match number `count` after a start position, or all such matches if `count` is 0."""
     _positive("start", start)
     _positive("n", count, 0)
     template = _replacement(replacement)

@@ -61,7 +61,7 @@ def substring_from(value: AnyStr, start: int) -> AnyStr:
 
 
 def substring(value: AnyStr, start: int, count: int) -> AnyStr:
-    """Characters start .. start + count - 1; those before the first do not exist but count."""
+    """Return `count` characters from `start` on. Positions before 1 use up the count but add nothing."""
     if count < 0:
         raise sql_error(SqlState.SUBSTRING_ERROR, "negative substring length not allowed")
     return value[max(start - 1, 0) : max(start - 1 + count, 0)]
@@ -213,7 +213,7 @@ substring symmetric table tablesample then time timestamp to trailing treat trim
 user using values varchar variadic verbose when where window with xmlattributes xmlconcat
 xmlelement xmlexists xmlforest xmlnamespaces xmlparse xmlpi xmlroot xmlserialize xmltable
 """
-"""Every key word of SQL that is not usable as any name: quote_ident quotes these."""
+"""The key words that cannot be used as a name everywhere, and that quote_ident therefore quotes."""
 _QUOTED_WORDS: Final = frozenset(_KEY_WORDS.split())
 _PLAIN_IDENTIFIER: Final = re.compile(r"[a-z_][a-z0-9_]*\Z", re.ASCII)
 
@@ -311,7 +311,7 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
 
 def _format_number(digits: str) -> int:
     """A number in a format() specifier."""
-    # Ten digits are as many as an integer has; int() itself refuses thousands of them.
+    # An integer has at most ten digits. Check the length first, because int() rejects very long texts.
     number = int(digits) if len(digits) <= 10 else INT4_MAX + 1
     if number > INT4_MAX:
         raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "number is out of range")
