@@ -76,7 +76,7 @@ def _average_integers(state: list[Datum], value: int) -> list[Datum]:
 
 
 def _averages() -> Iterator[Aggregate]:
-    """The state of an average is [count, sum]."""
+    """Declare the overloads of avg. Their state is [count, sum]."""
 
     def step(add: Callable[[Datum, Datum], Datum]) -> Implementation:
         return lambda state, value: [state[0] + 1, add(state[1], value)]

@@ -52,7 +52,7 @@ ELEMENTS_MAX: Final = 16 * 1024 * 1024
 """The size limit of computed arrays. A query that keeps doubling one must not fill the node's memory."""
 
 _ONE: Final[list[int]] = []
-"""The default of array_fill's lower bounds, which are then 1."""
+"""A marker for omitted lower bounds in array_fill. Every dimension then starts at 1."""
 
 
 def _by_equality(fn: Implementation) -> Generic:
@@ -66,7 +66,7 @@ def _by_equality(fn: Implementation) -> Generic:
 
 
 def _contains(key: Key, a: list[Datum], b: list[Datum]) -> bool:
-    """Implement a @> b. No array contains a NULL."""
+    """Implement a @> b. A NULL element never counts as contained."""
     wanted = set(map(key, elements(b)))
     return None not in wanted and wanted.issubset(map(key, elements(a)))
 
@@ -180,7 +180,7 @@ Pattern = tuple[tuple[bool, bool], ...]
 def _slice_bounds(
     pattern: Pattern, given: Sequence[int], default: Sequence[tuple[int | None, int | None]]
 ) -> list[tuple[int | None, int | None]]:
-    """Return the given bounds, completed by the array's own."""
+    """Return the bounds of a slice in each dimension, taking omitted bounds from `default`."""
     left = iter(given)
     found: list[tuple[int | None, int | None]] = []
     for at, (has_low, has_high) in enumerate(pattern):

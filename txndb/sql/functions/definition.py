@@ -107,13 +107,17 @@ class Function(Builtin):
     source: str | None = None
     """Python that compiled expressions use in place of a call of `fn`: a template over {0}, {1} and `types.RUNTIME`."""
     needs: str | None = None
-    """What it reads from the `EvalContext`, which is then its first argument: session, txn_time, clock or rand."""
+    """The context that the function reads: session, txn_time, clock or rand. If set, `fn` takes an `EvalContext`
+    first.
+    """
     volatility: Literal["i", "s", "v"] = "i"
-    """As in pg_proc. The registry raises it to what `needs` implies."""
+    """The volatility, as in pg_proc.provolatile. The registry increases it if `needs` implies more."""
     never_null: bool = False
     """The result is not NULL unless an argument is, so compiled code need not test it."""
     is_slow: bool = False
-    """A call may take many milliseconds. It has yield points, so its statement must run bridged."""
+    """Whether a call may take many milliseconds. It then has yield points, so its statement must run under
+    `sql.bridge`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +150,7 @@ class Aggregate(Builtin):
     prepare: str = ""
     """The name of a function that turns the call's arguments into the single argument of `step`."""
     ordered_set: bool = False
-    """It is called with WITHIN GROUP. The aggregated argument comes first, then the direct ones."""
+    """Whether it is called with WITHIN GROUP. The aggregated argument then comes first, before the direct ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,9 +167,9 @@ class CatalogFunction(Function):
     volatility: Literal["i", "s", "v"] = "s"
     """A volatile function is evaluated at every call, and may have to wait."""
     columns: tuple[tuple[SqlType, str], ...] = ()
-    """With columns it returns a set, as a list of tuples."""
+    """The result columns of a set-returning function, which returns a list of tuples."""
     with_env: bool = False
-    """Whether it takes the whole `EvalContext` instead."""
+    """Whether the first argument is the whole `EvalContext` instead of a `CatalogContext`."""
     reads_catalog: bool = True
     """Whether a stable function may look up anything, and so needs the newest catalog (rule D10)."""
     uses_transaction: bool = False

@@ -32,7 +32,7 @@ def _signs(value: bytes) -> str:
 
 
 def _add_to_mean(state: list[Datum] | None, value: bytes) -> list[Datum]:
-    """The state is the number of vectors, and their sum in double precision."""
+    """Add a vector to the state of avg, which is the number of vectors and their sum in double precision."""
     total = load(value).astype(float)
     if state is None:
         return [1, total.tobytes()]
@@ -61,7 +61,7 @@ def _jaccard(a: str, b: str) -> float:
 
 
 def _members_for(type_: SqlType) -> Iterator[Builtin]:
-    """Sums depend on the order of rows, so the aggregates have no `combine`."""
+    """Yield the built-ins of one vector type. The aggregates have no `combine`, as float sums depend on row order."""
     pair = (type_, type_)
     name = type_.name
     for symbol, metric in DISTANCES.items():

@@ -25,7 +25,7 @@ from txndb.sqlstate import SqlState
 STEPS_MAX: Final = 200_000
 _OPTION: Final = re.compile(r"""[\s,]*+([^\s=,]++)\s*+=\s*+("(?>[^"]|"")*+"|'(?>[^']|'')*+'|[^\s,]++)""")
 Excerpt = tuple[int, int]
-"""The numbers of its first and last token."""
+"""The indexes of the first and the last token of an excerpt."""
 
 
 class Options(NamedTuple):
@@ -73,7 +73,7 @@ def _without_weights(query: Query) -> Query:
 
 
 class _Text:
-    """The tokens of a text, of which the hits are those that the query names."""
+    """A tokenized text. A hit is a token whose lexeme occurs in the query."""
 
     def __init__(self, oid: int, text: str, query: Query, options: Options) -> None:
         self._query = query
@@ -108,7 +108,9 @@ class _Text:
         return self._hits[bisect_left(self._hits, first) : bisect_left(self._hits, last + 1)]
 
     def _reach(self, first: int, count: int) -> int:
-        """Return the token at which there are `count` words from `first` on, or else the last one."""
+        """Return the index of the token that completes `count` words starting at `first`, or else of the text's last
+        token.
+        """
         return min(self._last, bisect_left(self._words, self._words[first] + count) - 1)
 
     def _reach_back(self, last: int, count: int) -> int:
@@ -152,7 +154,9 @@ class _Text:
         return first, last
 
     def best(self) -> list[Excerpt]:
-        """Prefer an excerpt that holds its whole cover, then one with more hits, then one that ends well."""
+        """Choose one excerpt. Prefer one that holds its whole cover, then one with more hits, then one with a valid
+        end.
+        """
         rated = []
         for cover in self._covers():
             first, last = self._around(*cover)
@@ -161,7 +165,7 @@ class _Text:
         return [max(rated, key=lambda pair: pair[0])[1]] if rated else []
 
     def _pieces(self) -> Iterator[Excerpt]:
-        """Cut the covers into pieces of the greatest length that begin and end at hits."""
+        """Split the covers into pieces, limited by MaxWords, that begin and end at hits."""
         for first, last in self._covers():
             while hits := self._hits_in(first, last):
                 self._step()

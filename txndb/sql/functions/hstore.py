@@ -93,7 +93,7 @@ def _of_record(ctx: EvalContext, row: tuple[Datum, ...]) -> str:
 
 
 def _populate(types: Types, ctx: EvalContext, row: tuple[Datum, ...] | None, value: str | None) -> Datum:
-    """Return the row with the fields that the hstore has."""
+    """Implement populate_record: replace the row's fields for which the hstore has a key."""
     if types[0].kind != "record" or (row is None and types[0].category != "C"):
         raise sql_error(SqlState.DATATYPE_MISMATCH, "first argument must be a rowtype")
     if value is None:
@@ -113,7 +113,7 @@ def _populate(types: Types, ctx: EvalContext, row: tuple[Datum, ...] | None, val
 
 
 def _to_loose_json(value: str) -> str:
-    """Write t, f and numbers as what they look like."""
+    """Implement hstore_to_json_loose, which writes t and f as JSON booleans, and numeric texts as JSON numbers."""
 
     def write(item: str | None) -> str:
         word = {None: "null", "t": "true", "f": "false"}.get(item)

@@ -45,7 +45,7 @@ def read_value(sql_type: SqlType, text: str, ctx: EvalContext, old: Datum = None
 def populated(
     name: str, made: type[Record], ctx: EvalContext, base: Record | None, text: str | None
 ) -> Record | None:
-    """json_populate_record: `base` with the fields that the object has."""
+    """Implement json_populate_record: replace the fields of `base` for which the object has a key."""
     if text is None:
         return base
     must_be("{", text, f"call {name} on")
@@ -59,7 +59,7 @@ def populated(
 def populated_rows(
     name: str, made: type[Record], ctx: EvalContext, base: Record | None, text: str | None
 ) -> list[tuple[Record | None]]:
-    """json_populate_recordset."""
+    """Implement `json_populate_recordset`."""
     if text is None:
         return []
     must_be("[", text, f"call {name} on")
@@ -67,7 +67,7 @@ def populated_rows(
 
 
 def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Datum], tuple[int, ...]]:
-    """The values, and the length of each dimension."""
+    """Convert a JSON array to a SQL array. Also return the length of each dimension."""
     found = list(items(text))
     if not found or any(opening(item) != "[" for item in found) or element.oid in (JSON.oid, JSONB.oid):
         return [read_value(element, item, ctx) for item in found], (len(found),)
@@ -84,7 +84,7 @@ def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Dat
 def row_reader(
     name: str, columns: Sequence[tuple[str, SqlType]]
 ) -> Callable[[EvalContext, str], list[tuple[Datum, ...]]]:
-    """The function of that name for the columns that a query defines."""
+    """Return the implementation of one of `ROW_FUNCTIONS` for a query's column definition list."""
     _, several = ROW_FUNCTIONS[name]
 
     def row(ctx: EvalContext, text: str) -> tuple[Datum, ...]:

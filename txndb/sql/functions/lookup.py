@@ -82,7 +82,10 @@ def _bind_types(overload: B, actual: Types) -> B:
 
 
 def _best(candidates: list[B], oids: tuple[int, ...]) -> B | None:
-    """The members of extensions work without being installed, so they must not make other calls ambiguous."""
+    """Choose an overload. If the call is ambiguous, try again without the overloads of hstore and vector.
+
+    Extension members work without being installed, so they must not make other calls ambiguous.
+    """
     try:
         return choose(candidates, oids)
     except AmbiguousError:
@@ -209,7 +212,7 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
     known = tuple(oid for oid in oids if oid != UNKNOWN.oid)
     exact = known * len(oids) if len(known) == 1 else oids  # An untyped operand first takes the other's type.
     try:
-        # A remainder must not be taken for pg_trgm's operator.
+        # With two untyped operands, the modulo operator must not resolve to the `%` of pg_trgm.
         if name == "%" and len(oids) == 2 and not known:
             raise AmbiguousError
         found = next((one for one in candidates if one.args == exact), None) or _best(candidates, oids)

@@ -20,7 +20,7 @@ from txndb.sqlstate import SqlState
 
 
 def _gather(state: list[Datum] | None, value: Datum, fraction: Datum = None) -> list[Datum]:
-    """The state is the fraction followed by the values."""
+    """Add a value to the state, which is the fraction followed by the values."""
     if state is None:
         return [fraction, value]
     state.append(value)

@@ -14,7 +14,7 @@ from txndb.sql.types.context import EvalContext
 from txndb.sqlstate import SqlState
 
 COST_MAX: Final = 12
-"""A hash cannot pause. At this cost it holds the event loop for a quarter of a second, and each step doubles that."""
+"""The highest bcrypt cost. Such a hash blocks the event loop for a quarter of a second, and each step doubles that."""
 MD5_BYTES_MAX: Final = 4096
 _UPPER = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _LOWER = "abcdefghijklmnopqrstuvwxyz"
@@ -52,7 +52,7 @@ def crypt(password: str, salt: str) -> str:
 
 
 def _bcrypt(password: bytes, salt: re.Match[str]) -> str:
-    """Only the first 72 bytes of a password count, and two bits of the salt's last character."""
+    """Hash with bcrypt, which uses only the password's first 72 bytes and two bits of the salt's last character."""
     import bcrypt
 
     if int(salt[1]) > COST_MAX:

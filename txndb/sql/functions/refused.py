@@ -1,4 +1,4 @@
-"""The system information functions of PostgreSQL that have no true answer here, each with the reason."""
+"""PostgreSQL's system information functions that txndb cannot answer correctly and rejects, each with the reason."""
 
 from __future__ import annotations
 

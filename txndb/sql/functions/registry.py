@@ -60,7 +60,7 @@ _DECLARED: Final[tuple[Builtin, ...]] = (
 
 
 def volatility_of(function: Function, needs: str | None) -> Literal["i", "s", "v"]:
-    """Return the declared volatility, raised to what a function that reads `needs` has at least."""
+    """Return the declared volatility, or the minimum that `needs` implies if that is higher."""
     if needs is None:
         return function.volatility
     return "v" if needs in ("clock", "rand") or function.volatility == "v" else "s"

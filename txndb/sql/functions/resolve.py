@@ -57,7 +57,7 @@ class AmbiguousError(Exception):
 
 
 def choose(candidates: Sequence[C], actual: tuple[int, ...]) -> C | None:
-    """The candidate PostgreSQL would call; None when none fits; AmbiguousError when several do."""
+    """Return the candidate that PostgreSQL would call, or None if none fits. Raise AmbiguousError if several fit."""
     viable = [c for c in candidates if _accepts(c.args, actual)]
     if len(viable) <= 1:
         return viable[0] if viable else None
@@ -97,7 +97,7 @@ def _consistent(declared: tuple[int, ...], actual: tuple[int, ...]) -> bool:
 
 
 def _common(a: int, b: int) -> int:
-    """The type two anycompatible arguments meet in, 0 for none."""
+    """Return the oid of the common type of two anycompatible arguments, or 0 if there is none."""
     if type_by_oid(a).category != type_by_oid(b).category:
         return 0
     if can_coerce(b, a):
@@ -178,7 +178,7 @@ def bind_polymorphic(declared: tuple[int, ...], actual: Sequence[SqlType]) -> Sq
 
 
 def concrete(oid: int, element: SqlType | None, actual: SqlType | None = None) -> SqlType:
-    """A declared type with the polymorphic binding put in; `"any"` stays what the argument is."""
+    """Replace a polymorphic type by the type that it is bound to. `"any"` becomes the actual argument's type."""
     if oid == ANY.oid and actual is not None:
         return actual
     if oid not in POLYMORPHIC or element is None:
@@ -193,7 +193,10 @@ def concrete(oid: int, element: SqlType | None, actual: SqlType | None = None) -
 
 
 def common_type(types: Sequence[SqlType], what: str) -> SqlType:
-    """The type CASE, COALESCE, UNION, VALUES, ARRAY, GREATEST resolve to (42804 names `what` when there is none)."""
+    """Return the common type for CASE, COALESCE, UNION, VALUES, ARRAY or GREATEST.
+
+    If there is none, raise 42804 with `what` as the name of the construct.
+    """
     found = _common_type([t for t in types if t.oid != UNKNOWN_OID], what)
     return found.with_collation(derived(t.collation for t in types)) if found.is_collatable else found
 

@@ -61,7 +61,7 @@ def _format(types: Types, ctx: EvalContext, template: str | None, *values: Datum
 
 
 MARKS_MAX: Final = 1000
-"""Normalization sorts each run of combining marks in quadratic time, and cannot pause."""
+"""The limit on consecutive combining marks. Normalization sorts them in quadratic time, and blocks the event loop."""
 _MARK: Final = r"[\p{M}\p{Grapheme_Extend}]"
 _MANY_MARKS: Final = regex.compile(rf"(?<!{_MARK}){_MARK}{{{MARKS_MAX + 1}}}")
 
