@@ -65,7 +65,7 @@ class SessionState(msgspec.Struct, kw_only=True):
     progress: IndexProgress | None
     copying: CopyProgress | None = None
     tls: dict[str, str | int | bool | None] = {}
-    """As in `Connection`. A node of an older release does not report it."""
+    """The session's columns of pg_stat_ssl. A node of an older release does not report them."""
     role_id: int = ROOT_ROLE_ID
     transaction_us: int = 0
     attempt: bytes = b""
@@ -78,8 +78,9 @@ class SessionState(msgspec.Struct, kw_only=True):
     is_queued: bool = False
     """Whether its statement waits for admission."""
     snapshots: dict[str, int] = {}
-    """The timestamps of the snapshots that its transaction has exported, by their identifiers. One that it has
-    imported is under ""."""
+    """The timestamps of the snapshots that the transaction has exported, by identifier. An imported snapshot has the
+    empty string as its key.
+    """
 
 
 class RowLocks(msgspec.Struct, frozen=True):
@@ -145,7 +146,7 @@ def _is_in_cycle(first: int, waits: dict[int, list[int]]) -> bool:
 
 
 class StatementKey(NamedTuple):
-    """What pg_stat_statements tells statements apart by. `text` has no constants."""
+    """The key by which pg_stat_statements groups executions. `text` has no constants."""
 
     role_id: int
     database_id: int

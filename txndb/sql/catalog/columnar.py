@@ -1,4 +1,4 @@
-"""What SQL and a node's columnar copies know of each other: the tables that are copied, and the queries over them."""
+"""The interface between SQL and a node's columnar copies: the tables that are copied, and the queries over them."""
 
 from __future__ import annotations
 
@@ -37,7 +37,9 @@ def duckdb_type(type_: t.SqlType) -> str | None:
 
 
 class CopiedColumn(msgspec.Struct, frozen=True, array_like=True):
-    """A column of a copy. It is called `c` and its position. A numeric is an integer there, with its scale in `s`."""
+    """A column of a columnar copy, named `c<position>`. A numeric is stored as an integer, and its scale in
+    `s<position>`.
+    """
 
     position: int
     kind: str
@@ -47,13 +49,13 @@ class CopiedColumn(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CopiedTable(msgspec.Struct, frozen=True, array_like=True):
-    """All that a node needs to copy a table."""
+    """The description from which a node builds a table's columnar copy."""
 
     table_id: int
     index_id: int
     columns: tuple[CopiedColumn, ...]
     rows: float = 0.0
-    """An estimate, by which the progress of a build is shown."""
+    """The estimated number of rows, used to show the progress of a build."""
 
     @property
     def name(self) -> str:
@@ -61,7 +63,7 @@ class CopiedTable(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def placeholder(self) -> str:
-        """What stands for its visible rows in a query."""
+        """The text that stands for the table's visible rows in a generated query."""
         return f"<{self.name}>"
 
     @property
@@ -120,7 +122,7 @@ class ColumnarSql(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Fragment(msgspec.Struct, frozen=True):
-    """A query over one table that runs beside its ranges. The main query reads all its results as `name`."""
+    """A query over one table that runs on the nodes with its ranges. The main query reads the results as `name`."""
 
     name: str
     table: CopiedTable
@@ -128,16 +130,16 @@ class Fragment(msgspec.Struct, frozen=True):
 
 
 class Demand(msgspec.Struct, frozen=True, array_like=True):
-    """A statement's wish to read copies."""
+    """A statement's request to read columnar copies."""
 
     tables: tuple[CopiedTable, ...]
     at: Timestamp
     row_cost_us: float
-    """What the statement would cost on rows, by which a slow replica is recognized."""
+    """The statement's estimated cost without columnar copies. It is used to recognize a slow replica."""
     counts: bool = True
-    """Whether it counts towards building the copies, which a plain EXPLAIN does not."""
+    """Whether the request counts towards the decision to build the copies. A plain EXPLAIN does not count."""
     waits: bool = False
-    """Whether it has missing copies built, and waits for them."""
+    """Whether to build missing copies and wait for them."""
 
 
 class ColumnarRead(Protocol):

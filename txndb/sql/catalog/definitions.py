@@ -32,7 +32,9 @@ from txndb.sql.types.core import USER_TYPES, type_extension, type_owner
 FORMAT_VERSION: Final = 1
 WHOLE_OBJECT: Final = -1
 PRIMARY_KEY: Final = -2
-"""These stand in the place of a column's position. A query that groups by a primary key may need that key."""
+"""`WHOLE_OBJECT` and `PRIMARY_KEY` replace the column position in a `Reference`. A query that groups by a primary key
+may depend on that key.
+"""
 
 
 class Node(msgspec.Struct, frozen=True, array_like=True):
@@ -148,7 +150,7 @@ def references_in(tree: Node) -> set[Reference]:
 
 
 def encode_definition(definition: Definition) -> object:
-    """Return what a descriptor stores for a definition."""
+    """Return the form in which a descriptor stores a definition."""
     return definition.text or (FORMAT_VERSION, definition.tree, definition.references)
 
 

@@ -58,7 +58,7 @@ PARTS: Final[dict[Part, PartKind]] = {
     "default": PartKind("columns", "default value for column {} of {}", "pg_attrdef"),
     "column": PartKind("columns", "column {} of {}", "pg_class"),
 }
-"""The parts that can be dropped, in the order in which they are."""
+"""The kinds of parts that can be dropped, in the order in which they are dropped."""
 
 
 class Address(NamedTuple):
@@ -82,7 +82,7 @@ class Edge(NamedTuple):
 def _of_definition(
     source: Address, definition: Definition | None, *, automatic: bool = False
 ) -> Iterator[Edge]:
-    """With `automatic`, the dependencies on the columns of its own table are automatic."""
+    """Yield the edges of a definition. With `automatic`, the edges to columns of its own table are automatic."""
     for object_id, column in definition.references if definition else ():
         target = Address(object_id or source.object_id)
         if column != WHOLE_OBJECT:

@@ -63,7 +63,7 @@ def recorded(desc: Any, *prefixes: str) -> dict[str, Any]:
 
 
 def copied(options: Recorded, *names: str) -> Recorded:
-    """Return those of an object's options that a copy of the object gets."""
+    """Return the options with these names, for use in a copy of the object."""
     return tuple(item for item in options if item[0] in names)
 
 
@@ -72,10 +72,10 @@ def is_unlogged(desc: Any) -> bool:
 
 
 class ObjectKind(NamedTuple):
-    """What privileges and the system catalog need to know of a kind of object. Each descriptor class has one."""
+    """The properties of a kind of object, for privileges and the system catalog. Each descriptor class has one."""
 
     name: str
-    """The kind as GRANT and ALTER DEFAULT PRIVILEGES know it."""
+    """The name of the kind in GRANT and ALTER DEFAULT PRIVILEGES."""
     system_catalog: str
     privileges: str = ""
     """The letters of the privileges that apply to it."""
@@ -97,7 +97,10 @@ Acl = tuple[AclItem, ...]
 
 
 class DefaultAcl(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The default privileges on a role's new objects of one kind. A schema's add to those for all schemas (0)."""
+    """The default privileges on a role's new objects of one kind.
+
+    An entry with `schema_id` 0 applies to all schemas, and an entry for one schema adds to it.
+    """
 
     id: int
     role_id: int
@@ -383,7 +386,7 @@ def undefined_column(relation: str, name: str, position: int = 0) -> SqlError:
 
 
 ALWAYS_NULL: Final = Definition(node("literal", "null", None))
-"""It marks the hidden columns that the binder adds to a table for one statement, and fills itself."""
+"""The generation expression that marks a hidden column which the binder adds and fills for one statement."""
 
 
 def holds_index_expression(column: ColumnDesc) -> bool:
@@ -428,7 +431,7 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
     partition_key: tuple[KeyPart, ...] = ()
     bound: PartitionBound | None = None
     ancestor_is_referenced: bool = msgspec.field(default=False, name="referenced_above")
-    """For a partition, whether a foreign key references one of its ancestors, or did so."""
+    """For a partition, whether a foreign key references one of its ancestors, or did so in the past."""
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
     policies: tuple[PolicyDesc, ...] = ()
@@ -573,7 +576,7 @@ class CollationDesc(_InSchema, frozen=True, tag="collation"):
 
 
 class Setting(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A parameter's default in new sessions of a database or role. `role_id` limits a database's to one role."""
+    """A parameter's default in new sessions of a database or role. `role_id` limits a database setting to one role."""
 
     name: str
     value: str
@@ -594,7 +597,9 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     public_owner_id: int = DATABASE_OWNER_ID
     public_dropped: bool = False
     public_acl: Acl | None = None
-    """These three describe the schema `public` in this database. All databases share its descriptor."""
+    """The `public_*` fields describe the schema `public` in this database, because all databases share its
+    descriptor.
+    """
     recorded: Recorded = ()
     collation: Collation | None = None
     """The default collation, unless it is the order of code points."""
@@ -679,7 +684,7 @@ class EnumLabel(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TypeDesc(_InSchema, frozen=True, tag="type"):
-    """An enumerated type, its labels in order; a domain, which has `base_oid`; or a composite type."""
+    """A user-defined type: an enum (with its labels in order), a domain (with `base_oid`) or a composite type."""
 
     KIND: ClassVar[ObjectKind] = ObjectKind("type", "pg_type", "U", "U")
     labels: tuple[EnumLabel, ...] = ()
@@ -703,7 +708,7 @@ class TypeDesc(_InSchema, frozen=True, tag="type"):
 
     @property
     def oid(self) -> int:
-        """The type's oid; that of arrays of it is the next."""
+        """The type's oid. Its array type has the next oid."""
         return (ROW_TYPES if self.composite else USER_TYPES) + 2 * self.id
 
 

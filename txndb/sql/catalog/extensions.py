@@ -50,20 +50,20 @@ def schemas_before(context: CatalogContext, extension: str, path: Sequence[str])
 
 
 def names_member_type(context: CatalogContext, parts: Sequence[str]) -> bool:
-    """Whether a qualified name is that of an extension's type."""
+    """Whether a qualified name refers to a type of an extension."""
     extension = TYPE_EXTENSIONS.get(parts[-1])
     return len(parts) > 1 and extension is not None and parts[-2] == extension_schema(context, extension)
 
 
 def member_relation(context: CatalogContext, parts: Sequence[str]) -> VirtualTable | None:
-    """Return the view of an installed extension that a name refers to, once no user's relation has that name."""
+    """Return the installed extension's view that a name refers to. Call this if no user relation has the name."""
     found = context.virtual.find_member(parts[-1])
     schema = found and extension_schema(context, found.extension, "")
     return found if schema and (len(parts) == 1 or parts[-2] in (schema, "pg_catalog")) else None
 
 
 def may_name_built_in(context: CatalogContext, parts: Sequence[str]) -> bool:
-    """Whether the schema of a function's name, if it has one, admits a built-in function."""
+    """Whether a possibly qualified function name can refer to a built-in function, judging by its schema."""
     if len(parts) == 1 or parts[-2] in ("pg_catalog", "information_schema"):
         return True
     if parts[-2] == "public" and parts[-1] not in EXTENSION_NAMES:
@@ -100,7 +100,7 @@ def member_prefix(
 
 
 def type_prefix(context: CatalogContext, oid: int) -> str:
-    """Return what must precede the name of a built-in type in this session."""
+    """Return the schema prefix, if any, that the name of a built-in type needs in this session."""
     if not (extension := type_extension(oid)):
         return ""
     catalog = context.catalog

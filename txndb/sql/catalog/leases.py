@@ -31,10 +31,10 @@ class CatalogOutdatedError(RetryError):
 
 
 class CatalogLease:
-    """Permission to use a catalog version; the user's final timestamp lies in [not_before, not_after] (rule D1).
+    """Permission for a transaction to use a catalog version, if it ends within [not_before, not_after] (rule D1).
 
-    While the user runs, a later version may replace this one if its read set is the same in both, and `not_after` may
-    grow (rules D3, D9). Read these attributes as late as possible.
+    While the transaction runs, a later version may replace this one if the objects in its read set are the same in
+    both, and `not_after` may grow (rules D3, D9). Read these attributes as late as possible.
     """
 
     __slots__ = ("_not_after", "catalog", "changes", "not_before", "noted", "planned", "version")
@@ -56,7 +56,7 @@ class CatalogLease:
         self.noted: set[LookupKey] = set()
         """The look-ups made during execution."""
         self.changes: frozenset[LookupKey] | None = None
-        """The write set of the user's own DDL, once it is about to commit."""
+        """The write set of the transaction's own DDL. It is set when the transaction is about to commit."""
 
     def uses(self, touched: Collection[LookupKey]) -> bool:
         """Return whether the read set contains any of these keys."""
@@ -76,7 +76,7 @@ class CatalogLease:
 
     @property
     def not_after(self) -> Timestamp:
-        """The last timestamp a user may end at."""
+        """The latest timestamp at which a transaction under this lease may end."""
         return self._not_after
 
     def is_usable(self) -> bool:
@@ -94,7 +94,9 @@ class CatalogLeases(Protocol):
         """Acquire a lease that the node already holds, without waiting. On None, call `acquire`."""
 
     def current_catalog(self) -> Catalog | None:
-        """Return the catalog of the node's latest lease, if any. Work that uses it counts only under a lease on it."""
+        """Return the catalog of the node's latest lease, if any. Results derived from it are valid only under a lease
+        on it.
+        """
 
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
         """A lease for the transaction reading through `view`."""
@@ -116,7 +118,7 @@ class CatalogLeases(Protocol):
 
 
 CatalogLoader = Callable[[ReadView, int, Catalog | None], Awaitable[Catalog]]
-"""It reads a version of the catalog as `store.load_catalog` does."""
+"""A function that reads one version of the catalog, like `store.load_catalog`."""
 
 
 class DirectLeases:
@@ -155,8 +157,10 @@ class DirectLeases:
         return lease
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
-        """Nothing is held beyond the transaction."""
+        """Do nothing, because the lock on the version row ends with the transaction."""
 
     async def revoke(self, txn: Txn, lease: CatalogLease) -> None:
-        """The exclusive lock on the version row waits for, or wounds, every user of the old version."""
+        """Increment the version row. Its exclusive lock waits for, or wounds, every transaction that uses the old
+        version.
+        """
         await raise_version(txn)

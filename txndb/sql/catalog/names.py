@@ -56,7 +56,10 @@ _SIGNATURE = re.compile(r'((?:"[^"]*+"|[^"(])*+)\((.*)\)\s*', re.DOTALL)
 
 INFORMATION_SCHEMA_OID = 13000
 NAME_CHARACTERS_MAX = 16_384
-"""Names are parsed without a pause. This fits a function with 100 arguments whose types have the longest names."""
+"""The length limit of a name, which is needed because parsing one never yields to the event loop.
+
+It allows the signature of a function with 100 arguments whose types have the longest names.
+"""
 
 
 def split_name(text: str) -> list[str]:

@@ -16,7 +16,7 @@ from txndb.sql.types.core import SqlType
 from txndb.sql.types.hashing import partition_hash
 
 Point = tuple[tuple[Any, ...], ...]
-"""A key or range bound in comparable form. Each part is (-1,), (0, value) or (1,)."""
+"""A key or range bound in comparable form. Each part is (-1,) for MINVALUE, (0, value), or (1,) for MAXVALUE."""
 
 _ENDLESS: Final = {"MINVALUE": (-1,), "MAXVALUE": (1,)}
 

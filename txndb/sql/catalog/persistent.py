@@ -18,7 +18,7 @@ _EMPTY: Final[dict[Any, Any]] = {}
 
 
 class PersistentMap(Mapping[K, V]):
-    """Values are never None. Iteration is in key order, so only maps with comparable keys can be iterated."""
+    """An immutable map whose values are never None. Iteration is in key order, and so requires comparable keys."""
 
     __slots__ = ("_ordered", "_shards")
 

@@ -171,7 +171,10 @@ class Catalog:
             self.noted.update(keys)
 
     def name_types(self, *earlier: Catalog) -> None:
-        """Make the running task call users' types by their names here, and dropped ones by those in `earlier`."""
+        """Set the catalogs in which the running task looks up the names of user-defined types.
+
+        This catalog is searched first. The `earlier` ones supply the names of dropped types.
+        """
         if earlier:
             USER_TYPE_OWNERS.set((self.descriptors, *[catalog.descriptors for catalog in earlier]))
         elif len(owners := USER_TYPE_OWNERS.get()) != 1 or owners[0] is not self.descriptors:
@@ -251,7 +254,10 @@ class Catalog:
 
     @property
     def has_functions(self) -> bool:
-        """Whether any database has a user's function. This is not tracked: a caller has looked its function up."""
+        """Whether any database has a user-defined function.
+
+        This adds nothing to the read set, because the caller has already looked up the function that it needs.
+        """
         return _FUNCTIONS in self._groups
 
     def overloads(self, database_id: int, name: str, schema_id: int) -> Sequence[FunctionDesc]:
@@ -413,7 +419,7 @@ class Catalog:
 
 
 class CacheInputs:
-    """Everything that a cached value has read of the catalog, names that were absent included."""
+    """The catalog entries that a cached value was computed from, including look-ups that found nothing."""
 
     __slots__ = ("_entries", "_stamp")
 

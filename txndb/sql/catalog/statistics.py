@@ -1,4 +1,4 @@
-"""What the planner knows about the contents of tables. Statistics affect the choice of a plan, and never its result."""
+"""The planner's statistics on the contents of tables. They affect the choice of a plan, and never its result."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class ColumnStatistics(msgspec.Struct, frozen=True, eq=False):
     """Ascending bounds that divide the other values into groups of equal size. For a type without an order, this is a
     sample of those values."""
     correlation: float | None = None
-    """How closely the order of the values follows that of the primary key, from -1 to 1."""
+    """The correlation between the order of the values and the order of the primary key, from -1 to 1."""
 
 
 def has_histogram(type_: SqlType) -> bool:
@@ -95,7 +95,7 @@ class TableSummary(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class StatisticsSource:
-    """The statistics that a node has in memory. This base class knows nothing."""
+    """The statistics that a node has in memory. This base class has no statistics for any table."""
 
     generation = 0
     """A number that grows whenever `of` begins to return another object for any table."""
@@ -114,5 +114,5 @@ class StatisticsSource:
     def analyzed_columns(
         self, table: TableDesc, inherited: bool, reader: object
     ) -> dict[int, ColumnStatistics]:
-        """Return the statistics, by position, of a table's own rows or of those of its whole hierarchy."""
+        """Return column statistics by position, for a table's own rows or, with `inherited`, its hierarchy."""
         return {}

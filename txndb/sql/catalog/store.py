@@ -54,7 +54,7 @@ IDS_IN_ADVANCE: Final = 100
 CHANGE_LOG_VERSIONS: Final = 256
 """The change log is a ring of this many rows. Each row has a version and the ids that it changed."""
 CHANGE_LOG_IDS_MAX: Final = 10_000
-"""A larger change is not logged."""
+"""A version that changes more ids than this is left out of the change log."""
 
 
 def descriptor_key(object_id: int) -> bytes:

@@ -1,4 +1,4 @@
-"""The warnings about things that are accepted but have no effect. `without_effect.toml` declares those things."""
+"""Warnings about features that are accepted but have no effect. `without_effect.toml` lists these features."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from typing import Any
 
 @cache
 def declarations() -> dict[str, dict[str, dict[str, Any]]]:
-    """Return the declared things by section and key."""
+    """Return the entries of `without_effect.toml` by section and key."""
     return tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 
 
 def warning(section: str, key: str, given: str) -> str:
-    """Return the warning for a declared thing, which the statement spelled as `given`."""
+    """Return the warning for a feature without effect, which the statement spelled as `given`."""
     return f"{given} has no effect: {declarations()[section][key]['warning']}"
 
 

@@ -25,7 +25,11 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog
 
 NOT_FOR_THE_PAST: Final = Definition(None)
-"""Replaces a policy's condition, whose historical tables and functions might admit a role that is now excluded."""
+"""A marker that replaces a policy's condition in a historical catalog.
+
+The condition cannot be evaluated there: old versions of its tables and functions might admit a role that is now
+excluded.
+"""
 _PRIVILEGE_FIELDS: Final = (
     "owner_id",
     "acl",
@@ -81,7 +85,10 @@ def _source(found: Descriptor | None) -> object:
 
 
 def _may_use(above: ViewDesc | FunctionDesc, below: TableDesc | ViewDesc | FunctionDesc) -> bool:
-    """Return whether `above` may use `below`. A quoted body is searched by word, and with EXECUTE may use anything."""
+    """Return whether `above` might depend on `below`.
+
+    A quoted function body is searched for the name as a word. A body that contains EXECUTE might depend on anything.
+    """
     if (
         isinstance(above, ViewDesc)
         or above.sql_body_kind
