@@ -6,7 +6,11 @@ from txndb.sql.parse.querytree import Expr, Name, Statement
 
 
 class BackupStatement(Statement, frozen=True, eq=False):
-    """`verb` is BACKUP, RESTORE or SHOW; `kind` CLUSTER, DATABASE or TABLE. An option without a value has None."""
+    """A statement on backups.
+
+    `verb` is BACKUP, RESTORE or SHOW, and `kind` is CLUSTER, DATABASE or TABLE. An option that is written without a
+    value has the value None.
+    """
 
     verb: str
     location: str

@@ -25,7 +25,7 @@ class ShowClusterSetting(Statement, frozen=True, eq=False):
 
 
 class AlterNode(Statement, frozen=True, eq=False):
-    """`action` is drain, decommission or recommission."""
+    """ALTER NODE. `action` is drain, decommission or recommission."""
 
     node: int
     action: str

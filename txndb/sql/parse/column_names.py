@@ -11,7 +11,11 @@ def output_name(node: ast.Expr) -> str:
 
 
 def _figured_name(node: ast.Expr) -> tuple[str, bool]:
-    """A name and whether it is a good one: a cast's or a CASE's name gives way to none of those, only to good ones."""
+    """Return an expression's column name, and whether the name is strong.
+
+    A cast takes a strong name from its argument, and a CASE from its ELSE. Otherwise they get a weak name: the type's
+    name, or "case".
+    """
     match node:
         case ast.ColumnRef():
             return node.parts[-1], True

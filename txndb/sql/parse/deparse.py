@@ -59,7 +59,7 @@ class _Deparser:
         self._pretty = pretty
 
     def sql(self, node: ast.Node, above: int = 0) -> str:
-        """`above` is the precedence of the operator that the node is an operand of."""
+        """Print a node. `above` is the precedence of the enclosing operator, which decides on parentheses."""
         if (operator := self._operator(node)) is not None:
             text, precedence = operator
             return text if self._pretty and precedence > above else f"({text})"
@@ -237,7 +237,7 @@ class _Deparser:
         return ""
 
     def _grouping(self, items: Sequence[ast.Expr]) -> str:
-        """Parentheses in GROUP BY gather keys; they build no row."""
+        """Print the items of GROUP BY. There, parentheses list several keys and are not a row constructor."""
         if items and items[0] == ast.GroupingSet("DISTINCT", ()):
             return f"DISTINCT {self._grouping(items[1:])}"
         return ", ".join(
@@ -336,7 +336,7 @@ class _Deparser:
         raise InternalError(f"{type(n).__name__} cannot be deparsed")
 
     def _dml(self, n: ast.Insert | ast.Update | ast.Delete | ast.Merge, table: str) -> str:
-        """`table` is empty for an action of MERGE."""
+        """Print a DML statement. `table` is empty for an action of MERGE."""
         match n:
             case ast.Insert():
                 parts = zip(n.columns, n.parts or [None] * len(n.columns), strict=True)

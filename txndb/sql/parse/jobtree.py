@@ -14,14 +14,14 @@ class ShowJobs(Statement, frozen=True, eq=False):
 
 
 class ControlJob(Statement, frozen=True, eq=False):
-    """`verb` is CANCEL, PAUSE or RESUME."""
+    """A statement that controls a job. `verb` is CANCEL, PAUSE or RESUME."""
 
     verb: str
     job_id: int
 
 
 class CreateSchedule(Statement, frozen=True, eq=False):
-    """`full_backup` is a cron expression, ALWAYS, or None for the default."""
+    """CREATE SCHEDULE. `full_backup` is a cron expression, ALWAYS, or None for the default."""
 
     label: str
     backup: BackupStatement
@@ -36,7 +36,7 @@ class ShowSchedules(Statement, frozen=True, eq=False):
 
 
 class ControlSchedule(Statement, frozen=True, eq=False):
-    """`verb` is DROP, PAUSE or RESUME. The schedule is given by its id or its label."""
+    """A statement that controls a schedule, given by its id or label. `verb` is DROP, PAUSE or RESUME."""
 
     verb: str
     schedule: int | str

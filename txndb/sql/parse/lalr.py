@@ -165,7 +165,7 @@ class Parser:
                         return values[-1]
                     self._raise_if_unsupported(row, starts, ctx, token)
                     if kind in TYPE_OR_FUNCTION and "INTEGER" in row:
-                        # PostgreSQL took it for a function's name, which needs a parenthesis
+                        # PostgreSQL reads this word as a function name, so it reports the error at the next token.
                         token = tokens[at + 1]
                     raise syntax_error(sql, token)
                 if act >= 0:

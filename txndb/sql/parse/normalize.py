@@ -224,7 +224,7 @@ class _Scan:
         self.before = mark
         if mark == "(":
             if len(self.stack) > limits.STATEMENT_DEPTH_MAX:
-                return False  # Each constant searches the stack.
+                return False  # Deeper nesting would be slow, because each constant searches the stack.
             self.stack.append(self.section)
             if (
                 self.section in _CLOSED
@@ -284,7 +284,8 @@ def _number(text: str) -> tuple[str, int | Decimal]:
         return ("numeric", normalize_numeric(value)) if value.adjusted() > -1000 else ("", 0)
     constant = number(value, 0).value
     if constant in (2**31, 2**63):
-        return "", 0  # after a minus sign these are of the smaller type
+        # These numbers are not lifted, because a preceding minus sign gives them a smaller type.
+        return "", 0
     if not isinstance(constant, int):
         return "numeric", value
     return ("int4" if constant < 2**31 else "int8"), constant
@@ -314,7 +315,7 @@ TEMPLATES_MAX: Final = 512
 
 
 def _constants(pieces: list[str]) -> list[Lifted]:
-    """Return what looks like a constant in a text that `_CONSTANT` has split."""
+    """Return the candidate constants of a text that `_CONSTANT` has split into pieces."""
     found = []
     end = 0
     for at in range(1, len(pieces), 2):
@@ -327,7 +328,7 @@ def _constants(pieces: list[str]) -> list[Lifted]:
 
 
 class _Template:
-    """The scan of a statement, which holds for all that differ from it only in the values of its lifted constants."""
+    """A statement's scan, which is reused for statements that differ only in the values of their lifted constants."""
 
     def __init__(self, example: Normalized, pieces: list[str], constants: list[Lifted]) -> None:
         self._example = example

@@ -104,7 +104,10 @@ class Refresh(Statement, frozen=True, eq=False):
 
 
 class SequenceOptions(Node, frozen=True, eq=False):
-    """Sequence options; None means not given. `owner` ("none",) is OWNED BY NONE; `restart` "START" a bare RESTART."""
+    """The options of a sequence. None means that an option is not given.
+
+    OWNED BY NONE sets `owner` to ("none",), and RESTART without a value sets `restart` to "START".
+    """
 
     type: TypeName | None = None
     increment: int | None = None

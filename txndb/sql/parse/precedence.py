@@ -75,7 +75,7 @@ def infix(op: str, pos: int) -> Infix:
 def resolve(items: list[Item], fail: Callable[[int | None], SqlError]) -> ast.Expr:
     """Build the tree of a chain. `fail(pos)` makes a syntax error at `pos`, or after the chain if `pos` is None."""
     if len(items) == 3:
-        # the commonest chain, `a = b`, without the climb
+        # Fast path for the most common chain, which has one infix operator: `a = b`.
         left, op, right = items
         if isinstance(op, Infix) and isinstance(left, ast.Expr) and isinstance(right, ast.Expr):
             if op.level not in (_NEVER, LIKE, OR, AND):

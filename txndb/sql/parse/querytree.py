@@ -80,7 +80,9 @@ class TypeName(Node, frozen=True, eq=False):
     """The fields of an interval: "year", "day to second", …"""
     oid: int = 0
     typmod: int = -1
-    """These are set as `Name.oid` is. The name of a built-in type is then its whole SQL spelling."""
+    """`oid` and `typmod` are set only in syntax that is restored from a stored definition. The name of a built-in
+    type is then its whole SQL spelling.
+    """
 
     @property
     def name(self) -> str:
@@ -117,7 +119,8 @@ class ColumnRef(Expr, frozen=True, eq=False):
 
     parts: tuple[str, ...]
     nth: int = 0
-    """In restored syntax, which of a range's columns of this name is meant, from 1."""
+    """In syntax restored from a stored definition, this selects among a FROM item's columns of the same name, from 1.
+    """
 
 
 class Verbatim(Expr, frozen=True, eq=False):
@@ -144,7 +147,7 @@ class Unary(Expr, frozen=True, eq=False):
 
 
 class Qualifiable(Expr, frozen=True, eq=False, kw_only=True):
-    """An expression with an infix operator. `schema` is that of OPERATOR(schema.op), unless it is pg_catalog."""
+    """An expression with an infix operator. `schema` is set by OPERATOR(schema.op), unless the schema is pg_catalog."""
 
     schema: str = ""
 
@@ -364,12 +367,14 @@ class FunctionCall(Expr, frozen=True, eq=False):
     within: tuple[SortKey, ...] = ()
     """WITHIN GROUP (ORDER BY …)"""
     oid: int = 0
-    """In restored syntax, the id of a user's function, or `BUILT_IN`."""
+    """In syntax restored from a stored definition, the id of a user-defined function, or `BUILT_IN`."""
 
 
 class GroupingSet(Expr, frozen=True, eq=False):
-    """An item of GROUP BY that is not one key: ROLLUP (…), CUBE (…), GROUPING SETS (…). DISTINCT has no items and says
-    that sets that repeat count once."""
+    """ROLLUP (…), CUBE (…) or GROUPING SETS (…) in GROUP BY.
+
+    GROUP BY DISTINCT, which removes duplicate grouping sets, is represented by a node DISTINCT without items.
+    """
 
     kind: Lit["ROLLUP", "CUBE", "SETS", "DISTINCT"]
     items: tuple[Expr, ...]
@@ -387,7 +392,7 @@ class SqlValueFunction(Expr, frozen=True, eq=False):
 
 
 class SortKey(Node, frozen=True, eq=False):
-    """One item of ORDER BY. `nulls` None: PostgreSQL's rule (last ascending, first descending)."""
+    """One item of ORDER BY. If `nulls` is None, NULLs come last in ascending order and first in descending order."""
 
     expr: Expr
     descending: bool = False
@@ -447,11 +452,13 @@ class FunctionRef(FromItem, frozen=True, eq=False):
     more_calls: tuple[FunctionCall, ...] = ()
     """Further functions that advance together with the first. Shorter results are padded with NULL."""
     definitions: tuple[ColumnType, ...] = ()
-    """`AS x(a int, b text)`."""
+    """The column definition list, as in `AS x(a int, b text)`."""
 
 
 class Join(FromItem, frozen=True, eq=False):
-    """CROSS has neither condition. `using` is () without USING. A joined table in parentheses may have an alias."""
+    """A join. A CROSS join has neither ON nor USING. `using` is () without USING. A parenthesized join may have an
+    alias.
+    """
 
     kind: Lit["INNER", "LEFT", "RIGHT", "FULL", "CROSS"]
     left: FromItem
@@ -509,7 +516,7 @@ class Into(Node, frozen=True, eq=False):
 
 
 class Select(Node, frozen=True, eq=False):
-    """SELECT … without the clauses that belong to the whole query. `distinct_on` () with `distinct`: plain DISTINCT."""
+    """A SELECT without the clauses that belong to the whole `Query`. For a plain DISTINCT, `distinct_on` is empty."""
 
     targets: tuple[Target, ...]
     from_: tuple[FromItem, ...] = ()
@@ -530,12 +537,15 @@ class Values(Node, frozen=True, eq=False):
 
 
 class SetOperation(Node, frozen=True, eq=False):
-    """An operand with its own ORDER BY, LIMIT or WITH (in parentheses) is a Query; a bare one is its body."""
+    """UNION, INTERSECT or EXCEPT.
+
+    A parenthesized operand with its own ORDER BY, LIMIT or WITH is a `Query`. Any other operand is just a query body.
+    """
 
     op: Lit["UNION", "INTERSECT", "EXCEPT"]
     all: bool
     operands: tuple[QueryBody, ...]
-    """Two or more, combined from left to right: a chain of one operator is one node."""
+    """Two or more operands, combined from left to right. A chain of the same operator is a single node."""
 
     @property
     def left(self) -> QueryBody:
@@ -567,12 +577,14 @@ QueryBody = Select | Values | SetOperation | Query
 
 
 class Assignment(Node, frozen=True, eq=False):
-    """`a = e` has one column; `(a, b) = (e, f)` has a RowExpr value, `(a, b) = (SELECT …)` a ScalarSubquery."""
+    """One assignment in SET. The value of `(a, b) = (e, f)` is a RowExpr, and of `(a, b) = (SELECT …)` a
+    ScalarSubquery.
+    """
 
     columns: tuple[str, ...]
     value: Expr
     multiple: bool = False
-    """Written in the parenthesised form."""
+    """Whether the columns are written in parentheses, as in `(a, b) = …`."""
     target: Expr | None = None
     """In `a[1] = e`, the part of the column that is assigned."""
 
@@ -587,7 +599,10 @@ class IndexElement(Node, frozen=True, eq=False):
 
 
 class OnConflict(Node, frozen=True, eq=False):
-    """`action` NOTHING or UPDATE; a target is elements (with `target_where`) or a constraint, or neither."""
+    """ON CONFLICT. `action` is NOTHING or UPDATE.
+
+    The optional conflict target is either a list of index elements (with `target_where`) or a constraint name.
+    """
 
     action: Lit["NOTHING", "UPDATE"]
     elements: tuple[IndexElement, ...] = ()

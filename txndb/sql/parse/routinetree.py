@@ -31,7 +31,9 @@ class RoutineOption(ast.Node, frozen=True, eq=False):
 
 
 class Body(ast.Node, frozen=True, eq=False):
-    """The text of a routine; `pos` is that of its first character, 0 where quoting hides it."""
+    """The body of a routine. `pos` is the position of its first character, or 0 if quoting makes positions
+    unreliable.
+    """
 
     text: str
     form: Lit["", "RETURN", "ATOMIC"] = ""

@@ -283,7 +283,7 @@ class SetIdentity(AlterAction, frozen=True, eq=False):
 
 
 class DropExpression(AlterAction, frozen=True, eq=False):
-    """A generated column becomes an ordinary one."""
+    """DROP EXPRESSION, which turns a generated column into an ordinary one."""
 
     column: str
     if_exists: bool = False

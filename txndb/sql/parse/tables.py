@@ -23,7 +23,9 @@ class Rule(NamedTuple):
     action: str
     """The name of the action. An empty name passes the only child through."""
     keep: tuple[int, ...] | None
-    """Indices of the children to pass, -1 for an absent optional; None: all of them."""
+    """The indexes of the children to pass to the action, with -1 for an absent optional one. None passes all
+    children.
+    """
 
 
 class Tables(NamedTuple):

@@ -222,7 +222,7 @@ def tokenize(sql: str) -> list[Token]:
 
 
 def _skip_comment(sql: str, start: int) -> int:
-    """The end of the block comment that starts here; `start` if none does."""
+    """Return the end of the block comment at `start`, or `start` itself if no comment begins there."""
     if not sql.startswith("/*", start):
         return start
     end = block_comment_end(sql, start)
@@ -269,7 +269,7 @@ def _uncommon_token(sql: str, group: int, start: int, end: int) -> Token:
 
 
 def _operator(text: str, start: int) -> Token:
-    """Give back a trailing + or -, unless the operator is one that cannot be SQL's own (4.1.3)."""
+    """Build an operator token. Trailing + and - are left out unless it has a non-standard character (manual 4.1.3)."""
     if len(text) > 1 and text[-1] in "+-" and _SPECIAL_OPERATOR_CHARS.isdisjoint(text):
         text = text.rstrip("+-") or text[0]
         # "=-" yields the part before the signs; "+-" yields only the first sign
@@ -378,7 +378,7 @@ def _unescape(sql: str, escape: re.Match[str], start: int) -> bytes:
 
 
 def _bit_string(sql: str, start: int) -> Token:
-    """B'0101' and X'1f', both as binary digits."""
+    """Scan a bit string, B'0101' or X'1f'. The value is binary digits in both cases."""
     kind = "bit" if sql[start] in "bB" else "hexadecimal"
     parts, end = _string_parts(sql, start, f"{kind} string literal")
     digits = "".join(parts)
@@ -440,8 +440,10 @@ def _unicode_token(sql: str, start: int) -> Token:
 
 
 def scan(sql: str) -> Iterator[Token]:
-    """Every character of `sql` as tokens for an editor; SPACE and COMMENT included, INCOMPLETE for what the end of
-    the text cuts off, INVALID for what is no token. Never raises."""
+    """Tokenize every character of `sql` for an editor, including SPACE and COMMENT tokens. This never raises.
+
+    A token that the end of the text cuts off is INCOMPLETE, and text that is not a token is INVALID.
+    """
     at = 0
     while at < len(sql):
         token = _scan_one(sql, at)

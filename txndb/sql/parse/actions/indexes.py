@@ -53,7 +53,7 @@ def create_index(
 
 
 def operator_class(ctx: ParseContext, pos: int, name: list[str], options: Any) -> list[str]:
-    """Validate the parameters of an operator class. There is only the signature length of GiST."""
+    """Validate the parameters of an operator class. Only GiST's signature length, `siglen`, is accepted."""
     for option in options or ():
         if option.name != "siglen" or not name[-1].startswith(("gist_", "tsvector_")):
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized parameter "{option.name}"')
