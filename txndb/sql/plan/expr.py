@@ -61,7 +61,9 @@ class _Variadic(Expr, frozen=True):
 
 
 class Const(Expr, frozen=True):
-    """A value in internal representation, None for NULL. 1.0 and 1.00 are two constants, 0 and -0 as well."""
+    """A constant in its internal representation, or None for NULL. 1.0 and 1.00 are different constants, as are 0 and
+    -0.
+    """
 
     value: Datum
 
@@ -95,7 +97,7 @@ class Param(Expr, frozen=True):
 
 
 class Col(Expr, frozen=True):
-    """A column of some operator below."""
+    """A reference to a column that an input operator produces."""
 
     id: int
     name: str = ""
@@ -280,7 +282,7 @@ class MakeArray(Expr, frozen=True):
 
 
 class Subscript(Expr, frozen=True):
-    """`base[index]`, from 1 (from 0 for int2vector and oidvector); NULL outside."""
+    """`base[index]`, or NULL if out of bounds. Indexes start at 1, or at 0 for int2vector and oidvector."""
 
     base: Expr
     index: Expr
@@ -383,11 +385,11 @@ class WindowCall(Expr, frozen=True):
     name: str
     args: tuple[Expr, ...]
     spec: Any
-    """The `types` package's Aggregate, if the function is an aggregate."""
+    """The `functions.Aggregate` that declares the function, or None if it is not an aggregate."""
     filter: Expr | None
     partition: tuple[Expr, ...]
     order: tuple[tuple[Expr, bool, bool], ...]
-    """(key, descending, NULLs first)"""
+    """The window's ORDER BY items, each as (key, descending, NULLs first)."""
     frame: Frame
 
     def children(self) -> tuple[Expr, ...]:
@@ -487,7 +489,9 @@ class ExprIndex:
         return at
 
     def add(self, expr: Expr) -> bool:
-        """Append the expression unless it is there, or an equal one that is not volatile. Return whether it was new."""
+        """Append the expression, and return whether it was new. A volatile one matches only itself, and not an equal
+        one.
+        """
         is_new = id(expr) not in self._by_identity and (self.get(expr) is None or is_volatile(expr))
         if is_new:
             self.append(expr)
@@ -504,7 +508,7 @@ def conjuncts(*exprs: Expr | None) -> list[Expr]:
 
 
 class SubqueryFailure(msgspec.Struct, frozen=True):
-    """The result of a subquery that has failed. Unlike the error it can go to a scratch file with its row."""
+    """The result of a failed subquery. Unlike an exception, it can be spilled to disk with its row."""
 
     code: str
     message: str

@@ -177,7 +177,7 @@ def make_join(
 
 
 class Aggregation(_Unary, frozen=True, eq=False):
-    """Groups by `keys`; the columns are the keys', then the aggregates'. Without keys: exactly one row."""
+    """Groups rows by `keys`. The output has the keys and then the aggregates. Without keys there is exactly one row."""
 
     keys: tuple[Expr, ...]
     aggregates: tuple[Aggregate, ...]
@@ -221,7 +221,7 @@ class Distinct(_Passing, frozen=True, eq=False):
 
 
 class SetOp(Logical, frozen=True, eq=False):
-    """UNION, INTERSECT, EXCEPT of two inputs with equally typed columns; the columns are its own."""
+    """UNION, INTERSECT or EXCEPT of two inputs with the same column types. The output columns have new ids."""
 
     op: SetOperator
     all: bool

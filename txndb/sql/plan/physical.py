@@ -1,4 +1,4 @@
-"""Physical plans: what the executor builds its operators from.
+"""Physical plans, from which the executor builds its operators.
 
 An operator's rows are tuples; `layout` says in which slot a column is. Columns that an operator passes on stay where
 they are, so that most operators copy nothing.
@@ -41,7 +41,7 @@ class Physical(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     cost: float = 0.0
     """The estimated microseconds of work before the first row, and for all rows. Both include the inputs."""
     ordering: tuple[tuple[int, bool], ...] = ()
-    """The leading part of the order that the consumer has asked for (`optimizer.context.Wanted`) that the rows have."""
+    """The prefix of the requested order (`optimizer.context.Wanted`) that the output rows satisfy."""
     fixed: frozenset[int] = frozenset()
     """Columns with one value in all rows."""
 
@@ -123,7 +123,7 @@ class NearestSearch(msgspec.Struct, frozen=True, eq=False):
     limit: tuple[Expr, ...]
     index: IndexDesc | None = None
     needs_ties: bool = False
-    """Whether further sort keys choose among the rows that are as far as the last one."""
+    """Whether rows at the same distance as the last one are needed too, because further sort keys break the tie."""
 
 
 class IndexRange(msgspec.Struct, frozen=True):
@@ -175,7 +175,7 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     stops_early: bool = False
     """Whether a consumer is expected to stop after a few rows, so that the scan begins with small requests."""
     wants_constants: bool = False
-    """Another index may be better if lifted literals are constants."""
+    """Whether another index might be better if the statement were planned with its literals instead of parameters."""
 
     @property
     def orders_buckets(self) -> bool:
@@ -393,7 +393,7 @@ class WorkingTable(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class SharedRows(_Unary, frozen=True, eq=False, kw_only=True):
-    """A common table's rows, made once; see `logical.Shared`."""
+    """The rows of a materialized CTE, which are computed once; see `logical.Shared`."""
 
     number: int
 
@@ -409,7 +409,7 @@ class ColumnarRows(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class ColumnarChoice(Physical, frozen=True, eq=False, kw_only=True):
-    """The root of a query that has a plan with `ColumnarRows`, and one for when the copies cannot answer."""
+    """The root of a query with two plans: one with `ColumnarRows`, and a fallback if the copies cannot answer."""
 
     columnar: Physical
     on_rows: Physical
@@ -421,7 +421,7 @@ class ColumnarChoice(Physical, frozen=True, eq=False, kw_only=True):
 
 
 def columnar_parts(node: Physical) -> Iterator[ColumnarRows]:
-    """Yield the parts of a plan that run on columnar copies. One may come several times."""
+    """Yield the parts of a plan that run on columnar copies. A part may be yielded several times."""
     if isinstance(node, ColumnarRows):
         yield node
     hashed = (node.keyed.subplan,) if isinstance(node, ApplyRows) and node.keyed else ()
@@ -430,7 +430,7 @@ def columnar_parts(node: Physical) -> Iterator[ColumnarRows]:
 
 
 class OutputColumn(msgspec.Struct, frozen=True):
-    """A column of a statement's result. `table_id` and `position` (from 1) when it is a table's column."""
+    """A column of a statement's result. `table_id` and `position` (from 1) are set if it is a table column."""
 
     name: str
     type: SqlType
@@ -440,7 +440,7 @@ class OutputColumn(msgspec.Struct, frozen=True):
 
 
 POLICY_CHECK: Final = "\0"
-"""This prefix and an event name a policy's WITH CHECK condition among `checks`. It raises its own error."""
+"""In `checks`, a policy's WITH CHECK condition is named by this prefix plus the event. It raises its own error."""
 
 
 class ConflictClause(msgspec.Struct, frozen=True):
