@@ -30,7 +30,7 @@ ROWS_PER_TARGET: Final = 300
 """The size of the sample for each entry of a histogram, as in PostgreSQL."""
 SAMPLE_ROWS_MAX: Final = 120_000
 SAMPLE_VALUES_MAX: Final = 3_000_000
-"""The sample of a table with very many columns has fewer rows."""
+"""The limit on the values in a sample. It reduces the sampled rows of a table with very many columns."""
 RECORDS_BYTES_MAX: Final = 512 * 1024
 """A table's lists of values are shortened to about this size."""
 
@@ -77,7 +77,7 @@ async def analyze(
 
 
 def _merged(table: TableDesc, old: list[ColumnRecord], new: list[ColumnRecord]) -> list[ColumnRecord]:
-    """As in PostgreSQL, a column keeps its statistics if it was not analyzed, or if the table is empty."""
+    """Merge new and earlier statistics. As in PostgreSQL, skipped columns and empty tables keep the earlier ones."""
     columns = keyed_columns(table)
     return list({record.key: record for record in (*old, *new) if record.key in columns}.values())
 

@@ -33,7 +33,7 @@ from txndb.sql.statistics.summary import Analyzed, Changes, Counted, Event, afte
 ROWS_MIN: Final = 10
 """A table that was never analyzed is planned with at least this many rows, because it is probably being filled."""
 ROWS_SLACK: Final = 25
-"""This is added to both row counts when they are compared, so that a queue of a few rows is not planned over again."""
+"""This is added to both row counts when they are compared, so that a tiny table does not cause constant replanning."""
 BULK_ROWS: Final = 100
 """An insert of this many rows affects plans before it commits."""
 LAYOUTS_MAX: Final = 4
@@ -132,7 +132,9 @@ class StatisticsCache(StatisticsSource):
         self.on_changed(table_id)
 
     def add_count(self, table_id: int, counted: Counted) -> None:
-        """Queue a count. That a new table is empty is not stored, because each node can find that out as cheaply."""
+        """Queue a row count. A new table's count of zero stays in memory, because every node can cheaply count it
+        again.
+        """
         if counted.size.rows or self.summaries.get(table_id, NO_SUMMARY).sequence or self._events(table_id):
             self.add(table_id, counted)
         else:
@@ -140,7 +142,7 @@ class StatisticsCache(StatisticsSource):
             self.on_changed(table_id)
 
     def on_changed(self, table_id: int) -> None:
-        """Replace what `of` returns for a table, if its statistics have changed enough."""
+        """Replace the statistics that `of` returns for a table, if they have changed enough."""
         self.revision += 1
         served = self._served.get(table_id)
         if served is not None:
@@ -221,7 +223,7 @@ class StatisticsCache(StatisticsSource):
         del events[first:]
 
     def on_altered(self, table_ids: Iterable[int]) -> None:
-        """Ask for a look at tables that were created, changed or dropped."""
+        """Queue tables that were created, changed or dropped for the next background refresh."""
         self.to_examine.update(dict.fromkeys(table_ids))
 
 
@@ -230,7 +232,7 @@ def _is_provisional(event: Event) -> bool:
 
 
 def _can_merge(earlier: Event, later: Event) -> bool:
-    """Return whether two events are row counts whose sum is still no bulk insert."""
+    """Return whether two events are row counts whose sum stays below the size of a bulk insert."""
     return (
         type(earlier) is Changes and type(later) is Changes and earlier.inserted + later.inserted < BULK_ROWS
     )

@@ -26,7 +26,7 @@ from txndb.sql.types.ordering import compares, sort_key
 
 T = TypeVar("T")
 WIDTH_MAX: Final = 1024
-"""Wider values count as distinct, and are in no list."""
+"""Values wider than this are assumed to be distinct, and are left out of the common values and the histogram."""
 EXAMPLES_MAX: Final = 100
 """The most values that are stored in place of a histogram."""
 NESTED_VALUES_MAX: Final = 3000
@@ -112,7 +112,9 @@ def _sort_keys(type_: SqlType, values: list[Datum]) -> list[Any]:
 
 
 def _sorted_places(keys: list[Any]) -> list[int]:
-    """Return the places of the keys in ascending order. Runs are sorted first, so that no step takes long."""
+    """Return the indexes that sort the keys. Short runs are sorted first, so that no step blocks the event loop for
+    long.
+    """
     places: list[int] = []
     for first in range(0, len(keys), 8 * PIECE_VALUES):
         places += sorted(range(first, min(first + 8 * PIECE_VALUES, len(keys))), key=keys.__getitem__)
@@ -123,7 +125,7 @@ def _sorted_places(keys: list[Any]) -> list[int]:
 
 
 def _distinct(counts: list[int], sampled: int, total: float) -> float:
-    """Estimate the distinct values among `total`, from the counts of the narrow ones among `sampled`."""
+    """Estimate the distinct values among `total` from a sample of size `sampled`. `counts` omits wide values."""
     wide = sampled - sum(counts)
     seen = len(counts) + wide
     once = counts.count(1) + wide

@@ -36,7 +36,8 @@ CREDIT_US_MAX: Final = 15_000_000
 """A node that has been idle may work this long at once, as after a bulk load of several tables."""
 INTERVAL_US_MIN: Final = 5_000_000
 INTERVAL_US_MAX: Final = 60_000_000
-"""The time between two automatic analyses of a table doubles from the least to the most, unless it was bulk loaded."""
+"""The time between automatic analyses of a table doubles from `INTERVAL_US_MIN` up to this, except after a bulk load.
+"""
 BULK_ROWS: Final = 1000
 QUIET_US: Final = 500_000
 STORE_US: Final = 30_000_000
@@ -171,7 +172,7 @@ class Refresher:
             await self._scheduler.in_background(lambda: self._examine(table_id))
         except Exception as error:  # noqa: BLE001 - statistics are no reason to stop the node
             self._log(f"refreshing the statistics of table {table_id} has failed: {type(error).__name__}")
-            # The time may have gone into waiting for one range, so only this table pays for it.
+            # The time may have been spent waiting for one range, so postpone only this table.
             wait_us = max(INTERVAL_US_MAX, round((self._now_us() - began_us) / SHARE))
             self._postponed[table_id] = _Postponed(self._now_us() + wait_us, may_hurry=False)
             self._retry_us = self._now_us() + RETRY_US

@@ -27,7 +27,7 @@ TABLES_PER_TRANSACTION: Final = 200
 BYTES_PER_TRANSACTION: Final = 64 * 1024
 COLUMNS_PER_READ: Final = 16
 COUNTED_ROWS_MAX: Final = 20_000
-"""The size functions take the number of rows of a larger table from its statistics."""
+"""Above this many rows, the size functions take a table's row count from its statistics instead of counting."""
 
 
 class Reading(NamedTuple):
@@ -59,7 +59,7 @@ class StatisticsService:
 
     @property
     def is_shared(self) -> bool:
-        """Whether statistics are stored. Until then each node has only its own."""
+        """Whether the cluster version allows storing statistics. If not, each node has only its own, in memory."""
         return self._kv.version_in_use >= Since.STATISTICS
 
     async def reading(self) -> Reading:
@@ -158,7 +158,7 @@ class StatisticsService:
                     await self._store_batch(catalog, self._next_batch())
 
     def _next_batch(self) -> dict[int, list[Event]]:
-        """Choose the tables for one transaction. It ends once its analyses are large."""
+        """Choose the tables to store in one transaction, stopping when their analyses get large."""
         batch = {}
         size = 0
         for table_id, events in islice(self.cache.storing.items(), TABLES_PER_TRANSACTION):
@@ -220,7 +220,7 @@ class StatisticsService:
 
 
 def _entries_per_row(table: TableDesc, index: IndexDesc) -> int:
-    """The values of an index's expressions have entries of their own."""
+    """Return the number of index entries per row. The values of index expressions take a second entry."""
     return 2 if virtual_inputs(table, index) else 1
 
 

@@ -22,7 +22,7 @@ from txndb.sql.types.core import INT8
 from txndb.txn.api import ReadView
 
 FIRST_ENTRIES: Final = 256
-"""The average size of an entry is taken from this many."""
+"""The number of entries that are read to estimate the average entry size."""
 
 
 class RangeSize(NamedTuple):

@@ -86,7 +86,9 @@ class Vacuumed(msgspec.Struct, frozen=True):
 
 
 class Claimed(msgspec.Struct, frozen=True):
-    """A node wants to analyze the table. It may, unless another claim is in force or the analysis has been done."""
+    """A node's claim to analyze the table. It succeeds unless another claim is in force or the analysis is already
+    done.
+    """
 
     node: int
     at_us: int
