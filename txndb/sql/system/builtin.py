@@ -286,7 +286,9 @@ class Builtins:
         return (f for f in self.functions if f.extension not in unlisted)
 
     def pg_proc(self, view: View | None = None) -> Iterator[Row]:
-        """List the functions of pg_catalog, or with a view those of extensions, whose schemas it determines."""
+        """List the functions of pg_catalog. Given a `View`, list the functions of extensions instead, in their
+        schemas.
+        """
         for f in (f for f in self._listed(view) if bool(f.extension) == bool(view)):
             yield {
                 "oid": f.oid,
@@ -452,7 +454,11 @@ def pg_operator(view: View) -> Iterator[Row]:
 
 
 def pg_cast(view: View) -> Iterator[Row]:
-    """An oid is a hash of the two types, or the next free one. pg_dump would dump a cast with the oid of a user's."""
+    """List the built-in casts.
+
+    A cast's oid is a hash of its two types, or the next free oid after a collision. It stays below the oids of user
+    objects, because pg_dump would otherwise dump the cast.
+    """
     taken: set[int] = set()
     unlisted = view.unlisted
     for source, target, context, changes in sorted(all_casts()):
@@ -534,5 +540,5 @@ def pg_tablespace(view: View) -> Iterator[Row]:
 
 
 def type_names(args: Iterable[int]) -> str:
-    """Type names as a function's argument list."""
+    """Format type names as a function's argument list."""
     return ", ".join(str(type_by_oid(oid)) for oid in args)

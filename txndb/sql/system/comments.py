@@ -56,7 +56,7 @@ def pg_description(view: View) -> Iterator[Row]:
 
 
 def pg_shdescription(view: View) -> Iterator[Row]:
-    """Comments on roles and databases."""
+    """List comments on roles and databases."""
     shared: list[RoleDesc | DatabaseDesc] = [*view.catalog.roles(), *view.catalog.databases()]
     for found in shared:
         if found.comment:
@@ -98,7 +98,7 @@ def _of_shared(context: CatalogContext, oid: int, catalog_name: str) -> str | No
 
 
 def comment_functions() -> Iterator[CatalogFunction]:
-    """obj_description, col_description, shobj_description."""
+    """Return the functions obj_description, col_description and shobj_description."""
     yield CatalogFunction("obj_description", (OID, NAME), TEXT, _of_object, optional=1)
     yield CatalogFunction("shobj_description", (OID, NAME), TEXT, _of_shared)
     yield CatalogFunction("col_description", (OID, INT4), TEXT, _of_column)

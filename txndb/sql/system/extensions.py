@@ -11,7 +11,7 @@ from txndb.sql.system.relations import Row, View
 
 
 def extension_oid(found: ExtensionDesc) -> int:
-    """plpgsql keeps its fixed oid, by which pg_dump knows that every database has it."""
+    """Return an extension's oid. plpgsql has a fixed one, by which pg_dump knows that every database has it."""
     return PLPGSQL.id if found.name == PLPGSQL.name else found.id
 
 

@@ -88,7 +88,7 @@ from txndb.sqlstate import SqlState
 _EPOCH_2000_US: Final = 946_684_800_000_000
 
 Relation = tuple[str, str]
-"""Schema and name."""
+"""The schema and the name of a relation."""
 
 
 def _relation(context: CatalogContext, oid: int) -> Relation | None:
@@ -153,7 +153,7 @@ def relation_name(context: CatalogContext, oid: int) -> str | None:
 
 
 def _view_definition(context: CatalogContext, view: int | str, form: int | str = False) -> str | None:
-    """`form` says whether to be pretty, or is the width of pretty lines."""
+    """Implement pg_get_viewdef. `form` is either the `pretty` flag or a line width, which implies `pretty`."""
     pretty = boolean(form) if isinstance(form, str) else form is not False
     found = by_oid(context, CatalogNames(context).oid_of("regclass", str(view)))
     if not isinstance(found, TableDesc | ViewDesc) or not found.query:
@@ -366,7 +366,7 @@ _SIZES: Final = tuple((name, 1024**at) for at, name in enumerate(("bytes", "kB",
 
 
 def size_of_text(text: str) -> int:
-    """pg_size_bytes."""
+    """Implement `pg_size_bytes`."""
     found = re.fullmatch(r"([+-]?(?:\d++\.?\d*+|\.\d++)(?:e[+-]?\d++)?)\s*+([a-z]*)", text.strip().lower())
     unit = next((size for name, size in _SIZES if found and name.lower() == (found[2] or "bytes")), 0)
     if found is None or not unit:
@@ -460,7 +460,7 @@ def _endpoint(side: str, part: int, context: CatalogContext) -> str | int | None
 _COUNTED: Final = words(
     "numscans tuples_returned tuples_fetched tuples_hot_updated dead_tuples blocks_fetched blocks_hit"
 )
-"""These counters of a relation are not collected here, and read as after pg_stat_reset()."""
+"""The per-relation counters that txndb does not collect. They read as if pg_stat_reset() had just run."""
 
 
 def _of_session() -> Rows:

@@ -76,7 +76,7 @@ def _table_row(view: View, schema: str, name: str, kind: str, insertable: str) -
 
 
 def info_tables(view: View) -> Iterator[Row]:
-    """Tables, and the system's tables and views."""
+    """List user relations, and the system's tables and views."""
     for relation in view.relations:
         kind = "VIEW" if relation.kind == "v" else "BASE TABLE"
         yield _table_row(view, relation.schema, relation.name, kind, "NO")
@@ -114,7 +114,7 @@ def _view_columns(writable: object, instead: Collection[str], check_option: str)
 
 
 def size_columns(type_oid: int, typmod: int) -> dict[str, Datum]:
-    """The columns that say how large values are."""
+    """Return the columns of information_schema that give a type's length, precision and scale."""
     if type_oid in (BPCHAR.oid, VARCHAR.oid):
         length = character_length(typmod)
         if length < 0:
@@ -176,7 +176,7 @@ def _column_row(
 
 @lru_cache(maxsize=_CACHED_DATABASES_MAX)
 def _system_columns(relations: tuple[Relation, ...], database: str) -> list[Row]:
-    """The columns of the system's own relations: some thousands, the same for ever."""
+    """List the columns of the system relations. There are thousands, and they never change."""
     return [
         {
             **_column_row(database, relation.schema, relation.name, found.name, number, found.type_oid, -1),
@@ -255,7 +255,7 @@ def _constraint_row(view: View, table: TableDesc, name: str, on: TableDesc) -> R
 
 
 def _constraints(table: TableDesc) -> Iterator[tuple[str, str, list[int]]]:
-    """(name, type, attnums) of the constraints, NOT NULL ones included, as the standard has them."""
+    """List a table's constraints as (name, type, attnums). As in the SQL standard, NOT NULL counts as a constraint."""
     for index in table.named_indexes:
         primary = index is table.primary
         if primary or (index.constraint and not index.operators):
@@ -309,7 +309,7 @@ def info_referential_constraints(view: View) -> Iterator[Row]:
 
 
 def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
-    """Where the columns of a foreign key stand in the key that it refers to."""
+    """Return the position of each foreign key column within the referenced key."""
     for key in table.foreign_keys:
         parent = view.catalog.by_id(key.table_id)
         if key.name == name and isinstance(parent, TableDesc):
@@ -319,7 +319,7 @@ def _places_in_key(view: View, table: TableDesc, name: str) -> list[int | None]:
 
 
 def info_check_constraints(view: View) -> Iterator[Row]:
-    """The CHECK constraints of tables and domains, and NOT NULL."""
+    """List the CHECK constraints of tables and domains, and NOT NULL."""
     here = view.info.database_id
     owners: list[TableDesc | TypeDesc] = [*view.catalog.tables(here), *view.catalog.types(here)]
     for table in owners:
@@ -338,7 +338,7 @@ def info_check_constraints(view: View) -> Iterator[Row]:
 
 
 def info_key_column_usage(view: View) -> Iterator[Row]:
-    """Columns of PRIMARY KEY, UNIQUE and FOREIGN KEY constraints."""
+    """List columns of PRIMARY KEY, UNIQUE and FOREIGN KEY constraints."""
     for table in view.catalog.tables(view.info.database_id):
         for name, kind, numbers in _constraints(table):
             if kind != "CHECK":

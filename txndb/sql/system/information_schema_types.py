@@ -132,7 +132,7 @@ def character_sets(view: View) -> Iterator[Row]:
 
 
 def _projection(source: Maker, prefixes: tuple[str, ...], view: View) -> Iterator[Row]:
-    """Yield some columns of another view's rows, for the rows that have a name under the first prefix."""
+    """Yield another view's columns that start with `prefixes`. Skip rows in which `<first prefix>name` is empty."""
     for row in source(view):
         if row.get(f"{prefixes[0]}name"):
             yield {name: value for name, value in row.items() if name.startswith(prefixes)}

@@ -187,7 +187,9 @@ def _default_acl(context: CatalogContext, row: Row) -> Identity:
 
 
 class _Catalog(NamedTuple):
-    """A system catalog: how its rows are named, and the types of its objects. The first is that of a missing object."""
+    """A system catalog: the function that identifies a row, and its object types. A missing object gets the first
+    type.
+    """
 
     identify: Callable[[CatalogContext, Row], Identity]
     types: tuple[str, ...]
@@ -273,7 +275,7 @@ def _as_address(context: CatalogContext, class_oid: int, oid: int, number: int) 
 def _address(
     context: CatalogContext, kind: str, names: list[Datum], arguments: list[Datum]
 ) -> tuple[int, int, int]:
-    """pg_get_object_address."""
+    """Implement `pg_get_object_address`."""
     if not names or not all(isinstance(one, str) for one in (*names, *arguments)):
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE,

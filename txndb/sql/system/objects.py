@@ -131,7 +131,7 @@ def _owned(view: View, found: Relation) -> dict[str, Datum]:
 
 
 def pg_class(view: View) -> Iterator[Row]:
-    """Tables, sequences, indexes, and the system relations themselves."""
+    """List tables, sequences, indexes, and the system relations themselves."""
     for at, relation in enumerate(view.relations):
         yield {
             **_stored_class(relation.oid, relation.name, SCHEMA_OIDS[relation.schema], relation.kind),

@@ -148,7 +148,7 @@ def _exploded(context: CatalogContext, items: list[Datum]) -> list[tuple[int, in
 
 
 def _has_parameter_privilege(context: CatalogContext, *args: Datum) -> bool:
-    """No privilege on a parameter can be granted, so only superusers have one."""
+    """Implement has_parameter_privilege. Such privileges cannot be granted, so only superusers have them."""
     may = _acl_checker(context, args, 2)
     _asked(args[-1], ("SET", "ALTER SYSTEM").__contains__)
     return may.superuser

@@ -76,7 +76,7 @@ def _accepted_events(
     if found.writable and (column is None or column - 1 in found.writable):
         events |= _EVENT_BITS.keys()
     elif _accepted_events(context, _source_id(context, found), with_triggers) & _EVENT_BITS["DELETE"]:
-        events.add("DELETE")  # It needs no plain column.
+        events.add("DELETE")  # DELETE works even if the view has no updatable column.
     return sum(_EVENT_BITS[event] for event in events)
 
 

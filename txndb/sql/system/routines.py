@@ -27,7 +27,7 @@ _VOLATILITIES: Final = {"i": "IMMUTABLE", "s": "STABLE", "v": ""}
 
 
 def stored_procs(view: View) -> Iterator[Row]:
-    """Rows of pg_proc."""
+    """List the pg_proc rows of user-defined routines."""
     oid = partial(argument_oid, view.catalog)
     for f in view.catalog.functions(view.info.database_id):
         has_modes = any(a.mode != "i" for a in f.arguments)
@@ -64,7 +64,7 @@ def stored_procs(view: View) -> Iterator[Row]:
 
 
 def stored_aggregates(builtins: Builtins, view: View) -> Iterator[Row]:
-    """Rows of pg_aggregate."""
+    """List the pg_aggregate rows of user-defined aggregates."""
 
     def oid(callee: Callee | None) -> int:
         return callee.function_id or builtins.oid_by_name(callee.name) if callee else 0

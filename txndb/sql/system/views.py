@@ -81,7 +81,7 @@ def pg_indexes(view: View) -> Iterator[Row]:
 
 
 def pg_sequences(view: View) -> Iterator[Row]:
-    """Sequences. The last value is shown to roles that may use or read the sequence."""
+    """List the sequences. The last value is shown to roles that may use or read the sequence."""
     may = view.info.acl_checker(view.catalog)
     for sequence in view.catalog.sequences(view.info.database_id):
         yield {
@@ -102,13 +102,13 @@ def pg_sequences(view: View) -> Iterator[Row]:
 
 
 def pg_statio_user_tables(view: View) -> Iterator[Row]:
-    """Tables; nothing is counted."""
+    """List the tables. Their I/O counters are not collected."""
     for table in view.catalog.tables(view.info.database_id):
         yield {"relid": table.id, "schemaname": schema_name(view, table.schema_id), "relname": table.name}
 
 
 def pg_stat_user_indexes(view: View) -> Iterator[Row]:
-    """Indexes; nothing is counted."""
+    """List the indexes. Their usage counters are not collected."""
     for table in view.catalog.tables(view.info.database_id):
         for index in table.named_indexes:
             yield {
@@ -125,7 +125,7 @@ pg_stat_all_indexes = pg_stat_user_indexes
 
 
 def pg_stat_database(view: View) -> Iterator[Row]:
-    """Databases; nothing is counted."""
+    """List the databases. Their activity counters are not collected."""
     for database in view.catalog.databases():
         yield {"datid": database.id, "datname": database.name}
 
@@ -154,7 +154,7 @@ def pg_settings(view: View) -> Iterator[Row]:
 
 
 def pg_prepared_statements(view: View) -> Iterator[Row]:
-    """The session's; each is planned for all parameters."""
+    """List the session's prepared statements. Generic and custom plans are not counted."""
     for name, text, time_us, types, by_statement in view.info.prepared() if view.info.prepared else ():
         yield {
             "name": name,
@@ -168,7 +168,7 @@ def pg_prepared_statements(view: View) -> Iterator[Row]:
 
 
 def pg_cursors(view: View) -> Iterator[Row]:
-    """The session's cursors and portals."""
+    """List the session's cursors and portals."""
     columns = ("name", "statement", "is_holdable", "is_binary", "is_scrollable", "creation_time")
     for row in view.info.cursors():
         yield dict(zip(columns, row, strict=True))
