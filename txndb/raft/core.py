@@ -3,7 +3,8 @@
 References: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (2014), here "Raft paper";
 Ongaro's dissertation (2014); Gray and Cheriton, "Leases" (1989).
 
-The driver's loop, for each replica:
+The caller, called the driver, does all I/O. A `Ready` is a batch of work for it: state to persist, messages to send
+and entries to apply. The driver runs this loop for each replica:
 
     raft.step(message, now_us) | raft.tick(now_us) | raft.propose(data, now_us) | ...
     while raft.has_ready():
@@ -14,61 +15,72 @@ The driver's loop, for each replica:
         heed soft_state, send snapshots_wanted
         raft.advance(ready.number)
 
-Inputs may come while a Ready is outstanding; a second Ready may not. `now_us` is a suspend-counting monotonic time read
-after the input arrived: a leader's send times may be early and a follower's receipt late, never the other way (L3).
-At any time the driver may apply what `take_committed` returns, which then does not wait for the sync of later entries.
+A Ready is outstanding until the driver calls `advance`. Meanwhile the driver may pass in more inputs, but must not
+take a second Ready. It may apply the entries from `take_committed` at any time, so that they do not wait for the
+sync of later entries.
 
-Roles:
+`now_us` must come from a monotonic clock that keeps counting while the machine is suspended, and must be read after
+the input arrived. The lease stays safe if a leader records a send time too early or a follower records a receipt too
+late, but not the other way around (L3).
+
+A replica moves through these roles to become leader:
 
     FOLLOWER -- election timeout --> PRE_CANDIDATE -- majority would vote --> CANDIDATE -- majority votes --> LEADER
         '----------------------- TimeoutNow, forced ---------------------------^
 
-The log:
+The log's indexes are ordered as follows. `handed` is the last entry given to the driver to apply, and `stable` is
+the last durable entry.
 
     first_index - 1 <= applied <= handed <= commit <= last_index;  stable <= last_index
     [ durable in the LogView ... | in the LogView, not durable | buffered in `_unstable`, not in the LogView yet ]
 
-Entries are buffered and given to the `LogView` at the next `ready()` or the first slow-path read, so proposals between
-two Readies cost one call. A leader builds its appends and heartbeats in `ready()`: proposals made meanwhile share them,
-and no queue grows. A follower queues only its newest acknowledgement, which subsumes earlier ones.
+New entries are buffered until the next `ready()`, or until a read needs them in the `LogView`. All proposals between
+two Readies are therefore stored with one call. A leader also builds its appends and heartbeats only in `ready()`, so
+those proposals share messages, and no message queue builds up. A follower queues only its newest acknowledgement,
+which implies the earlier ones.
 
-Under load a leader saves messages and syncs in two ways. While round trips are short, proposals gather until the last
-append is acknowledged. And the peers that the last commit did not need are spare: they get entries in bulk, every
-`bulk_us`. That round goes to all peers at once, so the quickest are chosen anew, and a dead one costs `bulk_us` once.
+Under load, a leader saves messages and syncs in two ways. First, while round trips are short, it collects proposals
+until the previous append is acknowledged. Second, it marks as *spare* the peers that the last commit did not need,
+and sends them entries only every `bulk_us`. That round goes to all peers at once, so the fastest ones form the next
+quorum. If one of those dies, commits are delayed once, by `bulk_us`.
 
-The lease: a voter that received a message that the leader sent at t refuses votes until one minimum election timeout
-after its arrival. So no other replica leads before t + election_min by any clock that runs at most
-`lease_drift_percent` fast. The leader uses the latest t that a majority of the current configuration's voters has
-acknowledged. The caller compares `lease_until_us` with a fresh clock reading (L2).
+The leader's lease relies on voters refusing to vote for one minimum election timeout after each of its messages
+arrives. Once a majority of the current voters has acknowledged a message, no other replica can lead until that
+timeout has passed since the message was sent. The lease is counted from the latest such send time, and allows for
+clocks that run up to `lease_drift_percent` fast. The caller must compare `lease_until_us` with a fresh clock reading
+(L2).
 
-Invariants; `validate` asserts what can be seen from one replica:
-1. The messages of a Ready depend only on state that this or an earlier Ready persists (P1). They leave when it is
-   durable, except those of a leader whose term and vote are durable already (B5, dissertation §10.2.1). Since only one
-   Ready is outstanding, a leader whose disk hangs falls silent, and is replaced.
-2. Each committed entry is handed out once, in order, and not before the Ready that makes it durable.
-3. A message of another term is acted upon only as figure 2's "rules for all servers" say.
-4. A replica votes once per term, and the vote is durable before it is sent. A candidate's own vote is durable before it
-   requests others. Pre-vote changes neither term nor vote.
-5. A replica grants no vote (leader stickiness) within a minimum election timeout of the leader's
-   last message or of a restart (L3). The exception is a forced candidate, which the leader itself chose after giving up
-   its lease (L4).
-6. A leader counts itself only up to `stable`, the index that an advanced Ready has made durable (P1). It commits by
-   counting replicas only for entries of its own term (Raft paper §5.4.2).
+The core maintains these invariants. `validate` asserts the ones that can be checked on a single replica.
+
+1. A Ready's messages depend only on state that this or an earlier Ready persists, and are sent once that state is
+   durable (P1). A leader whose term and vote are already durable may send earlier (B5, dissertation §10.2.1). Since
+   only one Ready is outstanding, a leader whose disk hangs stops sending, and is replaced.
+2. Each committed entry is given to the driver once, in order, and not before the Ready that makes it durable.
+3. A message from another term is handled only according to the "rules for all servers" (Raft paper, figure 2).
+4. A replica votes once per term, and the vote is durable before it is sent. A candidate's own vote is durable before
+   it requests others. Pre-vote changes neither term nor vote.
+5. A replica grants no vote for one minimum election timeout after the leader's last message, or after a restart
+   (leader stickiness, L3). The exception is a forced candidate, which the leader itself chose after giving up its
+   lease (L4).
+6. A leader counts itself toward a quorum only up to `stable`, which rises when the driver advances a Ready (P1). It
+   commits by counting replicas only for entries of its own term (Raft paper §5.4.2).
 7. A follower never replaces an entry at or below its commit index.
-8. The last configuration in the log is in force. The next is proposed when that one has applied and the leader has
-   committed an entry of its own term (G2). It differs by one voter at most (dissertation §4.1), or is joint (§4.3); a
-   joint one promotes only learners that have caught up (G4), and any leader leaves it (G3).
-9. A leader has no lease before its term's no-op is committed, while quiesced (L3), or for the rest of a term in which
-   it sent TimeoutNow, whatever the result (L4).
-10. An acknowledgement counts for the lease only if it echoes one of the leader's send times between the floor (its
-    election or unquiescing) and now.
-11. A replica that has discarded its state (`uninitialized`) keeps its log and votes by it. It accepts no entries,
-    applies none and does not campaign until a snapshot has restored it (G8).
+8. The last configuration in the log is in effect. A leader proposes another only after that one has applied, and
+   after committing an entry of its own term (G2). The new configuration either differs by at most one voter
+   (dissertation §4.1) or is a joint configuration (§4.3). A joint configuration promotes only learners that have
+   caught up (G4), and any leader that finds one completes the change (G3).
+9. A leader has no lease until its term's no-op entry commits, or while it is quiesced (L3). After sending TimeoutNow
+   it has none for the rest of the term, even if the transfer fails (L4).
+10. An acknowledgement extends the lease only if the send time that it echoes lies between the lease floor and now.
+    The floor is the time when the leader was elected or last unquiesced.
+11. A replica that has discarded its state (`uninitialized`) keeps its log, and votes according to it. It accepts no
+    entries, applies none and does not campaign until a snapshot has restored it (G8).
 
-A peer's message is checked before any state changes. One that no correct peer would send is counted and ignored.
+Each message is validated before it changes any state. A message that no correct peer would send is counted and
+ignored.
 
-The core does not compact the log (the driver truncates what is applied), move snapshots (the driver does, when asked),
-or forward proposals.
+The driver truncates applied entries from the log, and transfers snapshots when a Ready requests them. Followers do
+not forward proposals to the leader.
 """
 
 from __future__ import annotations

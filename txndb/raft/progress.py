@@ -7,10 +7,11 @@ Reference: Ongaro's dissertation §3.5 (nextIndex, matchIndex), §10.2.1 (pipeli
       |                              |           SNAPSHOT: its next entry is gone here; wait for the driver, or until
       '--- reported --- SNAPSHOT <---'           the peer accepts an empty append at the start of the log
 
-Invariants:
-1. match < next.
-2. `inflight` is empty unless REPLICATE, and its last indexes ascend; `inflight_bytes` is the sum of its sizes.
-Driven by `txndb.raft.core`.
+`txndb.raft.core` updates this state, which has two invariants:
+
+1. `match`, the last index known to be in the peer's log, is below `next`, the next index to send.
+2. `inflight` lists the unacknowledged appends in ascending order of their last index, and is empty unless the state
+   is REPLICATE. `inflight_bytes` is their total size.
 """
 
 from __future__ import annotations
