@@ -1,7 +1,7 @@
 """The storage layer's disk interface, so that a server can supply a real disk and the simulator a faulty one.
 
-All calls block and may raise `OSError`; the Raft log runs them in a worker. Names are relative to one directory.
-Driven by `txndb.storage.raftlog`; implemented by `txndb.server.disk.files` and `txndb.sim.machine.disk`.
+All calls block and may raise `OSError`, so the Raft log (`txndb.storage.raftlog`) runs them in a worker. File names
+are relative to one directory. The implementations are in `txndb.server.disk.files` and `txndb.sim.machine.disk`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """The in-memory engine: a `SortedDict`, for embedded databases without a path, the simulator and tests.
 
-Invariants
-1. Same observable behaviour as `txndb.storage.rocks` (one conformance suite).
-2. An iterator pins its view: writes made while it is open do not show in it. The first
-   write while iterators are open makes each of them copy its remaining span first (rare: scans do not await).
+It behaves like `txndb.storage.rocks`, and passes the same conformance tests. In particular, an iterator does not see
+writes made after it was opened. To ensure that, a write first makes each open iterator copy the rest of its span.
+This is rare, because scans do not await.
 
 The data is lost when the process exits. `sync` has nothing to do; `image` and `from_image` copy the contents.
 """

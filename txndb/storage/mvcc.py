@@ -1,18 +1,19 @@
-"""Multi-version reads and writes over a `Reader`: every version of a user key is one engine pair, newest first.
+"""Multi-version reads and writes. Each version of a user key is one key-value pair in the engine, newest first.
 
-Layout: `txndb.encoding.keys.data_key`. A tombstone is the empty encoding; a value is stored as it is, with one 00 byte
-before it when it is empty or begins with 00 (rows never do), so that most values are neither copied nor framed.
+`txndb.encoding.keys.data_key` defines the engine key. A deletion is stored as an empty value, called a tombstone. A
+real value that is empty or begins with a zero byte is prefixed with a zero byte. All other values, including all
+rows, are stored unchanged, which avoids copying them.
 
-Invariants
-1. `get(key, ts)` and `scan(…, ts)` see, of each key, the newest version with timestamp <= ts, and no tombstone.
-2. `max_version_ts` of a page is the highest timestamp of the versions that it selected, tombstones and rows that the
-   predicate refused included (rule T5: a commit goes above every version its transaction saw).
-3. GC removes only versions that no read at or above the threshold can see, and a tombstone only together with every
-   version below it.
+`get` and `scan` return each key's newest version at or below the read timestamp, and omit the key if that version is
+a tombstone. A page's `max_version_ts` is the highest timestamp among those versions, including tombstones and rows
+that the predicate rejected. A transaction needs it to commit above every version that it saw (rule T5).
 
-Keys with many versions cost a seek, not a walk: after `WALK_MAX` versions of one key a new iterator is created. Calls
-do not await, so a call on the event loop sees a consistent state; a reader in a worker uses timestamps at which
-nothing is written.
+Garbage collection removes only versions that no read at or above the GC threshold can see. It removes a tombstone
+only together with all older versions of the key.
+
+After stepping over `WALK_MAX` versions of one key, a scan seeks ahead with a new iterator, so a long history stays
+cheap. No function here awaits, so a call on the event loop sees a consistent state. A reader in a worker must use a
+timestamp at which nothing is being written.
 
 This module does not handle conflicts, locks or intents (prepared writes are in the lock table). Callers choose the
 timestamps.

@@ -1,25 +1,26 @@
 """The durable engine: RocksDB through rocksdict in raw mode (bytes in, bytes out).
 
-Writes go to RocksDB's own log unsynced (a synced write would hold the interpreter's lock through the fsync) and become
-durable by `sync()`, which runs in a worker. RocksDB recovers to a prefix of its batches only within one log file, so a
-memtable may be switched only when everything written before is synced (P3).
+The engine has one column family, and always uses RocksDB's write-ahead log. Writes are not synced, because a synced
+write would hold the GIL during the fsync. They become durable through `sync()`, which runs in a worker. A failed
+write or sync raises `StoreError` and makes the engine unusable, so the process must exit (rule P1).
 
-Invariants
-1. The memtable is switched by `flush_memtables` alone, under a lock that holds writes off between the sync and the
-   switch. The write buffer is four times larger than the size at which `needs_flush` asks; should the owner not keep
-   up, or one batch be as large, the write itself syncs and switches before RocksDB would at the next one.
-2. One column family, RocksDB's log always on; recovery yields a prefix of the batches.
-3. A failed write or sync raises `StoreError` and poisons the engine: the process must end (rule P1).
-4. An iterator pins its view when it is made; `Snapshot` is not used (its iterators do not honour it).
-5. The read options of an iterator live as long as it does: rocksdict 0.3.29 gives RocksDB a pointer into the bound's
-   bytes, which only the options keep; without them a scan ends at whatever that memory holds next, without an error.
-6. A scan ends at the end of its span or with an error. The binding's `items` ends silently at a damaged block; its raw
-   iterators say so, and cost about the same.
+After a crash, the engine must hold a prefix of the batches written (P3). RocksDB guarantees that only within one log
+file, and starts a new file whenever it switches memtables. All earlier writes must therefore be synced before a
+switch. Only `flush_memtables` switches, under a lock that blocks writes between the sync and the switch. To keep
+RocksDB from switching by itself, its write buffer is four times the size at which `needs_flush` becomes true. If the
+caller flushes too late, or one batch fills the buffer, that write syncs and switches before RocksDB would.
 
-7. RocksDB never stalls a write: that would stop the event loop. Its own limits are out of reach, and the owner asks
-   `is_behind` and holds new data back instead.
+Scans work around three problems in rocksdict. First, the iterators of a `Snapshot` ignore the snapshot, so the
+engine relies on each iterator seeing the data as of its creation. Second, an iterator's read options must live as
+long as the iterator. Version 0.3.29 gives RocksDB a pointer to the scan's bound, which only the options keep alive;
+once it is freed, the scan silently ends at an arbitrary key. Third, `items` stops silently at a damaged block. The
+engine uses raw iterators, which cost about the same and report the damage, so a scan either completes or raises an
+error.
 
-Memory: the block cache, about `FLUSH_BYTES` for each memtable that is not written out yet, and table readers.
+RocksDB must never stall a write, because that would block the event loop. Its stall thresholds are set too high to
+be reached. Instead, the caller checks `is_behind` and delays new writes itself.
+
+The engine uses memory for the block cache, for table readers, and about `FLUSH_BYTES` for each unflushed memtable.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""The encoding of the Raft log files (format version 1): segment header, flush header, records; pure functions.
+"""Pure functions that encode and decode the Raft log files (format version 1).
 
-A segment `%016x.log` is a 64-byte header and flushes; a flush is a 64-byte header and a body of records and is the
-atomic unit. All integers are big-endian.
+The log consists of segment files, named `%016x.log`. A segment has a 64-byte header, followed by flushes. A flush is
+the unit of atomic writing, and has a 64-byte header and a body of records. Its header *attests* the position up to
+which the log was already synced, and names the *floor*, the oldest segment still needed. All integers are
+big-endian, and sizes in parentheses are in bytes.
 
     segment header  magic "TXRL", version u32, store id (16), segment u32, flush magic (8, random), previous segment
                     u32, previous end offset u64, previous chain u32, zeros (8), CRC u32 of all that
@@ -9,12 +11,15 @@ atomic unit. All integers are big-endian.
                     u32, attested offset u64, floor u32, flush number u64, previous body CRC u32, body CRC u32, CRC u32
     record          payload length u32, type u8, range u64, replica u32, index u64, term u64, payload
 
-Invariants
-1. The chain: body CRC = crc32(body, crc32(header up to the flush number, previous body CRC)); the first flush of a
-   segment is seeded with the segment header's CRC. A flush that is spliced in, missing or moved breaks it.
-2. A flush header is recognised by itself (magic, segment, own offset, CRC), so that `find_headers` finds it where the
-   lengths before it cannot be trusted (rule P6). The magic is secret and random: stored data cannot forge a header.
-3. Numbers: segments and flushes count from 1 and only grow; segment 0 = none.
+The checksums form a chain, which breaks if a flush is inserted, missing or moved. A flush's body CRC is `crc32(body,
+crc32(header up to the flush number, previous body CRC))`. The first flush of a segment uses the segment header's CRC
+as the previous value.
+
+A flush header can be recognized without reading the data before it, by its magic, segment number, offset and CRC.
+`find_headers` relies on this to search past damaged length fields (rule P6). The magic is random and secret, so user
+data cannot imitate a header.
+
+Segment and flush numbers start at 1 and only increase. Segment number 0 means "no segment".
 """
 
 from __future__ import annotations

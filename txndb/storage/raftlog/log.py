@@ -6,13 +6,17 @@ chapter states the rules cited here. `format` defines the file format, and `reco
     loop thread   log.begin_flush() ─► pending           … queues go on filling …        log.end_flush(pending)
     worker                              pending.run(): write, fdatasync, sync the directory, unlink
 
-Invariants
-1. One flush is in flight at a time, so a flush header attests everything before it (P6).
-2. What was queued before `barrier()` returned n is durable once `durable >= n` (completions name flushes, P1).
-3. A segment is created after the one before it is synced, is never appended to after a restart, and keeps one
-   descriptor. It is dropped when nothing pins it, its records that were the latest of their kind were rewritten in a
-   durable flush, and a later durable flush carried the raised floor (P2).
-4. After a failed write or sync nothing more is written: the process must end, the restart rewrites the tail (P1).
+Only one flush is in flight at a time, so each flush header can attest that all earlier flushes are synced (P6).
+`barrier()` returns a flush number. All records queued before that call are durable once `durable` reaches the number
+(P1).
+
+A segment is created only after the previous one is synced. It uses a single file descriptor, and is never appended
+to after a restart. Deleting a segment requires three things (P2). No replica may still need its entries. Its other
+records that are still current must have been rewritten in a durable flush. Finally, a later durable flush must have
+recorded the new floor, which is the oldest segment that recovery reads.
+
+After a write or sync fails, the log writes nothing more, and the process must exit. The restart rewrites the log's
+tail (P1).
 
 This module starts no threads. The node's store decides when to flush, attest and truncate.
 """

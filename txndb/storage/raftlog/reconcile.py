@@ -1,16 +1,21 @@
-"""Reconciliation of the engine's applied positions with the log at startup, after a step that a crash interrupted.
+"""Repairs differences that a crash left between the engine and the Raft log.
 
-The engine and the log are separate durable stores, which a crash may leave one step apart (rules P3, P4, P5). Per range
-the engine says which replica it holds and how far it applied. `reconcile` is pure; `apply_actions` queues the log's
-part.
+The engine and the log are synced separately, so a crash can leave an operation recorded in only one of them. For
+each range, the engine stores which replica it holds and the last entry that it applied. `reconcile` compares that
+with the log, and returns the repairs without making them:
 
-    engine replica <= tombstone, or below the log's replica    its data is a leftover: DeleteData           (P5)
-    truncation <= applied <= last index, same term             sound; commit = max(commit, applied)       (P3, P1)
-    applied equals the snapshot intent                         the reset was interrupted: CompleteReset     (P4)
-    the log has no truncation point and no entry               interrupted split or creation: SetTruncation       (P5)
-    anything else                                              CorruptionError: the node stops            (P3, P4)
+- If the log has a tombstone that covers the engine's replica, or has a newer replica, the engine's data is left over
+  from a removed replica. `DeleteData` removes it (P5).
+- If the applied position equals the log's snapshot intent, the crash interrupted resetting the log for that
+  snapshot. `CompleteReset` finishes it (P4).
+- If the applied index lies between the log's truncation point and its last index, and the terms match, the two are
+  consistent. `RaiseCommit` raises the commit index to the applied index if necessary (P1, P3).
+- If the log has neither entries nor a truncation point for the replica, the crash interrupted a split or the
+  replica's creation. `SetTruncation` starts its log (P5).
+- Any other state raises `CorruptionError`, which stops the node (P3, P4).
 
-Driven by the node's store: engine.sync(), reconcile, apply_actions, a flush, then serve.
+At startup, the node's store syncs the engine, calls `reconcile`, queues the log's repairs with `apply_actions`, and
+flushes the log. Only then does it serve requests.
 """
 
 from __future__ import annotations

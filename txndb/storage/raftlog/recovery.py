@@ -1,17 +1,21 @@
-"""Opening a Raft log after any crash: find the chain of segments, verify and replay it, separate the tail (rule P6).
+"""Recovers a Raft log after a crash, by finding its segments, verifying them and replaying their records (rule P6).
 
-Segments link backwards. The newest segment whose header and first flush are valid is the head; a newer one without a
-valid first flush was never acknowledged (its creation, not its records, was in flight) and is ignored – a segment that
-recovery makes begins with the whole unattested tail, so what it replaces stays valid until its first flush is durable.
-From the head the headers lead to the floor; each older segment ends exactly where its successor says, with the chain
-value its successor says.
+Recovery starts at the *head*, which is the newest segment with a valid header and a valid first flush. Any newer
+segment was still being created, holds nothing that was acknowledged, and is ignored. This is also safe after a crash
+during recovery: a segment that recovery creates holds the whole rewritten tail in its first flush, and the old copy
+stays valid until that flush is durable.
 
-Invariants
-1. Everything up to the attested position was known synced when a later header was written: it must be intact.
-2. The first bad flush of the head ends the log – unless any header beyond it, in the head or in an ignored segment,
-   attests past it: then synced bytes are corrupt, and `CorruptionError` stops the node with nothing touched.
-3. Data after the attested position was perhaps only in the page cache. It is returned as the tail, to be written
-   again into a new segment and synced before it is acted on.
+Each segment header names the previous segment, with its end offset and final checksum. Recovery follows these links
+back to the oldest segment still needed (the floor), and requires each segment to end exactly as its successor
+states.
+
+Each flush header *attests* a position up to which the log was already synced, so all data before that position must
+be intact. The first invalid flush in the head is normally a torn write, and ends the log. But if a later header, in
+the head or in an ignored segment, attests a position beyond it, then synced data is corrupt. In that case
+`CorruptionError` stops the node, and no file is changed.
+
+Data after the last attested position may exist only in the page cache. Recovery returns it as the *tail*, which must
+be rewritten to a new segment and synced before the node acts on it.
 
 Recovery cannot detect corruption in the one unattested flush at the end, which looks like a torn write.
 """

@@ -1,17 +1,17 @@
 """One replica's Raft log. Writes are queued for the next flush, so the only I/O here is reading old entries.
 
-The queue holds encoded records of all replicas in the order they were made; `RaftLog.begin_flush` takes it. Per entry
-three machine words are kept: its term, where its flush is (segment << 32 | offset), where it is in the flush's body
-(position << 32 | payload length). Recent entries are cached as objects; entries that are not yet durable are always
-cached.
+All replicas add their encoded records to one queue, in order, and `RaftLog.begin_flush` empties it.
 
-Invariants
-1. The log holds the indexes (truncation index, last index], contiguous; `_terms` and `_spot` have one word for each,
-   `_at` one for each but the queued ones at the end.
-2. `_at` never decreases along the log, so the first word names the oldest segment the replica pins (rule P2).
-3. The cache is the suffix [`_cache_first`, last index]; every entry below it is durable at its `_at`.
+The log holds consecutive entries, from the one after the truncation index to the last index. Three arrays keep one
+machine word per entry. `_terms` holds the entry's term. `_at` locates its flush (`segment << 32 | offset`), and
+`_spot` locates the entry in that flush's body (`position << 32 | payload length`). Entries that are still queued
+have no element in `_at` yet. The values in `_at` never decrease, so the first identifies the oldest segment that the
+replica needs (rule P2).
 
-Driven by the node's loop thread only.
+The entries from `_cache_first` to the last index are also cached as objects. The cache includes every entry that is
+not yet durable, so any other entry can be read from disk.
+
+Only the node's event loop thread may use a `ReplicaLog`.
 """
 
 from __future__ import annotations
