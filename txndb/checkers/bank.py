@@ -1,17 +1,20 @@
 """Checks the bank workload with versioned accounts: the total is constant, and transactions are strictly serializable.
 
-Each account has a balance and a version that counts its updates. A transfer's result is what it wrote: two `(account,
-balance, version)`; a read's result is all accounts as `(account, balance, version)`.
+Each account has a balance, and a version that counts its updates. Results are lists of `(account, balance,
+version)`. A transfer returns the two accounts that it wrote, and a read returns all accounts.
 
-Reported problems start with the number of the violated condition:
-1. every read sees all accounts, the same total, and no negative balance;
-2. each version of an account is written by one transfer only (else an update was lost), with one balance;
-3. a read sees both sides of a transfer or neither (else a commit was torn);
-4. reads are totally ordered: of any two, one saw no version older than the other's (else a snapshot was inconsistent);
-5. an operation sees all operations that returned before it was invoked (strict serializability);
-6. no read sees a version that is above all that were or may have been written.
+Each reported problem starts with the number of the condition that it violates:
 
-These are necessary conditions that a write skew, a lost update, a torn commit or a stale read breaks.
+1. Every read sees all accounts, the same total, and no negative balance.
+2. Each version of an account has one balance, and is written by only one transfer. Otherwise an update was lost.
+3. A read sees both sides of a transfer or neither. Otherwise a commit was not atomic.
+4. Reads are totally ordered: given any two, one is at least as recent as the other for every account. Otherwise a
+   snapshot was inconsistent.
+5. An operation sees all operations that returned before it was invoked (strict serializability).
+6. No read sees a version higher than any that could have been written.
+
+These conditions are necessary for strict serializability. They detect write skew, lost updates, partial commits and
+stale reads.
 """
 
 from __future__ import annotations

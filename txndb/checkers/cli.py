@@ -1,8 +1,8 @@
 """`txndb check`: checks a recorded history from the command line.
 
-Exit status: 0 the history is valid, 1 it is not, 2 unknown; 64 the command line is wrong, 65 the history cannot be
-read or does not match the model. Click's usual status 2 for a usage error is not used, because a script would take it
-for "unknown".
+The exit status is 0 for a valid history, 1 for an invalid one, and 2 if the verdict is unknown. It is 65 if the
+history cannot be read or does not match the model. A usage error exits with 64 instead of Click's usual 2, which a
+script would mistake for an unknown verdict.
 """
 
 from __future__ import annotations

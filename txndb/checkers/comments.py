@@ -1,10 +1,9 @@
 """Checks for causal reverse (Jepsen's `comments`): a read sees a later write but misses an earlier, completed one.
 
-Clients insert ids, each in a transaction of its own, into several tables; readers read all of them in one
-transaction. When the insert of w1 completed before that of w2 was invoked, real time puts w1 first, and a read that
-sees w2 must see w1. A database can be serializable and break this: it is free to order transactions against real
-time. Strict serializability, and the commit timestamps this database waits for, forbid it. On a page of comments it
-would show a reply without the comment that it answers.
+Clients insert ids into several tables, one id per transaction. Readers read all tables in one transaction. If one
+insert completed before another was invoked, a read that sees the second must also see the first. Otherwise a page of
+comments could show a reply without the comment that it answers. Serializability allows this anomaly, because it
+ignores real time. Strict serializability forbids it, and txndb prevents it with commit wait.
 
     {"process": 0, "type": "ok", "f": "write", "value": 3}
     {"process": 1, "type": "ok", "f": "read", "value": [1, 3]}
@@ -12,8 +11,9 @@ would show a reply without the comment that it answers.
 An id whose insert failed must not be seen (`G1a`), nor one that was never inserted (`unwritten-read`). An insert with
 an unknown outcome may or may not be seen, and never counts as completed. Operations with keys are judged key by key.
 
-A read that saw the ids S must contain every id whose insert completed before the latest invocation
-among S; with ids in order of completion these are a prefix, so checking a read takes time linear in its size.
+For each read, the checker finds the most recently invoked insert that it saw. The read must contain every id whose
+insert completed before that invocation. With the ids sorted by completion, these form a prefix, so the check takes
+time linear in the size of the read.
 """
 
 from __future__ import annotations

@@ -1,15 +1,16 @@
 """Checks predicate anti-dependencies (Jepsen's `adya` workload, G2): at most one of two conflicting inserts succeeds.
 
-For each key two transactions run. Each reads, by a predicate over two tables, whether there is a row of that key, and
-only if there is none inserts its own: one into the first table (`[key, [a_id, null]]`), the other into the second
-(`[key, [null, b_id]]`). Under serializability one of them comes second and sees the other's row. Both succeed only if
-each read before the other wrote: two anti-dependencies through a predicate, Adya's G2, which snapshot isolation and
-locks on rows alone (that do not exist yet) allow.
+Two transactions run for each key. Each searches two tables by a predicate for a row with that key, and inserts one
+only if it finds none. One transaction inserts into the first table (`[key, [a_id, null]]`), and the other into the
+second (`[key, [null, b_id]]`). Under serializability, the later transaction sees the earlier one's row.
+
+Both succeed only if each read before the other wrote. That is a cycle of two predicate anti-dependencies, Adya's G2.
+Snapshot isolation allows it, and row locks cannot prevent it, because the rows do not exist yet.
 
     {"process": 0, "type": "ok", "f": "insert", "value": [7, [1, null]]}
 
-A failed insert saw a row, or did nothing; one of unknown outcome proves nothing. With keys in `key` the value is the
-pair alone.
+An insert that failed either saw a row or did nothing, and one with an unknown outcome proves nothing. If an
+operation has a `key` field, its value is only the pair of ids.
 """
 
 from __future__ import annotations

@@ -1,34 +1,38 @@
-"""Linearizability of a history against a sequential model.
+"""Checks whether a history is linearizable with respect to a sequential model.
 
-A history is linearizable (Herlihy & Wing 1990) if every call can be given one instant between its invocation and its
-return so that the calls, in the order of their instants, are explained by the model. A call with an unknown outcome
-has no return: its instant lies anywhere after its invocation, or nowhere.
+A history is linearizable (Herlihy & Wing 1990) if each call can be assigned an instant between its invocation and
+its return, such that running the calls on the model in that order gives the recorded results. A call with an unknown
+outcome has no return. It may take effect at any time after its invocation, or never.
 
-Two searches decide it, because they are slow on different histories:
-- the *sweep* (Lowe, "Testing for linearizability", 2017, §4, just-in-time linearization) walks the returns in order
-  with the set of all configurations that explain the past: a state, the pending calls that took effect, the unknown
-  ones that did. At a return, calls take effect only as far as this return needs it. Its memory is the width of the
-  history, not its length, and when the set becomes empty, that return is the first that nothing explains;
-- the *search* (Wing & Gong 1993 with Lowe's memoisation, §3) goes depth first and back, remembering every (set of calls
-  that took effect, state) seen. It finds an explanation without looking at all of them.
+There are two algorithms, which are slow on different histories. They take turns, with a growing budget of steps.
 
-They take turns, each turn with more steps.
+The *sweep* is just-in-time linearization (Lowe, "Testing for linearizability", 2017, §4). It visits the returns in
+order, and keeps every configuration that is consistent with the history so far. A configuration is a model state,
+together with the pending calls and the calls with unknown outcomes that have taken effect. At each return, the sweep
+applies only as many calls as that return needs. Its memory use depends on the number of concurrent calls, not on the
+history's length. If no configuration remains, the current return is the first that cannot be linearized.
 
-Both prune by these invariants, each justified by swapping two calls in a valid order:
-1. A pending call that changes no state whatever (a read, a refused compare-and-set: `pure`) takes effect as soon as it
-   fits, with no alternative tried. (A write of the value that is there already is not such a call: it may be needed
-   later.)
-2. An unknown call that would not change the state is not tried: omitting it is equivalent.
-3. Of two calls alike (same operation, argument and result) the one that was invoked and returned earlier, or is as
-   unknown, takes effect first.
-4. (sweep) Of two configurations alike but for their unknown calls, the one that used fewer of them explains all that
-   the other does.
+The *search* is depth-first with backtracking (Wing & Gong 1993, with the memoization of Lowe's §3). It remembers
+each combination of state and applied calls that it has visited, and stops at the first valid order.
 
-A model's states are hashable, and so are the arguments and results it is shown (`calls.frozen`). Its step may look at
-a call's operation, argument and result, and at whether the outcome is known – at nothing else (3).
+Four invariants reduce the number of orders to try. Each can be proved by swapping two calls in a valid order.
 
-Bounded: after `steps_max` steps of the model in one turn, or with more than `MEMORY_BYTES_MAX` of memory in use for
-what was seen, the verdict is unknown (None), never a guess.
+1. A `pure` call never changes the state; examples are a read and a refused compare-and-set. It is applied as soon as
+   its result matches the state, and no alternative is tried. A write of the current value is not pure, because it
+   may be needed later.
+2. A call with an unknown outcome is not tried where it would leave the state unchanged, since omitting it is
+   equivalent.
+3. If two calls have the same operation, argument and result, the one invoked first is applied first, provided that
+   it also returned first or that both outcomes are unknown.
+4. If two configurations of the sweep differ only in which calls with unknown outcomes they applied, and one applied
+   a subset of the other's, only that one is kept. It allows every continuation that the other does.
+
+A model's states must be hashable, like the arguments and results that it receives (`calls.frozen`). For invariant 3
+to hold, its step function may depend only on the state, on the call's operation, argument and result, and on whether
+the outcome is known.
+
+The checker gives up after `steps_max` model steps in one turn, or when the visited states take more than
+`MEMORY_BYTES_MAX`. The verdict is then unknown (None).
 """
 
 from __future__ import annotations

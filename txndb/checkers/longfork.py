@@ -1,17 +1,17 @@
 """Checks for long forks (Jepsen's `long-fork`): all readers must see writes to different keys in the same order.
 
-Every key is written at most once, each write a transaction of its own; a read reads several keys in one transaction.
-Under snapshot isolation the states of a database follow one another, so of two reads one sees all that the other sees.
-Two reads of which each saw a write the other did not – T3 sees x and not y, T4 sees y and not x – saw two branches of
-history: that is what parallel snapshot isolation allows and snapshot isolation does not.
+Each key is written at most once, in its own transaction. A read fetches several keys in one transaction. Under
+snapshot isolation the database passes through a single sequence of states, so given two reads, one sees every write
+that the other sees. In a long fork, one read sees x but not y, and another sees y but not x. Parallel snapshot
+isolation allows this, but snapshot isolation does not.
 
     {"process": 0, "type": "ok", "f": "write", "value": [["w", 10, 1]]}
     {"process": 1, "type": "ok", "f": "read", "value": [["r", 10, 1], ["r", 11, null]]}
 
-Only committed reads are checked; a write of unknown outcome may or may not appear. Reads need not be of the same
-keys: they are compared in those they share. Reading a failed write is `G1a`, and reading a value that was never
-written is `unwritten-read`. The verdict is unknown when a key is written twice, because then "seen" and "not seen" no
-longer tell states apart.
+Only committed reads are checked, and two reads are compared on the keys that they share. A write with an unknown
+outcome may or may not appear. Reading a failed write is `G1a`, and reading a value that was never written is
+`unwritten-read`. The verdict is unknown if a key is written twice, because its presence then no longer identifies a
+version.
 """
 
 from __future__ import annotations

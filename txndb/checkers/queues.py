@@ -1,11 +1,14 @@
 """Checks that every enqueued element is dequeued, in any order (Jepsen's total queue).
 
-Operations: `enqueue` (value: the element), `dequeue` (result: the element) and `drain` (result: a list), which is
-many dequeues in one. Every element whose enqueue was acknowledged is dequeued, nothing is dequeued that was never
-enqueued (`unexpected`, or `revived` if every attempt failed), and nothing more often than it was enqueued
-(`duplicate`). The history must end with the queue drained. A dequeue of unknown outcome may have taken one element
-away, a drain any number: an element is `lost` only if more are missing than that explains, otherwise the verdict is
-unknown.
+`enqueue` takes an element, `dequeue` returns one, and `drain` dequeues many and returns them as a list. The history
+must end with the queue drained.
+
+A dequeued element is `unexpected` if it was never enqueued, `revived` if every attempt to enqueue it failed, and a
+`duplicate` if it was dequeued more often than enqueued.
+
+Every element whose enqueue was acknowledged must be dequeued. However, a dequeue with an unknown outcome may have
+removed one element, and such a drain any number. Missing elements are reported as `lost` only if these operations
+cannot account for them all. Otherwise they make the verdict unknown.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
 """Linearizability of registers, key by key: a history is linearizable if each key's is (Herlihy & Wing 1990, §3.4).
 
-Operations: `read` (result: the value, None if there is none), `write` (argument: the value), `cas` (argument: [old,
-new]; result False = refused) and `is` (argument: a value; result: whether the register held it – a lookup through an
-index). A `read` or `is` without a known result is ignored.
+There are four operations. `read` returns the value, or None if there is none, and `write` sets it. `cas`
+(compare-and-set) takes `[old, new]`, and returns False if it was refused. `is` models an index lookup: it takes a
+value, and returns whether the register held it. A `read` or `is` without a known result is ignored.
 
-Recorded histories come in two dialects. In `register` (etcd's histories, and ours) null is a value, and a failed
-compare-and-set is an answer: the value differed. In `cas-register` (Knossos') a read of null has an unknown result,
-and failed operations are ignored.
+Recorded histories follow one of two conventions. In `register`, which etcd's and txndb's histories use, null is a
+value, and a failed compare-and-set proves that the value differed. In Knossos' `cas-register`, a read of null has an
+unknown result, and failed operations are ignored.
 """
 
 from __future__ import annotations

@@ -1,16 +1,21 @@
-"""Schema changes: every read sees one catalog version at one moment, and DDL is serializable with all else.
+"""Checks that each read sees a single catalog version, and that DDL is strictly serializable with reads and writes.
 
-Operations: `put` (key; argument: the row's value, None if it was deleted), `column` (argument: the new column's
-default, which all rows have), `truncate` (argument: the epoch that begins), `side` (argument: the number in the
-recreated table), `look` (result: all rows; the same by value; single look-ups by value; the rows of `side` – the latter
-three None or empty in a read of one statement).
+Four operations write. `put` sets the row with the given key to its argument, or deletes it if that is None. `column`
+replaces the last column, and its argument is the default that all rows then have. `truncate` empties the table and
+begins the *epoch* that its argument numbers. `side` recreates a second table, also called `side`, with its argument
+in each row.
 
-Reported problems include the number of the violated condition:
-1. a look is whole: row -1 is there, all rows have four columns, the epoch of row -1, and one value in the last column;
-2. primary key and indexes agree within a transaction;
-3. `side` has its two rows, with one number;
-4. each row, the epoch, the last column's value and the number in `side` are linearizable registers, to which TRUNCATE
-   writes as well: so DDL is strictly serializable with reads and writes.
+`look` reads, and its result has four parts: all rows by primary key, the same rows by value, single lookups by
+value, and the rows of `side`. If the read was a single statement, the last three are None or empty.
+
+Each reported problem includes the number of the condition that it violates:
+
+1. A `look` never sees a partly altered table. The row with key -1, which stores the epoch, is present. All rows have
+   four columns, belong to that epoch, and have the same value in the last column.
+2. The primary key and the indexes agree within a transaction.
+3. `side` has both of its rows, and they hold the same number.
+4. Each row, the epoch, the last column's value and the number in `side` behave as linearizable registers. TRUNCATE
+   counts as a write too, so this checks the order of DDL against reads and writes.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""Sequential consistency of one writer's order (Jepsen's `sequential` tests of CockroachDB, TiDB and Dgraph).
+"""Checks that one client's writes appear in order (Jepsen's `sequential` tests of CockroachDB, TiDB and Dgraph).
 
-A `write` inserts the subkeys of a key one after another, each in a transaction of its own. A `read` asks for them in
-reverse order, each in a transaction of its own; its result is `[key, [answers in the order asked]]`, null for a
-subkey that was not there – or the list alone, where operations have keys. A read that saw a later subkey must then
-see all earlier ones: a null after a non-null answer is the anomaly (`out-of-order`).
+A `write` inserts the subkeys of a key in order, and a `read` fetches them in reverse order. Both use one transaction
+per subkey. A read returns `[key, [values in the order read]]`, with null for a missing subkey. If operations have a
+`key` field, it returns only the inner list.
+
+A read that has seen a later subkey must see all earlier ones, so a null after a non-null value is an anomaly
+(`out-of-order`).
 
 Unlike linearizability, this model allows stale reads.
 """

@@ -1,20 +1,25 @@
 """Checks grow-only sets. Operations: `add` (value: the element) and `read` (result: a list).
 
-`set` looks at the last read only (Jepsen's set): every element whose addition returned before that read was invoked is
-there, and no element is there that cannot have been added.
+The `set` model checks only the last read, as Jepsen's does. That read must contain every element whose add returned
+before the read was invoked, and no element that cannot have been added.
 
-`set-full` looks at all reads, and decides whether the set is linearizable – exactly, without a search: reads that fit
-an order are ordered by inclusion, and an addition takes effect between the last read without the element and the first
-with it. So every call has a level, and the set is linearizable if and only if no call of a higher level returned before
-one of a lower level was invoked. Anomalies are named as in Jepsen's set-full, per element:
-- `lost`: known to be in (its addition returned, or a read with it did), missing in a read that began later, and in no
-  read that began after that one;
-- `stale`: missing in such a read too, but seen again later;
-- `unexpected`: read, although no add of it had begun; `revived`: although all its additions failed;
-- `duplicate`: twice in one read;
-- `incomparable-reads`: of two reads each has an element that the other lacks (a long fork);
-- `causal-reverse`: read without another one whose addition had ended before its own began.
-An addition of unknown outcome may take effect late or never, so its element may be missing for ever, until seen.
+The `set-full` model checks all reads, and decides linearizability exactly, without a search. In a valid order, each
+read contains the previous one, and an add lies between the last read without its element and the first read with it.
+This gives each call a position, called its level. The history is linearizable if and only if no call returned before
+a call of a lower level was invoked.
+
+An element is known to be present once its add, or a read that contains it, has returned. An add with an unknown
+outcome may take effect late or never, so its element is not required until it has been read. Anomalies are reported
+per element, with the names of Jepsen's set-full:
+
+- `lost`: an element known to be present is missing from a later read, and from all reads that began after that one.
+- `stale`: such an element is missing from a later read, but then reappears.
+- `unexpected`: an element is read although no add of it had begun.
+- `revived`: an element is read although all of its adds failed.
+- `duplicate`: an element appears twice in one read.
+- `incomparable-reads`: two reads each contain an element that the other lacks (a long fork).
+- `causal-reverse`: a read contains an element, but lacks another whose add completed before that element's add
+  began.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """A timeline picture for an anomaly without a cycle: its operations and those that overlap them.
 
-Each process has a row, and each operation a bar from its invocation to its completion, placed by history order.
-Operations the anomaly names are red; one whose outcome is unknown has no end. Other operations are drawn only if they
-overlap those, use the same key and fit on the page.
+Each process has a row. Each operation is a bar from its invocation to its completion, positioned by its order in the
+history. The bar is open-ended if the outcome is unknown. The anomaly's operations are red. Other operations are
+drawn only if they overlap those, use the same key and fit on the page.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The result of a checker. It has one shape for all models, so that shell, soak and tests print it alike.
 
-A verdict has three outcomes. `valid=True`: nothing in the history contradicts the model. `valid=False`: the anomalies
-prove that no execution the model allows can have produced the history. `valid=None`: unknown – the checker gave up, or
-the history is malformed in a way that leaves it nothing to judge by; the note says why. A checker never guesses: every
-anomaly stands for a proof a person can follow, in `text`.
+`valid` is True if nothing in the history contradicts the model. It is False if the anomalies prove that no execution
+allowed by the model could have produced the history. It is None (unknown) if the checker gave up or the history is
+too malformed to check, and `note` then gives the reason. A checker never guesses: each anomaly's `text` gives a
+proof that a reader can follow.
 """
 
 from __future__ import annotations

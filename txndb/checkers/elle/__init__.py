@@ -14,9 +14,9 @@ definitions of Adya, "Weak Consistency" (1999).
     judge      the entry points: `check_append`, `check_rw`
     plot       cycles as DOT and SVG
 
-The checker is sound: an anomaly means that *no* execution at the levels it rules out can have led to the history. The
-converse does not hold for every history – registers hide their order, and writes that are never read leave no trace –
-so `valid` means "not contradicted".
+The checker is sound: if it reports an anomaly, no execution at the excluded levels could have produced the history.
+It can miss anomalies, because registers do not reveal the order of their versions, and unread writes leave no trace.
+`valid` therefore means only that the history does not contradict the level.
 """
 
 from txndb.checkers.elle.judge import check_append, check_rw

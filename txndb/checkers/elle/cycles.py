@@ -1,7 +1,8 @@
-"""Cycles of dependencies and their names. Sources: Adya §3–4, Elle §4.1 and its Jepsen implementation's names.
+"""Finds and classifies dependency cycles. Sources: Adya §3–4, Elle §4.1, and the anomaly names that Jepsen uses.
 
-A cycle of dependencies means that no order of the transactions explains the history. Its edges determine the kind of
-anomaly:
+A dependency cycle proves that no serial order of the transactions explains the history. An edge is ww if the second
+transaction overwrote the first one's write, wr if it read that write, and rw if it overwrote a value that the first
+one read. The edges of a cycle determine the anomaly:
 
     G0               ww alone
     G1c              ww and wr, at least one wr
@@ -9,17 +10,22 @@ anomaly:
     G-nonadjacent    two or more rw, no two of them next to each other
     G2               two or more rw, two of them next to each other
 
-All rw edges here are between reads and writes of named keys, so the last three carry Adya's `-item`. `-process` or
-`-realtime` is added when the cycle also needs the order of one process or of real time.
+All rw edges here concern individual keys and not predicates, so the last three names get Adya's suffix `-item`. The
+suffix `-process` or `-realtime` is added if the cycle also needs an edge of process order or real-time order.
 
-Whether a cycle of a kind exists is decided exactly, and only then is a short one searched:
+For each anomaly, the checker first decides exactly whether such a cycle exists, and only then searches for a short
+example.
 
-1. G0, G1c, G2: any edge of the kind in question that lies inside a strong component of the graph of the edges
-   allowed is on such a cycle.
-2. G-single: an rw edge (a, b) with a reachable from b without rw; all edges at once (`graph.reaching`).
-3. G-nonadjacent: a strong component of the product of the graph with one bit, "the last edge was rw", in which no rw
-   leaves a set bit. A closed walk in the product may visit a transaction twice; one of the two walks it then falls into
-   has no adjacent rw either, so a simple cycle is always left.
+For G0, G1c and G2, it restricts the graph to the kinds of edges that the anomaly allows. Any edge of the required
+kind within a strongly connected component then lies on a cycle.
+
+For G-single, it looks for an rw edge whose source can be reached from its target without another rw edge.
+`graph.reaching` tests all rw edges at once.
+
+For G-nonadjacent, it builds a product graph with two nodes per transaction, which record whether the previous edge
+was rw. A node reached by an rw edge has no outgoing rw edges. A cycle in a strongly connected component of that
+graph may visit a transaction twice. Cutting it there gives two shorter cycles, of which one still has no adjacent rw
+edges, so a simple cycle can always be extracted.
 """
 
 from __future__ import annotations

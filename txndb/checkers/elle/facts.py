@@ -1,8 +1,8 @@
 """An index of a history's writes: which transaction wrote each value, and which keys hold lists.
 
-Everything Elle infers depends on *recoverability*: a value read leads to the one transaction that wrote it. Where two
-transactions wrote the same value to a key, or one did twice, the history is malformed there: such a value is reported
-and yields no dependencies, so the verdict may be unknown but is never wrong.
+Elle's inferences depend on *recoverability*: each value that is read identifies the one transaction that wrote it. A
+history that writes the same value to a key twice, in one transaction or in two, is malformed. Such a value is
+reported and yields no dependencies, so the verdict may be unknown but is never wrong.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
 """The dependency graph. Nodes are transaction numbers, edge kinds are bits, and each edge records its reason.
 
-There are six kinds of edges. `WW`, `WR` and `RW` are Adya's dependencies, `PROCESS` and `REALTIME` the orders a
-client can see, and `VIA` leads out of a hub: where each of m readers comes before each of n writers, m + n edges
-through a hub stand for m * n. A path passes through a hub as if it were not there: the edge into it (an `RW`) is the
-edge between the transactions at its ends.
+There are six kinds of edges. `WW`, `WR` and `RW` are Adya's dependencies. `PROCESS` and `REALTIME` are the orders
+that clients can observe. `VIA` is an edge out of a *hub*, an extra node that keeps the graph small: if each of m
+readers precedes each of n writers, m + n edges through a hub replace m * n direct edges. A path through a hub counts
+as one edge between two transactions, and has the kind of the edge into the hub (here `RW`).
 
-Everything is iterated in order of insertion or of numbers, so equal histories give equal answers. Strong components
-are Tarjan's, without recursion; a graph is a function from a node to its successors, so that the same code serves the
-graph itself and the product `cycles` builds from it.
+All iteration is in insertion order or numeric order, so results are deterministic. Strongly connected components are
+found by Tarjan's algorithm, without recursion. The algorithms take a function that returns a node's successors, so
+they also work on the product graph that `cycles` builds.
 """
 
 from __future__ import annotations

@@ -6,16 +6,16 @@
 Both infer whether a key is a list or a register from its writes, so either can check a mixed history. They differ
 only for keys that are never written.
 
-`valid` says whether the level asked for still holds (serializability by default). Anomalies that break only
-stronger levels are reported all the same, and `weakest_level` names the strongest level that holds. An unknown
-verdict means that nothing contradicts the level asked for, but the history is malformed, has no committed transaction,
-or lacks the information for that level (invocations, for real time).
+`valid` says whether the requested level holds, which is serializability by default. Anomalies that violate only
+stronger levels are reported too, and `weakest_level` names the strongest level that holds. The verdict is unknown if
+nothing contradicts the requested level, but the history is malformed, has no committed transaction, or lacks
+information that the level needs. For example, real-time order needs invocations.
 
 The checker parses the transactions, reports anomalies that need no graph, builds the dependency graph, and searches
-it for cycles. While a stronger level still holds, it searches again with process order and then with real-time order.
-For these searches the graph of registers is rebuilt, with the versions of each key in the order the level in question
-promises (`registers`, rule 3): so a stale read is found though nothing but time tells which of two blind writes came
-first.
+it for cycles. As long as a stronger level may still hold, it searches again with process order, and then with
+real-time order. For these searches it rebuilds the graph of registers, ordering each key's versions as the stronger
+level requires (`registers`, rule 3). This detects a stale read even if only real time shows which of two blind
+writes came first.
 """
 
 from __future__ import annotations

@@ -13,18 +13,19 @@
                     │
              read_uncommitted
 
-A level that is ruled out also rules out every level above it. `repeatable_read` is Adya's PL-2.99 (no cycle with an
-anti-dependency on an item), neither above nor below `snapshot_isolation`: write skew breaks the one, not the other.
+Ruling out a level also rules out every level above it. `repeatable_read` is Adya's PL-2.99, which forbids cycles
+with an anti-dependency on an item. It is neither above nor below `snapshot_isolation`. For example, it forbids write
+skew, which snapshot isolation allows.
 
-*The level that still holds*, which a verdict names, is the first of `CHAIN` that the history does not contradict and
-that it could have contradicted: without invocations a history has no real time and cannot establish strict
-serializability, and where no process ran two transactions it cannot establish session guarantees. When nothing is
-left it is `none`.
+A verdict names the first level in `CHAIN` that the history can test and does not contradict, or `none` if there is
+no such level. A history without invocations has no real-time order, so it cannot test strict serializability. A
+history in which no process ran two transactions cannot test session guarantees.
 
-Why snapshot isolation is ruled out by every cycle without two adjacent rw: give each transaction a start and a commit.
-Under snapshot isolation ww and wr mean "committed before the other started", rw means "started before the other
-committed". Going round a cycle where each rw is followed by ww or wr, the time only ever grows. (With real time counted
-as "committed before the other started" the same holds for its strong variants.)
+Every cycle without two adjacent rw edges rules out snapshot isolation. At that level, a ww or wr edge means that the
+first transaction committed before the second started. An rw edge means that the first started before the second
+committed. If each rw edge is followed by ww or wr, time would increase all the way around the cycle, which is
+impossible. The argument extends to the strong variants, because a real-time edge also means that the first
+transaction committed before the second started.
 """
 
 from __future__ import annotations

@@ -1,25 +1,25 @@
 """Infers dependencies from lists, where a read shows the order of all appends. Source: Elle §4 ("traceability") and §6.
 
-Appends never overwrite, so of two correct reads of a key one is a prefix of the other, and the longest read *is* the
-version order of the key. From it follow:
+Appends never overwrite, so given two correct reads of a key, one is a prefix of the other. The longest read
+therefore shows the order of the key's versions. Five rules derive dependencies from it:
 
-1. ww: from the writer of an element to the writer of the next.
-2. wr: from the writer of the last element of a read to the reader – when it is the last append of its writer; to read
-   an earlier one is G1b.
-3. rw: from a reader to the writer of the element after the last it saw.
-4. Unread committed appends follow all read ones: rw from readers of the longest version to each such
-   append, ww from the last seen writer to it. If a transaction of unknown outcome was seen, all appends
-   count, as it committed as a whole; but only as rw, since a dirty read would show it too and then a claim of G0
-   would be false.
-5. A transaction that reads after its own append knows what lay below it: it read that version.
+1. A ww edge leads from the writer of each element to the writer of the next.
+2. A wr edge leads from the writer of a read's last element to the reader. That element must be its writer's final
+   append to the key; otherwise the read saw an intermediate state (G1b).
+3. An rw edge leads from a reader to the writer of the first element that it did not see.
+4. A committed append that was never read follows all appends that were. Its writer gets an rw edge from the readers
+   of the longest version, and a ww edge from the writer of that version's last element. A transaction with an
+   unknown outcome counts as committed if any of its appends was read, but gets only the rw edges. That read might
+   have been dirty, in which case a ww edge could produce a false G0.
+5. A transaction that reads a key after appending to it also counts as a reader of the version before its append.
 
-These anomalies need no graph: reads no order explains (incompatible-order), elements twice in a list
-(duplicate-elements), reads of aborted (G1a) or intermediate (G1b) appends, committed appends on top of aborted ones
-(dirty-update), a transaction that contradicts itself (internal) or sees its own append before it is made
-(future-read), two that read one version and both appended (lost-update).
+Some anomalies are found without the graph. Reads may fit no single order (incompatible-order), contain an element
+twice (duplicate-elements), or see aborted (G1a) or intermediate (G1b) appends. A committed append may follow an
+aborted one (dirty-update). A transaction may contradict itself (internal), or see its own append before making it
+(future-read). Two transactions may read the same version and both append to it (lost-update).
 
-Where reads contradict each other only the prefix they share is taken for the order. Elements that no transaction
-appended make the verdict unknown: the history may be a part of a longer one.
+If reads contradict each other, only their common prefix is used as the order. An element that no transaction
+appended makes the verdict unknown, because the history may be part of a longer one.
 """
 
 from __future__ import annotations

@@ -1,15 +1,16 @@
 """Adds edges for the two orders that clients can observe: process order and real-time order.
 
-Process order: a process runs one transaction after another. Real time: a transaction that completed before another
-was invoked comes first under *strict* serializability. That relation has O(n²) pairs; as every interval order it is
-the closure of few edges: an invocation needs edges only from the transactions that completed before it and are not
-already before one of those (the frontier), and with c clients the frontier holds at most about c. So 10,000
-transactions of 20 clients give 200,000 edges at the worst, not 50 million. Transactions invoked one after another,
-with no completion between, have one frontier and share it through a hub: clients that move in step, however many,
-cost next to nothing.
+Process order is the order in which one process ran its transactions. In real-time order, which strict
+serializability must respect, a transaction precedes all those that were invoked after it completed.
 
-A transaction of unknown outcome (`info`) may take effect at any later time: edges lead to it, never from it. A failed
-transaction took no effect, has no place in either order, and does not separate others.
+Real-time order has O(n²) pairs, but most follow from others by transitivity. A new transaction needs edges only from
+the *frontier*: the completed transactions that do not precede another completed one. The frontier holds at most
+about one transaction per client, so 10,000 transactions from 20 clients need at most 200,000 edges instead of 50
+million. Transactions that are invoked with no completion between them share their frontier through a hub (see
+`graph`), so even many clients in lockstep need few edges.
+
+A transaction with an unknown outcome (`info`) may take effect at any later time, so it gets only incoming edges. A
+failed transaction had no effect, and both orders skip it.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
 """Plots anomalies as DOT text or as SVG, without an external program.
 
-The SVG stacks one panel for each anomaly: operations in time (`txndb.checkers.timeline`), or a cycle. A cycle's
-transactions stand on an ellipse in its order, clockwise from the top, each a box with its steps; an arrow for each
-dependency, its kind beside it in a colour of its own. All is computed from the verdict and the history, so equal
-verdicts give equal files.
+The SVG has one panel per anomaly, which shows either a timeline (`txndb.checkers.timeline`) or a cycle. A cycle's
+transactions are placed clockwise on an ellipse, starting at the top, as boxes that list their steps. Each dependency
+is an arrow, labeled and colored by its kind. The output depends only on the verdict and the history.
 """
 
 from __future__ import annotations

@@ -1,24 +1,26 @@
 """Infers dependencies from registers, where writes overwrite and the version order must be deduced. Source: Elle §5.
 
-Every value is written once, so a read leads to its writer; the order of a key's versions is known in part:
+Every value is written only once, so a read identifies its writer. Three rules give a partial order of a key's
+versions:
 
-1. The initial value is before all others. It is nil, or – where a key was never seen nil – the one value that was read
-   and never written.
-2. A transaction that read u and then wrote v puts u before v (writes follow reads). Were v before u, its writer would
-   both precede and follow u's, which is G1c: so an anomaly found through this rule speaks of read committed and above,
-   and never of read uncommitted.
-3. On the premise of a level with sessions or real time – strong session snapshot isolation or strict serializability,
-   and what lies between – each key by itself moves forward for each process, or in real time: what one transaction
-   met last of a key is before what a later one met first. That premise is made to refute those very levels, or
-   because the caller vouches for it. Where a key contradicts it that is an anomaly of its own.
+1. The initial value precedes all others. It is nil, unless the key was never read as nil. In that case it is the one
+   value that was read but never written.
+2. If a transaction reads one version and then writes another, the version that it read comes first. The opposite
+   order would make the two writers depend on each other, which is G1c. Read uncommitted allows G1c, so anomalies
+   found by this rule count only against read committed and stronger levels.
+3. At the levels from strong session snapshot isolation to strict serializability, a key never goes back to an older
+   version, either within a process or in real time. The last version that a transaction read or wrote then precedes
+   the first one that a later transaction read or wrote. The checker assumes this only to test those levels, or if
+   the caller guarantees it. A key that contradicts the assumption is reported as an anomaly.
 
-Then u before v gives ww from u's writer to v's, and rw from u's readers to v's writer; a read of v gives wr. The
-versions need not be neighbours: what lies between adds more ww. A cycle of versions (cyclic-versions) is reported and
-its edges are not used.
+For each ordered pair of versions, the later one's writer gets a ww edge from the earlier one's writer, and rw edges
+from its readers. The two need not be adjacent, because versions between them would only add ww edges to the path.
+Each read also gives a wr edge from the writer to the reader. A cycle in the version order is reported
+(cyclic-versions), and its edges are not used.
 
-These anomalies need no graph: reads of aborted (G1a) and of intermediate writes (G1b), a transaction that contradicts
-itself (internal) or sees its own write before it is made (future-read), two that read one version and both wrote
-(lost-update).
+Some anomalies are found without the graph. A read may see an aborted (G1a) or intermediate (G1b) write. A
+transaction may contradict itself (internal), or see its own write before making it (future-read). Two transactions
+may read the same version and both overwrite it (lost-update).
 """
 
 from __future__ import annotations
