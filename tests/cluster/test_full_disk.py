@@ -106,7 +106,7 @@ def test_reads_continue_during_a_write_stall_longer_than_the_catalog_lease(monke
 
 
 def test_follower_with_a_full_disk_accepts_only_limited_statistics_writes(monkeypatch) -> None:
-    monkeypatch.setattr("txndb.cluster.replicas.store.LATE_STATISTICS_BYTES_MAX", 100_000)
+    monkeypatch.setattr("txndb.cluster.replicas.store.capacity.LATE_STATISTICS_BYTES_MAX", 100_000)
     world = cluster_with_table()
     world.at(1, "INSERT INTO t SELECT k, repeat('x', 900) || k FROM generate_series(1, 50) k")
     leads = leader(world)

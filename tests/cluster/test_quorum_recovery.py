@@ -42,7 +42,7 @@ def test_recovery_reports_ranges_whose_local_replica_is_uninitialized():
     world.until(lambda: not world.node(1).background_tasks.index.due, 3)
     world.wait(0.2)
     world.isolate(3)
-    node.store.uninitialize(node.store.slots[2])
+    node.store.lifecycle.uninitialize(node.store.slots[2])
     world.pause(3)
     recovery = QuorumRecovery(node.env, node.engine, [1, 2])
     assert [one.descriptor.range_id for one in recovery.findings()] == [1]

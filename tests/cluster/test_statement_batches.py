@@ -74,14 +74,14 @@ def clients():
 
 def test_batched_statements_share_one_log_entry_and_see_earlier_writes(clients):
     store = clients.world.node(1).store
-    before = store.applied_count
+    before = store.flush_loop.applied_count
     assert clients.together(*[ADD.format(1)] * 5, INSERT.format(3, "c", 7, 2), ADD.format(9)) == [
         *(1, 2, 3, 4, 5),
         3,
         "UPDATE 0",
     ]
     clients.world.wait(0.01)
-    assert store.applied_count - before == 1
+    assert store.flush_loop.applied_count - before == 1
     clients.warm("SELECT v FROM t WHERE name = ''")
     assert clients.together(READ.format(1), "SELECT v FROM t WHERE name = 'c'", READ.format(4)) == [
         5,

@@ -225,8 +225,8 @@ def test_every_chapter_and_decision_is_reachable() -> None:
 
 
 def test_the_checks_themselves_can_fail() -> None:
-    assert name_is_known("txndb.cluster.replicas.store.Store._pump")
-    assert not name_is_known("txndb.cluster.replicas.store.Store.no_such_thing")
+    assert name_is_known("txndb.cluster.replicas.store.flush_loop.FlushLoop._pump")
+    assert not name_is_known("txndb.cluster.replicas.store.flush_loop.FlushLoop.no_such_thing")
     assert not name_is_known("txndb.cluster.no_such_module")
     assert name_is_known("Leaseholder._redirect"), "inherited members count"
     assert not name_is_known("Leaseholder.no_such_thing")

@@ -90,7 +90,7 @@ class FollowerReads:
         holders = [
             member
             for member in node.all_members()
-            if descriptor.replica_on(member.node) and member.node not in node.store.absent
+            if descriptor.replica_on(member.node) and member.node not in node.store.resources.absent
         ]
         offset = (node.node + descriptor.range_id) % max(len(holders), 1)
         rotated = holders[offset:] + holders[:offset]

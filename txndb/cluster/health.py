@@ -111,7 +111,7 @@ class Health:
             return "the clock is not within the cluster's bound"
         if self._collations.has_better_peer():
             return _WARNINGS["collations"]
-        return "" if self._node.store.has_room else "the disk is full"
+        return "" if self._node.store.capacity.has_room else "the disk is full"
 
     def warnings(self) -> list[str]:
         """Return the problems that need an operator although the node serves. They name no objects, because the health
@@ -173,12 +173,14 @@ class Health:
 
     def _log_lease_changes(self) -> None:
         store = self._node.store
-        if store.leases_lost > self._logged_leases_lost:
-            self._node.env.event(f"leases lost: {store.leases_lost - self._logged_leases_lost}")
-        if store.elections_won > self._logged_elections_won:
-            self._node.env.event(f"elections won: {store.elections_won - self._logged_elections_won}")
-        self._logged_elections_won = store.elections_won
-        self._logged_leases_lost = store.leases_lost
+        if store.flush_loop.leases_lost > self._logged_leases_lost:
+            self._node.env.event(f"leases lost: {store.flush_loop.leases_lost - self._logged_leases_lost}")
+        if store.flush_loop.elections_won > self._logged_elections_won:
+            self._node.env.event(
+                f"elections won: {store.flush_loop.elections_won - self._logged_elections_won}"
+            )
+        self._logged_elections_won = store.flush_loop.elections_won
+        self._logged_leases_lost = store.flush_loop.leases_lost
 
     def metrics(self) -> dict[str, float]:
         node = self._node
@@ -188,10 +190,10 @@ class Health:
             "txndb_ranges_without_quorum": len(without_quorum),
             "txndb_ranges_short_of_replicas": len(under_replicated),
             "txndb_indexes_outdated": self._collations.outdated_count,
-            "txndb_disk_free_bytes": node.store.free_bytes,
+            "txndb_disk_free_bytes": node.store.capacity.free_bytes,
             "txndb_clock_trusted": node.clock.within_bound(),
             "txndb_clock_error_seconds": node.env.time.error_us() / 1e6,
             "txndb_clock_bound_seconds": node.clock.error_bound_us / 1e6,
-            "txndb_elections_won_total": node.store.elections_won,
-            "txndb_leases_lost_total": node.store.leases_lost,
+            "txndb_elections_won_total": node.store.flush_loop.elections_won,
+            "txndb_leases_lost_total": node.store.flush_loop.leases_lost,
         }

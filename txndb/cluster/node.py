@@ -170,7 +170,7 @@ class Node:
             members = load_members(node.engine)
             await check_sole_process(env, identity, members)
             await node._take_identity(host_clock.with_host(identity, members), fresh=False)
-            node.store.load()
+            node.store.lifecycle.load()
         return node
 
     async def _take_identity(
@@ -223,7 +223,7 @@ class Node:
         """Reconcile the log and the engine, which may be one step apart (rules P3–P5)."""
         reconcile_store(self.engine, self.store.log)
         await self.env.engine_io.run(self.engine.sync)
-        await self.store.flush()
+        await self.store.flush_loop.flush()
 
     async def start(self, join: list[str], advertise: str) -> None:
         """Bootstrap a cluster (with a new store and no `join`), join one, or rejoin. Returns when the node serves.
@@ -305,7 +305,7 @@ class Node:
             Timestamp(0),
         )
         await self._take_identity(identity, fresh=True, initial_data=initial_data)
-        self.store.load()
+        self.store.lifecycle.load()
 
     async def _acquire_identity(self, addresses: list[str]) -> None:
         """Get a node id from a member and store it. The node is not a member yet."""
@@ -531,7 +531,7 @@ class Node:
     async def remember(self, identity: Identity) -> None:
         self._identity = identity
         save_identity(self.engine, identity)
-        await self.store.sync()
+        await self.store.writer.sync()
 
     def all_members(self) -> list[Member]:
         return self.membership.snapshot()
@@ -681,7 +681,7 @@ class Node:
             answer = await self.membership.admit(self, self.clock_bound, payload)
             # Without this sync, a power loss could make this member forget the node that it admitted, and raise the
             # clock error bound without it (T1).
-            await self.store.sync()
+            await self.store.writer.sync()
             return answer
         if method == "clock-bound":
             return await self.clock_bound.on_call(payload)
@@ -689,7 +689,7 @@ class Node:
             return await self.version.on_call(payload)
         if method == clockwatch.METHOD:
             serves = self.clock.within_bound() and not self._draining
-            has_room = self._store is None or self._store.has_room
+            has_room = self._store is None or self._store.capacity.has_room
             return clockwatch.answer(
                 self.env,
                 self.node,
@@ -741,12 +741,12 @@ class Node:
             "txndb_ranges": float(len(store.slots)),
             "txndb_leases": float(len(leaders)),
             "txndb_transactions_open": float(len(self.transactions)),
-            "txndb_raft_log_flushes_total": float(store.flush_count),
-            "txndb_raft_entries_applied_total": float(store.applied_count),
+            "txndb_raft_log_flushes_total": float(store.flush_loop.flush_count),
+            "txndb_raft_entries_applied_total": float(store.flush_loop.applied_count),
             "txndb_peers_connected": float(len(self.live_peers)),
-            "txndb_disk_has_room": float(store.has_room),
-            "txndb_write_stalled": float(store.is_stalled),
-            "txndb_write_stall_seconds_total": store.stalled_s,
+            "txndb_disk_has_room": float(store.capacity.has_room),
+            "txndb_write_stalled": float(store.capacity.is_stalled),
+            "txndb_write_stall_seconds_total": store.capacity.stalled_s,
             "txndb_cluster_version": float(self.version.in_use),
             "txndb_nearby_reads_total": self.follower_reads.served_count,
             **self.health.metrics(),
@@ -796,7 +796,7 @@ class Node:
             leftovers.append("jobs that wait for admission (Q2)")
         if not self.clock.within_bound():
             leftovers.append("the clock is not known to be within its bound (T1)")
-        if self.store.full_peers or not self.store.has_room:
+        if self.store.resources.full_peers or not self.store.capacity.has_room:
             leftovers.append("the disk of this node or of a peer is reported full (P1)")
         for replica in self.store.leaders():
             if replica.leaseholder is not None:

@@ -60,18 +60,19 @@ class Tracer:
         store = self._node.store
         time = self._node.env.time
         if on:
-            store.recorder = store.recorder or Recorder(self._node.node, time.wall_us)
-            self._traced[statement] = store.recorder, time.monotonic_us()
+            active_recorder = store.recorder or Recorder(self._node.node, time.wall_us)
+            store.set_recorder(active_recorder)
+            self._traced[statement] = active_recorder, time.monotonic_us()
             return []
         recorder, _ = self._traced.pop(statement, (None, 0))
         if not self._traced:
-            store.recorder = None
+            store.set_recorder(None)
         return recorder.spans[:SPANS_MAX] if recorder else []
 
     def on_time(self) -> None:
         """Stop a recorder that is full, and discard expired traces. Called about once a second."""
         for statement, (recorder, began_us) in list(self._traced.items()):
             if len(recorder.spans) > SPANS_MAX and self._node.store.recorder is recorder:
-                self._node.store.recorder = None
+                self._node.store.set_recorder(None)
             if self._node.env.time.monotonic_us() - began_us > TRACE_TTL_US:
                 self._record_locally(statement, on=False)

@@ -113,7 +113,7 @@ class Overview:
             why_not_serving=why,
             connections=int(metrics.get("txndb_sql_connections", 0)),
             memory_bytes=int(metrics.get("process_resident_memory_bytes", 0)),
-            free_bytes=node.store.free_bytes,
+            free_bytes=node.store.capacity.free_bytes,
             led_bytes=sum(one.state.size_bytes for one in node.store.leaders() if one.state is not None),
         )
 

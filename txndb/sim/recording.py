@@ -97,8 +97,9 @@ class _Observer:
         self.change("phase", CLUSTER, "phase", world.phase)
 
     def on_store(self, store: Store, *_: object) -> None:
-        store.recorder = Recorder(store.node, lambda: self.now_us)
-        store.recorder.spans = self.timeline.spans
+        recorder = Recorder(store.node, lambda: self.now_us)
+        recorder.spans = self.timeline.spans
+        store.set_recorder(recorder)
         self.timeline.lanes[store.node] = _machine_of(INCARNATION.get()) % CLONE_MACHINE
 
     def on_start(self, host: SimHost) -> None:

@@ -18,7 +18,7 @@ _tick = BackgroundTasks._tick
 def _tick_and_suspect(self: BackgroundTasks) -> None:
     """Recover every second parallel commit that is found prepared at its anchor."""
     _tick(self)
-    for slot in list(self._node.store.awake):
+    for slot in list(self._node.store.flush_loop.awake):
         state = slot.replica.state
         for attempt, record in list(state.prepares.items()) if state is not None else ():
             if record.listed_keys and attempt[-1] % 2 and slot.replica.leaseholder is not None:

@@ -156,7 +156,7 @@ def test_columnar_copies_are_disabled_when_disk_space_is_low(monkeypatch):
     world = with_table(started=1)
     reader = forced(world)
     on_columns(world, reader)
-    monkeypatch.setattr(copies, "ROOM_BYTES_MIN", world.node(1).store.free_bytes * 2)
+    monkeypatch.setattr(copies, "ROOM_BYTES_MIN", world.node(1).store.capacity.free_bytes * 2)
     world.wait(2.0)
     assert outcome(world, reader, ROWS) == "the disk has no room for columnar copies"
     assert not world.node(1).sql.columnar.copies.workers.is_running

@@ -106,4 +106,4 @@ def test_full_disk_is_broadcast_without_waiting_for_probes(monkeypatch):
     world.wait(2)
     monkeypatch.setattr(type(world.node(3).store), "has_room", property(lambda store: store.node != 3))
     world.wait(3)
-    assert world.node(1).store.full_peers == world.node(2).store.full_peers == {3}
+    assert world.node(1).store.resources.full_peers == world.node(2).store.resources.full_peers == {3}

@@ -16,9 +16,9 @@ def test_rebalancing_evens_out_replicas_and_then_stops():
     world = PlaceWorld(5, 10)
     world.until(lambda: [len(node.store.slots) for node in world.running()] == [6] * 5)
     world.wait(20)
-    before = world.ranges(), [node.store.elections_won for node in world.running()]
+    before = world.ranges(), [node.store.flush_loop.elections_won for node in world.running()]
     world.wait(15)
-    assert (world.ranges(), [node.store.elections_won for node in world.running()]) == before
+    assert (world.ranges(), [node.store.flush_loop.elections_won for node in world.running()]) == before
     assert set(world.leases()) <= {1, 2, 3}
     world.assert_consistent()
 

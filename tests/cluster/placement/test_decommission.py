@@ -78,7 +78,7 @@ def test_nodes_draining_together_do_not_bounce_leases_between_them():
     for host in world.hosts:
         host.core.begin(host.core.node.drain)
     world.wait(3)
-    assert sum(node.store.elections_won for node in nodes) <= 3
+    assert sum(node.store.flush_loop.elections_won for node in nodes) <= 3
 
 
 def test_new_node_counts_as_a_replacement_before_its_first_status_report(monkeypatch):

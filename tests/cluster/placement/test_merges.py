@@ -112,8 +112,8 @@ def test_G5_replica_that_was_uninitialized_during_a_merge_is_cleaned_up(monkeypa
     world.sql("ALTER TABLE t UNSPLIT ALL")
     world.until(lambda: len(world.ranges()) == 1)
     store = world.node(3).store
-    world.hosts[2].incarnation.call_soon(lambda: store.uninitialize(store.slots[range_id]))
-    world.finish(world.hosts[2].incarnation.spawn(store.sync()))
+    world.hosts[2].incarnation.call_soon(lambda: store.lifecycle.uninitialize(store.slots[range_id]))
+    world.finish(world.hosts[2].incarnation.spawn(store.writer.sync()))
     world.rejoin(3)
     if restart:
         world.restart(3)

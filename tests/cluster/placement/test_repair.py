@@ -80,7 +80,7 @@ def test_quiesced_ranges_are_repaired_despite_infrequent_scans(monkeypatch):
     monkeypatch.setattr("txndb.cluster.replicas.quiescence.RANGES_A_TURN", 1)
     monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
     world = PlaceWorld(4, 6, rebalance=False)
-    world.until(lambda: not any(node.store.awake for node in world.running()))
+    world.until(lambda: not any(node.store.flush_loop.awake for node in world.running()))
     world.pause(1)
     world.until(lambda: len(world.node(4).store.descriptors()) == 6)
     world.resume(1)

@@ -36,7 +36,7 @@ def grow_and_compact(world: StoreWorld, size: int = 2 * OPTIONS.log_bytes_max) -
     for _ in range(size // WRITE_BYTES):
         world.append(BUSY, write(BUSY))
         world.settle()
-    compaction = world.loop.create_task(world.store.compact())
+    compaction = world.loop.create_task(world.store.compactor.compact())
     world.settle()
     compaction.result()
     disk = world.log_disk
@@ -77,7 +77,7 @@ def test_idle_ranges_do_not_pin_old_log_segments(ranges: int, restarts: bool) ->
 
 def test_removed_replica_does_not_pin_log_segments() -> None:
     world = with_proposals(30, are_committed=False)
-    world.loop.call_soon(world.store.destroy, world.store.slots[IDLE])
+    world.loop.call_soon(world.store.lifecycle.destroy, world.store.slots[IDLE])
     world.settle()
     assert grow_and_compact(world, size=0) <= OPTIONS.segment_bytes
 
@@ -105,13 +105,13 @@ def test_compaction_moves_entries_that_are_still_needed_out_of_old_segments(send
 def test_compaction_does_not_repeatedly_rewrite_entries_that_exceed_the_size_limit() -> None:
     world = with_proposals(100, are_committed=False)
     grow_and_compact(world)
-    flushes = world.store.flush_count
+    flushes = world.store.flush_loop.flush_count
     grow_and_compact(world, size=0)
-    assert world.store.flush_count == flushes
+    assert world.store.flush_loop.flush_count == flushes
 
 
 def test_compaction_does_not_rewrite_entries_on_a_full_disk() -> None:
     world = with_proposals(3, are_committed=False)
-    world.store.free_bytes = 0
+    world.store.capacity.free_bytes = 0
     grow_and_compact(world)
     assert world.store.log.moved_bytes() == 0

@@ -60,7 +60,7 @@ def applied_replicas(replica: Replica) -> list[ReplicaId]:
 
 def fill_disk(world: StoreWorld) -> None:
     world.room.free = 0
-    world.loop.create_task(world.store.check_disk())
+    world.loop.create_task(world.store.capacity.check_disk())
     world.settle()
 
 
@@ -111,7 +111,7 @@ def test_P1_writes_are_accepted_again_when_disk_space_is_freed() -> None:
     fill_disk(world)
     assert isinstance(one_phase(world, "A", b"b"), api.Refused)
     world.room.free = free
-    world.loop.create_task(world.store.check_disk())
+    world.loop.create_task(world.store.capacity.check_disk())
     world.settle()
     assert isinstance(one_phase(world, "B", b"c"), api.Outcome)
 

@@ -130,14 +130,14 @@ def test_replica_that_is_catching_up_applies_entries_in_bounded_batches():
     world.isolate(3)
     world.sql(*["UPDATE t SET v = v WHERE k = 1"] * 400)
     store, counts = world.node(3).store, []
-    pump = store._pump
+    pump = store.flush_loop._pump
 
     def counting():
-        counts.append(store.applied_count)
+        counts.append(store.flush_loop.applied_count)
         pump()
-        counts.append(store.applied_count)
+        counts.append(store.flush_loop.applied_count)
 
-    store._pump = counting
+    store.flush_loop._pump = counting
     world.rejoin(3)
     world.assert_consistent()
     assert counts[-1] - counts[0] >= 400

@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.cluster.store_world import FIRST, ME, TERM, THIRD, StoreWorld, descriptor, lead, split
 from txndb.cluster.options import RaftOptions
-from txndb.cluster.replicas.store import EARLY_APPENDS_MAX
+from txndb.cluster.replicas.store.splits import EARLY_APPENDS_MAX
 from txndb.encoding.keys import data_span
 from txndb.errors import StoreError
 from txndb.ids import AttemptId, RangeId, Timestamp
@@ -183,7 +183,7 @@ def test_truncation_and_validation_skip_a_range_that_is_installing_a_snapshot() 
     assert world.offer(descriptor(1, b"a", b"z", 2), 900)
     world.until_waiting(world.engine_calls)
     world.store.validate()
-    world.loop.create_task(world.store.compact())
+    world.loop.create_task(world.store.compactor.compact())
     world.settle()
     assert world.store.slots[RangeId(1)].log.first_index() == 901
     assert world.applied(1) == 900
@@ -271,7 +271,7 @@ def test_P1_engine_failure_while_applying_entries_stops_the_node(
     world.step(1, Append(ME, FIRST, TERM, last, TERM, [Entry(last + 1, TERM, KIND_NORMAL, b"")], last, 0))
     world.settle()
     world.engine.grown = True
-    compaction = world.loop.create_task(world.store.compact())
+    compaction = world.loop.create_task(world.store.compactor.compact())
     world.turn()
     world.engine_calls.finish()
     # The heartbeat commits the entry, which is then applied without a flush.
@@ -333,7 +333,7 @@ def test_B5_leader_with_a_hung_disk_stops_sending_and_applying_after_one_append(
     propose_and_turn(world)
     for _ in range(2):
         world.wait_us(HEARTBEAT_US)
-        world.store.tick()
+        world.store.flush_loop.tick()
     world.turn()
     assert len(world.sent) == 1 and world.applied(1) == index - 1
 
@@ -377,7 +377,7 @@ def test_P3_log_is_truncated_only_up_to_the_index_applied_before_the_engine_sync
     world.append(1, *[filler()] * 300)
     world.settle()
     world.story.clear()
-    world.loop.create_task(world.store.compact())
+    world.loop.create_task(world.store.compactor.compact())
     world.until_waiting(world.engine_calls)
     log = world.store.slots[RangeId(1)].log
     assert log.first_index() == 11 and "sync" not in world.story
@@ -396,7 +396,7 @@ def test_P3_memtable_flush_directly_follows_a_sync() -> None:
     world.append(1, *[filler()] * 3)
     world.settle()
     world.engine.grown = True
-    world.loop.create_task(world.store.compact())
+    world.loop.create_task(world.store.compactor.compact())
     world.until_waiting(world.engine_calls)
     world.append(1, *[filler()] * 3)
     world.until_waiting(world.log_calls)
@@ -419,7 +419,7 @@ def test_log_of_a_constantly_busy_range_is_truncated() -> None:
     world.turn()
     slot = world.store.slots[RangeId(1)]
     assert slot.outstanding is not None
-    work = world.loop.create_task(world.store.compact())
+    work = world.loop.create_task(world.store.compactor.compact())
     world.settle()
     assert work.done() and slot.log.first_index() == 311
 
@@ -490,7 +490,7 @@ def _commit_entries(world: StoreWorld, third: int) -> int:
 
 def _compact(world: StoreWorld) -> int:
     """Compact the log, and return its first remaining index."""
-    world.loop.create_task(world.store.compact())
+    world.loop.create_task(world.store.compactor.compact())
     world.settle()
     first: int = world.store.slots[RangeId(1)].log.first_index()
     return first
@@ -500,7 +500,7 @@ def _leader_world(monkeypatch: pytest.MonkeyPatch, keep_bytes: int = 1_000_000) 
     world = StoreWorld(WHOLE)
     lead(world)
     options = RaftOptions(keep_entries=10, keep_bytes=keep_bytes, truncate_entries_min=1)
-    monkeypatch.setattr(world.store, "_raft_options", options)
+    monkeypatch.setattr(world.store.compactor, "_options", options)
     return world
 
 

@@ -26,7 +26,7 @@ def applied(world: LeaseWorld, number: int) -> int:
 def fall_behind(world: LeaseWorld, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
     """Isolate a follower of range 1 until it needs a snapshot. Return the leader's and follower's node numbers."""
     leader, away = leader_of_range_1(world), follower(world)
-    monkeypatch.setattr(world.node(leader).store, "_raft_options", RaftOptions(keep_entries=0))
+    monkeypatch.setattr(world.node(leader).store.compactor, "_options", RaftOptions(keep_entries=0))
     world.isolate(away)
     writer = world.connect(leader)
     for k in range(300):

@@ -215,7 +215,7 @@ class StoreWorld:
             self.options,
         )
         self.store = store
-        store.load()
+        store.lifecycle.load()
         return store
 
     def restart(self) -> None:
@@ -303,7 +303,7 @@ class StoreWorld:
         incoming = IncomingSnapshot(here, settings, applied)
         incoming.pairs = list(pairs)
         message = SnapshotMessage(ME, FIRST, TERM, index, TERM, config)
-        return self.store.on_snapshot(here.range_id, incoming, message)
+        return self.store.installer.offer(here.range_id, incoming, message)
 
     def applied(self, range_id: int) -> int:
         """Return a range's applied index, or 0 if the store has no initialized replica of it."""

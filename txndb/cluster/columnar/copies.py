@@ -117,7 +117,7 @@ class NodeCopies:
         return Timestamp(max(0, self._node.clock.earliest() - make_timestamp(HISTORY_US)))
 
     def _begin(self, interest: Interest) -> None:
-        if self._node.store.free_bytes < ROOM_BYTES_MIN:
+        if self._node.store.capacity.free_bytes < ROOM_BYTES_MIN:
             interest.reason = _NO_ROOM
             return
         self._build_count += 1
@@ -249,7 +249,7 @@ class NodeCopies:
             copy = interest.copy
             if now_us - interest.asked_us > UNUSED_US:
                 self._drop(self._interests.pop(name))
-            elif copy is not None and self._node.store.free_bytes < ROOM_BYTES_MIN:
+            elif copy is not None and self._node.store.capacity.free_bytes < ROOM_BYTES_MIN:
                 self.on_failure(_NO_ROOM)
             elif copy is not None and copy.pending_bytes > BEHIND_BYTES_MAX:
                 self._drop(interest, "the table changes faster than its columnar copy can follow")

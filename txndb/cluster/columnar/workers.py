@@ -56,7 +56,7 @@ class DuckWorkers:
                 for _ in range(2):
                     self._idle.put_nowait(env.open_worker("txndb-queries"))
             if self._database is None:
-                spill_bytes = min(limits.columnar_bytes, self._node.store.free_bytes // 2)
+                spill_bytes = min(limits.columnar_bytes, self._node.store.capacity.free_bytes // 2)
                 self._database = await self._writer.run(partial(self._load, spill_bytes))
 
     def _load(self, spill_bytes: int) -> DuckDatabase:

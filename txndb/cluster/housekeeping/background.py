@@ -93,14 +93,14 @@ class BackgroundTasks:
     # -- time ----------------------------------------------------------------------------------------------
 
     def _tick(self) -> None:
-        self._node.store.check_engine(TICK_S)
         store = self._node.store
-        store.tick()
+        store.capacity.check_engine(TICK_S, store.leaders)
+        store.flush_loop.tick()
         self._node.calls.sweep()
-        if store.flush_count == self._flush_count:  # under load, each flush attests the one before
-            store.attest_when_idle()
-        self._flush_count = store.flush_count
-        if not store.compactions and store.engine.needs_flush():
+        if store.flush_loop.flush_count == self._flush_count:  # under load, each flush attests the one before
+            store.flush_loop.attest_when_idle()
+        self._flush_count = store.flush_loop.flush_count
+        if not store.compactor.running_count and store.engine.needs_flush():
             self._compact()  # before the engine would sync all of it by itself, on the event loop
         self.index.on_tick()
         self._placement.on_tick()
@@ -111,7 +111,7 @@ class BackgroundTasks:
         self._check_clock_bound()
         if not self._node.clock.within_bound():
             self._transfer_all(self._clock_watch.serving)  # this node cannot serve, but those peers may (T1)
-        elif not self._node.store.has_room:
+        elif not self._node.store.capacity.has_room:
             self._transfer_all(
                 self._clock_watch.serving
             )  # this node accepts no writes, but those peers do (P1)
@@ -140,7 +140,7 @@ class BackgroundTasks:
         if (
             leaseholder.closed_timestamps.should_advance()
             and self._node.version_in_use >= Since.FOLLOWER_READS
-            and self._node.store.has_room
+            and self._node.store.capacity.has_room
         ):
             with suppress(UnavailableError):
                 leaseholder.closed_timestamps.advance()
@@ -165,7 +165,7 @@ class BackgroundTasks:
         try:
             host_id = None if node.identity.left_host else node.options.host_id
             await self._clock_watch.check(node.other_members(), host_id, sample)
-            node.store.full_peers = set(self._clock_watch.full)
+            node.store.resources.full_peers = set(self._clock_watch.full)
             if (node.identity.cluster_id, node.node) in self._clock_watch.refused:
                 node.retire()
         finally:
@@ -269,10 +269,10 @@ class BackgroundTasks:
             self._node.spawn(self._node.sql.collect_garbage(), "dropped tables")
 
     def _compact(self) -> None:
-        self._node.spawn(self._node.store.compact(), "compact")
+        self._node.spawn(self._node.store.compactor.compact(), "compact")
 
     def _start_disk_check(self) -> None:
-        self._node.spawn(self._node.store.check_disk(), "disk")
+        self._node.spawn(self._node.store.capacity.check_disk(), "disk")
 
     # -- draining ------------------------------------------------------------------------------------------
 

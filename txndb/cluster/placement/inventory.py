@@ -65,7 +65,7 @@ def report_replica(replica: Replica) -> ReplicaReport:
 
 async def collect_inventories(node: NodeRole) -> list[Inventory]:
     """Return the inventories of the members that answer."""
-    members = [node.node, *(peer for peer in node.live_peers if peer not in node.store.absent)]
+    members = [node.node, *(peer for peer in node.live_peers if peer not in node.store.resources.absent)]
     answers = await gather(
         [
             node.member_calls.ask(member, SUBJECT, question=True, answer=Inventory)

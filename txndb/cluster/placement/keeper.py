@@ -76,12 +76,12 @@ class PolicyKeeper:
             self.policy = policy
             batch = WriteBatch()
             batch.put(COPY_KEY, encode_policy(policy))
-            self._node.store.write(batch)
+            self._node.store.writer.write(batch)
             self._node.spawn(self._sync(policy.version), "policy")
             self._on_change()
 
     async def _sync(self, version: int) -> None:
-        await self._node.store.sync()
+        await self._node.store.writer.sync()
         self.synced_version = max(self.synced_version, version)
 
     async def change(self, change: Callable[[Policy], Policy]) -> None:

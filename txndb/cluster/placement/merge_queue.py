@@ -192,7 +192,7 @@ class MergeQueue:
                 store.descriptor_of(descriptor.range_id) == descriptor
                 for descriptor in (query.left, query.right)
             ):
-                await store.sync()
+                await store.writer.sync()
                 return True
             await asyncio.sleep(POLL_S)
         return False

@@ -58,7 +58,7 @@ class StorePool:
             self.greet(sender)
         if report.policy_version < node.policy.version:
             node.send(sender, PolicyNews(node.policy))
-        if sender in node.store.absent:
+        if sender in node.store.resources.absent:
             node.store.on_peer_returned(sender)
             node.send(sender, Descriptors(node.store.descriptors()))
             return True
@@ -84,10 +84,10 @@ class StorePool:
         newly_silent = [
             member
             for member in detector.probed
-            if not self.is_live(member) and member not in node.store.absent
+            if not self.is_live(member) and member not in node.store.resources.absent
         ]
         for member in newly_silent:
-            node.store.absent.add(member)
+            node.store.resources.absent.add(member)
             node.store.on_peer_unreachable(member)
         dead = {
             member: self._observers_of(member)
@@ -120,7 +120,7 @@ class StorePool:
         """Send this node's report to all peers if it has changed, and with `probe` to those probed in this round."""
         node = self._node
         suspects = self.detector.suspects
-        is_available = node.store.has_room and node.clock.within_bound() and not self.stopping
+        is_available = node.store.capacity.has_room and node.clock.within_bound() and not self.stopping
         silent = sorted(
             member
             for member, silent_us in suspects.items()

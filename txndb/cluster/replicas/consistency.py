@@ -149,13 +149,13 @@ class ConsistencyChecker:
             return b""
         if task is None or not task.done() or task.cancelled() or slot.replica.state is None:
             return b""
-        if request.agreed not in (b"", task.result()) and self._node.store.uninitialize(slot):
+        if request.agreed not in (b"", task.result()) and self._node.store.lifecycle.uninitialize(slot):
             del self._checksums[request.range_id]
             self.quarantined_count += 1
             self._node.env.event(
                 f"range {request.range_id}: this replica differs; it is quarantined and rebuilt"
             )
-            await self._node.store.sync()
+            await self._node.store.writer.sync()
         return task.result()
 
 

@@ -18,7 +18,9 @@ class ScanBackoff:
 
     def skips(self, store: Store) -> bool:
         """Return whether this scan is skipped."""
-        skip = not store.awake and self._skipped < min(len(store.slots) // RANGES_A_TURN, SKIPPED_MAX)
+        skip = not store.flush_loop.awake and self._skipped < min(
+            len(store.slots) // RANGES_A_TURN, SKIPPED_MAX
+        )
         self._skipped = self._skipped + 1 if skip else 0
         return skip
 

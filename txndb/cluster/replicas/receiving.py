@@ -69,8 +69,10 @@ class SnapshotReceiver:
         finally:
             if transfer.stream is stream:
                 transfer.stream = None
-        is_accepted = store.on_snapshot(head.range_id, transfer.incoming, head.message)
-        await store.installed(head.range_id)  # the sender retains the log after the snapshot until then
+        is_accepted = store.installer.offer(head.range_id, transfer.incoming, head.message)
+        await store.installer.wait_until_installed(
+            head.range_id
+        )  # the sender retains the log after the snapshot until then
         if self.transfer is transfer:
             self._discard_transfer()
         return b"ok" if is_accepted else REFUSED
@@ -98,16 +100,20 @@ class SnapshotReceiver:
 
     async def _begin(self, head: SnapshotHeader, incoming: IncomingSnapshot) -> SnapshotTransfer | None:
         store = self._node.store
-        slot = store.slot_of(head.range_id, head.message.to)
+        slot = store.lifecycle.find_or_create(head.range_id, head.message.to)
         if slot is None or self._is_busy(head) or not self._discard_transfer():
             return None
         if not slot.replica.raft.needs(head.message):
             # Raft reports its position to the leader.
-            store.on_snapshot(head.range_id, incoming, head.message)
+            store.installer.offer(head.range_id, incoming, head.message)
             return None
         transfer = self.transfer = SnapshotTransfer(slot, head, incoming)
         await self._clear_overlaps(transfer)
-        return transfer if self.transfer is transfer and store.may_hold(slot, incoming.descriptor) else None
+        return (
+            transfer
+            if self.transfer is transfer and store.installer.may_hold(slot, incoming.descriptor)
+            else None
+        )
 
     def _is_busy(self, head: SnapshotHeader) -> bool:
         """Return whether another range's snapshot is arriving, or is worth waiting for."""
@@ -130,9 +136,9 @@ class SnapshotReceiver:
             if not descriptor.has_merged(state.descriptor) or left_neighbour not in (None, slot):
                 self._replica_gc.suspect(state.range_id)
             elif left_neighbour is None or (
-                slot.replica.raft.needs(transfer.head.message) and store.uninitialize(slot)
+                slot.replica.raft.needs(transfer.head.message) and store.lifecycle.uninitialize(slot)
             ):
-                if destruction := store.destroy(other):
+                if destruction := store.lifecycle.destroy(other):
                     await asyncio.shield(destruction)
 
     async def _store_chunk(self, transfer: SnapshotTransfer, chunk: bytes) -> bool:
@@ -144,9 +150,11 @@ class SnapshotReceiver:
         transfer.heard_us = self._now_us()
         if not incoming.in_place and self._stays_in_memory(transfer):
             return True
-        wanted = not slot.gone and store.takes_entries and slot.replica.raft.needs(transfer.head.message)
+        wanted = (
+            not slot.gone and store.capacity.takes_entries and slot.replica.raft.needs(transfer.head.message)
+        )
         if wanted and not incoming.in_place:
-            wanted = store.may_hold(slot, incoming.descriptor) and store.uninitialize(
+            wanted = store.installer.may_hold(slot, incoming.descriptor) and store.lifecycle.uninitialize(
                 slot, incoming.descriptor
             )
         if not wanted:
@@ -157,9 +165,9 @@ class SnapshotReceiver:
             batch.put(key, value)
         incoming.pairs = []
         incoming.in_place = True
-        store.write(batch)
+        store.writer.write(batch)
         if not incoming.chunk_count % SYNC_CHUNKS:
-            await store.sync()
+            await store.writer.sync()
         return True
 
     def _stays_in_memory(self, transfer: SnapshotTransfer) -> bool:
@@ -183,5 +191,5 @@ class SnapshotReceiver:
                 return False
             self.transfer = transfer.stream = None
             if transfer.slot.partial is not None:
-                self._node.store.uninitialize(transfer.slot)
+                self._node.store.lifecycle.uninitialize(transfer.slot)
         return True

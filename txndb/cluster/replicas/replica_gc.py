@@ -80,14 +80,16 @@ class ReplicaGC:
     def _last_descriptor(self, slot: Slot) -> RangeDescriptor | None:
         """Return the last known descriptor. For a replica that never had a state, it comes from the range cache."""
         range_id = slot.replica.range_id
-        return self._node.store.last_descriptor_of(range_id) or self._node.sender.cache.of_range(range_id)
+        return self._node.store.lifecycle.last_descriptor_of(range_id) or self._node.sender.cache.of_range(
+            range_id
+        )
 
     async def _destroy_if_removed(self, slot: Slot, last_descriptor: RangeDescriptor) -> None:
         try:
             if await self._is_removed(slot, last_descriptor):
                 state = slot.replica.state
                 if state is None or self.pending_merge_of(state) is None:
-                    self._node.store.destroy(slot)
+                    self._node.store.lifecycle.destroy(slot)
         except TxndbError:
             slot.replica.wake()  # a quiescent replica would never be checked again
             self._node.store.process_outputs(slot.replica)

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
-from txndb.cluster.replicas.store import Store
+from txndb.cluster.replicas.snapshots import IncomingSnapshot
+from txndb.cluster.replicas.store.compactor import LogCompactor
+from txndb.cluster.replicas.store.installer import SnapshotInstaller
+from txndb.cluster.replicas.store.splits import RightHalves
+from txndb.ranges.replica import Replica
 from txndb.sim.broken.variants import Variant
 from txndb.storage.engine import DELETE_RANGE, WriteBatch
 
-_snapshot_batch = Store._snapshot_batch
+_snapshot_batch = SnapshotInstaller._snapshot_batch
 
 
-async def _at_once(self: Store, *what: Any) -> None:
+async def _skip_sync(*arguments: object) -> None:
     """Nothing is made durable first."""
 
 
-def _write_over(self: Store, replica: Any, incoming: Any) -> WriteBatch:
+def _write_over(self: SnapshotInstaller, replica: Replica, incoming: IncomingSnapshot) -> WriteBatch:
     """A snapshot is written over what the replica held before."""
     batch = _snapshot_batch(self, replica, incoming)
     batch.ops = [op for op in batch.ops if op[0] != DELETE_RANGE]
@@ -23,8 +27,8 @@ def _write_over(self: Store, replica: Any, incoming: Any) -> WriteBatch:
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
-    "P3": [Variant(Store, "_sync_applied", _at_once)],
-    "P4": [Variant(Store, "_announce", _at_once)],
-    "snapshot-over": [Variant(Store, "_snapshot_batch", _write_over)],
-    "P5": [Variant(Store, "_sync_right_half", _at_once)],
+    "P3": [Variant(LogCompactor, "_sync_applied", _skip_sync)],
+    "P4": [Variant(SnapshotInstaller, "_log_intent", _skip_sync)],
+    "snapshot-over": [Variant(SnapshotInstaller, "_snapshot_batch", _write_over)],
+    "P5": [Variant(RightHalves, "_sync", _skip_sync)],
 }

@@ -39,8 +39,8 @@ _SHORT_LIMITS: Final = NodeLimits(versions_us=3_000_000, backup_hold_us=6_000_00
 class PagingReplica(WatchedReplica):
     """A replica that serves scans in pages of a few rows, so that small tables exercise paging."""
 
-    def __init__(self, page_rows: int, *arguments: Any) -> None:
-        super().__init__(*arguments)
+    def __init__(self, page_rows: int, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
         self._page_rows = page_rows
 
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:

@@ -22,14 +22,14 @@ class LogSizeWatch:
         """Raise `InternalError` if a compaction since the last call kept too much of the log. `sizes` has each file's
         size.
         """
-        if store.compactions:
+        if store.compactor.running_count:
             return
-        if store.compactions_completed > self._compactions_completed:
+        if store.compactor.completed_count > self._compactions_completed:
             kept_bytes = sum(sizes.get(name, 0) for name in self._sealed)
             allowed_bytes = self._bytes_max + store.log.moved_bytes()
             if kept_bytes > allowed_bytes:
                 raise InternalError(
                     f"log size: a compaction kept {kept_bytes} bytes, but the limit is {allowed_bytes}"
                 )
-        self._compactions_completed = store.compactions_completed
+        self._compactions_completed = store.compactor.completed_count
         self._sealed = sorted(name for name in sizes if name.endswith(".log"))[:-1]

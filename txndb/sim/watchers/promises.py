@@ -180,8 +180,10 @@ class WatchedReplica(Replica):
 
     touched = True
 
-    def __init__(self, promises: Promises, moments: Moments, name: str, *arguments: Any) -> None:
-        super().__init__(*arguments)
+    def __init__(
+        self, promises: Promises, moments: Moments, name: str, *arguments: Any, **keywords: Any
+    ) -> None:
+        super().__init__(*arguments, **keywords)
         self.out = WatchedOutbox(self.on_output)
         self._promises = promises
         self._moments = moments

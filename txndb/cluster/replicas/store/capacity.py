@@ -1,0 +1,101 @@
+"""Decides whether a store accepts new data: its disk must have room, and its engine must keep up (rule P1)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from txndb.cluster.environment import Environment
+from txndb.limits import (
+    LATE_STATISTICS_BYTES_MAX,
+)
+from txndb.raft.types import (
+    KIND_NORMAL,
+    Entry,
+)
+from txndb.ranges.command import decode_command
+from txndb.ranges.replica import NodeResources, Replica, brings_data, stores_statistics
+from txndb.storage.engine import Engine
+from txndb.storage.raftlog import RaftLog
+
+
+class Capacity:
+    """The state of a store's disk and engine at their last checks."""
+
+    def __init__(self, env: Environment, engine: Engine, log: RaftLog, resources: NodeResources) -> None:
+        self._env = env
+        self._engine = engine
+        self._log = log
+        self._resources = resources
+        self._statistics_room = LATE_STATISTICS_BYTES_MAX
+        """The bytes of statistics that are still accepted while other data is not."""
+        self.free_bytes = env.log_disk.free_bytes()
+        self.is_stalled = False
+        """Whether new data is held back until the engine has caught up."""
+        self.stalled_s = 0.0
+        """The total duration of all stalls."""
+
+    @property
+    def has_room(self) -> bool:
+        """Whether the disk has room for new data. If not, other nodes should hold the leases (P1)."""
+        return self._resources.for_proposals
+
+    @property
+    def takes_entries(self) -> bool:
+        """Whether the disk has room for the entries that other leaders send."""
+        return self._resources.for_entries
+
+    @property
+    def takes_data(self) -> bool:
+        """Whether followers on this node accept snapshots, and entries with data."""
+        return self._resources.for_entries and not self.is_stalled
+
+    def refuses(self, entries: Iterable[Entry]) -> bool:
+        """Return whether a node that takes no data drops these entries. An entry that most replicas drop holds up all
+        later ones, such as catalog leases. A background task must not cause that, so some statistics are taken."""
+        size = 0
+        for entry in entries:
+            if (
+                entry.kind == KIND_NORMAL
+                and entry.data
+                and brings_data(command := decode_command(entry.data))
+            ):
+                size += len(entry.data)
+                if size > self._statistics_room or not stores_statistics(command):
+                    return True
+        self._statistics_room -= size
+        return False
+
+    def check_engine(self, period_s: float, leaders: Callable[[], Iterable[Replica]]) -> None:
+        """Stall writes while the engine is behind: followers take no data, and leaseholders park commits until the
+        next check. Heartbeats and reads go on."""
+        self.is_stalled = self._engine.is_behind()
+        if not self.is_stalled:
+            return
+        self.stalled_s += period_s
+        until_us = self._env.time.monotonic_us() + round(2e6 * period_s)
+        for replica in leaders():
+            if replica.leaseholder is not None:
+                replica.leaseholder.writes_from_us = max(replica.leaseholder.writes_from_us, until_us)
+
+    async def check_disk(self) -> None:
+        """Check the free space. Proposals are refused before the reserve is used, and a used one is refilled (P1)."""
+        try:
+            await self._env.log_io.run(self._log.refill_reserve)
+            for_proposals, for_entries, self.free_bytes = await self._env.log_io.run(
+                lambda: (self._log.has_room(), self._log.can_grow(), self._log.disk.free_bytes())
+            )
+        except OSError as error:
+            self._env.fatal(error)
+            return
+        room = self._resources
+        if for_entries:
+            self._statistics_room = LATE_STATISTICS_BYTES_MAX
+        if (for_proposals, for_entries) != (room.for_proposals, room.for_entries):
+            room.for_proposals = for_proposals
+            room.for_entries = for_entries
+            if for_proposals:
+                self._env.event("disk: there is room again")
+            elif for_entries:
+                self._env.event("disk: nearly full; no new data is taken, and leases go to nodes with room")
+            else:
+                self._env.event("disk: full; this node's replicas fall behind until there is room")

@@ -1,0 +1,134 @@
+"""Keeps a store's Raft log within its size limit, by truncating the replicas' logs and deleting old segments."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from txndb.cluster.environment import Environment
+from txndb.cluster.options import RaftOptions
+from txndb.cluster.replicas.store.capacity import Capacity
+from txndb.cluster.replicas.store.flush_loop import FlushLoop
+from txndb.cluster.replicas.store.slots import Slot
+from txndb.errors import TxndbError
+from txndb.ids import RangeId
+from txndb.limits import (
+    HEARTBEAT_MISSED_US,
+    LOG_ROOM_BYTES_MIN,
+    LOG_TRUNCATE_BYTES_MIN,
+)
+from txndb.raft.types import (
+    Role,
+)
+from txndb.storage.engine import Engine
+from txndb.storage.raftlog import RaftLog, ReplicaLog
+from txndb.storage.raftlog.log import DROP_FLUSHES_MAX
+
+
+class LogCompactor:
+    """Compacts the Raft log of one store."""
+
+    def __init__(
+        self,
+        *,
+        env: Environment,
+        engine: Engine,
+        log: RaftLog,
+        options: RaftOptions,
+        slots: Mapping[RangeId, Slot],
+        capacity: Capacity,
+        flush_loop: FlushLoop,
+    ) -> None:
+        self._env = env
+        self._engine = engine
+        self._log = log
+        self._options = options
+        self._slots = slots
+        self._capacity = capacity
+        self._flush_loop = flush_loop
+        self.running_count = 0
+        """How many calls of `compact` are running."""
+        self.completed_count = 0
+        """How many calls have brought the log within its size limit."""
+
+    async def compact(self) -> None:
+        """Truncate logs below what is durable in the engine (P3), write memtables out when they have grown, and delete
+        old segments (P8)."""
+        self.running_count += 1
+        try:
+            recent = self._log.oldest_segment_within(self._options.recent_log_bytes)
+            limit = self._log.oldest_segment_within(self._options.log_bytes_max)
+            await self._truncate_logs(recent, limit)
+            is_within_limit = await self._move_entries_before(limit)
+            for _ in range(DROP_FLUSHES_MAX):
+                if self._log.request_drop():
+                    await self._flush_loop.flush()
+            if is_within_limit:
+                self.completed_count += 1
+        finally:
+            self.running_count -= 1
+
+    async def _move_entries_before(self, limit: int) -> bool:
+        """Rewrite the logs that truncation has left in segments before `limit`, such as that of a range without a
+        quorum. Return whether the disk had room for all of them."""
+        room_bytes = self._capacity.free_bytes - LOG_ROOM_BYTES_MIN
+        for log in self._log.logs_with_entries_before(limit):
+            if not log.dead and log.has_entries_before(limit) and log.log_bytes() <= room_bytes:
+                room_bytes -= log.log_bytes()
+                self._log.move_entries(log)
+                await self._flush_loop.flush()
+        return not self._log.logs_with_entries_before(limit)
+
+    async def _truncate_logs(self, recent: int, limit: int) -> None:
+        points = {slot: self._truncation_point(slot, recent, limit) for slot in self._slots.values()}
+        grown = {slot: point for slot, point in points.items() if point is not None}
+        if not grown and not self._engine.needs_flush():
+            return
+        try:
+            await self._sync_applied()
+            if self._engine.needs_flush():
+                self._engine.sync()  # syncs the few writes since, with none between this and the flush (P3)
+                self._engine.flush_memtables()
+        except (OSError, TxndbError) as error:
+            self._env.fatal(error)
+            return
+        for slot, (index, term) in grown.items():
+            state = slot.replica.state  # it may have been rebuilt meanwhile, from an earlier index
+            if state is not None and slot.log.first_index() <= index <= state.applied_index:
+                slot.log.truncate(index, term)
+        await self._flush_loop.flush()
+
+    async def _sync_applied(self) -> None:
+        """Make the applied state durable in the engine before the logs are truncated below it (P3)."""
+        await self._env.engine_io.run(self._engine.sync)
+
+    def _truncation_point(self, slot: Slot, recent: int, limit: int) -> tuple[int, int] | None:
+        """Return the index and term up to which a log should be truncated now. Entries before the segment `recent`
+        stay only for followers. Those before the segment `limit` stay only while a snapshot is being sent (G8)."""
+        replica = slot.replica
+        state = replica.state
+        if state is None or slot.installing is not None:
+            return None
+        index = state.applied_index
+        log = slot.log
+        options = self._options
+        if not self._is_worth_truncating(log, index, recent):
+            return None
+        if replica.raft.role is Role.LEADER:
+            active_floor = log.longest_tail(options.keep_bytes) - 1
+            silent_floor = max(active_floor, state.applied_index - options.keep_entries)
+            heard_us = self._env.time.monotonic_us() - HEARTBEAT_MISSED_US
+            for peer in replica.raft.status().peers:
+                # A follower is silent while it installs a snapshot.
+                is_active = peer.active_us > heard_us or peer.state == "snapshot"
+                index = min(index, max(peer.match, active_floor if is_active else silent_floor))
+        if not replica.is_sending_snapshot:
+            index = max(index, min(log.last_index_before(limit), state.applied_index))
+        return (index, log.term(index)) if self._is_worth_truncating(log, index, recent) else None
+
+    def _is_worth_truncating(self, log: ReplicaLog, index: int, recent: int) -> bool:
+        count = index - log.first_index()
+        if count >= self._options.truncate_entries_min:
+            return True
+        return count >= 0 and (
+            log.has_entries_before(recent) or log.longest_tail(LOG_TRUNCATE_BYTES_MIN) > log.first_index()
+        )

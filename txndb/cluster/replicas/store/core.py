@@ -1,0 +1,341 @@
+"""Assembles a store, passes inputs to its replicas, and carries out their outputs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from itertools import pairwise
+from typing import Final
+
+from txndb.clock import Clock
+from txndb.cluster.environment import Environment
+from txndb.cluster.options import RaftOptions
+from txndb.cluster.replicas.recorder import Recorder
+from txndb.cluster.replicas.store.capacity import Capacity
+from txndb.cluster.replicas.store.compactor import LogCompactor
+from txndb.cluster.replicas.store.factory import ReplicaFactory
+from txndb.cluster.replicas.store.flush_loop import FlushLoop
+from txndb.cluster.replicas.store.installer import SnapshotInstaller
+from txndb.cluster.replicas.store.lifecycle import Lifecycle
+from txndb.cluster.replicas.store.owner import StoreNode
+from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
+from txndb.cluster.replicas.store.splits import RightHalves
+from txndb.cluster.replicas.store.writer import EngineWriter
+from txndb.cluster.wire.messages import RaftEnvelope
+from txndb.errors import InternalError
+from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId
+from txndb.raft.types import (
+    AnyMessage,
+    Append,
+    Ready,
+    Snapshot,
+    SnapshotMessage,
+)
+from txndb.ranges import api
+from txndb.ranges.command import Command
+from txndb.ranges.descriptor import RangeDescriptor, node_of
+from txndb.ranges.leaseholder import Matcher
+from txndb.ranges.outputs import (
+    Collected,
+    ComputeChecksum,
+    DescriptorChanged,
+    Handle,
+    MergeApplied,
+    NeedsSnapshot,
+    NotifyWounded,
+    Output,
+    RaftReady,
+    SendProbe,
+    SendResponse,
+    SplitApplied,
+    StartedServing,
+    WakeIn,
+)
+from txndb.ranges.replica import NodeResources, Replica
+from txndb.ranges.state import (
+    PreparedAttempt,
+)
+from txndb.storage.engine import Engine
+from txndb.storage.raftlog import RaftLog
+
+WAKE_MIN_US: Final = 50
+
+
+class Store:
+    """The replicas of one node over one engine and one Raft log."""
+
+    def __init__(
+        self,
+        env: Environment,
+        owner: StoreNode,
+        engine: Engine,
+        log: RaftLog,
+        clock: Clock,
+        node: NodeId,
+        compile_program: Callable[[bytes], Matcher],
+        raft_options: RaftOptions = RaftOptions(),
+        new_replica: Callable[..., Replica] = Replica,
+    ) -> None:
+        self.engine = engine
+        self.log = log
+        log.on_read_failure = env.fatal
+        self.clock = clock
+        self.node = node
+        self.recorder: Recorder | None = None
+        """Records requests while a statement is traced. Change it with `set_recorder`."""
+        self._owner = owner
+        self._loop = asyncio.get_running_loop()
+
+        table = ReplicaTable()
+        self.slots = table.slots
+        self.resources = NodeResources(env.page_cache_bytes)
+        self.writer = EngineWriter(env, engine)
+        self.capacity = Capacity(env, engine, log, self.resources)
+        self.flush_loop = FlushLoop(
+            env,
+            owner,
+            log,
+            clock,
+            process_outputs=self._process_outputs,
+            install_snapshot=self._start_install,
+        )
+        factory = ReplicaFactory(
+            env=env,
+            log=log,
+            clock=clock,
+            options=raft_options,
+            resources=self.resources,
+            compile_program=compile_program,
+            new_replica=new_replica,
+        )
+        self.lifecycle = Lifecycle(
+            node_id=node,
+            owner=owner,
+            writer=self.writer,
+            log=log,
+            table=table,
+            factory=factory,
+            flush_loop=self.flush_loop,
+            process_outputs=self._process_outputs,
+        )
+        self._right_halves = RightHalves(
+            env=env,
+            node_id=node,
+            owner=owner,
+            clock=clock,
+            writer=self.writer,
+            log=log,
+            table=table,
+            lifecycle=self.lifecycle,
+            flush_loop=self.flush_loop,
+        )
+        self.installer = SnapshotInstaller(
+            owner=owner,
+            writer=self.writer,
+            table=table,
+            capacity=self.capacity,
+            lifecycle=self.lifecycle,
+            flush_loop=self.flush_loop,
+            process_outputs=self._process_outputs,
+        )
+        self.compactor = LogCompactor(
+            env=env,
+            engine=engine,
+            log=log,
+            options=raft_options,
+            slots=self.slots,
+            capacity=self.capacity,
+            flush_loop=self.flush_loop,
+        )
+        self._output_handlers: dict[type[Output], Callable[..., None]] = {
+            SendResponse: self._answer,
+            NotifyWounded: self._notify_wounded,
+            SendProbe: self._send_probe,
+            WakeIn: self._wake_in,
+            RaftReady: self.flush_loop.mark,
+            StartedServing: self._on_serving,
+            DescriptorChanged: self._on_descriptor,
+            SplitApplied: self._right_halves.on_split_applied,
+            Collected: self._on_collected,
+            MergeApplied: self._on_merge_applied,
+            NeedsSnapshot: self._on_needs_snapshot,
+            ComputeChecksum: self._on_checksum,
+        }
+
+    def set_recorder(self, recorder: Recorder | None) -> None:
+        """Start recording requests and flushes, or stop with None."""
+        self.recorder = recorder
+        self.flush_loop.recorder = recorder
+
+    def close(self) -> None:
+        """Stop driving the replicas. The owner closes the log and the engine."""
+        self.flush_loop.close()
+
+    # -- inputs --------------------------------------------------------------------------------------------
+
+    def handle(self, range_id: RangeId, request: api.Request, handle: Handle) -> api.Response | None:
+        """Answer a request now, or return None: an answer to `handle` follows."""
+        slot = self.slots.get(range_id)
+        if slot is None or slot.replica.state is None:
+            return api.NotLeaseholder(range_id, ReplicaId(0))
+        replica = slot.replica
+        try:
+            if self.recorder is not None:
+                return self.recorder.handle(replica, request, handle)
+            return replica.handle(request, handle)
+        finally:
+            if replica.out:
+                self._process_outputs(slot)
+
+    def drop_dead(self, replica: Replica, attempt: AttemptId) -> PreparedAttempt | None:
+        """Drop an attempt whose gateway forgot it or is dead (K5). Returns its prepare record, if any, to recover."""
+        if replica.leaseholder is None:
+            return None
+        record = replica.leaseholder.drop_dead(attempt)
+        self.process_outputs(replica)
+        return record
+
+    def propose(self, replica: Replica, command: Command) -> None:
+        """Propose one of the node's own commands. Raises a `TxndbError` if the replica is no longer the leader."""
+        replica.propose(command)
+        self.process_outputs(replica)
+
+    def on_raft(self, envelope: RaftEnvelope) -> None:
+        """Step a Raft message from a peer."""
+        message: AnyMessage = envelope.message
+        slot = self.lifecycle.find_or_create(envelope.range_id, message.to)
+        if slot is None or isinstance(message, SnapshotMessage):
+            return  # snapshots are stepped by `SnapshotInstaller.offer`, when their data has arrived
+        if (
+            not self.capacity.takes_data
+            and isinstance(message, Append)
+            and self.capacity.refuses(message.entries)
+        ):
+            return
+        if slot.replica.state is None and self._right_halves.drops_early_append(slot, message):
+            return
+        slot.replica.step(message)
+        self._process_outputs(slot)
+
+    def on_peer_unreachable(self, peer: NodeId) -> None:
+        """Wake the replicas that an unreachable peer leads, so that they elect another leader."""
+        for slot in self.slots.values():
+            if node_of(slot.replica.raft.leader) == peer:
+                slot.replica.wake()
+                self._process_outputs(slot)
+
+    def on_peer_returned(self, peer: NodeId) -> None:
+        """Wake the leaders of a returned peer's ranges, which may have quiesced without it."""
+        self.resources.absent.discard(peer)
+        for slot in self.slots.values():
+            replica = slot.replica
+            if replica.leaseholder is not None and peer in map(node_of, replica.raft.config.members):
+                replica.wake()
+                self._process_outputs(slot)
+
+    def mark(self, replica: Replica) -> None:
+        """Schedule a replica whose Raft state machine has a Ready."""
+        slot = self.slots.get(replica.range_id)
+        if slot is not None and slot.replica is replica:
+            self.flush_loop.mark(slot)
+
+    # -- outputs -------------------------------------------------------------------------------------------
+
+    def process_outputs(self, replica: Replica) -> None:
+        """Process a replica's outputs. Call it after each step that was not taken through this store."""
+        slot = self.slots.get(replica.range_id)
+        if slot is not None and slot.replica is replica:
+            self._process_outputs(slot)
+
+    def _process_outputs(self, slot: Slot) -> None:
+        if self.recorder is not None:
+            self.recorder.after_step(slot.replica)
+        out = slot.replica.out
+        while out:
+            outputs = out[:]
+            out.clear()
+            for output in outputs:
+                self._output_handlers[type(output)](slot, output)
+
+    def _answer(self, slot: Slot, output: SendResponse) -> None:
+        handle = output.handle
+        if isinstance(handle, asyncio.Future):
+            if not handle.done():
+                handle.set_result(output.response)
+        elif handle is not None:
+            self._owner.answer_remote(handle, output.response)
+
+    def _notify_wounded(self, slot: Slot, output: NotifyWounded) -> None:
+        self._owner.wound_notice(output.entry, output.why)
+
+    def _send_probe(self, slot: Slot, output: SendProbe) -> None:
+        self._owner.send_probe(output.probe)
+
+    def _wake_in(self, slot: Slot, output: WakeIn) -> None:
+        """Set the replica's only timer to the earliest request. Later ones are requested again when it fires."""
+        due_s = self._loop.time() + max(output.delay_us, WAKE_MIN_US) / 1e6
+        if slot.timer is not None:
+            if slot.timer_due_s <= due_s:
+                return
+            slot.timer.cancel()
+        slot.timer_due_s = due_s
+        slot.timer = self._loop.call_at(due_s, self._wake, slot)
+
+    def _wake(self, slot: Slot) -> None:
+        slot.timer = None
+        if not self.flush_loop.is_closed:
+            slot.replica.on_time()
+            self._process_outputs(slot)
+
+    def _on_serving(self, slot: Slot, output: StartedServing) -> None:
+        self._owner.on_serving(slot.replica)
+
+    def _on_collected(self, slot: Slot, output: Collected) -> None:
+        self._owner.on_collected(slot.replica, output.effect)
+
+    def _on_descriptor(self, slot: Slot, output: DescriptorChanged) -> None:
+        self._owner.on_descriptor(output.descriptor)
+        if output.descriptor.has_removed(slot.replica.replica_id):
+            self.lifecycle.destroy(slot)
+
+    def _on_checksum(self, slot: Slot, output: ComputeChecksum) -> None:
+        self._owner.on_checksum(slot.replica, output.effect)
+
+    def _on_needs_snapshot(self, slot: Slot, output: NeedsSnapshot) -> None:
+        self.lifecycle.uninitialize(slot)  # this does nothing if the snapshot has already arrived
+
+    def _on_merge_applied(self, slot: Slot, output: MergeApplied) -> None:
+        self.lifecycle.destroy_merged(output.right.range_id)
+
+    def _start_install(self, slot: Slot, ready: Ready, snapshot: Snapshot) -> None:
+        self._owner.spawn(self.installer.install(slot, ready, snapshot), f"install r{slot.replica.range_id}")
+
+    # -- inspection ----------------------------------------------------------------------------------------
+
+    def leaders(self) -> Iterable[Replica]:
+        """The replicas that serve as leaseholders here, in order of range id."""
+        for range_id in sorted(self.slots):
+            replica = self.slots[range_id].replica
+            if replica.leaseholder is not None and replica.leaseholder.serving:
+                yield replica
+
+    def descriptor_of(self, range_id: RangeId) -> RangeDescriptor | None:
+        """Return the descriptor that the local replica has applied."""
+        slot = self.slots.get(range_id)
+        return slot.replica.state.descriptor if slot is not None and slot.replica.state is not None else None
+
+    def descriptors(self) -> list[RangeDescriptor]:
+        """The descriptors of all initialised replicas here."""
+        states = (slot.replica.state for slot in self.slots.values())
+        return [state.descriptor for state in states if state is not None]
+
+    def validate(self) -> None:
+        """Raise `InternalError` if an invariant does not hold."""
+        for slot in self.slots.values():
+            if slot not in self.flush_loop.awake and not slot.replica.raft.quiesced:
+                raise InternalError(f"range {slot.replica.range_id} is neither quiescent nor ticked")
+            if slot.installing is None:
+                slot.replica.validate()
+        spans = sorted((descriptor.start, descriptor.end) for descriptor in self.descriptors())
+        if any(left[1] > right[0] for left, right in pairwise(spans)):
+            raise InternalError(f"invariant 4: replicas overlap: {spans}")

@@ -1,0 +1,60 @@
+"""The interface through which a store uses its node."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine
+from typing import Any, Protocol
+
+from txndb.cluster.wire.messages import Item
+from txndb.ids import NodeId, RangeId, ReplicaId
+from txndb.ranges import api
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.locks import LockEntry
+from txndb.ranges.outputs import (
+    Handle,
+)
+from txndb.ranges.replica import Replica
+from txndb.ranges.state import (
+    Effect,
+)
+
+
+class StoreNode(Protocol):
+    """The part of a node that `Store` uses."""
+
+    def send(self, to: NodeId, item: Item) -> None:
+        """Queue an item for a peer."""
+
+    def send_queued(self) -> None:
+        """Send the queued items now, rather than in the next turn of the loop."""
+
+    def answer_remote(self, handle: Handle, response: api.Response) -> None:
+        """Answer a peer's request."""
+
+    def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:
+        """Notify an attempt's gateway that it was wounded."""
+
+    def send_probe(self, probe: api.Probe) -> None:
+        """Send a probe for deadlocks to its target's gateway."""
+
+    def on_serving(self, replica: Replica) -> None:
+        """A replica became a serving leaseholder."""
+
+    def on_descriptor(self, descriptor: RangeDescriptor) -> None:
+        """A range's descriptor changed here."""
+
+    def on_collected(self, replica: Replica, effect: Effect) -> None:
+        """A batch of garbage collection applied. `effect.resume` is where the next one starts."""
+
+    def on_checksum(self, replica: Replica, effect: Effect) -> None:
+        """A checksum command applied."""
+
+    def on_superseded(self, range_id: RangeId) -> None:
+        """A leader has addressed a later replica of a range than the one on this node."""
+
+    def start_snapshot(self, replica: Replica, to: ReplicaId) -> None:
+        """A follower needs a snapshot."""
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Run a coroutine as a task the node owns."""

@@ -1,0 +1,130 @@
+"""The replicas of a store, and the keys that they claim."""
+
+from __future__ import annotations
+
+import asyncio
+
+from txndb.cluster.replicas.snapshots import IncomingSnapshot
+from txndb.errors import InternalError
+from txndb.ids import RangeId
+from txndb.raft.types import (
+    Ready,
+)
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.replica import Replica
+from txndb.storage.raftlog import ReplicaLog
+
+
+class Slot:
+    """A replica, its log, and the store's bookkeeping for it.
+
+    A snapshot passes through three fields. A large one is `partial` from its first written chunk. Any snapshot is
+    `incoming` once it is complete, and then `installing` once the flush loop has taken the Ready that announces it.
+    """
+
+    __slots__ = (
+        "_snapshot_ended",
+        "early_appends",
+        "gone",
+        "idle",
+        "incoming",
+        "installing",
+        "log",
+        "marked",
+        "outstanding",
+        "partial",
+        "replica",
+        "timer",
+        "timer_due_s",
+    )
+
+    def __init__(self, replica: Replica, log: ReplicaLog) -> None:
+        self.replica = replica
+        self.log = log
+        self.gone = False
+        """Whether the replica was destroyed, or replaced by the right half of a split."""
+        self.early_appends = 0
+        """The number of appends that arrived before the split that creates this range was applied here."""
+
+        self.marked = False
+        """Whether the slot is in the flush loop's queue."""
+        self.outstanding: Ready | None = None
+        """The Ready that the flush loop has taken and not yet finished."""
+        self.idle: asyncio.Future[None] | None = None
+        """Completes when the outstanding Ready is finished."""
+
+        self.timer: asyncio.Handle | None = None
+        self.timer_due_s = 0.0
+        """When `timer` is due. The handle that uvloop returns for an immediate timer does not report this."""
+
+        self.partial: RangeDescriptor | None = None
+        """The descriptor of a snapshot whose chunks are being written in place."""
+        self.incoming: IncomingSnapshot | None = None
+        """A received snapshot that Raft has accepted."""
+        self.installing: RangeDescriptor | None = None
+        """The descriptor of a snapshot that is in the engine, or about to be, but not yet in `replica.state`."""
+        self._snapshot_ended: asyncio.Future[None] | None = None
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether a complete snapshot is about to replace the replica's state."""
+        return self.incoming is not None or self.installing is not None
+
+    def claims(self) -> list[RangeDescriptor]:
+        """Return the descriptors under which the replica has keys in the engine, or is about to."""
+        state = self.replica.state
+        applied = None if state is None else state.descriptor
+        incoming = None if self.incoming is None else self.incoming.descriptor
+        return [claim for claim in (applied, incoming, self.installing, self.partial) if claim is not None]
+
+    def begin_install(self) -> IncomingSnapshot:
+        """Record that the incoming snapshot is being installed, and return it."""
+        incoming = self.incoming
+        if incoming is None:
+            raise InternalError(
+                f"Raft accepted a snapshot of range {self.replica.range_id} that was not received"
+            )
+        self.incoming = None
+        self.installing = incoming.descriptor
+        return incoming
+
+    def end_snapshot(self) -> None:
+        """Forget the snapshot, because it is installed or the replica is being destroyed."""
+        self.partial = None
+        self.incoming = None
+        self.installing = None
+        if self._snapshot_ended is not None:
+            self._snapshot_ended.set_result(None)
+            self._snapshot_ended = None
+
+    async def wait_for_snapshot(self) -> None:
+        """Wait until no complete snapshot is about to replace the replica's state."""
+        while self.is_replaced:
+            if self._snapshot_ended is None:
+                self._snapshot_ended = asyncio.get_running_loop().create_future()
+            await asyncio.shield(self._snapshot_ended)
+
+    async def wait_until_idle(self) -> None:
+        """Wait until no Ready is outstanding. Only one task at a time may call this."""
+        while self.outstanding is not None and not self.gone:
+            self.idle = asyncio.get_running_loop().create_future()
+            await self.idle
+
+
+class ReplicaTable:
+    """The replicas of a store, including those that are being created or destroyed."""
+
+    def __init__(self) -> None:
+        self.slots: dict[RangeId, Slot] = {}
+        self.unsynced_halves: dict[RangeId, RangeDescriptor] = {}
+        """The right halves of splits whose state is in the engine, but not yet synced."""
+        self.being_destroyed: dict[RangeId, list[RangeDescriptor]] = {}
+        """The replicas that are being destroyed, with the keys that they still claim."""
+
+    def is_claimed_by_other(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
+        """Return whether a replica other than `slot` claims any of the descriptor's keys (invariant 4)."""
+        claims = [claim for other in self.slots.values() if other is not slot for claim in other.claims()]
+        claims += self.unsynced_halves.values()
+        for remaining in self.being_destroyed.values():
+            claims += remaining
+        return any(descriptor.overlaps(claim) for claim in claims)

@@ -1,0 +1,147 @@
+"""Starts the replica of the right half after a split has applied (rule P5)."""
+
+from __future__ import annotations
+
+import asyncio
+
+from txndb.clock import Clock
+from txndb.cluster.environment import Environment
+from txndb.cluster.replicas.store.flush_loop import FlushLoop
+from txndb.cluster.replicas.store.lifecycle import Lifecycle
+from txndb.cluster.replicas.store.owner import StoreNode
+from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
+from txndb.cluster.replicas.store.writer import EngineWriter
+from txndb.errors import InternalError, TxndbError
+from txndb.ids import NodeId
+from txndb.limits import (
+    ELECTION_MAX_US,
+    HEARTBEAT_US,
+)
+from txndb.raft.types import (
+    AnyMessage,
+    Append,
+)
+from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.outputs import (
+    Handover,
+    SplitApplied,
+)
+from txndb.ranges.sizes import SizeSketch
+from txndb.ranges.state import (
+    RAFT_INITIAL_INDEX,
+    RAFT_INITIAL_TERM,
+    RangeState,
+    delete_state,
+)
+from txndb.storage.engine import WriteBatch
+from txndb.storage.raftlog import RaftLog
+
+EARLY_APPENDS_MAX = 20
+"""A right half waits for its split during this many appends, which come a heartbeat apart."""
+
+
+class RightHalves:
+    """Starts the replicas that splits create on one store."""
+
+    def __init__(
+        self,
+        *,
+        env: Environment,
+        node_id: NodeId,
+        owner: StoreNode,
+        clock: Clock,
+        writer: EngineWriter,
+        log: RaftLog,
+        table: ReplicaTable,
+        lifecycle: Lifecycle,
+        flush_loop: FlushLoop,
+    ) -> None:
+        self._env = env
+        self._node_id = node_id
+        self._owner = owner
+        self._clock = clock
+        self._writer = writer
+        self._engine = writer.engine
+        self._log = log
+        self._table = table
+        self._lifecycle = lifecycle
+        self._flush_loop = flush_loop
+
+    @staticmethod
+    def drops_early_append(slot: Slot, message: AnyMessage) -> bool:
+        """Return whether to drop the first append of a right half, whose split this node may be about to apply. A
+        rejection would make the leader send a snapshot of data that is here already. It repeats the append instead."""
+        if not isinstance(message, Append) or message.prev_index != RAFT_INITIAL_INDEX:
+            return False
+        slot.early_appends += 1
+        return slot.early_appends <= EARLY_APPENDS_MAX
+
+    def on_split_applied(self, slot: Slot, output: SplitApplied) -> None:
+        """Start the right half of a split once the batch that created it is synced (P5)."""
+        right = output.right
+        state = slot.replica.state
+        self._table.unsynced_halves[right.range_id] = right
+        if state is not None:
+            self._owner.on_descriptor(state.descriptor)
+        self._owner.on_descriptor(right)
+        sketch = SizeSketch() if state is None else state.right_sketches.pop(right.range_id)
+        self._owner.spawn(self._open(right, output.handover, sketch), f"split r{right.range_id}")
+
+    async def _open(self, right: RangeDescriptor, handover: Handover | None, sketch: SizeSketch) -> None:
+        try:
+            await self._sync()
+        except (OSError, TxndbError) as error:
+            self._env.fatal(error)
+            return
+        placeholder = self._table.slots.get(right.range_id)
+        if placeholder is not None:
+            await placeholder.wait_until_idle()
+        self._table.unsynced_halves.pop(right.range_id, None)
+        if placeholder is not None and placeholder.replica.state is not None:
+            raise InternalError(f"range {right.range_id} has state before its split")
+        if self._is_obsolete_split(right, placeholder):
+            batch = WriteBatch()
+            delete_state(batch, self._engine, right.range_id)
+            self._writer.write(batch)
+            return
+        state = RangeState.load(self._engine, right.range_id)
+        if state is None:
+            raise InternalError(f"the split left no state of range {right.range_id}")
+        state.sketch = sketch
+        # A message may have created the replica before its split applied. Its vote stays (P5), but messages since its
+        # last flush go unanswered: its successor does not know of them, and might vote differently in the same term.
+        if placeholder is not None:
+            placeholder.gone = True
+        slot = self._lifecycle.open_replica(right.range_id, state.replica_id, state)
+        if handover is not None:
+            slot.replica.handover = handover
+            self._owner.spawn(self._campaign(slot), f"first leader of r{right.range_id}")
+        self._owner.on_descriptor(right)
+
+    async def _sync(self) -> None:
+        """Sync the batch that created a right half, before anything depends on it (P5)."""
+        await self._env.engine_io.run(self._engine.sync)
+
+    def _is_obsolete_split(self, right: RangeDescriptor, placeholder: Slot | None) -> bool:
+        """Return whether this store's replica of the right half has already moved past the split (P5)."""
+        replica_id = right.replica_on(self._node_id) or 0
+        if (
+            right.range_id in self._table.being_destroyed
+            or self._log.tombstone_of(right.range_id) >= replica_id
+        ):
+            return True
+        return placeholder is not None and (
+            placeholder.replica.replica_id != replica_id or placeholder.replica.raft.uninitialized
+        )
+
+    async def _campaign(self, slot: Slot) -> None:
+        """Campaign in a right half until it has a leader. A single campaign may reach the others before they have
+        applied the split, and only a leader on this node inherits the locks (R1)."""
+        for _ in range(ELECTION_MAX_US // HEARTBEAT_US):
+            replica = slot.replica
+            if self._flush_loop.is_closed or replica.leader or replica.raft.term > RAFT_INITIAL_TERM:
+                return
+            replica.raft.campaign(self._clock.source.monotonic_us())
+            if not slot.gone:
+                self._flush_loop.mark(slot)
+            await asyncio.sleep(HEARTBEAT_US / 1e6)

@@ -1,0 +1,31 @@
+"""Writes to the storage engine whose failure stops the node (rule P1)."""
+
+from __future__ import annotations
+
+from txndb.cluster.environment import Environment
+from txndb.errors import TxndbError
+from txndb.storage.engine import Engine, WriteBatch
+
+
+class EngineWriter:
+    """Writes and syncs the engine, for changes that do not come from applying log entries."""
+
+    def __init__(self, env: Environment, engine: Engine) -> None:
+        self._env = env
+        self.engine = engine
+
+    def write(self, batch: WriteBatch) -> None:
+        """Write to the engine. A failure ends this node (P1); it is not reported as the answer to a request."""
+        try:
+            self.engine.write(batch)
+        except (OSError, TxndbError) as error:
+            self._env.fatal(error)
+            raise
+
+    async def sync(self) -> None:
+        """Make the engine durable. A failure ends this node, as in `write`."""
+        try:
+            await self._env.engine_io.run(self.engine.sync)
+        except (OSError, TxndbError) as error:
+            self._env.fatal(error)
+            raise
