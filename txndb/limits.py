@@ -1,4 +1,4 @@
-"""Every limit in the system, with its unit in its name. All layers take their limits from here.
+"""The limits that operators set or that several packages share, each with its unit in its name.
 
 `NodeLimits` holds those that an operator can set per node. `docs/reference/limits.md` lists the error for each exceeded
 limit.

@@ -21,6 +21,7 @@ from txndb.sql.executor.operators.lock_rows import LockRows
 from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
 from txndb.sql.executor.sequence_cache import Counter, SequenceCache
 from txndb.sql.executor.table import Row, TableCodec
+from txndb.sql.executor.transactions import locking_txn
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
@@ -78,7 +79,10 @@ _first_elements = BoundsCode._first_elements
 
 def _skipping_unlocked(self: BoundsCode, x: ExecContext, given: list[bytes], reverse: bool) -> Any:
     return _first_elements(
-        self, x if x.txn is None else x.with_view(x.txn.unlocked_view(at_once=True)), given, reverse
+        self,
+        x if x.txn is None else x.with_view(locking_txn(x.txn).unlocked_view(at_once=True)),
+        given,
+        reverse,
     )
 
 

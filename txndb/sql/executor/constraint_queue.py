@@ -24,7 +24,8 @@ from txndb.sql.executor.foreign_keys import check_children, reference_of, refere
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
-from txndb.sql.executor.triggers import fire_deferred
+from txndb.sql.executor.transactions import full_txn
+from txndb.sql.executor.triggers import fire_after_triggers, fire_deferred
 from txndb.sql.executor.writer import in_turns, read_index_values, txn_of, unique_violation
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
@@ -43,8 +44,10 @@ async def run_after_checks(x: ExecContext) -> None:
     after = x.work.triggers
     x.work.triggers = None
     if after is not None and (after.rows or after.statements):
-        x = x.with_view(txn_of(x))  # even triggers that are not volatile see the statement's writes
-        await routines_of(x.env).entered(x, partial(after.fire, x), [table for table, _ in after.transitions])
+        x = x.with_view(full_txn(txn_of(x)))  # even triggers that are not volatile see the statement's writes
+        await routines_of(x.env).entered(
+            x, partial(fire_after_triggers, after, x), [table for table, _ in after.transitions]
+        )
 
 
 async def _follow(changed: RowChanges, x: ExecContext, disabled: Collection[int]) -> None:
@@ -145,7 +148,7 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
     if index.index.operators:
         await Exclusion(codec, index).check(new, x)
         return
-    txn = txn_of(x)
+    txn = full_txn(txn_of(x))
     async for piece in in_turns(len(new)):
         for i in piece:
             if index.nulls_distinct and None in [new[i][p] for p in index.columns]:
@@ -172,7 +175,7 @@ async def run_deferred_checks(x: ExecContext, constraints: Sequence[int] | None 
         (due if wanted else deferred.waiting).append(one)
     for triggers, some in groupby(due, key=lambda one: one.firing is not None):
         if triggers:
-            firings = [one.firing for one in some]
+            firings = [check.firing for check in some if check.firing is not None]
             await routines_of(x.env).entered(
                 x, partial(fire_deferred, x, firings), {one.table.id for one in firings}
             )
@@ -199,9 +202,9 @@ async def _test(one: PendingCheck, x: ExecContext) -> None:
     codec = table_codec(x.catalog, table)
     for index in codec.secondary:
         if index.id == one.constraint_id:
-            found = await txn_of(x).get(one.rows, Lock.SHARED)
+            found = await full_txn(txn_of(x)).get(one.rows, Lock.SHARED)
             rows = [codec.decode(value) for value in found if value is not None]
-            rows = await read_index_values(codec, txn_of(x), rows, Lock.SHARED)
+            rows = await read_index_values(codec, full_txn(txn_of(x)), rows, Lock.SHARED)
             await _check_unique(codec, index, [], rows, x)
     for desc in table.foreign_keys:
         if desc.id == one.constraint_id:

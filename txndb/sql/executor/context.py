@@ -12,8 +12,11 @@ from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
 from txndb.sql.executor.memory import Budget, MemoryAccount, StatementRowStore, Usage
+from txndb.sql.executor.table import Row, TableCodec
+from txndb.sql.executor.transactions import PointTxn
+from txndb.sql.executor.trigger_events import AfterTriggers
 from txndb.sql.types import EvalContext
-from txndb.txn.api import ReadView, Txn
+from txndb.txn.api import ReadView
 
 ROWS_HELD_MAX = 5_000_000
 """The number of rows that the sorts, joins and aggregates of one statement may hold together."""
@@ -47,6 +50,12 @@ class SessionTransaction(Protocol):
         """Whether other transactions may change the referenced rows without knowing this foreign key (rule D11)."""
 
 
+class WriteWatcher(Protocol):
+    """The snapshot of a running statement, which must learn of the rows that other statements change."""
+
+    def note(self, codec: TableCodec, old: list[Row], new: list[Row], writer: StatementState, /) -> None: ...
+
+
 class StatementState:
     """The state that a statement shares with its subqueries."""
 
@@ -71,9 +80,9 @@ class StatementState:
     """The time that each columnar part has taken before the first row, by its number."""
 
     def __init__(self) -> None:
-        self.triggers: Any = None
-        """The AFTER triggers that have yet to fire (`triggers.AfterTriggers`)."""
-        self.watchers: Sequence[Any] = ()
+        self.triggers: AfterTriggers | None = None
+        """The AFTER triggers that have yet to fire."""
+        self.watchers: Sequence[WriteWatcher] = ()
         """The `StatementSnapshot` of each running statement that must not see this one's writes."""
         self.rows = 0
         """The number of rows processed since the statement last yielded to the event loop."""
@@ -112,7 +121,7 @@ class ExecContext:
         params: Sequence[Datum],
         env: EvalContext,
         catalog: Catalog,
-        txn: Txn | None = None,
+        txn: PointTxn | None = None,
         budget: Budget | None = None,
         deferred: Deferred = NOTHING_DEFERRED,
     ) -> None:
@@ -135,7 +144,15 @@ class ExecContext:
         self.deferred = deferred
         """The transaction's deferred checks."""
 
-    def reuse(self, view: ReadView, catalog: Catalog, txn: Txn | None, deferred: Deferred) -> ExecContext:
+    @property
+    def locks_reads(self) -> bool:
+        """Whether the statement reads through its transaction, which locks everything that it reads."""
+        view: object = self.view
+        return view is self.txn
+
+    def reuse(
+        self, view: ReadView, catalog: Catalog, txn: PointTxn | None, deferred: Deferred
+    ) -> ExecContext:
         """Prepare for another plan that `is_by_key`. Such plans have no CTEs or triggers, so they leave no other
         state behind."""
         self.view = view

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
+from txndb.sql.executor.trigger_events import TriggerEvent
+
 
 class PendingCheck(NamedTuple):
     """A check of a deferred constraint that has yet to run."""
@@ -17,7 +19,7 @@ class PendingCheck(NamedTuple):
     """The old versions of referenced rows whose keys were deleted or changed."""
     gone_from: int = 0
     """The id of the referenced table."""
-    firing: Any = None
+    firing: TriggerEvent | None = None
     """For a constraint trigger: its call (`routine_runtime.TriggerEvent`)."""
 
 

@@ -19,6 +19,7 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, TableCodec
+from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.writer import txn_of, value_text
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL, RANGE_ELEMENTS, SqlType
@@ -76,7 +77,9 @@ class Exclusion:
             if (prefix := self._span(row)) is not None:
                 spans.setdefault(prefix, set()).add(self._index.full_key(row))
         for prefix, keys in spans.items():
-            await self._sweep([(key in keys, one) for key, one in await self._entries(prefix, txn_of(x))], x)
+            await self._sweep(
+                [(key in keys, one) for key, one in await self._entries(prefix, full_txn(txn_of(x)))], x
+            )
 
     async def check_table(self, batches: Iterable[Rows], x: ExecContext) -> None:
         """Like `check`, for all rows of a table whose index may not be readable yet."""

@@ -233,7 +233,7 @@ class PlanVariants:
     async def choose(self, x: ExecContext) -> Executable:
         """Return the plan for an execution, and make it if there is none yet."""
         info = session_of(x.env).info
-        locking = x.view is x.txn
+        locking = x.locks_reads
         if not self._choices.is_current(info):
             self._choices = await interruptible(partial(self._choices.refreshed, info, x.env))
             self._plans = {}

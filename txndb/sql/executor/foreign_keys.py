@@ -48,6 +48,7 @@ from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.referenced_partition import StoredKey, stored_key
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
+from txndb.sql.executor.transactions import PointTxn, full_txn
 from txndb.sql.executor.writer import RowWriter, in_turns, txn_of, value_text
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
@@ -294,7 +295,9 @@ class Reference:
             start = self.child.primary.start
             end = self.child.primary.end
             found: Rows = []
-            async for batch in txn.scan(start, end, lock=Lock.SHARED, program=self._program(gone, x)):
+            async for batch in full_txn(txn).scan(
+                start, end, lock=Lock.SHARED, program=self._program(gone, x)
+            ):
                 found += self._referring_rows([self.child.decode(value) for _, value in batch], gone)
                 if found and one:
                     break
@@ -308,12 +311,14 @@ class Reference:
         if index.unique and self._depth == len(index.columns):
             for first in range(0, len(prefixes), KEYS_AT_ONCE):
                 search = partial(txn.get, prefixes[first : first + KEYS_AT_ONCE], lock)
-                if rows := await self._search(index, search, gone, txn, lock):
+                if rows := await self._search(index, search, gone, full_txn(txn), lock):
                     yield rows
             return
         limit = 1 if one and self._same_equality and self._depth == len(self.columns) else 0
         for prefix in prefixes:
-            if rows := await self._search(index, partial(_scan_prefix, txn, prefix, limit), gone, txn, lock):
+            if rows := await self._search(
+                index, partial(_scan_prefix, full_txn(txn), prefix, limit), gone, full_txn(txn), lock
+            ):
                 yield await self._locked(rows, x, lock)
 
     async def _locked(self, rows: Rows, x: ExecContext, lock: Lock) -> Rows:
@@ -533,13 +538,13 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
     return sorted(found, key=lambda reference: reference.desc.id)
 
 
-async def _read_parents(keys: list[bytes], places: list[bytes], txn: Txn) -> list[bytes | None]:
+async def _read_parents(keys: list[bytes], places: list[bytes], txn: PointTxn) -> list[bytes | None]:
     """Read the parent rows, and lock their existence keys so that they exist until the transaction ends."""
     await txn.get([existence_key_of(key) for key in keys], Lock.SHARED)
     now = txn.unlocked_view()
     found = await now.get(places)
     if now.timestamp is not None:
-        txn.follow(now.timestamp)
+        full_txn(txn).follow(now.timestamp)
     missing = [place for place, value in zip(places, found, strict=True) if value is None]
     if not missing or txn.no_wound:
         return found
@@ -547,7 +552,7 @@ async def _read_parents(keys: list[bytes], places: list[bytes], txn: Txn) -> lis
     return [again.get(place, value) for place, value in zip(places, found, strict=True)]
 
 
-async def _read_missing(places: list[bytes], txn: Txn) -> list[bytes | None]:
+async def _read_missing(places: list[bytes], txn: PointTxn) -> list[bytes | None]:
     """Read missing parents again under a lock. A transaction that catches the error has observed their absence, so
     that counts as a read (rule K8).
     """

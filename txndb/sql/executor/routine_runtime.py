@@ -4,34 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 from txndb.datum import Datum
-from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
+from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.context import EvalContext, RoutineCalls
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.nested.records import Record
 
 T = TypeVar("T")
-
-
-class TriggerEvent(NamedTuple):
-    """One call of a trigger's function. The lists are the transition tables."""
-
-    trigger: TriggerDesc
-    table: TableDesc
-    event: str
-    new: Record | None = None
-    old: Record | None = None
-    new_rows: Sequence[Record] = ()
-    old_rows: Sequence[Record] = ()
-    assigned: tuple[int, ...] = ()
-    """The positions of the columns that an UPDATE sets."""
 
 
 class ActiveCalls(Protocol):

@@ -20,30 +20,22 @@ from txndb.sql.catalog.rowtypes import as_fields
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
-from txndb.sql.executor.routine_runtime import TriggerEvent, routines_of
+from txndb.sql.executor.routine_runtime import routines_of
+from txndb.sql.executor.trigger_events import AfterTriggers, TriggerEvent
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.nested.records import Record, class_of
 
 
-class AfterTriggers:
-    """The AFTER triggers that one statement has yet to fire."""
-
-    def __init__(self) -> None:
-        self.rows: list[TriggerEvent] = []
-        self.statements: dict[tuple[int, str], TriggerEvent] = {}
-        self.transitions: dict[tuple[int, str], tuple[list[Record], list[Record]]] = {}
-        """The transition tables by table and event. An entry exists once the BEFORE STATEMENT triggers have fired."""
-
-    async def fire(self, x: ExecContext) -> None:
-        """Fire or defer the triggers, at the end of the statement."""
-        for firing in self.rows:
-            trigger = firing.trigger
-            if x.deferred.is_deferred(trigger.id, trigger.deferral):
-                x.deferred.waiting.append(PendingCheck(trigger.id, firing.table.id, (), firing=firing))
-            else:
-                routines_of(x.env).fire(firing)
-        for firing in self.statements.values():
+async def fire_after_triggers(triggers: AfterTriggers, x: ExecContext) -> None:
+    """Fire or defer the triggers, at the end of the statement."""
+    for firing in triggers.rows:
+        trigger = firing.trigger
+        if x.deferred.is_deferred(trigger.id, trigger.deferral):
+            x.deferred.waiting.append(PendingCheck(trigger.id, firing.table.id, (), firing=firing))
+        else:
             routines_of(x.env).fire(firing)
+    for firing in triggers.statements.values():
+        routines_of(x.env).fire(firing)
 
 
 async def fire_deferred(x: ExecContext, firings: Iterable[TriggerEvent]) -> None:

@@ -28,10 +28,11 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Batch, Codegen, Row, Rows, batch_assign
 from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.table import IndexCodec, TableCodec
+from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.physical import PARTITION_CHECK, POLICY_CHECK
 from txndb.sqlstate import SqlState
-from txndb.txn.api import Lock, ReadView, Txn, existence_key_of
+from txndb.txn.api import Lock, ReadView, existence_key_of
 
 Write = tuple[bytes, bytes]
 
@@ -262,7 +263,7 @@ class RowWriter:
         self.queue_after_checks(x, [], rows)
 
     async def _check_absent(
-        self, txn: Txn, rows: Rows, keys: list[bytes], entries: list[list[Write]]
+        self, txn: PointTxn, rows: Rows, keys: list[bytes], entries: list[list[Write]]
     ) -> None:
         """Lock all unique keys of new rows with one get. Raise 23505 for a key that exists or occurs twice."""
         has_primary_key = self.codec.table.has_primary_key
@@ -314,7 +315,7 @@ class RowWriter:
             await replace_rows(self.codec, txn_of(x), old, new)
         self.queue_after_checks(x, old, new)
 
-    async def with_index_values(self, txn: Txn, old: Rows, new: Rows) -> tuple[Rows, Rows]:
+    async def with_index_values(self, txn: PointTxn, old: Rows, new: Rows) -> tuple[Rows, Rows]:
         """Complete both versions of updated rows with the stored values of index expressions."""
         old = await read_index_values(self.codec, txn, old)
         if self._unchanged:
@@ -342,7 +343,7 @@ class RowWriter:
         self.queue_after_checks(x, rows, [])
 
 
-def txn_of(x: ExecContext) -> Txn:
+def txn_of(x: ExecContext) -> PointTxn:
     """Return the statement's read-write transaction."""
     if x.txn is None:
         raise InternalError("cannot change data outside a read-write transaction")
@@ -350,7 +351,7 @@ def txn_of(x: ExecContext) -> Txn:
 
 
 async def read_index_values(
-    codec: TableCodec, view: ReadView, rows: Rows, lock: Lock = Lock.EXCLUSIVE
+    codec: TableCodec, view: ReadView | PointTxn, rows: Rows, lock: Lock = Lock.EXCLUSIVE
 ) -> Rows:
     """Return stored rows with the values that their indexes hold for them in the virtual columns."""
     indexes = codec.index_values
@@ -377,7 +378,7 @@ def row_writes(codec: TableCodec, row: Row) -> list[Write]:
     ]
 
 
-def write_row(codec: TableCodec, txn: Txn, row: Row) -> None:
+def write_row(codec: TableCodec, txn: PointTxn, row: Row) -> None:
     """Put a row and its index entries."""
     for key, value in row_writes(codec, row):
         size_check(key, value)
@@ -392,7 +393,7 @@ def _at_once(codec: TableCodec) -> int:
     return INVERTED_AT_ONCE if codec.inverted else CHANGED_AT_ONCE
 
 
-def delete_row(codec: TableCodec, txn: Txn, row: Row) -> None:
+def delete_row(codec: TableCodec, txn: PointTxn, row: Row) -> None:
     """Delete a row and its index entries."""
     txn.delete(codec.key_of(row))
     for index in codec.secondary:
@@ -411,7 +412,7 @@ async def in_turns(count: int, at_once: int = CHANGED_AT_ONCE) -> AsyncIterator[
         yield range(first, min(first + at_once, count))
 
 
-async def replace_rows(codec: TableCodec, txn: Txn, old: Rows, new: Rows) -> None:
+async def replace_rows(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows) -> None:
     """Replace the rows `old` by `new`, and update every index. All deletes come before the puts, because a row may
     take a key that another row gives up.
     """
@@ -487,12 +488,12 @@ async def _moved(codec: TableCodec, old: Rows, new: Rows) -> set[int]:
     return moved
 
 
-async def check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows) -> None:
+async def check_moves(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows) -> None:
     """Raise 23505 if an update changes a unique key to one that is in use."""
     await _check_moves(codec, txn, old, new, await _moved(codec, old, new))
 
 
-async def _check_moves(codec: TableCodec, txn: Txn, old: Rows, new: Rows, moved: set[int]) -> None:
+async def _check_moves(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows, moved: set[int]) -> None:
     """Raise 23505 if a row's new unique key is in use at the time when that row is updated.
 
     As in PostgreSQL, rows are checked one by one, and a key is free only once its row has been updated. So `SET id =

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
-from txndb.sql.executor.routine_runtime import TriggerEvent
+from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.types.core import REGCONFIG, TSVECTOR
 from txndb.sql.types.nested.records import Record
 from txndb.sql.types.search import words

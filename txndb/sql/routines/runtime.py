@@ -27,8 +27,8 @@ from txndb.sql.executor.codegen import Codegen, Row, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.apply import Apply
-from txndb.sql.executor.routine_runtime import TriggerEvent
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
+from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.optimizer.context import PlanContext
 from txndb.sql.optimizer.physical_planner import PhysicalPlanner
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
@@ -100,7 +100,7 @@ class Routines:
         x, _, known = self._running()
         count = len(query.param_types)
         if query.inputs is None or not query.inputs.unchanged_in(x.catalog):
-            context = PlanContext(session_of(x.env).info, x.env, locking=x.view is x.txn)
+            context = PlanContext(session_of(x.env).info, x.env, locking=x.locks_reads)
             context.settings = replace(context.settings, plan_cache_mode="force_generic_plan")
             context.outer_count = len(params) - count
             plan = PhysicalPlanner(context).plan(rewrite(query.plan, context.settings.disabled_rules))

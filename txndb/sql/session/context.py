@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, cast
+from typing import Protocol, cast
 
 from txndb.datum import Datum
 from txndb.ids import physical_us
@@ -23,9 +23,10 @@ from txndb.sql.catalog.planner_settings import planner_settings
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import Backend, CatalogContext, SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
-from txndb.sql.executor.context import NOTHING_DEFERRED, ExecContext
+from txndb.sql.executor.context import NOTHING_DEFERRED, ExecContext, SessionTransaction
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.sequences import SequenceState
+from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.parse import ast
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.advisory.held import AdvisoryLocks
@@ -39,6 +40,11 @@ from txndb.sql.session.timeouts import Timeouts
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.zones import session_zone
+from txndb.txn.api import ReadView
+
+
+class BatchMember(PointTxn, SessionTransaction, Protocol):
+    """A statement of a batch, which stands in for its own transaction (`batching.member.Member`)."""
 
 
 class SessionContext:
@@ -91,7 +97,7 @@ class SessionContext:
         """Whether the settings allow autocommit statements to join batches."""
         self._tracking_catalog = self.functions.catalog
         self._reused_context = ExecContext(
-            cast(Any, None), (), self.env, self._tracking_catalog, budget=services.budget
+            cast(ReadView, None), (), self.env, self._tracking_catalog, budget=services.budget
         )
         """The execution context that is reused by all top-level statements that access rows only by key."""
         self.settings_version = 0
@@ -176,7 +182,7 @@ class SessionContext:
         exec_context.work.block = block
         return exec_context
 
-    def batch_context(self, member: Any, catalog: Catalog) -> ExecContext:
+    def batch_context(self, member: BatchMember, catalog: Catalog) -> ExecContext:
         """Return the execution context of a statement that has no batch yet. The member stands for its transaction."""
         env = self.env
         tracking = self._tracking_catalog
@@ -189,7 +195,8 @@ class SessionContext:
         catalog.name_types()
         env.txn_time_us = env.statement_time_us = self.services.wall_us() - UNIX_EPOCH_US
         self.sequences.record()
-        exec_context = self._reused_context.reuse(member, tracking, member, NOTHING_DEFERRED)
+        view = cast(ReadView, member)  # A plan by key has no operator that scans.
+        exec_context = self._reused_context.reuse(view, tracking, member, NOTHING_DEFERRED)
         exec_context.work.block = member
         return exec_context
 

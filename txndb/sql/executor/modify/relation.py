@@ -13,6 +13,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, table_codec
+from txndb.sql.executor.transactions import PointTxn, full_txn, locking_txn
 from txndb.sql.executor.writer import (
     Constraints,
     RowWriter,
@@ -26,7 +27,7 @@ from txndb.sql.executor.writer import (
 )
 from txndb.sql.plan.physical import ConflictClause, DeletePlan, InsertPlan, ModifyPlan
 from txndb.sqlstate import SqlState
-from txndb.txn.api import Lock, Txn
+from txndb.txn.api import Lock
 
 
 class ResultRelation:
@@ -130,7 +131,7 @@ class ResultRelation:
                 )
 
     async def _lock_unique_keys(
-        self, rows: Rows, indexes: Sequence[IndexCodec], txn: Txn, conflict: OnConflict | None
+        self, rows: Rows, indexes: Sequence[IndexCodec], txn: PointTxn, conflict: OnConflict | None
     ) -> dict[bytes, bytes | None]:
         """Lock and read the keys of new rows in unique indexes.
 
@@ -150,10 +151,10 @@ class ResultRelation:
             ]
             if not row_keys or await txn.try_lock(row_keys):
                 return values
-            await txn.downgrade_locks(mark)
+            await locking_txn(txn).downgrade_locks(mark)
             await txn.lock(row_keys)
 
-    async def find_conflict(self, row: Row, txn: Txn, conflict: OnConflict) -> Row | None:
+    async def find_conflict(self, row: Row, txn: PointTxn, conflict: OnConflict) -> Row | None:
         """Return the first stored row that conflicts with `row` on an arbiter index. DO NOTHING neither reads nor
         locks that row, and gets `row` in its place."""
         values = await self._lock_unique_keys([row], self._arbiters, txn, conflict)
@@ -169,7 +170,7 @@ class ResultRelation:
                     raise InternalError(f"index {index.index.name} has an entry without a row")
             return self.codec.decode(value)
         for exclusion in self._exclusions:
-            if await exclusion.refuses(row, txn):
+            if await exclusion.refuses(row, full_txn(txn)):
                 return row  # Only DO NOTHING has such arbiters.
         return None
 

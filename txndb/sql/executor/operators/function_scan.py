@@ -23,7 +23,7 @@ def function_rows(
 ) -> Maker:
     """Return `(_, p, ctx) -> rows`. Each of `parts` is a function's name and its numbers of arguments and columns."""
 
-    def make(_: Row, p: Sequence[Datum], ctx: EvalContext) -> list[Row]:
+    def make(_row: Row, p: Sequence[Datum], ctx: EvalContext) -> list[Row]:
         values = args((), p, ctx)
         made: list[list[Row]] = []
         at = 0

@@ -17,7 +17,7 @@ class LockAndRecheck(Operator):
     keys_of: KeysOf | None
 
     def collect(self, x: ExecContext) -> Coroutine[Any, Any, Rows]:
-        view = None if x.view is x.txn else read_committed_view(x.view)
+        view = None if x.locks_reads else read_committed_view(x.view)
         return self.input.collect(x) if view is None else view.choose(self.input.collect(x), self.keys_of)
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:

@@ -25,9 +25,10 @@ from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.operators.locking_scan import referenced_existence_keys, row_is_locked
 from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
 from txndb.sql.executor.table import table_codec
+from txndb.sql.executor.transactions import LockingTxn, locking_txn
 from txndb.sql.plan.logical import LockTarget
 from txndb.sql.types import EvalContext
-from txndb.txn.api import Claim, Lock, Txn
+from txndb.txn.api import Claim, Lock
 
 AT_ONCE: Final = 64
 """At most this many rows are claimed in one request."""
@@ -44,7 +45,7 @@ class LockedTable:
         self.nowait = target.nowait
         self.slots = slots
 
-    async def claim(self, catalog: Catalog, txn: Txn, rows: Rows, since: Any) -> list[Claim]:
+    async def claim(self, catalog: Catalog, txn: LockingTxn, rows: Rows, since: Any) -> list[Claim]:
         """Lock the rows that are free. With NOWAIT, a row that is locked by another transaction is an error."""
         keys = self._keys(catalog, rows)
         claims = await txn.claim(keys, self.lock, since)
@@ -97,7 +98,7 @@ class LockRows(Operator):
         if self.wanted is not None:
             bounds = self.wanted((), x.params, x.env)
             count = None if None in bounds else sum(check_bound(value, "LIMIT") or 0 for value in bounds)
-        rows, has_changed = await self._choose(x, x.txn, targets, count)
+        rows, has_changed = await self._choose(x, locking_txn(x.txn), targets, count)
         if has_changed:
             may_skip = len(rows) == count or x.work.restarts >= RESTARTS_MAX
             if not may_skip or any(target.nowait for target in targets):
@@ -105,7 +106,7 @@ class LockRows(Operator):
         return rows
 
     async def _choose(
-        self, x: ExecContext, txn: Txn, targets: list[LockedTable], count: int | None
+        self, x: ExecContext, txn: LockingTxn, targets: list[LockedTable], count: int | None
     ) -> tuple[Rows, bool]:
         """Run the input; return the rows that are now locked, and whether a chosen row had changed."""
         read_committed = read_committed_view(x.view)

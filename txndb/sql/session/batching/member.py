@@ -6,10 +6,10 @@ stay in its own buffer until it has succeeded, so a member that fails writes not
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import suppress
 from types import coroutine
-from typing import Any, Final, Protocol
+from typing import Any, Final, ParamSpec, Protocol
 
 from txndb.datum import Datum
 from txndb.errors import TxndbError
@@ -28,6 +28,12 @@ WRITE_BYTES_MAX: Final = 64 * 1024
 """A statement that reads or writes more gains nothing from a batch, and would delay the others."""
 
 Values = list[bytes | None]
+P = ParamSpec("P")
+
+
+def _awaitable(method: Callable[P, Generator[Member, Values, Values]]) -> Callable[P, Awaitable[Values]]:
+    """Apply `types.coroutine`. If that is the decorator, mypy does not match the method with a protocol."""
+    return coroutine(method)
 
 
 class MustRunAloneError(Exception):
@@ -157,7 +163,7 @@ class Member:
 
     # --- the transaction that the executor sees
 
-    @coroutine
+    @_awaitable
     def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> Generator[Member, Values, Values]:
         """Return the values of keys, when the batch has read them."""
         if len(keys) + len(self.reads) > KEYS_MAX:
@@ -218,7 +224,7 @@ class _UnlockedView:
     def __init__(self, member: Member) -> None:
         self._member = member
 
-    @coroutine
+    @_awaitable
     def get(self, keys: Sequence[bytes]) -> Generator[Member, Values, Values]:
         member = self._member
         member.wanted = keys
