@@ -214,6 +214,11 @@ def test_client_that_does_not_read_its_result_loses_its_locks(small: str, client
         sock.sendall(struct.pack("!ii", 8 + len(body), 196608) + body)
         sql = b"BEGIN; UPDATE t SET v = 'mine' WHERE k = 1; SELECT repeat('x', 10000) FROM generate_series(1, 5000)\0"
         sock.sendall(b"Q" + struct.pack("!i", 4 + len(sql)) + sql)
+        received = b""
+        while b"UPDATE 1" not in received:  # The client has its lock after this.
+            chunk = sock.recv(1024)
+            assert chunk
+            received += chunk
         client.execute("SET lock_timeout = '20s'")
         client.execute("UPDATE t SET v = 'v' WHERE k = 1")
         assert client.execute("SELECT v FROM t WHERE k = 1").fetchone() == ("v",)

@@ -4,7 +4,6 @@ libfaketime.
 
 from __future__ import annotations
 
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -147,4 +146,4 @@ def test_skew_shifts_the_clock_of_a_node(tmp_path: Path) -> None:
 def test_skew_requires_the_clocks_option(cluster: RealCluster) -> None:
     with pytest.raises(ValueError, match="clocks=True"):
         cluster.skew(1, 5)
-    assert cluster.url.count(",") == 2 and signal.SIGSTOP
+    assert cluster.url.count(",") == 2
