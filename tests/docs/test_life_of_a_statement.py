@@ -1,0 +1,104 @@
+"""The page "The life of a statement" is compared with the calls that a simulated cluster of three nodes makes."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster.lease_world import LeaseWorld
+from txndb.pgwire import backend, frontend
+from txndb.server.pg.connection import PgConnection
+from txndb.server.pg.listener import PgServer
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = (ROOT / "docs/architecture/life-of-a-statement.md").read_text("utf-8")
+SECTIONS = {text.partition("\n")[0]: text for text in PAGE.split("\n## ") if "```sql" in text}
+GATEWAY = 2
+
+
+class Client(asyncio.Transport):
+    """The client's end of a connection to the gateway, since the simulator has no sockets."""
+
+    def __init__(self, world):
+        super().__init__({"peername": ("127.0.0.1", 1), "sockname": ("127.0.0.1", 2)})
+        self._world = world
+        self._parser = backend.BackendParser()
+        self._ready = world.loop.create_future()
+        self._errors = []
+        self._in_gateway = world.hosts[GATEWAY - 1].incarnation.call_soon
+        self._in_gateway(self._connect)
+        self._send(frontend.startup({"user": "root", "database": "defaultdb"}))
+
+    def _connect(self):
+        self._stream = PgConnection(PgServer(self._world.node(GATEWAY).new_session)).stream
+        self._stream.connection_made(self)
+
+    def _send(self, data):
+        self._in_gateway(lambda: self._stream.data_received(data))
+        self._world.finish(self._ready)
+        self._ready = self._world.loop.create_future()
+        assert self._errors == []
+
+    def run(self, statements):
+        for statement in statements:
+            self._send(frontend.query(statement))
+        self._world.wait(0.05)  # A two-phase commit is resolved in the background.
+
+    def write(self, data):
+        for message in self._parser.feed(data):
+            if isinstance(message, backend.ErrorResponse):
+                self._errors.append(message)
+            elif isinstance(message, backend.ReadyForQuery):
+                self._ready.set_result(None)
+
+    def is_closing(self):
+        return False
+
+    def close(self):
+        """There is no socket to close."""
+
+
+def trace_calls(statements):
+    """Return the name and file of each function that starts or resumes while the statements run with cached plans."""
+    world = LeaseWorld()
+    world.at(
+        1,
+        "CREATE TABLE accounts (id int PRIMARY KEY, balance int)",
+        "INSERT INTO accounts VALUES (1, 100), (2, 100)",
+        "ALTER TABLE accounts SPLIT AT VALUES (2)",
+    )
+    world.wait(2)  # Let the new range elect its leader.
+    client = Client(world)
+    client.run(statements)
+    calls = []
+
+    def record(frame, event, argument):
+        if event == "call":
+            calls.append((frame.f_code.co_qualname, frame.f_code.co_filename))
+
+    previous = sys.getprofile()
+    sys.setprofile(record)
+    try:
+        client.run(statements)
+    finally:
+        sys.setprofile(previous)
+    return calls
+
+
+@pytest.mark.parametrize("title", SECTIONS)
+def test_numbered_steps_name_the_functions_that_run_in_their_order(title):
+    section = SECTIONS[title]
+    statements = re.search(r"```sql\n(.*?)```", section, re.DOTALL)[1].splitlines()
+    steps = "".join(re.findall(r"^\d+\. .*\n(?:   .*\n)*", section, re.MULTILINE))
+    functions = re.findall(r"\[`([\w.]+)`\]\(\.\./\.\./([\w/]+\.py)\)", steps)
+    assert len(functions) >= 4
+    remaining_calls = iter(trace_calls(statements))
+    for name, path in functions:
+        qualified_name = name.removeprefix(Path(path).stem + ".")
+        assert (qualified_name, str(ROOT / path)) in remaining_calls, (
+            f"{name} does not run after the step before it"
+        )
