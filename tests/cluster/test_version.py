@@ -11,7 +11,7 @@ from txndb.errors import SqlError, StoreError
 from txndb.ids import NodeId
 from txndb.sim.machine.host import SimHost
 from txndb.sql import startup
-from txndb.sql.ddl.legacy import needs_migration
+from txndb.sql.ddl.compat import needs_migration
 from txndb.versions import BINARY_VERSION
 
 

@@ -27,8 +27,8 @@ from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
+from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.garbage import collect_garbage
-from txndb.sql.ddl.legacy import load_resolved
 from txndb.sql.executor import scan_spec
 from txndb.sql.executor.memory import Budget
 from txndb.sql.jobs.tables import job_tables

@@ -14,7 +14,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.commands.dispatch import UtilityStatements
-from txndb.sql.ddl.legacy import migrate, needs_migration
+from txndb.sql.ddl.compat import migrate, needs_migration
 from txndb.sql.executor.routine_runtime import RoutineRuntime
 from txndb.sql.jobs.records import JobOwner
 from txndb.sql.routines.runtime import Routines

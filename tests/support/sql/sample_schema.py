@@ -8,7 +8,7 @@ from tests.support.sql.fakekv import FakeKV
 from txndb.sql import types
 from txndb.sql.catalog.leases import DirectLeases
 from txndb.sql.catalog.store import bootstrap_rows
-from txndb.sql.ddl.legacy import load_resolved
+from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.executor.scan_spec import ProgramCompiler
 from txndb.sql.session.api import Result
 from txndb.sql.session.services import SqlServices

@@ -27,8 +27,8 @@ from txndb.sql.catalog.store import (
     take_block,
 )
 from txndb.sql.catalog.virtual import VirtualSchemas
+from txndb.sql.ddl.compat import resolve_catalog, store_changes
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.ddl.legacy import resolve_catalog, store_changes
 from txndb.sql.executor.stored_keys import StoredKeys
 from txndb.sqlstate import SqlState
 from txndb.storage.history import Version

@@ -61,7 +61,7 @@ class Reference(NamedTuple):
 class Definition:
     """A resolved tree with the objects and columns that it depends on.
 
-    `text` is set while the definition is stored as SQL text (`ddl.legacy`). `tree` is None if that text does not bind.
+    `text` is set while the definition is stored as SQL text (`ddl.compat`). `tree` is None if that text does not bind.
     """
 
     __slots__ = ("references", "text", "tree")

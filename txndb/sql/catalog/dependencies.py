@@ -37,7 +37,7 @@ Part = Literal[
     "", "rule", "column", "default", "check", "index", "foreign key", "trigger", "policy", "statistics", "key"
 ]
 STORED_AS_TEXT: Final = 1
-"""Objects that still have to be migrated (`ddl.legacy`) count as the dependents of this id, which no object has."""
+"""Objects that still have to be migrated (`ddl.compat`) count as the dependents of this id, which no object has."""
 
 
 class PartKind(NamedTuple):

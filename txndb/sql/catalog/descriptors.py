@@ -10,7 +10,7 @@ Invariants:
 3. `primary` always exists: a table without a primary key has one over its hidden column `rowid`.
 4. An index expression or predicate is a hidden generated column. Virtual columns follow all stored positions.
 5. An index's entries live under (table id, index id); a rewrite gives the index a new id, never the same one again.
-6. The fields `search_path`, `uses`, `referenced_by` and `is_column_type` serve only older nodes (`ddl.legacy`).
+6. The fields `search_path`, `uses`, `referenced_by` and `is_column_type` serve only older nodes (`ddl.compat`).
 """
 
 from __future__ import annotations
@@ -556,7 +556,7 @@ class ExtensionDesc(_InSchema, frozen=True, tag="extension"):
     acl: Acl | None = None
     """No privilege applies to an extension, so this is empty."""
     listed: bool = False
-    """Whether it is stored only as a name in its database's descriptor (`ddl.legacy`)."""
+    """Whether it is stored only as a name in its database's descriptor (`ddl.compat`)."""
 
 
 class CollationDesc(_InSchema, frozen=True, tag="collation"):
@@ -590,7 +590,7 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     owner_id: int = ROOT_ROLE_ID
     comment: str = ""
     extensions: tuple[str, ...] = ()
-    """The names of the extensions, as cluster versions before 5 store them (`ddl.legacy`)."""
+    """The names of the extensions, as cluster versions before 5 store them (`ddl.compat`)."""
     settings: tuple[Setting, ...] = ()
     acl: Acl | None = None
     default_acls: tuple[DefaultAcl, ...] = ()

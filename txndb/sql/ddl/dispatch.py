@@ -30,10 +30,10 @@ from txndb.sql.ddl import (
 from txndb.sql.ddl.acl import grants, owned, policies
 from txndb.sql.ddl.aggregates import create_aggregate
 from txndb.sql.ddl.alter_views import alter_relation, alter_view
+from txndb.sql.ddl.compat import store_changes
 from txndb.sql.ddl.composites import alter_composite, create_composite, sync_composite_fields
 from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.exclusions import create_table_with_exclusions
-from txndb.sql.ddl.legacy import store_changes
 from txndb.sql.ddl.lookup import must_own_named
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.ddl.recursion.clones import follow_parents
