@@ -27,6 +27,7 @@ from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.buckets import bucket_starts
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import VERSION_KEY, bootstrap_rows, descriptor_key
+from txndb.sql.compat import migrate_definitions
 from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.executor import scan_spec
@@ -38,7 +39,7 @@ from txndb.sql.session.logins import Login, find_login
 from txndb.sql.session.planning.asof import follower_function
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sql.startup import migrate_definitions, open_session
+from txndb.sql.startup import open_session
 from txndb.sql.statistics.sizes import RangeSize
 from txndb.sql.system import system_schemas
 from txndb.txn.api import Lock, ProgramCompiler, ReadView, Txn

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 
 from txndb.errors import TxndbError, sql_error
@@ -12,13 +11,11 @@ from txndb.sql.catalog.descriptors import ROOT_ROLE_ID, DatabaseDesc, RoleDesc, 
 from txndb.sql.catalog.readset import named
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import SessionInfo
-from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.commands.dispatch import UtilityStatements
-from txndb.sql.ddl.compat import migrate, needs_migration
 from txndb.sql.executor.routine_runtime import RoutineRuntime
 from txndb.sql.jobs.records import JobOwner
 from txndb.sql.routines.runtime import Routines
-from txndb.sql.session.block import Block, reading
+from txndb.sql.session.block import reading
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
@@ -26,7 +23,6 @@ from txndb.sql.session.settings import GUARDED, ROLE, Settings, must_be_session_
 from txndb.sql.session.temporary import orphaned_schemas
 from txndb.sql.session.tenants import assign_tenant
 from txndb.sqlstate import SqlState
-from txndb.versions import Since
 
 
 async def open_session(
@@ -141,26 +137,3 @@ def _apply_defaults(
             must_be_session_setting(name.lower())
             settings.permit(name.lower(), value)
         settings.defaults[name.lower()] = settings.check(name, value)
-
-
-async def migrate_definitions(services: SqlServices, log: Callable[[str], None]) -> None:
-    """Replace the definitions that are stored as text by their trees, once the cluster's version allows it."""
-    if services.kv.version_in_use < Since.RESOLVED_DEFINITIONS:
-        return
-    with reading(services, None) as block:
-        if not needs_migration(await block.catalog_for()):
-            return
-    session = await open_session(services, "root", "defaultdb")
-
-    async def run(block: Block) -> list[tuple[str, str, str]]:
-        context = await ddl_context(session, block, "DDL")
-        migrate(context)
-        block.set_catalog(context.catalog)
-        return context.notices
-
-    try:
-        for _, _, message in await session.transactions.autocommit(run):
-            log(message)
-    finally:
-        await session.close()
-    log("migrated the stored definitions in the catalog")

@@ -6,7 +6,7 @@ import pytest
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import descriptor_key, raise_version
-from txndb.sql.startup import migrate_definitions
+from txndb.sql.compat import migrate_definitions
 from txndb.sql.system import system_schemas
 
 SCHEMA = """

@@ -9,7 +9,6 @@ Nodes send keys to each other, so the spelling of an existing key must not chang
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -34,7 +33,6 @@ LookupKey = int | str | tuple[int, int, str]
 
 SHARED_OBJECTS: Final = "*"
 """The list of all databases, schemas and roles."""
-_SCOPE: Final = re.compile(r"^(schema|function \d+)@\d+")
 
 
 def relations_of(database_id: int) -> str:
@@ -65,12 +63,6 @@ def functions_named(database_id: int, schema_id: int, name: str) -> str:
 def statistics_named(database_id: int, schema_id: int, name: str) -> str:
     """Return the key of the table that has a statistics object of that name."""
     return f"statistics {database_id} {schema_id} {name}"
-
-
-def older_spelling(key: LookupKey) -> LookupKey:
-    """Return the key as nodes before cluster version 5 know it: one for the schemas of that name in all databases, and
-    one for the functions of that name in all schemas."""
-    return _SCOPE.sub(r"\1", key) if isinstance(key, str) else key
 
 
 def extension_named(database_id: int, name: str) -> str:

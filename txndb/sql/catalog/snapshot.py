@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from txndb.sql.catalog.compat import older_spelling
 from txndb.sql.catalog.descriptors import (
     BUILT_IN_ROLES,
     PG_CATALOG_OID,
@@ -46,7 +47,6 @@ from txndb.sql.catalog.readset import (
     lookup_keys,
     members_of,
     named,
-    older_spelling,
     referrers_of,
     relations_of,
     role_attributes,

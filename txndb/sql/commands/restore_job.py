@@ -19,6 +19,7 @@ from txndb.sql.backup.targets import TargetNames
 from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.commands import compat
 from txndb.sql.commands.concurrent_index import ddl_context
 from txndb.sql.commands.job_runner import (
     LocationDetails,
@@ -29,7 +30,6 @@ from txndb.sql.commands.job_runner import (
     store_job,
     submit,
 )
-from txndb.sql.ddl.backfill import IndexWriter
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.recursion.clones import follow_parents
 from txndb.sql.jobs.claims import Claim
@@ -87,7 +87,7 @@ async def start_restore(
     chain = await archive.chain(last)
     restoring = await _open(session, archive, chain, details)
     if not has_jobs(services):
-        await session.transactions.autocommit(restoring.run_in_one_transaction)
+        await session.transactions.autocommit(partial(compat.restore_without_job, session, restoring))
         return chain
     with reading(services, None) as block:
         catalog = (await block.tracking_catalog()).tracking(None)
@@ -135,7 +135,7 @@ class _RestoreRun:
         self._session = session
         self._kv = session.services.kv
         self._details = details
-        self._restore = restore
+        self.restore = restore
         self._source = source
         self._target = target
 
@@ -150,23 +150,11 @@ class _RestoreRun:
         selection.add_named_roles()
         return selection
 
-    async def run_in_one_transaction(self, block: Block) -> None:
-        c = await ddl_context(self._session, block, "RESTORE")
-        selection = self.select(c.catalog)
-        ids = await assign_ids(selection, {}, c.new_ids)
-        if moved := moved_indexes(selection, ids):
-            async with IndexWriter(c.kv, c.txn, list(moved.values())) as writer:
-                await writer.flush()
-                await self._restore.copy(moved, lambda pages: gather(list(map(c.txn.ingest, pages))))
-        await self._publish(block, c, selection, ids)
-
     async def run_as_job(self, archive: Archive, claim: Claim) -> None:
         async def finish(block: Block) -> None:
             c = await ddl_context(self._session, block, "RESTORE")
             selection = self.select(c.catalog)
-            await self._publish(
-                block, c, selection, await assign_ids(selection, self._details.ids, c.new_ids)
-            )
+            await self.publish(block, c, selection, await assign_ids(selection, self._details.ids, c.new_ids))
             await claim.succeed_in(c.txn)
 
         saved = await claim.read_checkpoints(RestoreCheckpoint)
@@ -174,7 +162,7 @@ class _RestoreRun:
             try:
                 first = saved[0] if saved else RestoreCheckpoint()
                 moved = dict(self._details.indexes)
-                await self._restore.copy(moved, partial(self._ingest, claim), first, claim.save_checkpoint)
+                await self.restore.copy(moved, partial(self._ingest, claim), first, claim.save_checkpoint)
             except BaseException:
                 self._session.services.host.spawn(
                     self._mark_late_rows(claim.id), f"late rows of job {claim.id}"
@@ -203,9 +191,9 @@ class _RestoreRun:
         if record is not None and record.status in (Status.FAILED, Status.CANCELED):
             await run(self._kv, mark)
 
-    async def _publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
+    async def publish(self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]) -> None:
         before = c.catalog
-        await self._restore.publish(c, selection, ids)
+        await self.restore.publish(c, selection, ids)
         # Partitions may have been restored without their parents.
         await follow_parents(c, before, BackupStatement("RESTORE", self._details.location, ()), cascade=False)
         block.set_catalog(c.catalog)

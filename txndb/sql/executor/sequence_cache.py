@@ -25,6 +25,7 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
 from txndb.sql.catalog.descriptors import SequenceDesc
 from txndb.sql.catalog.store import BLOCK_ATTEMPTS_MAX, ROWID_KEY, sequence_key, take_block
+from txndb.sql.executor import compat
 from txndb.sqlstate import SqlState
 from txndb.txn.api import KV, Lock, Txn
 from txndb.txn.gather import gather
@@ -57,32 +58,19 @@ class Counter(msgspec.Struct, frozen=True):
 
     @staticmethod
     def decode(sequence: SequenceDesc, data: bytes) -> Counter:
-        """Read any format. Up to version 3 a counter is `taken` or [taken, shift, called], and stands for the values
-        start + shift + n * increment, of which those before n = taken are gone."""
-        found = msgspec.msgpack.decode(data)
-        if isinstance(found, dict):
-            return msgspec.convert(found, Counter)
-        taken, shift, called = (found, 0, found > 0) if isinstance(found, int) else found
-        step = sequence.increment
-        low = sequence.lowest
-        high = sequence.max_value
-        value = sequence.start + shift + (taken - called) * step
-        beyond = value - high if step > 0 else low - value
-        if sequence.cycle and beyond > 0:
-            in_a_round = (high - low) // abs(step) + 1
-            value = (low if step > 0 else high) + (beyond - 1) // abs(step) % in_a_round * step
-        return Counter(max(low, min(value, high)), called, None)
+        """Decode a counter of any cluster version."""
+        stored = msgspec.msgpack.decode(data)
+        if isinstance(stored, dict):
+            return msgspec.convert(stored, Counter)
+        return Counter(*compat.from_old_counter(sequence, stored), holders=None)
 
     def encode(self, sequence: SequenceDesc, version: int) -> bytes:
-        """Serialize the counter. Nodes before version 3 know only plain numbers, and continue with the next of
-        those."""
+        """Encode the counter for the cluster version in use."""
         if self.holders is not None:
             return msgspec.msgpack.encode(self)
-        steps, shift = divmod(self.last_value - sequence.start, sequence.increment)
-        taken = steps + self.is_called
-        if version < Since.SEQUENCE_OPTIONS or (not shift and self.is_called == (taken > 0)):
-            return msgspec.msgpack.encode(taken + bool(shift))
-        return msgspec.msgpack.encode((taken, shift, self.is_called))
+        return msgspec.msgpack.encode(
+            compat.to_old_counter(version, sequence, self.last_value, is_called=self.is_called)
+        )
 
     def next_values(self, sequence: SequenceDesc, count: int) -> range:
         """The next block, of at most `count` values. Raises 2200H at the end of a sequence without CYCLE."""

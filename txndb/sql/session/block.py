@@ -22,9 +22,10 @@ from txndb.ids import Timestamp
 from txndb.limits import EXPORTED_SNAPSHOTS_MAX
 from txndb.sql.catalog.acl.historical import with_privileges_of
 from txndb.sql.catalog.buckets import new_bucket_starts
+from txndb.sql.catalog.compat import with_older_spellings
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.leases import Age, CatalogLease, CatalogOutdatedError
-from txndb.sql.catalog.readset import LookupKey, older_spelling
+from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.catalog.virtual import EndsWithTransaction
 from txndb.sql.executor.deferred import Deferred, Mark
@@ -476,9 +477,8 @@ class Block:
                     self.txn.commit_within(validity)
                 if self.own_ddl and self.lease is not None:
                     assert self.base is not None and self.catalog is not None
-                    self.lease.changes = write_set(self.base, self.catalog)
-                    if self.services.kv.version_in_use < Since.SCOPED_LOOKUP_KEYS:
-                        self.lease.changes |= set(map(older_spelling, self.lease.changes))
+                    changes = write_set(self.base, self.catalog)
+                    self.lease.changes = with_older_spellings(self.services.kv.version_in_use, changes)
                     await self.services.leases.revoke(self.txn, self.lease)
                     if self.advisory_lease is not None:
                         self.txn.commit_within(self.advisory_lease)

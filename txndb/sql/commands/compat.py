@@ -1,0 +1,38 @@
+"""RESTORE before cluster version 9, which has no jobs."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from txndb.sql.backup.restore import Restore, assign_ids, moved_indexes
+from txndb.sql.backup.selection import Selection
+from txndb.sql.catalog.snapshot import Catalog
+from txndb.sql.commands.concurrent_index import ddl_context
+from txndb.sql.ddl.backfill import IndexWriter
+from txndb.sql.ddl.context import DdlContext
+from txndb.sql.session.block import Block
+from txndb.sql.session.session import Session
+from txndb.txn.gather import gather
+
+
+class RestoreSteps(Protocol):
+    """The steps that a restore shares with the one that runs as a job (`restore_job`)."""
+
+    restore: Restore
+
+    def select(self, here: Catalog) -> Selection: ...
+    async def publish(
+        self, block: Block, c: DdlContext, selection: Selection, ids: dict[int, int]
+    ) -> None: ...
+
+
+async def restore_without_job(session: Session, steps: RestoreSteps, block: Block) -> None:
+    """Run a whole restore in the transaction of `block`."""
+    context = await ddl_context(session, block, "RESTORE")
+    selection = steps.select(context.catalog)
+    ids = await assign_ids(selection, {}, context.new_ids)
+    if moved := moved_indexes(selection, ids):
+        async with IndexWriter(context.kv, context.txn, list(moved.values())) as writer:
+            await writer.flush()
+            await steps.restore.copy(moved, lambda pages: gather(list(map(context.txn.ingest, pages))))
+    await steps.publish(block, context, selection, ids)

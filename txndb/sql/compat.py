@@ -1,0 +1,35 @@
+"""Migrates the catalog of a cluster that was created before version 5 (`txndb.sql.ddl.compat`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from txndb.sql.commands.concurrent_index import ddl_context
+from txndb.sql.ddl.compat import migrate, needs_migration
+from txndb.sql.session.block import Block, reading
+from txndb.sql.session.services import SqlServices
+from txndb.sql.startup import open_session
+from txndb.versions import Since
+
+
+async def migrate_definitions(services: SqlServices, log: Callable[[str], None]) -> None:
+    """Replace the definitions that are stored as text by their trees, once the cluster's version allows it."""
+    if services.kv.version_in_use < Since.RESOLVED_DEFINITIONS:
+        return
+    with reading(services, None) as block:
+        if not needs_migration(await block.catalog_for()):
+            return
+    session = await open_session(services, "root", "defaultdb")
+
+    async def run(block: Block) -> list[tuple[str, str, str]]:
+        context = await ddl_context(session, block, "DDL")
+        migrate(context)
+        block.set_catalog(context.catalog)
+        return context.notices
+
+    try:
+        for _, _, message in await session.transactions.autocommit(run):
+            log(message)
+    finally:
+        await session.close()
+    log("migrated the stored definitions in the catalog")
