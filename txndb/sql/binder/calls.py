@@ -30,10 +30,11 @@ from txndb.sql.functions.json_records import populated, populated_rows
 from txndb.sql.functions.lookup import missing
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, CheckElements, Expr, MakeArray, Operand, SetCall, walk
-from txndb.sql.types.casts import can_coerce, find_cast
+from txndb.sql.types.casts import Coercion, can_coerce, find_cast
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation
 from txndb.sql.types.core import JSON, JSONB, RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 
@@ -158,7 +159,9 @@ def _call(
     inputs: list[Expr] = []
     for at, argument in enumerate(function.arguments):
         values = tuple(
-            coerce(st, arg, concrete(oid), "a", position=node.pos) for place, oid, arg in given if place == at
+            coerce(st, arg, concrete(oid), Coercion.ASSIGNMENT, position=node.pos)
+            for place, oid, arg in given
+            if place == at
         )
         if argument.mode in "ibv":
             value = (
@@ -218,7 +221,7 @@ def _populate(binder: BindsExprs, node: ast.FunctionCall, defined: SqlType | Non
     base, text = (binder.bind(arg) for arg in node.args)
     if not can_coerce(text.type.oid, _POPULATING[name]):
         raise missing(name, [base.type, text.type])
-    if base.type.kind != "record":
+    if base.type.kind != ValueKind.RECORD:
         raise sql_error(SqlState.DATATYPE_MISMATCH, f"first argument of {name} must be a row type")
     result = _defined(base.type, defined)
     if result == RECORD:
@@ -227,7 +230,7 @@ def _populate(binder: BindsExprs, node: ast.FunctionCall, defined: SqlType | Non
     fn = partial(
         populated_rows if several else populated, name, class_of(fields_of(binder.st.catalog, result))
     )
-    args = (base, coerce(binder.st, text, type_by_oid(_POPULATING[name]), "i"))
+    args = (base, coerce(binder.st, text, type_by_oid(_POPULATING[name]), Coercion.IMPLICIT))
     call = Call(result, name, args, fn, None, False, "s", "session")
     domain_id = domain_of(binder.st, node.args[0], base)
     if not several:
@@ -259,7 +262,9 @@ def gives_whole_result(catalog: Catalog, output: Sequence[SqlType] | None, resul
 
     if output is None:
         raise mismatch("Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING.")
-    wanted = [type_ for _, type_ in fields_of(catalog, result)] if result.kind == "record" else [result]
+    wanted = (
+        [type_ for _, type_ in fields_of(catalog, result)] if result.kind == ValueKind.RECORD else [result]
+    )
     if len(output) == 1 and fits(output[0], result) and not (result.fields and len(wanted) == 1):
         return True
     if result != RECORD and len(output) != len(wanted):

@@ -17,6 +17,7 @@ from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, is_rowid
 from txndb.sql.catalog.inheritance import parent_index, parents_of, storage_tables_of, table_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.plan.expr import Col, Const, Expr, columns_of, transform
+from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import POLICY_CHECK, ConflictClause, ConstantRows, InheritancePlan, InsertPlan
 from txndb.sql.types.core import TEXT
 
@@ -37,9 +38,9 @@ def bind_child_tables(st: BindContext, bound: BoundDml) -> InheritancePlan:
 
 def _bind_child(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPlan:
     st.relations[table.id] = None
-    if bound.kind != "DELETE":
+    if bound.kind != StatementKind.DELETE:
         use_parents(st.catalog, table)
-    if bound.kind != "INSERT" or bound.conflict is not None:
+    if bound.kind != StatementKind.INSERT or bound.conflict is not None:
         use_children(st.catalog, table)
     binder = DmlBinder(st)
     cols = make_scan(st, table, table.name).columns

@@ -30,7 +30,7 @@ from txndb.sql.functions.definition import identity
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, MakeArray, Param, Untyped
 from txndb.sql.types import format_text
-from txndb.sql.types.casts import Cast, Context, can_coerce, cannot_cast, find_cast
+from txndb.sql.types.casts import Cast, Coercion, can_coerce, cannot_cast, find_cast
 from txndb.sql.types.core import (
     INTERVAL,
     RECORD,
@@ -44,9 +44,8 @@ from txndb.sql.types.core import (
     type_by_oid,
 )
 from txndb.sql.types.datetime import interval
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
-
-_CONTEXTS: dict[str, Context] = {"i": "implicit", "a": "assignment", "e": "explicit"}
 
 
 class LiteralNeededError(Exception):
@@ -58,7 +57,7 @@ def type_display(type_: SqlType) -> str:
     return str(type_.base)
 
 
-def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, position: int = 0) -> Expr:
+def coerce(st: BindContext, expr: Expr, target: SqlType, context: Coercion, *, position: int = 0) -> Expr:
     """Coerce an expression to `target`. Without a cast, raise 42846 in an explicit context and else 42804."""
     yield_point()
     source = expr.type
@@ -67,10 +66,14 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, positi
     if source == target:
         return expr
     st.resolves_names |= names_objects(target)
-    if context == "e" and source.oid == target.oid and target.typmod < 0:
+    if context == Coercion.EXPLICIT and source.oid == target.oid and target.typmod < 0:
         # Keep the value and drop its type modifier.
         return relabel(expr, target)
-    if context == "e" and target.oid in resolve.POLYMORPHIC and can_coerce(source.oid, target.oid):
+    if (
+        context == Coercion.EXPLICIT
+        and target.oid in resolve.POLYMORPHIC
+        and can_coerce(source.oid, target.oid)
+    ):
         return expr  # A cast to a polymorphic type keeps the value's own type.
     if source.oid == UNKNOWN.oid:
         done = _coerce_unknown(st, expr, target, context, position)
@@ -78,12 +81,12 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, positi
             return done
     if target.category == "C" and source.oid == RECORD.oid:
         return _as_composite(st, expr, target, context, position)
-    if isinstance(expr, MakeArray) and source.kind != "record" and (element := element_of(target)):
+    if isinstance(expr, MakeArray) and source.kind != ValueKind.RECORD and (element := element_of(target)):
         inner = target if any(item.type.element for item in expr.items) else element  # as in {{1},{2}}
         return MakeArray(
             target, tuple(coerce(st, item, inner, context, position=position) for item in expr.items)
         )
-    found = find_cast(source, target, _CONTEXTS[context])
+    found = find_cast(source, target, context)
     if found is None:
         raise _no_cast(source, target, context, position)
     if st.resolver and isinstance(expr, Untyped) and expr.position and target.category not in "PX":
@@ -91,7 +94,7 @@ def coerce(st: BindContext, expr: Expr, target: SqlType, context: str, *, positi
     return apply_cast(expr, target, found)
 
 
-def _as_composite(st: BindContext, row: Expr, target: SqlType, context: str, position: int) -> Expr:
+def _as_composite(st: BindContext, row: Expr, target: SqlType, context: Coercion, position: int) -> Expr:
     """Coerce an anonymous record to a composite type, field by field."""
     wanted = fields_of(st.catalog, target)
 
@@ -102,12 +105,10 @@ def _as_composite(st: BindContext, row: Expr, target: SqlType, context: str, pos
 
     def field(value: Expr, type_: SqlType) -> Expr:
         if isinstance(value, Const | Param) and value.type.oid == TEXT.oid:
-            value = coerce(st, value, type_.base, "e")  # ROW() turned an untyped value into text
-        if (
-            type_.category != "C"
-            and find_cast(value.type, type_, _CONTEXTS[context]) is None
-            and not type_.element
-        ):
+            value = coerce(
+                st, value, type_.base, Coercion.EXPLICIT
+            )  # ROW() turned an untyped value into text
+        if type_.category != "C" and find_cast(value.type, type_, context) is None and not type_.element:
             raise refused(f"Cannot cast type {value.type.base} to {type_.base}.")
         return coerce(st, value, type_, context, position=position)
 
@@ -122,8 +123,8 @@ def _as_composite(st: BindContext, row: Expr, target: SqlType, context: str, pos
     return made(row) if isinstance(row, MakeArray) else unless_null(row, made)
 
 
-def _no_cast(source: SqlType, target: SqlType, context: str, position: int) -> Exception:
-    if context == "e":
+def _no_cast(source: SqlType, target: SqlType, context: Coercion, position: int) -> Exception:
+    if context == Coercion.EXPLICIT:
         error = cannot_cast(source, target)
         if position:
             error.position = position  # type: ignore[attr-defined]
@@ -147,7 +148,9 @@ def _check_lifted_string(inferred: SqlType | None, target: SqlType) -> None:
         raise LiteralNeededError
 
 
-def _coerce_unknown(st: BindContext, expr: Expr, target: SqlType, context: str, position: int) -> Expr | None:
+def _coerce_unknown(
+    st: BindContext, expr: Expr, target: SqlType, context: Coercion, position: int
+) -> Expr | None:
     if isinstance(expr, Param):
         if expr.index in st.lifted_strings:
             _check_lifted_string(st.param_types[expr.index], target)
@@ -232,7 +235,10 @@ def unify(st: BindContext, exprs: list[Expr], what: str, *, positions: Sequence[
             error.position = error.position or _mismatch_position(types, what, positions)
             raise
     # The explicit context drops a modifier that the other expressions do not have.
-    return [coerce(st, e, target, "e" if e.type.oid == target.oid else "i") for e in exprs]
+    return [
+        coerce(st, e, target, Coercion.EXPLICIT if e.type.oid == target.oid else Coercion.IMPLICIT)
+        for e in exprs
+    ]
 
 
 def _mismatch_position(types: Sequence[SqlType], what: str, positions: Sequence[int]) -> int:
@@ -334,5 +340,5 @@ def coerce_explicitly(st: BindContext, expr: Expr, target: SqlType) -> Expr:
         text = Call(
             TEXT, "output", (expr,), lambda ctx, v: format_text(source, v, ctx), None, True, "s", "session"
         )
-        expr = coerce(st, text, target.base, "e")
-    return coerce(st, expr, target, "a")
+        expr = coerce(st, text, target.base, Coercion.EXPLICIT)
+    return coerce(st, expr, target, Coercion.ASSIGNMENT)

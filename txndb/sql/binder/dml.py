@@ -48,8 +48,9 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, MakeArray, columns_of, transform
-from txndb.sql.plan.logical import Join, Logical, Project, ValuesRows
+from txndb.sql.plan.logical import ApplyKind, Join, JoinKind, Logical, Project, StatementKind, ValuesRows
 from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, SqlType, row_type
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
@@ -69,7 +70,7 @@ class Conflict(msgspec.Struct, frozen=True):
 class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """A bound INSERT, UPDATE or DELETE. `columns` are the target's live columns."""
 
-    kind: str
+    kind: StatementKind
     table: TableDesc
     input: Logical
     columns: tuple[Col, ...]
@@ -87,7 +88,7 @@ def assign(st: BindContext, expr: Expr, column: ColumnDesc, position: int = 0) -
     """Coerce a value for a column, with PostgreSQL's message when it cannot be."""
     target = column_type(column)
     try:
-        value = coerce(st, expr, target, "a", position=position)
+        value = coerce(st, expr, target, Coercion.ASSIGNMENT, position=position)
         return constrained(
             st, value, column.domain_id, lambda scope: ExprBinder(st, scope, no_rows, clause="CHECK")
         )
@@ -174,7 +175,7 @@ class DmlBinder:
         use_parents(self.st.catalog, table)
         returning, names = self._returning(node.returning, scope)
         return BoundDml(
-            kind="INSERT",
+            kind=StatementKind.INSERT,
             table=table,
             input=source,
             columns=scan.columns,
@@ -436,7 +437,7 @@ class DmlBinder:
         use_parents(self.st.catalog, table, written)
         use_children(self.st.catalog, table, written)
         return BoundDml(
-            kind="UPDATE",
+            kind=StatementKind.UPDATE,
             table=table,
             input=plan,
             columns=scan.columns,
@@ -456,7 +457,12 @@ class DmlBinder:
         returning, names = self._returning(node.returning, scope)
         use_children(self.st.catalog, table)
         return BoundDml(
-            kind="DELETE", table=table, input=plan, columns=scan.columns, returning=returning, names=names
+            kind=StatementKind.DELETE,
+            table=table,
+            input=plan,
+            columns=scan.columns,
+            returning=returning,
+            names=names,
         )
 
     def _where(
@@ -472,7 +478,7 @@ class DmlBinder:
             more = Scope()
             right = bind_from(self.queries, others, more)
             scope.merge(more)
-            plan = Join((*scan.columns, *right.columns), "INNER", scan, right, ())
+            plan = Join((*scan.columns, *right.columns), JoinKind.INNER, scan, right, ())
         return self.queries.filtered(plan, scope, where), scope
 
     def assignments(
@@ -528,7 +534,9 @@ class DmlBinder:
         row = MakeArray(row_type((col.type, col.name) for col in plan.columns), plan.columns)
         made = self.st.new_col(row.type, "row")
         result = self.st.new_col(row.type, "scalar")
-        exprs.applies.append((result, Project((made,), plan, (row,)), "scalar", tuple(inner.outer.values())))
+        exprs.applies.append(
+            (result, Project((made,), plan, (row,)), ApplyKind.SCALAR, tuple(inner.outer.values()))
+        )
         yield from ((field, given.pos) for _, field in all_fields(self.st, result))
 
     def _part(

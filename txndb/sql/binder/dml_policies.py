@@ -14,15 +14,17 @@ from txndb.sql.binder.dml import BoundDml, DmlBinder
 from txndb.sql.binder.policies import Policies
 from txndb.sql.catalog.acl.lists import LETTERS, SELECT
 from txndb.sql.plan.expr import And, Case, Const, Expr
-from txndb.sql.plan.logical import Logical, Scan, transform_up
+from txndb.sql.plan.logical import Logical, Scan, StatementKind, transform_up
 from txndb.sql.plan.physical import POLICY_CHECK, MergeAction
 from txndb.sql.types.core import BOOL
 
 
 def with_privilege_checks(binder: DmlBinder, bound: BoundDml) -> BoundDml:
-    events = [action.event for action in bound.actions if action.event] if bound.actions else [bound.kind]
+    events: list[str] = (
+        [action.event for action in bound.actions if action.event] if bound.actions else [bound.kind]
+    )
     if bound.conflict is not None and bound.conflict.update:
-        events.append("UPDATE")
+        events.append(StatementKind.UPDATE)
     required = binder.target.require([LETTERS[event] for event in events] or [SELECT])
     if not binder.st.required_privileges.is_restricted(required, bound.table):
         return bound

@@ -76,6 +76,7 @@ from txndb.sql.plan.expr import (
     transform,
 )
 from txndb.sql.plan.logical import ApplyKind, Logical, Project, SortItem
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import (
     BOOL,
     CIDR,
@@ -90,6 +91,7 @@ from txndb.sql.types.core import (
     row_type,
 )
 from txndb.sql.types.ordering import group_key
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 BindQuery = Callable[[ast.Query, Scope], tuple[Logical, list[str]]]
@@ -172,20 +174,20 @@ class ExprBinder:
         st.used_extension = outer
         return bound
 
-    def bind_as(self, node: ast.Expr, target: SqlType, context: str = "i") -> Expr:
+    def bind_as(self, node: ast.Expr, target: SqlType, context: Coercion = Coercion.IMPLICIT) -> Expr:
         """Bind and coerce (context i(mplicit), a(ssignment), e(xplicit))."""
         return coerce(self.st, self.bind(node), target, context, position=node.pos)
 
     def bind_known(self, node: ast.Expr) -> Expr:
         """Bind an expression. An unknown type becomes text, as in PostgreSQL's target lists."""
         bound = self.bind(node)
-        return coerce(self.st, bound, TEXT, "i") if bound.type.oid == UNKNOWN.oid else bound
+        return coerce(self.st, bound, TEXT, Coercion.IMPLICIT) if bound.type.oid == UNKNOWN.oid else bound
 
     def bind_condition(self, node: ast.Expr, what: str) -> Expr:
         """Bind a boolean expression. Raise 42804 for another type."""
         bound = self.bind(node)
         if bound.type.oid == UNKNOWN.oid:
-            return coerce(self.st, bound, BOOL, "i", position=node.pos)
+            return coerce(self.st, bound, BOOL, Coercion.IMPLICIT, position=node.pos)
         if bound.type.oid != BOOL.oid:
             raise sql_error(
                 SqlState.DATATYPE_MISMATCH,
@@ -419,7 +421,7 @@ class ExprBinder:
         if fields:
             tests = tuple(IsTest(BOOL, f, "NULL", node.negated) for f in fields)
             return And(BOOL, tests) if len(tests) > 1 else tests[0]
-        if bound.type.kind == "record":
+        if bound.type.kind == ValueKind.RECORD:
             return row_null_test(bound, node.negated)
         return IsTest(BOOL, bound, "NULL", node.negated)
 
@@ -490,16 +492,16 @@ class ExprBinder:
     def subquery(self, query: ast.Query, kind: ApplyKind, position: int = 0) -> tuple[Logical, Col]:
         """Bind and record a subquery. Return its plan and the column that will hold its result."""
         plan, inner = self.inner_query(query)
-        if kind != "exists" and len(plan.columns) != 1:
-            member = kind == "set" and len(plan.columns)
+        if kind != ApplyKind.EXISTS and len(plan.columns) != 1:
+            member = kind == ApplyKind.SET and len(plan.columns)
             message = "subquery has too many columns" if member else "subquery must return only one column"
             raise sql_error(SqlState.SYNTAX_ERROR, message, position=position or query.pos)
         first = plan.columns[0].type if plan.columns else INT4
-        result = {"exists": BOOL, "scalar": first}.get(kind)
+        result = {ApplyKind.EXISTS: BOOL, ApplyKind.SCALAR: first}.get(kind)
         if result is None:
-            result = array_of(first) if kind == "array" else first
+            result = array_of(first) if kind == ApplyKind.ARRAY else first
         column = self.apply(plan, inner, kind, result)
-        if kind == "scalar":
+        if kind == ApplyKind.SCALAR:
             self.st.domains[column.id] = self.st.domains.get(plan.columns[0].id, 0)
         return plan, column
 
@@ -518,7 +520,7 @@ class ExprBinder:
         return col
 
     def _array_subquery(self, node: ast.ArraySubquery) -> Expr:
-        plan, values = self.subquery(node.query, "array", node.pos)
+        plan, values = self.subquery(node.query, ApplyKind.ARRAY, node.pos)
         if not plan.columns[0].type.element:
             return values
         return Call(plan.columns[0].type.base, "array of arrays", (values,), accumulated)
@@ -531,13 +533,15 @@ class ExprBinder:
         if isinstance(left, ast.RowExpr):
             return RowQuery(self, self.values_of(left), query, position).quantified(op, every=False)
         arg = self.bind(left)
-        plan, col = self.subquery(query, "set", position)
+        plan, col = self.subquery(query, ApplyKind.SET, position)
         compared = self.operator(op, arg, Col(col.type, -1), position)
         sides = [side.type for side in compared.children()]
         target = common_type(sides, "IN").base  # a modifier would round or cut the value that is looked for
-        arg = coerce(self.st, arg, target, "i", position=position)
+        arg = coerce(self.st, arg, target, Coercion.IMPLICIT, position=position)
         if (col.type.oid, col.type.ordering) != (target.oid, target.ordering):
-            self._map_subquery(target, plan.columns[0].name, lambda old: coerce(self.st, old, target, "i"))
+            self._map_subquery(
+                target, plan.columns[0].name, lambda old: coerce(self.st, old, target, Coercion.IMPLICIT)
+            )
         equal = self.operator(op, arg, Col(target, col.id), position)
         key = None if fns.plain_equality(target) else group_key(target)
         if not isinstance(equal, Call) or (key is None and not fns.plain_equality(target)):
@@ -562,7 +566,7 @@ class ExprBinder:
             rows = RowQuery(self, self.values_of(node.left), node.query, node.pos)
             return rows.quantified(node.op, every=node.quantifier == "ALL")
         left = self.bind(node.left)
-        plan, col = self.subquery(node.query, "array", node.pos)
+        plan, col = self.subquery(node.query, ApplyKind.ARRAY, node.pos)
         every = node.quantifier == "ALL"
         if not plan.columns[0].type.element:
             return self._quantify(node.op, left, col, every, node.pos)
@@ -572,7 +576,7 @@ class ExprBinder:
         members = self.st.new_col(row.type, "rows")
         outer = self.applies[-1][3]
         project = Project((self.st.new_col(row.type, "row"),), plan, (row,))
-        self.applies[-1] = (members, project, "list", outer)
+        self.applies[-1] = (members, project, ApplyKind.LIST, outer)
         compare = partial(_with_only_field, fns.plain_callable(call))
         return Quantified(BOOL, call.args[0], members, compare, node.op, every)
 
@@ -584,7 +588,7 @@ class ExprBinder:
     def _quantify(self, op: str, left: Expr, array: Expr, every: bool, position: int) -> Expr:
         if array.type.oid == UNKNOWN.oid:
             base = left.type if left.type.oid != UNKNOWN.oid else TEXT
-            array = coerce(self.st, array, array_of(base.base), "i", position=position)
+            array = coerce(self.st, array, array_of(base.base), Coercion.IMPLICIT, position=position)
         element = element_of(array.type)
         if element is None:
             raise sql_error(
@@ -595,7 +599,9 @@ class ExprBinder:
         probe = Col(element, -1)
         call = self._element_test(op, left, probe, position)
         if call.args[1].type != probe.type:
-            array = coerce(self.st, array, array_of(call.args[1].type.base), "i", position=position)
+            array = coerce(
+                self.st, array, array_of(call.args[1].type.base), Coercion.IMPLICIT, position=position
+            )
         return Quantified(BOOL, call.args[0], array, fns.plain_callable(call), op, every)
 
     def _element_test(self, op: str, left: Expr, element: Expr, position: int) -> Call:
@@ -651,12 +657,15 @@ class ExprBinder:
             items = node.arg.items
             if not any(isinstance(item, ast.ArrayExpr) for item in items):
                 # Cast each item directly to the element type: ARRAY['1.5', 1]::numeric[] must not resolve to integer.
-                found = [coerce(self.st, self.bind(i), element, "e", position=node.pos) for i in items]
+                found = [
+                    coerce(self.st, self.bind(i), element, Coercion.EXPLICIT, position=node.pos)
+                    for i in items
+                ]
                 return MakeArray(target, tuple(found))
             return MakeArray(
                 target, tuple(self._cast_value(msgspec.structs.replace(node, arg=i)) for i in items)
             )
-        return coerce(self.st, self.bind(node.arg), target, "e", position=node.pos)
+        return coerce(self.st, self.bind(node.arg), target, Coercion.EXPLICIT, position=node.pos)
 
     def _array(self, node: ast.ArrayExpr) -> Expr:
         if not node.items:
@@ -685,7 +694,7 @@ class ExprBinder:
         """
         if self.st.resolver is not None and isinstance(value, Untyped):
             return Untyped(TEXT, value.value, value.position)
-        return coerce(self.st, value, TEXT, "i")
+        return coerce(self.st, value, TEXT, Coercion.IMPLICIT)
 
     def _default(self, node: ast.Default) -> Expr:
         raise sql_error(SqlState.SYNTAX_ERROR, "DEFAULT is not allowed in this context", position=node.pos)
@@ -874,9 +883,11 @@ class ExprBinder:
 
         def body(left: Expr) -> Expr:
             equal = self.operator("=", left, right, node.pos)
-            value = left if left.type.kind == "record" else equal.children()[0]  # coerced for the operator
+            value = (
+                left if left.type.kind == ValueKind.RECORD else equal.children()[0]
+            )  # coerced for the operator
             if value.type.oid == CIDR.oid:  # PostgreSQL compares it as INET
-                value = coerce(self.st, value, INET, "i")
+                value = coerce(self.st, value, INET, Coercion.IMPLICIT)
             return Case(value.type, ((equal, Const(value.type, None)),), value)
 
         return _named(first, body)
@@ -1003,7 +1014,7 @@ def row_fields(expr: Expr) -> tuple[Expr, ...]:
     """Return the fields of a row constructor or a whole-row value, and () for any other expression."""
     if isinstance(expr, Case):
         expr = expr.otherwise
-    return expr.items if isinstance(expr, MakeArray) and expr.type.kind == "record" else ()
+    return expr.items if isinstance(expr, MakeArray) and expr.type.kind == ValueKind.RECORD else ()
 
 
 def _through(statement: BindContext, chain: list[Scope], col: Expr) -> Expr:
@@ -1072,8 +1083,8 @@ _HANDLERS: dict[type, Callable[[ExprBinder, Any], Expr]] = {
     ast.InSubquery: ExprBinder._in_subquery,
     ast.QuantifiedArray: ExprBinder._quantified_array,
     ast.QuantifiedSubquery: ExprBinder._quantified_subquery,
-    ast.Exists: lambda exprs, node: exprs.subquery(node.query, "exists")[1],
-    ast.ScalarSubquery: lambda exprs, node: exprs.subquery(node.query, "scalar", node.pos)[1],
+    ast.Exists: lambda exprs, node: exprs.subquery(node.query, ApplyKind.EXISTS)[1],
+    ast.ScalarSubquery: lambda exprs, node: exprs.subquery(node.query, ApplyKind.SCALAR, node.pos)[1],
     ast.ArraySubquery: ExprBinder._array_subquery,
     ast.ArrayExpr: ExprBinder._array,
     ast.Subscript: bind_access,

@@ -18,6 +18,7 @@ from txndb.sql.plan.expr import Call, Case, Col, Const, Expr, IsTest, Let, MakeA
 from txndb.sql.plan.logical import Logical, Project
 from txndb.sql.types.core import BOOL, SqlType, row_type
 from txndb.sql.types.nested.records import Record
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 
@@ -37,7 +38,7 @@ def all_fields(st: BindContext, row: Expr) -> list[tuple[str, Expr]]:
 
 def place_of_field(st: BindContext, type_: SqlType, name: str, position: int) -> tuple[int, SqlType]:
     """Return the index and type of a field. Raise 42703 if it is missing, or 42809 for a non-composite type."""
-    if type_.kind != "record":
+    if type_.kind != ValueKind.RECORD:
         message = f"column notation .{name} applied to type {type_.base}, which is not a composite type"
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, message, position=position)
     for at, (known, found) in enumerate(fields_of(st.catalog, type_)):

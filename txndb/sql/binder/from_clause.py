@@ -49,6 +49,7 @@ from txndb.sql.plan.logical import (
     Barrier,
     Filter,
     FromItem,
+    JoinKind,
     Limit,
     Logical,
     Project,
@@ -74,7 +75,7 @@ def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scop
         lateral = Scope(scope)
         right = bind_item(binder, item, names, lateral if plan is not None and may_be_lateral(item) else None)
         scope.merge(names)
-        plan = right if plan is None else joined(binder.st, "INNER", plan, right, [], lateral)
+        plan = right if plan is None else joined(binder.st, JoinKind.INNER, plan, right, [], lateral)
     return plan if plan is not None else ValuesRows((), ((),))
 
 

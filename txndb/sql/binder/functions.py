@@ -35,6 +35,7 @@ from txndb.sql.functions.registry import PARAMETERS, SET_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Const, Expr, InList, Untyped, columns_of
 from txndb.sql.types import bits
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import (
     BIT,
     BOOL,
@@ -61,6 +62,7 @@ from txndb.sql.types.core import (
 from txndb.sql.types.nested import multiranges
 from txndb.sql.types.numeric import decimals
 from txndb.sql.types.ordering import compares, group_key
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 INT4_MAX: Final = 2**31 - 1
@@ -107,7 +109,10 @@ def negative_literal(node: ast.Literal) -> Expr | None:
 def _coerce_arguments(st: BindContext, args: Sequence[Expr], found: Builtin) -> tuple[Expr, ...]:
     st.used_extension = found.extension or st.used_extension
     pairs = zip(args, found.arg_types, strict=True)
-    return tuple(coerce(st, arg, type_, "i") if arg.type.oid != type_.oid else arg for arg, type_ in pairs)
+    return tuple(
+        coerce(st, arg, type_, Coercion.IMPLICIT) if arg.type.oid != type_.oid else arg
+        for arg, type_ in pairs
+    )
 
 
 def _call(st: BindContext, args: Sequence[Expr], found: builtin.Function) -> Call:
@@ -159,7 +164,7 @@ def without_time_zone(st: BindContext, call: Expr) -> Expr:
         isinstance(call, Call) and call.needs and call.type == BOOL and call.args[0].type.category == "D"
     ):
         return call
-    left, right = (coerce(st, arg, TIMESTAMPTZ, "i") for arg in call.args)
+    left, right = (coerce(st, arg, TIMESTAMPTZ, Coercion.IMPLICIT) for arg in call.args)
     return make_operator(st, call.name, left, right)
 
 
@@ -187,8 +192,9 @@ def binary_callable(call: Call) -> Callable[[Datum, Datum], Datum]:
 
 def plain_equality(type_: SqlType) -> bool:
     """Whether values of the type are equal exactly when they are equal (and hashable) in Python."""
-    return type_.kind in ("decimal", "float") or (
-        group_key(type_) is None and type_.kind in ("bool", "int", "str", "bytes", "uuid")
+    return type_.kind in (ValueKind.DECIMAL, ValueKind.FLOAT) or (
+        group_key(type_) is None
+        and type_.kind in (ValueKind.BOOL, ValueKind.INT, ValueKind.STR, ValueKind.BYTES, ValueKind.UUID)
     )
 
 
@@ -209,10 +215,10 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
         except TxndbError:
             return (), items  # "=" will report which types do not compare
     others = [item for item in items if columns_of(item)]
-    constants = [coerce(st, item, target, "i") for item in constants]
+    constants = [coerce(st, item, target, Coercion.IMPLICIT) for item in constants]
     sides = make_operator(st, "=", arg, Const(target, None)).children()
     if plain_equality(target) and all(_is_alike(side.type, target) for side in sides):
-        return (InList(BOOL, coerce(st, arg, target, "i"), tuple(constants)),), others
+        return (InList(BOOL, coerce(st, arg, target, Coercion.IMPLICIT), tuple(constants)),), others
     return tuple(make_operator(st, "=", arg, item) for item in constants), others
 
 
@@ -259,9 +265,9 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
     coerced = []
     for arg, target in zip(args, found.arg_types, strict=True):
         if target.category == "P":
-            coerced.append(coerce(st, arg, TEXT, "i") if arg.type.oid == UNKNOWN.oid else arg)
+            coerced.append(coerce(st, arg, TEXT, Coercion.IMPLICIT) if arg.type.oid == UNKNOWN.oid else arg)
         else:
-            coerced.append(coerce(st, arg, target, "a"))
+            coerced.append(coerce(st, arg, target, Coercion.ASSIGNMENT))
     result = found.result
     volatility = found.volatility
     st.has_effects |= volatility == "v"
@@ -295,7 +301,7 @@ def value_function(st: BindContext, node: ast.SqlValueFunction) -> Expr:
         return make_function(st, "current_schema", [], ())
     call = make_function(st, {"current_timestamp": "now"}.get(name, name), [], ())
     if node.precision is not None:
-        return coerce(st, call, call.type.with_typmod(min(node.precision, 6)), "e")
+        return coerce(st, call, call.type.with_typmod(min(node.precision, 6)), Coercion.EXPLICIT)
     return call
 
 
@@ -421,7 +427,7 @@ def defined_rows(
         message = 'a column definition list is only allowed for functions returning "record"'
         raise sql_error(SqlState.SYNTAX_ERROR, message, position=definitions[0].pos)
     columns = [(d.name, resolve_type_name(st, d.type)) for d in definitions]
-    arg = coerce(st, given[0], ROW_FUNCTIONS[name][0], "i")
+    arg = coerce(st, given[0], ROW_FUNCTIONS[name][0], Coercion.IMPLICIT)
     rows = Call(RECORD, name, (arg,), row_reader(name, columns), None, True, "s", "session")
     return CATALOG_ROWS, (rows,), [(type_, column) for column, type_ in columns]
 

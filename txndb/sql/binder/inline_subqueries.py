@@ -17,14 +17,14 @@ from txndb.datum import Datum
 from txndb.sql.binder.scope import BindContext, Subquery
 from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, transform
-from txndb.sql.plan.logical import Logical
+from txndb.sql.plan.logical import ApplyKind, Logical
 from txndb.sql.types.core import RECORD
 
 
 class InlineQuery:
     """A subquery that a compiled expression calls with the statement's parameters and the outer columns."""
 
-    def __init__(self, plan: Logical, kind: str, outer: Sequence[int], st: BindContext) -> None:
+    def __init__(self, plan: Logical, kind: ApplyKind, outer: Sequence[int], st: BindContext) -> None:
         self.plan = plan
         self.kind = kind
         self.outer = outer

@@ -20,7 +20,17 @@ from txndb.sql.binder.subqueries import guard_subqueries
 from txndb.sql.catalog.definitions import node
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Coalesce, Col, Const, Expr, Param, transform
-from txndb.sql.plan.logical import Apply, Filter, Join, JoinKind, Logical, Project, Scan, is_volatile_plan
+from txndb.sql.plan.logical import (
+    Apply,
+    ApplyKind,
+    Filter,
+    Join,
+    JoinKind,
+    Logical,
+    Project,
+    Scan,
+    is_volatile_plan,
+)
 from txndb.sql.types.core import BOOL
 from txndb.sqlstate import SqlState
 
@@ -59,9 +69,9 @@ def bind_join(
     if kind != "INNER" and exprs.applies:
         left, right, conditions[-1] = _with_subqueries(exprs, left, right, conditions[-1])
     if kind == "INNER" and (exprs.applies or lateral.outer):
-        plan = exprs.take_applies(joined(binder.st, kind, left, right, [], lateral))
+        plan = exprs.take_applies(joined(binder.st, JoinKind(kind), left, right, [], lateral))
         return (Filter(plan.columns, plan, tuple(conditions)) if conditions else plan), names
-    return joined(binder.st, kind, left, right, conditions, lateral), names
+    return joined(binder.st, JoinKind(kind), left, right, conditions, lateral), names
 
 
 def marked(st: BindContext, side: Logical, names: Scope) -> Logical:
@@ -92,7 +102,11 @@ def joined(
     if conditions:
         right = Filter(right.columns, right, tuple(transform(condition, of_left) for condition in conditions))
     return Apply(
-        columns, left, right, "lateral-left" if kind == "LEFT" else "lateral", tuple(lateral.outer.values())
+        columns,
+        left,
+        right,
+        ApplyKind.LATERAL_LEFT if kind == JoinKind.LEFT else ApplyKind.LATERAL,
+        tuple(lateral.outer.values()),
     )
 
 

@@ -24,7 +24,7 @@ from txndb.sql.binder.policies import lockable
 from txndb.sql.binder.scope import Scope
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col
-from txndb.sql.plan.logical import Apply, Distinct, Join, LockTarget, Logical, Project, Scan, Shared
+from txndb.sql.plan.logical import Apply, Distinct, Join, JoinKind, LockTarget, Logical, Project, Scan, Shared
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
 
@@ -82,7 +82,7 @@ def _scans_in(plan: Logical) -> Iterator[Scan]:
     if isinstance(plan, Scan):
         yield plan
     elif not isinstance(plan, Shared):
-        in_expression = isinstance(plan, Apply) and not plan.kind.startswith("lateral")
+        in_expression = isinstance(plan, Apply) and not plan.kind.is_lateral
         for child in plan.inputs()[: 1 if in_expression else None]:
             yield from _scans_in(child)
 
@@ -96,7 +96,11 @@ def _targets(plan: Logical, wanted: Wanted) -> Iterator[LockTarget]:
         return
     nullable: tuple[Logical, ...] = ()
     if isinstance(plan, Join):
-        nullable = {"LEFT": (plan.right,), "RIGHT": (plan.left,), "FULL": plan.inputs()}.get(plan.kind, ())
+        nullable = {
+            JoinKind.LEFT: (plan.right,),
+            JoinKind.RIGHT: (plan.left,),
+            JoinKind.FULL: plan.inputs(),
+        }.get(plan.kind, ())
     for child in plan.inputs():
         for target in _targets(child, wanted):
             if any(child is side for side in nullable):

@@ -17,7 +17,7 @@ from txndb.sql.binder.scope import Scope
 from txndb.sql.catalog.descriptors import TableDesc, ViewDesc
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col, Expr, IsTest
-from txndb.sql.plan.logical import Join, JoinKind
+from txndb.sql.plan.logical import Join, JoinKind, StatementKind
 from txndb.sql.plan.physical import MergeAction
 from txndb.sql.types.core import BOOL
 from txndb.sqlstate import SqlState
@@ -40,14 +40,14 @@ def bind_merge(binder: DmlBinder, node: ast.Merge) -> BoundDml:
     both.merge(own)
     both.merge(source)
     on = binder.condition(node.on, queries.exprs(both, "JOIN conditions"), "JOIN/ON")
-    kind: JoinKind = "INNER" if all(when.matched for when in node.whens) else "LEFT"
+    kind: JoinKind = JoinKind.INNER if all(when.matched for when in node.whens) else JoinKind.LEFT
     key = key_of(table, rows.columns)[0]
     actions = tuple(_action(binder, when, both if when.matched else source, own, key) for when in node.whens)
     use_parents(st.catalog, table)
     use_children(st.catalog, table)
     st.calls = True
     return BoundDml(
-        kind="MERGE",
+        kind=StatementKind.MERGE,
         table=table,
         input=Join((*given.columns, *rows.columns), kind, given, rows, (on,)),
         columns=rows.columns,

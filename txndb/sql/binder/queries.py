@@ -61,6 +61,7 @@ from txndb.sql.plan.logical import (
     Window,
     set_operation,
 )
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import INT8, RECORD, TEXT, UNKNOWN, SqlType
 from txndb.sqlstate import SqlState
 
@@ -176,7 +177,7 @@ class QueryBinder:
                 bounds.append(None)
                 continue
             exprs = self.exprs(scope, clause)
-            expr = exprs.bind_as(node, INT8, "a")
+            expr = exprs.bind_as(node, INT8, Coercion.ASSIGNMENT)
             for col in columns_read(exprs, expr):
                 message = f"argument of {clause} must not contain variables"
                 raise sql_error(
@@ -275,7 +276,12 @@ class QueryBinder:
             if expr.type.oid == UNKNOWN.oid:
                 expr = constants.get(expr.id, expr) if isinstance(expr, Col) else expr
                 known = isinstance(expr, Const | Param)
-                exprs[i] = coerce(self.st, expr, type_.base if known else TEXT, "i" if known else "e")
+                exprs[i] = coerce(
+                    self.st,
+                    expr,
+                    type_.base if known else TEXT,
+                    Coercion.IMPLICIT if known else Coercion.EXPLICIT,
+                )
                 cols[i] = self.st.new_col(exprs[i].type, cols[i].name)
         return Project(tuple(cols), below, tuple(exprs))
 
@@ -283,7 +289,9 @@ class QueryBinder:
         """Coerce the plan's columns to `types`."""
         if all(c.type == t for c, t in zip(plan.columns, types, strict=True)):
             return plan
-        exprs = tuple(coerce(self.st, c, t, "i") for c, t in zip(plan.columns, types, strict=True))
+        exprs = tuple(
+            coerce(self.st, c, t, Coercion.IMPLICIT) for c, t in zip(plan.columns, types, strict=True)
+        )
         cols = tuple(
             c if e is c else self.st.new_col(t, c.name)
             for c, e, t in zip(plan.columns, exprs, types, strict=True)
@@ -560,7 +568,7 @@ class SelectBinder:
             else:
                 resolver.values[node.pos] = Node("literal", ("integer", at + 1))
         if targets[at].expr.type.oid == UNKNOWN.oid:
-            targets[at].expr = coerce(self.st, targets[at].expr, TEXT, "i")
+            targets[at].expr = coerce(self.st, targets[at].expr, TEXT, Coercion.IMPLICIT)
         return targets[at].expr
 
     def _written_as(self, node: ast.Expr, targets: list[_Target]) -> Expr | None:

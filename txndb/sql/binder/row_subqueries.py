@@ -43,7 +43,7 @@ class RowQuery:
 
     def single(self) -> list[tuple[Expr, Expr]]:
         """Pair each value with the matching column of the subquery's only row, which is NULL if there is no row."""
-        row = self._rows("scalar", self._plan.columns)
+        row = self._rows(ApplyKind.SCALAR, self._plan.columns)
         return [
             (value, Call(column.type, f"column {at}", (row,), itemgetter(at)))
             for at, (value, column) in enumerate(self._pairs)
@@ -58,7 +58,9 @@ class RowQuery:
             ]
             if every == (op == "<>"):
                 values, fields = zip(*([equality_key(side) for side in pair] for pair in pairs), strict=True)
-                found = Call(BOOL, "has row", (self._rows("set", fields), _row(values)), MemberSet.test_row)
+                found = Call(
+                    BOOL, "has row", (self._rows(ApplyKind.SET, fields), _row(values)), MemberSet.test_row
+                )
                 return Not(BOOL, found) if every else found
         elif op not in ("<", "<=", ">", ">="):
             raise FeatureNotSupportedError(
@@ -68,7 +70,10 @@ class RowQuery:
         tests = [
             (fns.plain_callable(_operator(st, "=", call.args)), fns.plain_callable(call)) for call in calls
         ]
-        args = (_row([call.args[0] for call in calls]), self._rows("list", [call.args[1] for call in calls]))
+        args = (
+            _row([call.args[0] for call in calls]),
+            self._rows(ApplyKind.LIST, [call.args[1] for call in calls]),
+        )
         return Call(BOOL, f"{op} {'ALL' if every else 'ANY'}", args, partial(_quantify, op, tests, every))
 
 

@@ -16,6 +16,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call
 from txndb.sql.plan.logical import Filter, Logical, Scan
 from txndb.sql.types import EvalContext
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import BOOL, FLOAT4, FLOAT8, RECORD
 from txndb.sqlstate import SqlState
 
@@ -36,8 +37,12 @@ def sampled(exprs: ExprBinder, item: ast.SampledTable, scan: Logical) -> Logical
     if len(item.args) != 1:
         message = f"tablesample method {method} requires 1 argument, not {len(item.args)}"
         raise sql_error(SqlState.INVALID_TABLESAMPLE_ARGUMENT, message, position=method.pos)
-    percent = exprs.bind_as(item.args[0], FLOAT4, "a")
-    seed = exprs.function("random", []) if item.seed is None else exprs.bind_as(item.seed, FLOAT8, "a")
+    percent = exprs.bind_as(item.args[0], FLOAT4, Coercion.ASSIGNMENT)
+    seed = (
+        exprs.function("random", [])
+        if item.seed is None
+        else exprs.bind_as(item.seed, FLOAT8, Coercion.ASSIGNMENT)
+    )
     first = InitPlans()
     rule = first.value(exprs, Call(RECORD, "sample", (percent, seed), _rule, strict=False, volatility="s"))
     by_position = dict(zip((column.position for column in scan.table.columns), scan.columns, strict=True))

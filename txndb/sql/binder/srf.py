@@ -15,7 +15,7 @@ import msgspec
 from txndb.errors import FeatureNotSupportedError
 from txndb.sql.binder.scope import BindContext, Scope
 from txndb.sql.plan.expr import Case, Coalesce, Col, Expr, MakeArray, SetCall, is_volatile, transform, walk
-from txndb.sql.plan.logical import Apply, FunctionScan, Join, Logical, ValuesRows
+from txndb.sql.plan.logical import Apply, ApplyKind, FunctionScan, Join, JoinKind, Logical, ValuesRows
 from txndb.sql.types.core import SqlType, row_type
 
 Results = Sequence[tuple[SqlType, str]]
@@ -98,7 +98,7 @@ def join_function_scan(st: BindContext, plan: Logical, scan: FunctionScan) -> Lo
     scan = msgspec.structs.replace(scan, args=tuple(transform(arg, outer_param) for arg in scan.args))
     width = (*plan.columns, *scan.columns)
     if lateral.outer:
-        return Apply(width, plan, scan, "lateral", tuple(lateral.outer.values()))
+        return Apply(width, plan, scan, ApplyKind.LATERAL, tuple(lateral.outer.values()))
     if isinstance(plan, ValuesRows) and plan.rows == ((),):
         return scan  # a SELECT without FROM
-    return Join(width, "INNER", plan, scan, (), keeps_order=True)
+    return Join(width, JoinKind.INNER, plan, scan, (), keeps_order=True)

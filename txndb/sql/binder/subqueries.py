@@ -15,7 +15,7 @@ from txndb.sql.binder.inline_subqueries import inlined
 from txndb.sql.binder.scope import BindContext, BindsExprs, Scope, Subquery
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Expr, Param, SubqueryFailure, columns_of, transform
-from txndb.sql.plan.logical import Apply, Logical, Project, ValuesRows, is_volatile_plan
+from txndb.sql.plan.logical import Apply, ApplyKind, Logical, Project, ValuesRows, is_volatile_plan
 from txndb.sqlstate import SqlState
 
 CHAIN_MAX: Final = 128
@@ -37,12 +37,16 @@ def with_applies(st: BindContext, plan: Logical, applies: Sequence[Subquery]) ->
     """
     for col, subplan, kind, outer in applies[:CHAIN_MAX]:
         may_fail = col.id in st.may_fail
-        param = st.new_outer() if kind in ("scalar", "array") and not outer and not may_fail else None
+        param = (
+            st.new_outer()
+            if kind in (ApplyKind.SCALAR, ApplyKind.ARRAY) and not outer and not may_fail
+            else None
+        )
         plan = Apply((*plan.columns, col), plan, subplan, kind, outer, param, may_fail=may_fail)
     for group in _groups(applies[CHAIN_MAX:]):
         row = with_applies(st, ValuesRows((), ((),)), [(col, sub, kind, ()) for col, sub, kind, _ in group])
         outer = tuple(pair for *_, pairs in group for pair in pairs)
-        plan = Apply((*plan.columns, *row.columns), plan, row, "lateral", outer)
+        plan = Apply((*plan.columns, *row.columns), plan, row, ApplyKind.LATERAL, outer)
     return plan
 
 
@@ -110,7 +114,7 @@ class InitPlans:
     def around(self, plan: Logical) -> Logical:
         """Put the init plans over `plan`. Each adds a column."""
         for column, subplan, param in self._values:
-            plan = Apply((*plan.columns, column), plan, subplan, "scalar", (), param, first=True)
+            plan = Apply((*plan.columns, column), plan, subplan, ApplyKind.SCALAR, (), param, first=True)
         return plan
 
 

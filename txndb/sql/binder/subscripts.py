@@ -19,9 +19,11 @@ from txndb.sql.catalog.rowtypes import fields_of
 from txndb.sql.functions import arrays, hstore
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Const, Expr, Subscript
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import CHAR_INTERNAL, HSTORE, INT4, JSONB, NAME, TEXT, SqlType, element_of
 from txndb.sql.types.json import access
 from txndb.sql.types.nested.records import class_of
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 Place = ast.Subscript | ast.Slice
@@ -39,7 +41,7 @@ def _places(node: ast.Expr) -> tuple[ast.Expr, list[Place]]:
 def _index(binder: BindsExprs, node: ast.Expr) -> Expr:
     bound = binder.bind(node)
     try:
-        return coerce(binder.st, bound, INT4, "a", position=node.pos)
+        return coerce(binder.st, bound, INT4, Coercion.ASSIGNMENT, position=node.pos)
     except Exception as error:
         if getattr(error, "code", "") != SqlState.DATATYPE_MISMATCH:
             raise
@@ -78,7 +80,7 @@ def _keys(binder: BindsExprs, places: list[Place]) -> list[Expr]:
                 hint="jsonb subscript must be coercible to either integer or text.",
                 position=place.index.pos,
             )
-        keys.append(coerce(binder.st, bound, TEXT, "e"))
+        keys.append(coerce(binder.st, bound, TEXT, Coercion.EXPLICIT))
     return keys
 
 
@@ -88,7 +90,7 @@ def _hstore_key(binder: BindsExprs, places: list[Place]) -> Expr:
         raise sql_error(
             SqlState.FEATURE_NOT_SUPPORTED, "hstore allows only one subscript", position=place.pos
         )
-    return coerce(binder.st, binder.bind(place.index), TEXT, "a", position=place.index.pos)
+    return coerce(binder.st, binder.bind(place.index), TEXT, Coercion.ASSIGNMENT, position=place.index.pos)
 
 
 def _call(
@@ -180,7 +182,7 @@ def with_part(binder: BindsExprs, target: ast.Expr, old: Expr, value: Callable[[
         if not isinstance(step, ast.FieldSelect):
             part = value if last else lambda _: changed(bind_access(binder, step, whole), depth + 1)
             return bind_assignment(binder, step, whole.type, whole, part)
-        if whole.type.kind != "record":
+        if whole.type.kind != ValueKind.RECORD:
             message = (
                 f'cannot assign to field "{step.field}" because type {whole.type} is not a composite type'
             )

@@ -22,6 +22,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.walk import nodes_in, transform_tree
 from txndb.sql.plan.expr import Expr, Param
 from txndb.sql.types.core import RECORD
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 Slots = Mapping[tuple[str, ...], int]
@@ -75,7 +76,11 @@ class Variables(msgspec.Struct, frozen=True):
         for count in (len(parts), len(parts) - 1):
             slot = self.slots.get(parts[:count])
             type_ = None if slot is None else st.param_types[slot]
-            if slot is not None and type_ is not None and (count == len(parts) or type_.kind == "record"):
+            if (
+                slot is not None
+                and type_ is not None
+                and (count == len(parts) or type_.kind == ValueKind.RECORD)
+            ):
                 return Param(type_, slot), parts[count:]
         return None
 

@@ -25,6 +25,7 @@ from txndb.sql.functions.registry import WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Expr, Frame, WindowCall, columns_of, walk
 from txndb.sql.plan.logical import Logical, Window
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import (
     DATE,
     FLOAT4,
@@ -39,6 +40,7 @@ from txndb.sql.types.core import (
     UNKNOWN,
     SqlType,
 )
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 Windows = dict[str, ast.WindowSpec]
@@ -131,7 +133,9 @@ def _signature(st: BindContext, name: str, args: list[Expr], position: int) -> t
             SqlState.DATATYPE_MISMATCH, "could not determine polymorphic type because input has type unknown"
         )
     pairs = zip(args, found.arg_types, strict=True)
-    args = [arg if type_.category == "P" else coerce(st, arg, type_, "i") for arg, type_ in pairs]
+    args = [
+        arg if type_.category == "P" else coerce(st, arg, type_, Coercion.IMPLICIT) for arg, type_ in pairs
+    ]
     return args[0].type if found.result.category == "P" else found.result, args
 
 
@@ -203,7 +207,7 @@ def _offset(
             position=bound.offset.pos,
         )
     if mode != "RANGE":
-        return coerce(binder.st, offset, INT8, "i", position=bound.offset.pos), None
+        return coerce(binder.st, offset, INT8, Coercion.IMPLICIT, position=bound.offset.pos), None
     if len(order) != 1:
         message = "RANGE with offset PRECEDING/FOLLOWING requires exactly one ORDER BY column"
         raise sql_error(SqlState.WINDOWING_ERROR, message, position=position)
@@ -215,9 +219,9 @@ def _offset(
             position=bound.offset.pos,
         )
     distance = INTERVAL if key.type.category in "DT" else value.type
-    offset = coerce(binder.st, offset, distance, "i", position=bound.offset.pos)
+    offset = coerce(binder.st, offset, distance, Coercion.IMPLICIT, position=bound.offset.pos)
     limit = binder.operator("-" if bound.preceding != descending else "+", value, offset, bound.offset.pos)
-    if key.type.kind in ("float", "decimal"):
+    if key.type.kind in (ValueKind.FLOAT, ValueKind.DECIMAL):
         end = "-inf" if first != descending else "inf"
         limit = Call(limit.type, f"at most {end}", (limit, value), partial(_defined_limit, end))
     return offset, limit
@@ -233,13 +237,13 @@ def _defined_limit(end: str, limit: Datum, value: Datum) -> Datum:
 def _measured(st: BindContext, key: Expr) -> Expr | None:
     """Cast a sort key to a type in which adding an offset cannot overflow. Return None if there is none."""
     if key.type.oid in INTEGER_OIDS:
-        return coerce(st, key, NUMERIC, "i")
+        return coerce(st, key, NUMERIC, Coercion.IMPLICIT)
     if key.type.oid == DATE.oid:
-        return coerce(st, key, TIMESTAMP, "i")
+        return coerce(st, key, TIMESTAMP, Coercion.IMPLICIT)
     if key.type.oid == TIME.oid:  # a frame does not wrap around midnight
-        return coerce(st, key, INTERVAL, "e")
+        return coerce(st, key, INTERVAL, Coercion.EXPLICIT)
     if key.type.oid == FLOAT4.oid:
-        return coerce(st, key, FLOAT8, "i")
+        return coerce(st, key, FLOAT8, Coercion.IMPLICIT)
     return (
         key
         if key.type.oid in (FLOAT8.oid, NUMERIC.oid, TIMESTAMP.oid, TIMESTAMPTZ.oid, INTERVAL.oid)

@@ -15,6 +15,7 @@ from txndb.sql import types
 from txndb.sql.catalog.descriptors import TableDesc, column_type, recorded
 from txndb.sql.types import core as t
 from txndb.sql.types.numeric.decimals import numeric_precision_scale
+from txndb.sql.types.representations import ValueKind
 
 _GROUPS: Final = {
     "BOOLEAN": (t.BOOL,),
@@ -33,7 +34,7 @@ def duckdb_type(type_: t.SqlType) -> str | None:
     if type_.oid == t.NUMERIC.oid and type_.typmod >= 0:
         precision, scale = numeric_precision_scale(type_.typmod)
         return "BIGINT" if precision - min(scale, 0) <= BIGINT_DIGITS else "HUGEINT"
-    return "BIGINT" if type_.category == "E" and type_.kind == "int" else _DUCKDB_TYPES.get(type_.oid)
+    return "BIGINT" if type_.category == "E" and type_.kind == ValueKind.INT else _DUCKDB_TYPES.get(type_.oid)
 
 
 class CopiedColumn(msgspec.Struct, frozen=True, array_like=True):
@@ -79,7 +80,7 @@ def copied_table(table: TableDesc, rows: float) -> CopiedTable:
         type_ = column_type(column)
         if not column.virtual and (stored := duckdb_type(type_)) is not None:
             missing = None if column.missing is None else types.parse_text(type_, column.missing)
-            missing = str(missing) if type_.kind == "decimal" and missing is not None else missing
+            missing = str(missing) if type_.kind == ValueKind.DECIMAL and missing is not None else missing
             columns.append(CopiedColumn(column.position, type_.kind, stored, missing))
     return CopiedTable(table.id, table.primary.id, tuple(columns), rows)
 

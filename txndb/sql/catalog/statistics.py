@@ -10,6 +10,7 @@ from txndb.datum import Datum
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.types.core import JSONB, TSVECTOR, SqlType
 from txndb.sql.types.ordering import compares
+from txndb.sql.types.representations import ValueKind
 
 
 class ColumnStatistics(msgspec.Struct, frozen=True, eq=False):
@@ -36,7 +37,7 @@ def has_histogram(type_: SqlType) -> bool:
     """Return whether a type's `histogram` has ascending bounds. If not, it is a sample."""
     return (
         compares(type_)
-        and type_.kind not in ("array", "record")
+        and type_.kind not in (ValueKind.ARRAY, ValueKind.RECORD)
         and type_.oid not in (JSONB.oid, TSVECTOR.oid)
     )
 

@@ -16,6 +16,7 @@ from txndb.sql.columnar.expressions import Expressions
 from txndb.sql.columnar.values import Value
 from txndb.sql.plan.expr import Aggregate, Expr, WindowCall
 from txndb.sql.types.core import BPCHAR, FLOAT8, INT8, NUMERIC
+from txndb.sql.types.representations import ValueKind
 
 Accumulate = Callable[[str, str], str]
 """Takes one of DuckDB's aggregates and its argument, and returns an expression for the result."""
@@ -52,7 +53,7 @@ def aggregate(given: Expressions, call: Aggregate | WindowCall, accumulate: Accu
 def _extreme(name: str, value: Value, accumulate: Accumulate) -> Value:
     if not value.display_scale:
         return value._replace(
-            sql=accumulate(name, value.sql if value.type.kind == "float" else value.sort_key)
+            sql=accumulate(name, value.sql if value.type.kind == ValueKind.FLOAT else value.sort_key)
         )
     both = accumulate(name, f"(CAST({value.sql} AS HUGEINT) * {SCALES} + {value.display_scale})")
     scale = f"CAST({both} & {SCALES - 1} AS BIGINT)"

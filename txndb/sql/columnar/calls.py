@@ -14,6 +14,7 @@ from txndb.sql.plan.expr import Call, Expr
 from txndb.sql.types import core as t
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, UNIX_EPOCH_US
 from txndb.sql.types.numeric.decimals import numeric_precision_scale
+from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.zones import Zone
 
 INTEGERS: Final = frozenset((t.INT2.oid, t.INT4.oid, t.INT8.oid))
@@ -101,7 +102,7 @@ def _arithmetic(given: Arguments, call: Call) -> Value:
 
 def _sign_change(given: Arguments, call: Call) -> Value:
     (value,) = _values(given, call, INTEGERS | _FLOATS | {t.NUMERIC.oid})
-    wide = "DOUBLE" if value.type.kind == "float" else v.integer_type(value.bound)
+    wide = "DOUBLE" if value.type.kind == ValueKind.FLOAT else v.integer_type(value.bound)
     result = value._replace(sql=f"({call.name}(CAST({value.sql} AS {wide})))", type=call.type)
     return v.as_integer(result, call.type) if call.type.oid in INTEGERS else result
 
@@ -337,7 +338,7 @@ def _of_texts(template: str) -> Callable[[Arguments, Call], Value]:
 def _membership_key(given: Arguments, call: Call) -> Value:
     """Translate the binder's wrapper around the operands of IN, whose other side may run on rows."""
     value = given.value(call.args[0])
-    return value._replace(sql=value.key) if value.type.kind == "str" else value
+    return value._replace(sql=value.key) if value.type.kind == ValueKind.STR else value
 
 
 CALLS: Final[dict[str, Callable[[Arguments, Call], Value]]] = {

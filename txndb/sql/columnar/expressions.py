@@ -17,6 +17,7 @@ from txndb.sql.columnar.values import Value
 from txndb.sql.plan import expr as ex
 from txndb.sql.types.core import SqlType, element_of
 from txndb.sql.types.numeric.decimals import scale_of
+from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.zones import Zone
 
 
@@ -61,16 +62,16 @@ class Parameters:
         scale = 0
         if value is None:
             return Value(f"CAST(NULL AS {'BIGINT' if stored == 'HUGEINT' else stored})", type_)
-        if type_.kind == "decimal":
+        if type_.kind == ValueKind.DECIMAL:
             if not value.is_finite() or max(value.adjusted(), 0) + (scale := scale_of(value)) > 36:
                 raise ColumnarError("a numeric constant is not finite, or has too many digits")
             numerator, denominator = value.as_integer_ratio()
             value = numerator * 10**scale // denominator
-        if type_.kind in ("int", "decimal"):
+        if type_.kind in (ValueKind.INT, ValueKind.DECIMAL):
             bound = abs(value)
             stored = v.integer_type(abs(value))
             value = str(value)
-        elif type_.kind == "float":
+        elif type_.kind == ValueKind.FLOAT:
             if math.isfinite(value):
                 bound = math.ceil(abs(value))
                 scale = value.as_integer_ratio()[1].bit_length()

@@ -34,6 +34,8 @@ from txndb.sql.columnar.expressions import Expressions, Parameters
 from txndb.sql.columnar.values import Value
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Col, Expr, columns_of
+from txndb.sql.plan.logical import ApplyKind, JoinKind
+from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.zones import UTC, Zone
 
 GROUPING_DEPTH_MAX: Final = 14
@@ -154,7 +156,7 @@ class Translator:
         if translate is None:
             raise ColumnarError("it reads something other than tables")
         may_correlate = isinstance(node, _DECORRELATED) or (
-            isinstance(node, lo.Join) and node.kind == "INNER"
+            isinstance(node, lo.Join) and node.kind == JoinKind.INNER
         )
         if self._correlated and not may_correlate and lo.outer_params(node) & self._correlated:
             raise ColumnarError("this kind of correlated subquery is not supported")
@@ -258,10 +260,10 @@ class Translator:
         lowest, scale = summary.scales or (0, 0)
         value = Value(f"{alias}.c{column.position}", col.type, (1 << summary.bits) - 1, scale)
         if (
-            col.type.kind == "int" and summary.bits == 8 * col.type.length
+            col.type.kind == ValueKind.INT and summary.bits == 8 * col.type.length
         ):  # Only the magnitude of the type's minimum needs all of its bits.
             return value._replace(bound=1 << summary.bits - 1)
-        if col.type.kind != "decimal" or lowest == scale:
+        if col.type.kind != ValueKind.DECIMAL or lowest == scale:
             return value
         own = f"{alias}.s{column.position}"
         wide = v.integer_type(max(value.bound, 10 ** (scale - lowest)))
@@ -398,17 +400,17 @@ class Translator:
     def _join(self, node: lo.Join) -> Relation:
         left = self._local(node.left)
         right = self._local(node.right)
-        if node.kind == "RIGHT":
+        if node.kind == JoinKind.RIGHT:
             left, right = right, left
-        if node.kind != "INNER":
-            left = self._closed(left) if node.kind == "FULL" else left
+        if node.kind != JoinKind.INNER:
+            left = self._closed(left) if node.kind == JoinKind.FULL else left
             right = self._closed(right)
         conditions = self._conditions.translate(
-            self._over(left, right), node.conditions, left=left.values, is_inner=node.kind == "INNER"
+            self._over(left, right), node.conditions, left=left.values, is_inner=node.kind == JoinKind.INNER
         )
-        values = left.values if node.kind in ("SEMI", "ANTI") else left.values | right.values
+        values = left.values if node.kind in (JoinKind.SEMI, JoinKind.ANTI) else left.values | right.values
         order = left.order if node.keeps_order else ()
-        if node.kind == "INNER":
+        if node.kind == JoinKind.INNER:
             conditions = (*left.conditions, *right.conditions, *conditions)
             return Relation(f"({left.source} CROSS JOIN {right.source})", values, conditions, order)
         kind = node.kind.replace("RIGHT", "LEFT")
@@ -459,7 +461,7 @@ class Translator:
         return rows
 
     def _apply(self, node: lo.Apply) -> Relation:
-        if node.kind not in ("scalar", "exists", "set"):
+        if node.kind not in (ApplyKind.SCALAR, ApplyKind.EXISTS, ApplyKind.SET):
             raise ColumnarError("lateral and array subqueries are not supported")
         rows = None if node.first else self._local(node.input)
         for column, index in node.outer:
@@ -469,16 +471,16 @@ class Translator:
         inner = self._local(node.subplan)
         made = node.columns[-1].id
         self._correlated.difference_update(index for _, index in node.outer)
-        if node.kind == "exists":
+        if node.kind == ApplyKind.EXISTS:
             value = v.boolean(f"EXISTS (SELECT 1 FROM {inner.from_where})")
         else:
             value = self._over(inner).value(node.subplan.columns[0])
-        if node.kind == "scalar":
+        if node.kind == ApplyKind.SCALAR:
             value = value.mapped(lambda sql: f"(SELECT {sql} FROM {inner.from_where})")
             if node.param is not None:
                 self._outer[node.param] = value
         rows = rows or self._local(node.input)
-        if node.kind == "set":
+        if node.kind == ApplyKind.SET:
             self._sets[made] = value, inner.from_where
             return rows
         return rows._replace(values=rows.values | {made: value})
@@ -498,9 +500,9 @@ def _group_by(names: Sequence[str]) -> str:
 
 
 def _output(value: Value) -> str:
-    if value.type.kind == "decimal":
+    if value.type.kind == ValueKind.DECIMAL:
         return v.numeric_text(value)
-    return f"CAST({value.sql} AS BIGINT)" if value.type.kind == "int" else value.sql
+    return f"CAST({value.sql} AS BIGINT)" if value.type.kind == ValueKind.INT else value.sql
 
 
 _OPERATORS: Final[dict[type, Callable[[Translator, Any], Relation]]] = {

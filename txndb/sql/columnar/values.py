@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from txndb.errors import ColumnarError
 from txndb.sql.types.core import BOOL, BPCHAR, FLOAT8, NUMERIC, SqlType
+from txndb.sql.types.representations import ValueKind
 
 TEXT_CHARACTERS_MAX: Final = 200_000
 FAILS: Final = "error('the result is left to the row executor')"
@@ -47,7 +48,7 @@ class Value(NamedTuple):
         if self.type.oid == BPCHAR.oid:
             return f"rtrim({self.sql}, ' ')"
         return (
-            f"({self.sql} + 0)" if self.type.kind == "float" else self.sql
+            f"({self.sql} + 0)" if self.type.kind == ValueKind.FLOAT else self.sql
         )  # DuckDB may change a key's -0 to 0
 
     @property
@@ -100,7 +101,7 @@ def literal(number: int) -> Value:
 
 def at_scale(value: Value, scale: int) -> Value:
     """Return the same numeric, held at a scale that is not lower."""
-    if scale == value.scale or value.type.kind != "decimal":
+    if scale == value.scale or value.type.kind != ValueKind.DECIMAL:
         return value
     factor = literal(10 ** (scale - value.scale))
     bound = value.bound * factor.bound
@@ -230,7 +231,7 @@ def float_arithmetic(symbol: str, a: Value, b: Value) -> Value:
 
 def to_float(value: Value) -> Value:
     """Convert a number to the nearest double."""
-    if value.type.kind == "float":
+    if value.type.kind == ValueKind.FLOAT:
         return value._replace(type=FLOAT8)
     if (
         value.bound < 1 << FLOAT_PRECISION and value.scale <= 15

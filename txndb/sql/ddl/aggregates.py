@@ -23,6 +23,7 @@ from txndb.sql.parse.routinetree import CreateAggregate, Formal
 from txndb.sql.plan.expr import Call, Col, Expr
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, UUID, SqlType, type_by_oid
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 _OPTIONS: Final = ("sfunc", "stype", "initcond", "finalfunc", "finalfunc_extra")
@@ -79,7 +80,13 @@ def _named(said: Mapping[str, Any], option: str) -> ast.TypeName:
 def _example(oid: int) -> SqlType:
     """Return a concrete type that can stand in for a polymorphic one and is not cast to any other type."""
     type_ = type_by_oid(oid)
-    return type_ if oid not in POLYMORPHIC else type_by_oid(UUID.array) if type_.kind == "array" else UUID
+    return (
+        type_
+        if oid not in POLYMORPHIC
+        else type_by_oid(UUID.array)
+        if type_.kind == ValueKind.ARRAY
+        else UUID
+    )
 
 
 def _computation(

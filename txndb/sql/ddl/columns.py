@@ -55,6 +55,7 @@ from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Const, Expr, is_volatile
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import INTEGER_OIDS, NUMERIC, TEXT_OIDS, USER_TYPES
 from txndb.sqlstate import SqlState
 
@@ -232,7 +233,7 @@ def _converted(c: DdlContext, table: TableDesc, new: ColumnDesc, action: ast.Set
 
 def _cast(st: BindContext, value: Expr, new: ColumnDesc, what: str, hint: str = "") -> Expr:
     try:
-        return coerce(st, value, column_type(new), "a")
+        return coerce(st, value, column_type(new), Coercion.ASSIGNMENT)
     except TxndbError as error:
         if error.code != SqlState.DATATYPE_MISMATCH:
             raise

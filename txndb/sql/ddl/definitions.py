@@ -46,6 +46,7 @@ from txndb.sql.parse import ast, parse
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Call, CheckElements, Col, Const, Expr, IsDistinct, Untyped, walk
 from txndb.sql.plan.logical import Logical
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import type_by_oid
 from txndb.sqlstate import SqlState
 
@@ -139,7 +140,7 @@ def define_argument_default(st: BindContext, argument: ArgumentDesc, expr: ast.E
     def bind(syntax: ast.Expr) -> None:
         value = ExprBinder(st, Scope(), no_rows, clause="DEFAULT expressions").bind(syntax)
         if argument.type_oid not in resolve.POLYMORPHIC:
-            coerce(st, value, type_by_oid(argument.type_oid), "a", position=syntax.pos)
+            coerce(st, value, type_by_oid(argument.type_oid), Coercion.ASSIGNMENT, position=syntax.pos)
 
     return _define_closed(st, expr, bind)
 
@@ -204,7 +205,7 @@ def bind_generated(st: BindContext, table: TableDesc, column: ColumnDesc, expr: 
     """Bind the expression of a generated column over the table's columns."""
     value = row_binder(st, table, "column generation expressions").bind(expr)
     bound = assign(st, value, column)
-    for part in walk(coerce(st, value, column_type(column), "a")):
+    for part in walk(coerce(st, value, column_type(column), Coercion.ASSIGNMENT)):
         if isinstance(part, Col) and (used := table.column_at(part.id)).generated is not None:
             places = (
                 n.pos for n in nodes_in(expr) if isinstance(n, ast.ColumnRef) and n.parts[-1] == used.name

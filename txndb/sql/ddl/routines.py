@@ -44,6 +44,7 @@ from txndb.sql.parse.routinetree import (
     TypeOfColumn,
 )
 from txndb.sql.types.core import RECORD, TRIGGER, VOID, type_by_oid
+from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.text.strings import quote_ident
 from txndb.sqlstate import SqlState
 
@@ -208,7 +209,7 @@ def _check_arguments(function: FunctionDesc) -> None:
             raise _invalid("input parameters after one with a default value must also have defaults")
         if argument.mode == "v" and at < len(given) - 1:
             raise _invalid("VARIADIC parameter must be the last input parameter")
-        if argument.mode == "v" and type_by_oid(argument.type_oid).kind != "array":
+        if argument.mode == "v" and type_by_oid(argument.type_oid).kind != ValueKind.ARRAY:
             raise _invalid("VARIADIC parameter must be an array")
 
 

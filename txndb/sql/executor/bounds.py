@@ -20,7 +20,7 @@ from txndb.encoding.keys import Encoder, bucket_of, decode_element, key_encoder,
 from txndb.sql.executor.codegen import Codegen, Row, row_tuple
 from txndb.sql.executor.context import REQUEST_ROWS, ExecContext
 from txndb.sql.executor.table import IndexCodec
-from txndb.sql.plan.physical import OPEN_BOUND, Bounds
+from txndb.sql.plan.physical import OPEN_BOUND, Bounds, KeyPartKind
 from txndb.sql.types import EvalContext
 from txndb.sql.types.ordering import elements
 from txndb.txn.api import Lock, Span
@@ -53,9 +53,9 @@ class BoundsCode:
         self._has_range = bool(bounds.low or bounds.high)
         self.fan_out = len(index.prefixes) if index.index.spans_buckets(self._count) else 1
         """The number of spans for each combination of values."""
-        self.is_single = self.fan_out == 1 and all(part.kind == "equal" for part in bounds.prefix)
+        self.is_single = self.fan_out == 1 and all(part.kind == KeyPartKind.EQUAL for part in bounds.prefix)
         """Whether there is at most one key or span."""
-        self.skips = bool(bounds.prefix) and bounds.prefix[0].kind == "skip"
+        self.skips = bool(bounds.prefix) and bounds.prefix[0].kind == KeyPartKind.SKIP
         if self.is_single:
             encode = index.encoder(self._count)
             plain = not (index.formed or any(index.pads))
@@ -142,10 +142,10 @@ class BoundsCode:
         for at, part in enumerate(self.bounds.prefix):
             given: Sequence[Datum] = values[taken : taken + len(part.values)]
             taken += len(given)
-            if part.kind in ("null", "skip"):
+            if part.kind in (KeyPartKind.NULL, KeyPartKind.SKIP):
                 choices.append([self.index.null_bound(at)])
                 continue
-            if part.kind == "array":
+            if part.kind == KeyPartKind.ARRAY:
                 given = elements(given[0] or [])
             choices.append(sorted({self._element(at, value) for value in given if value is not None}))
         return choices

@@ -55,6 +55,7 @@ from txndb.sql.optimizer.nearest import is_distance
 from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
+from txndb.sql.plan.logical import JoinKind
 from txndb.sql.types import EvalContext, group_key, sort_key
 from txndb.sql.types.core import BOOL, SqlType
 
@@ -342,7 +343,7 @@ class Builder:
     # --- joins
 
     def _pairing(
-        self, kind: str, left: ph.Physical, right: ph.Physical, conditions: Sequence[Expr]
+        self, kind: JoinKind, left: ph.Physical, right: ph.Physical, conditions: Sequence[Expr]
     ) -> Pairing:
         test = None
         if conditions:
@@ -393,7 +394,9 @@ class Builder:
         scans = ScanBuilder(table_codec(self.catalog, inner.table), inner, self.param_count)
         return LookupJoin(
             self._input(node.left, node.conditions),
-            scans.span_scan(node.left, limited=node.kind in ("SEMI", "ANTI") and not node.conditions),
+            scans.span_scan(
+                node.left, limited=node.kind in (JoinKind.SEMI, JoinKind.ANTI) and not node.conditions
+            ),
             self._pairing(node.kind, node.left, inner, node.conditions),
             self._row_locking(inner),
         )

@@ -34,6 +34,7 @@ from txndb.sql.executor.vector_index import VectorCodec
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col, Expr, columns_of
+from txndb.sql.plan.physical import KeyPartKind
 from txndb.txn.api import Lock
 
 SHORT_SPANS_ROWS: Final = 2000
@@ -76,14 +77,14 @@ class ScanBuilder:
         value.
         """
         node = self.node
-        is_list = any(part.kind in ("list", "array") for part in node.bounds.prefix)
+        is_list = any(part.kind in (KeyPartKind.LIST, KeyPartKind.ARRAY) for part in node.bounds.prefix)
         return is_list and node.rows <= SHORT_SPANS_ROWS and (self.fetches or not node.filters)
 
     @property
     def _is_one_span(self) -> bool:
         node = self.node
         prefix = self.node.bounds.prefix
-        is_one_key = all(part.kind == "equal" for part in prefix)
+        is_one_key = all(part.kind == KeyPartKind.EQUAL for part in prefix)
         return is_one_key and not (node.point or node.index.spans_buckets(len(prefix)))
 
     @property
@@ -120,7 +121,11 @@ class ScanBuilder:
             )
         if node.combination is not None:
             return CombinedScan(self._member(node.combination), self._fetcher(node.filters), self._whole())
-        if node.point and self.index.primary and all(part.kind == "equal" for part in node.bounds.prefix):
+        if (
+            node.point
+            and self.index.primary
+            and all(part.kind == KeyPartKind.EQUAL for part in node.bounds.prefix)
+        ):
             bounds = BoundsCode(self.index, node.bounds, self.gen(None))
             return PointScan(bounds, table.decode, self._filter(node, node.filters), node.lock)
         if self.is_short or (node.limit and self._is_one_span):

@@ -75,6 +75,7 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.nested.records import record_class
 from txndb.sql.types.ordering import elements, group_key
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
@@ -469,7 +470,7 @@ class Codegen:
 
     def _make_array(self, expr: MakeArray) -> str:
         items = self.items(expr.items)
-        if expr.type.kind != "record":
+        if expr.type.kind != ValueKind.RECORD:
             nested = any(i.type.category == "A" for i in expr.items)
             return f"{self.bind(array_of_arrays, 'f')}([{items}])" if nested else f"[{items}]"
         return f"{self.bind(record_class(tuple(i.type for i in expr.items), expr.names), 'f')}([{items}])"
@@ -556,7 +557,7 @@ def cannot_fail(cast: Call) -> bool:
         or target.typmod >= 0
     ):
         return False
-    return target.kind in ("decimal", "float") or target.length >= source.length
+    return target.kind in (ValueKind.DECIMAL, ValueKind.FLOAT) or target.length >= source.length
 
 
 def is_invariant(expr: Expr) -> bool:
@@ -748,13 +749,19 @@ def may_widen(expr: Expr) -> bool:
     """Whether the expression makes a new value that may be of any size."""
     if isinstance(expr, Call) and expr.source == "{0}":
         return may_widen(expr.args[0])
-    return not isinstance(expr, Col | Const | Param) and expr.type.length < 0 and expr.type.kind != "decimal"
+    return (
+        not isinstance(expr, Col | Const | Param)
+        and expr.type.length < 0
+        and expr.type.kind != ValueKind.DECIMAL
+    )
 
 
 def bounded_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr] = ()) -> BoundedBatch:
     """Like `batch_project`, but it stops at BATCH_BYTES of new values, and also returns how many rows it has read."""
     sizes = [
-        f"len(row[{at}] or '')" if e.type.kind in ("str", "bytes") else f"{gen.bind(value_bytes)}(row[{at}])"
+        f"len(row[{at}] or '')"
+        if e.type.kind in (ValueKind.STR, ValueKind.BYTES)
+        else f"{gen.bind(value_bytes)}(row[{at}])"
         for at, e in enumerate(exprs)
         if may_widen(e)
     ]

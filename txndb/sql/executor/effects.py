@@ -19,6 +19,7 @@ from txndb.sql.executor.memory import ResidentRows
 from txndb.sql.executor.operators.base import OneRowPerBatch, Operator, Rows
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.plan.expr import Expr
+from txndb.sql.plan.logical import JoinKind, StatementKind
 from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, MergeJoin, Physical, Plan
 
 
@@ -30,7 +31,7 @@ class Effects:
         self.count = 0
         """The number of operators with side effects that were built so far."""
         self._always = plan is not None and plan.may_write
-        self._on_demand = plan is not None and (plan.kind == "SELECT" or plan.may_write)
+        self._on_demand = plan is not None and (plan.kind == StatementKind.SELECT or plan.may_write)
         """Whether the consumer of the operator that is being built may stop early, or observe its effects."""
 
     def below(self, build: Callable[[], Operator], *, on_demand: bool) -> Operator:
@@ -61,7 +62,7 @@ class Effects:
 
 def with_effects_above(node: Physical) -> Physical:
     """Move an inner join's conditions with side effects to a filter above it, which can stop between two matches."""
-    if not isinstance(node, HashJoin | LookupJoin | LoopJoin | MergeJoin) or node.kind != "INNER":
+    if not isinstance(node, HashJoin | LookupJoin | LoopJoin | MergeJoin) or node.kind != JoinKind.INNER:
         return node
     moved = tuple(one for one in node.conditions if has_side_effects([one]))
     if not moved:

@@ -30,6 +30,7 @@ from txndb.sql.executor.operators.base import Limit, Operator, Rows
 from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
 from txndb.sql.optimizer.custom_plans import PlanChoices, Signature
 from txndb.sql.plan.expr import Const
+from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import (
     ColumnarChoice,
     ConstantRows,
@@ -79,8 +80,8 @@ class Executable:
         self.param_types = plan.param_types
         self.outer_count = plan.outer_count
         self.locks = plan.locks
-        self.read_only = plan.kind == "SELECT" and not plan.locks and not plan.may_write
-        self.may_write = plan.kind != "SELECT" or plan.may_write or bool(plan.changes)
+        self.read_only = plan.kind == StatementKind.SELECT and not plan.locks and not plan.may_write
+        self.may_write = plan.kind != StatementKind.SELECT or plan.may_write or bool(plan.changes)
         self.calls = plan.calls
         self.may_be_long = self.read_only and _may_be_long(plan.root)
         """Whether a query may return too many rows to hold in memory."""

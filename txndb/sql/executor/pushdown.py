@@ -30,6 +30,7 @@ from txndb.sql.functions import resolve_aggregate
 from txndb.sql.plan.expr import Aggregate, Call, Expr, walk
 from txndb.sql.types import group_key
 from txndb.sql.types.core import SqlType
+from txndb.sql.types.representations import ValueKind
 from txndb.storage.mvcc import PAGE_ROWS_MAX, ScanReducer, Take
 
 _encode = msgspec.msgpack.Encoder(decimal_format="string").encode
@@ -93,13 +94,30 @@ def can_aggregate_partially(keys: Sequence[Expr], aggregates: Sequence[Aggregate
     return all(_is_key(key.type) for key in keys) and all(
         a.spec.combine is not None
         and not (a.distinct or a.order_by or a.filter is not None or a.type.ordering)
-        and all(arg.type.kind in ("int", "decimal", "bool", "str", "bytes", "uuid") for arg in a.args)
+        and all(
+            arg.type.kind
+            in (
+                ValueKind.INT,
+                ValueKind.DECIMAL,
+                ValueKind.BOOL,
+                ValueKind.STR,
+                ValueKind.BYTES,
+                ValueKind.UUID,
+            )
+            for arg in a.args
+        )
         for a in aggregates
     )
 
 
 def _is_key(type_: SqlType) -> bool:
-    return group_key(type_) is None and type_.kind in ("int", "bool", "str", "bytes", "uuid")
+    return group_key(type_) is None and type_.kind in (
+        ValueKind.INT,
+        ValueKind.BOOL,
+        ValueKind.STR,
+        ValueKind.BYTES,
+        ValueKind.UUID,
+    )
 
 
 # --- serialized states
@@ -127,9 +145,9 @@ def _received_int(state: Any) -> Any:
 def state_reader(aggregate: Aggregate) -> Callable[[Any], Any] | None:
     """Return the function that deserializes an aggregate's state, or None if it needs none."""
     kinds = {arg.type.kind for arg in aggregate.args}
-    if kinds == {"decimal"} or aggregate.name.startswith(("var", "stddev")):
+    if kinds == {ValueKind.DECIMAL} or aggregate.name.startswith(("var", "stddev")):
         return _received
-    return _received_int if kinds == {"int"} and aggregate.name in ("sum", "avg") else None
+    return _received_int if kinds == {ValueKind.INT} and aggregate.name in ("sum", "avg") else None
 
 
 # --- at the leaseholder
@@ -280,10 +298,13 @@ def _groups_lines(
     if not (keys or conditions or any(call.args for call in calls)):
         work = [f"s[{at}] += count_rows(page)" for at in range(len(calls))]
     if keys and any(
-        e.type.kind in ("str", "bytes") for e in (*keys, *(a for call in calls for a in call.args))
+        e.type.kind in (ValueKind.STR, ValueKind.BYTES)
+        for e in (*keys, *(a for call in calls for a in call.args))
     ):
         work = ["before = len(groups)", *work]
-        keeps_strings = any(arg.type.kind in ("str", "bytes") for call in calls for arg in call.args)
+        keeps_strings = any(
+            arg.type.kind in (ValueKind.STR, ValueKind.BYTES) for call in calls for arg in call.args
+        )
         work += [f"if {keeps_strings} or len(groups) > before: size += len(page)"]
     return [
         "groups = {}" if keys else f"groups = {{(): (s := {initial})}}",

@@ -20,6 +20,7 @@ from txndb.sql.explain.scans import ScanDescriber
 from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col, Const, Expr, columns_of, is_volatile
+from txndb.sql.plan.logical import ApplyKind, JoinKind
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import UNKNOWN
 
@@ -181,13 +182,17 @@ class PlanDescriber:
         node = self._input(operator.input, wanted, (column for column, _ in operator.outer))
         printer.outer_params |= {index: printer.text(column, ()) for column, index in operator.outer}
         subplan = self._whole(operator.subplan)
-        if operator.kind.startswith("lateral"):
+        if operator.kind.is_lateral:
             self._define(operator, _slots(operator.subplan), first_slot)
             return _join_node(
-                "Nested Loop", "INNER" if operator.kind == "lateral" else "LEFT", node, subplan, {}
+                "Nested Loop",
+                JoinKind.INNER if operator.kind == ApplyKind.LATERAL else JoinKind.LEFT,
+                node,
+                subplan,
+                {},
             )
         number = next(self._subplan_numbers)
-        if operator.outer or operator.kind == "set":
+        if operator.outer or operator.kind == ApplyKind.SET:
             text = f"({'' if operator.outer else 'hashed '}SubPlan {number})"
             node.attach(subplan, "SubPlan", f"SubPlan {number}")
         else:
@@ -200,7 +205,7 @@ class PlanDescriber:
             text = f"(alternatives: SubPlan {number} or hashed SubPlan {other})"
         for column_id in (i for i, slot in operator.layout.items() if slot >= first_slot):
             printer.columns[column_id] = ColumnText(text, text)
-            self._widths[column_id] = 1.0 if operator.kind == "exists" else subplan.width
+            self._widths[column_id] = 1.0 if operator.kind == ApplyKind.EXISTS else subplan.width
         return node
 
     # --- scans
@@ -368,8 +373,8 @@ class PlanDescriber:
 _NEVER: Final = {"One-Time Filter": "false"}
 
 
-def _join_node(type_: str, kind: str, outer: Node, inner: Node, details: Properties) -> Node:
-    title = type_ if kind == "INNER" else f"{type_.removesuffix(' Join')} {kind.title()} Join"
+def _join_node(type_: str, kind: JoinKind, outer: Node, inner: Node, details: Properties) -> Node:
+    title = type_ if kind == JoinKind.INNER else f"{type_.removesuffix(' Join')} {kind.title()} Join"
     node = Node(type_, title, {"Join Type": kind.title()}, details, [outer])
     node.attach(inner, "Inner")
     return node

@@ -42,6 +42,7 @@ from txndb.sql.plan.logical import SortItem
 from txndb.sql.plan.physical import OPEN_BOUND
 from txndb.sql.types import EvalContext, format_text
 from txndb.sql.types.core import BOOL, UNKNOWN, array_of
+from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.text.strings import quote_ident
 
 DEFINITION_CHARS_MAX: Final = 2000
@@ -158,7 +159,11 @@ class ExprPrinter:
         if expr.type.oid == BOOL.oid:
             return "true" if expr.value else "false"
         text = format_text(expr.type, expr.value, self._env)
-        if expr.type.kind in ("int", "decimal") and expr.type.category == "N" and text[-1].isdigit():
+        if (
+            expr.type.kind in (ValueKind.INT, ValueKind.DECIMAL)
+            and expr.type.category == "N"
+            and text[-1].isdigit()
+        ):
             return text
         return quote_literal(text) + f"::{expr.type.base}" * (expr.type.oid != UNKNOWN.oid)
 
@@ -173,7 +178,13 @@ def as_array(items: Sequence[Expr]) -> Expr:
     """Return the array that PostgreSQL makes of an IN list."""
     values = [item.value for item in items if isinstance(item, Const)]
     element = items[0].type.base
-    if len(values) == len(items) and element.kind in ("int", "decimal", "str", "uuid", "bool"):
+    if len(values) == len(items) and element.kind in (
+        ValueKind.INT,
+        ValueKind.DECIMAL,
+        ValueKind.STR,
+        ValueKind.UUID,
+        ValueKind.BOOL,
+    ):
         if all(item.type.kind == element.kind for item in items):
             return Const(array_of(element), values)
     return MakeArray(UNKNOWN, tuple(items))
@@ -208,7 +219,7 @@ def _operation(expr: Expr, args: tuple[ast.Expr, ...]) -> ast.Expr:
         case Quantified():
             return ast.QuantifiedArray(expr.name, "ALL" if expr.all else "ANY", args[0], args[1])
         case MakeArray():
-            return _function("ROW", args) if expr.type.kind == "record" else ast.ArrayExpr(args)
+            return _function("ROW", args) if expr.type.kind == ValueKind.RECORD else ast.ArrayExpr(args)
         case Subscript():
             return ast.Subscript(args[0], args[1])
     return _function(type(expr).__name__, args)

@@ -12,6 +12,7 @@ from txndb.sql.explain.nodes import Node, Properties
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Call, Const, Expr
 from txndb.sql.plan.logical import FromItem
+from txndb.sql.plan.physical import KeyPartKind
 from txndb.sql.types.text.strings import quote_ident
 from txndb.txn.api import Lock
 
@@ -148,21 +149,24 @@ class ScanDescriber:
     def _bounds(self, scan: ph.IndexScan, index: IndexDesc, bounds: ph.Bounds) -> Properties:
         key = self._key(scan, index)
         parts = list(zip(key, bounds.prefix, strict=False))
-        conditions = [self._key_condition(name, part) for name, part in parts if part.kind != "skip"]
+        conditions = [
+            self._key_condition(name, part) for name, part in parts if part.kind != KeyPartKind.SKIP
+        ]
         conditions += self._range_conditions(key[len(parts) :], bounds)
-        skipped = [name for name, part in parts if part.kind == "skip"]
+        skipped = [name for name, part in parts if part.kind == KeyPartKind.SKIP]
         return {"Index Cond": conjunction(conditions), "Skip Scan Key": skipped}
 
     def _value(self, expr: Expr) -> str:
         return self._printer.text(expr, ())
 
     def _key_condition(self, name: str, part: ph.KeyPart) -> str:
-        if part.kind == "null":
+        if part.kind == KeyPartKind.NULL:
             return f"({name} IS NULL)"
-        if part.kind == "equal":
+        if part.kind == KeyPartKind.EQUAL:
             return f"({name} = {self._value(part.values[0])})"
         values = list(map(self._printer.with_values, part.values))
-        return f"({name} = ANY ({self._value(as_array(values) if part.kind == 'list' else values[0])}))"
+        array = as_array(values) if part.kind == KeyPartKind.LIST else values[0]
+        return f"({name} = ANY ({self._value(array)}))"
 
     def _range_conditions(self, key: list[str], bounds: ph.Bounds) -> Iterator[str]:
         ends = {">" + "=" * bounds.low_inclusive: bounds.low, "<" + "=" * bounds.high_inclusive: bounds.high}

@@ -25,6 +25,7 @@ from txndb.sql.types.hstore import load, make, of_array, to_json
 from txndb.sql.types.json.text import canonical
 from txndb.sql.types.nested.records import class_of, field_names, field_types
 from txndb.sql.types.ordering import elements
+from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.textio import text_formatter, text_parser
 from txndb.sqlstate import SqlState
 
@@ -94,7 +95,7 @@ def _of_record(ctx: EvalContext, row: tuple[Datum, ...]) -> str:
 
 def _populate(types: Types, ctx: EvalContext, row: tuple[Datum, ...] | None, value: str | None) -> Datum:
     """Implement populate_record: replace the row's fields for which the hstore has a key."""
-    if types[0].kind != "record" or (row is None and types[0].category != "C"):
+    if types[0].kind != ValueKind.RECORD or (row is None and types[0].category != "C"):
         raise sql_error(SqlState.DATATYPE_MISMATCH, "first argument must be a rowtype")
     if value is None:
         return row

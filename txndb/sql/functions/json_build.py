@@ -34,6 +34,7 @@ from txndb.sql.types.core import (
     element_of,
 )
 from txndb.sql.types.nested.records import field_names, field_types
+from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.textio import text_formatter
 from txndb.sqlstate import SqlState
 
@@ -52,7 +53,7 @@ def writer(sql_type: SqlType, ctx: EvalContext) -> Writer:
         return str
     if oid == HSTORE.oid:
         return hstore.to_json
-    if sql_type.kind == "record":
+    if sql_type.kind == ValueKind.RECORD:
         return lambda value: write_row(value, ctx, ",")
     element = element_of(sql_type)
     if element is not None:
@@ -129,7 +130,7 @@ def _key_text(sql_type: SqlType, value: Datum, ctx: EvalContext, position: int =
         )
     if value is None:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "field name must not be null")
-    if sql_type.kind in ("array", "record") or sql_type.oid in (JSON.oid, JSONB.oid):
+    if sql_type.kind in (ValueKind.ARRAY, ValueKind.RECORD) or sql_type.oid in (JSON.oid, JSONB.oid):
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "key value must be scalar, not array, composite, or json"
         )
@@ -184,7 +185,7 @@ def _pairs(items: list[Datum]) -> list[tuple[Datum, Datum]]:
 
 def item_text(types: Types, ctx: EvalContext, value: Datum) -> str:
     """Write an item of json_agg. Arrays and rows start on a new line, unless they come first."""
-    line = "\n " if types[0].kind in ("array", "record") and value is not None else ""
+    line = "\n " if types[0].kind in (ValueKind.ARRAY, ValueKind.RECORD) and value is not None else ""
     return line + write(types[0], value, ctx)
 
 

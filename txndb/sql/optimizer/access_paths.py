@@ -20,11 +20,18 @@ from txndb.sql.optimizer.index_bounds import IndexMatch, match_index, provided_o
 from txndb.sql.optimizer.index_expressions import inverted_searches, is_implied, predicate_of, wants_constants
 from txndb.sql.optimizer.nearest import vector_index
 from txndb.sql.optimizer.properties import by_position, constant_columns, ids_of
-from txndb.sql.optimizer.restrictions import Restriction, RestrictionFinder
+from txndb.sql.optimizer.restrictions import Restriction, RestrictionFinder, RestrictionKind
 from txndb.sql.optimizer.sorting import LIMIT_DEFAULT, cost_with_sort
 from txndb.sql.plan.expr import Col, Expr, Or, columns_of, conjuncts
 from txndb.sql.plan.logical import Scan
-from txndb.sql.plan.physical import Bounds, IndexCombination, IndexRange, IndexScan, NearestSearch
+from txndb.sql.plan.physical import (
+    Bounds,
+    IndexCombination,
+    IndexRange,
+    IndexScan,
+    KeyPartKind,
+    NearestSearch,
+)
 
 SKIPPED_VALUES_MAX: Final = 1000.0
 UNION_BRANCHES_MAX: Final = 64
@@ -60,7 +67,7 @@ class AccessPaths:
         self._fixed = frozenset(constant_columns(self._filters)).union(
             restriction.column.id
             for restriction in self._restrictions
-            if restriction.kind in ("equal", "null")
+            if restriction.kind in (RestrictionKind.EQUAL, RestrictionKind.NULL)
         )
         self._indexes = [
             index
@@ -141,7 +148,7 @@ class AccessPaths:
         points = (
             match
             for match in self._matches
-            if match.is_point and all(part.kind == "equal" for part in match.bounds.prefix)
+            if match.is_point and all(part.kind == KeyPartKind.EQUAL for part in match.bounds.prefix)
         )
         return list(points)[:1]
 

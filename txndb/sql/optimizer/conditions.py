@@ -27,6 +27,7 @@ from txndb.sql.plan.expr import (
     transform,
 )
 from txndb.sql.types.core import BOOL, INTEGER_OIDS, NAME, TEXT, TEXT_OIDS, VARCHAR, SqlType
+from txndb.sql.types.representations import ValueKind
 
 T = TypeVar("T")
 Pair = tuple[Expr, Expr]
@@ -90,7 +91,7 @@ def is_hashable_pair(a: SqlType, b: SqlType) -> bool:
     """Whether equal values of the two types have equal hash keys."""
     return (
         (a.oid == b.oid or {a.oid, b.oid} <= INTEGER_OIDS)
-        and a.kind != "interval"
+        and a.kind != ValueKind.INTERVAL
         and a.ordering == b.ordering
     )
 
@@ -157,11 +158,11 @@ def _is_total(expr: Expr) -> bool:
     if not isinstance(expr, Call) or not _is_built_in(expr):
         return False
     if not expr.operator:
-        return expr.name in _TOTAL_FUNCTIONS and expr.args[0].type.kind == "str"
+        return expr.name in _TOTAL_FUNCTIONS and expr.args[0].type.kind == ValueKind.STR
     if expr.name in ("+", "-", "*"):
-        return expr.type.kind == "decimal" and expr.type.category == "N"
+        return expr.type.kind == ValueKind.DECIMAL and expr.type.category == "N"
     is_pattern = "~~" in expr.name and bool(columns_of(expr.args[-1]))
-    return expr.name in _TOTAL_OPERATORS and not is_pattern and expr.args[0].type.kind != "record"
+    return expr.name in _TOTAL_OPERATORS and not is_pattern and expr.args[0].type.kind != ValueKind.RECORD
 
 
 def rejects_null(condition: Expr, ids: Collection[int]) -> bool:

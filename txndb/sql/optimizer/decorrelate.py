@@ -14,6 +14,8 @@ from txndb.sql.optimizer.conditions import join_pair, may_fail, split
 from txndb.sql.optimizer.properties import has_locks, ids_of
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Aggregate, Col, Expr, Param, columns_of, conjuncts, transform, walk
+from txndb.sql.plan.logical import ApplyKind, JoinKind
+from txndb.sql.types.representations import ValueKind
 
 
 class Correlation:
@@ -21,7 +23,7 @@ class Correlation:
 
     def __init__(self, node: lo.Apply) -> None:
         self._outer_columns = {index: column for column, index in node.outer}
-        self._ignores_duplicates = node.kind in ("exists", "set")
+        self._ignores_duplicates = node.kind in (ApplyKind.EXISTS, ApplyKind.SET)
         self._pulled: list[Expr] = []
 
     def over_input(self, expr: Expr) -> Expr:
@@ -75,15 +77,15 @@ class Correlation:
             case lo.Barrier():
                 below = self._visit(node.input)
                 return below and node.with_inputs((below,))
-            case lo.Join(kind="INNER"):
+            case lo.Join(kind=JoinKind.INNER):
                 left = self._visit(node.left)
                 right = self._visit(node.right)
                 return (
                     left
                     and right
-                    and lo.make_join("INNER", left, right, self._pull_correlated(node.conditions))
+                    and lo.make_join(JoinKind.INNER, left, right, self._pull_correlated(node.conditions))
                 )
-            case lo.Join(kind="LEFT" | "SEMI" | "ANTI"):
+            case lo.Join(kind=JoinKind.LEFT | JoinKind.SEMI | JoinKind.ANTI):
                 left = self._visit(node.left)
                 return left and node.with_inputs((left, node.right))
             case lo.Project():
@@ -119,7 +121,7 @@ def can_fail(plan: lo.Logical) -> bool:
     """Whether some row may make the plan raise an error."""
     for node in lo.walk_plan(plan):
         if isinstance(node, lo.FunctionScan | lo.Recursive) or (
-            isinstance(node, lo.Apply) and node.kind == "scalar"
+            isinstance(node, lo.Apply) and node.kind == ApplyKind.SCALAR
         ):
             return True
         exprs = list(lo.exprs_of(node))
@@ -134,7 +136,7 @@ def can_fail(plan: lo.Logical) -> bool:
 
 def is_simple_aggregate(call: Aggregate) -> bool:
     """Whether it is a built-in aggregate that cannot fail, and gives NULL for no rows unless it is count."""
-    if call.name in ("sum", "avg") and call.type.kind not in ("int", "decimal"):
+    if call.name in ("sum", "avg") and call.type.kind not in (ValueKind.INT, ValueKind.DECIMAL):
         return False
     names = ("count", "sum", "avg", "min", "max", "bool_and", "bool_or", "every")
     return call.name in names and call.spec.combine is not None

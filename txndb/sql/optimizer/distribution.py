@@ -15,6 +15,7 @@ from txndb.sql.plan.physical import OPEN_BOUND
 from txndb.sql.types import group_key, sort_key
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.ordering import compares
+from txndb.sql.types.representations import ValueKind
 
 DISTINCT_DEFAULT: Final = 200.0
 ROWS_PER_VALUE_MAX: Final = 50.0
@@ -49,7 +50,9 @@ class Distribution:
         elif statistics is not None and statistics.distinct:
             distinct = statistics.distinct if statistics.distinct > 0 else -statistics.distinct * self.rows
         else:
-            distinct = 2.0 if type_.kind == "bool" else max(DISTINCT_DEFAULT, self.rows / ROWS_PER_VALUE_MAX)
+            distinct = (
+                2.0 if type_.kind == ValueKind.BOOL else max(DISTINCT_DEFAULT, self.rows / ROWS_PER_VALUE_MAX)
+            )
         self.distinct = max(1.0, min(distinct, self.rows))
         self.typical = (1.0 - self.null_fraction) / self.distinct
         """The expected fraction of rows that equal an unknown value."""

@@ -9,14 +9,19 @@ import msgspec
 
 from txndb.sql.catalog.descriptors import IndexDesc
 from txndb.sql.optimizer.context import Order
-from txndb.sql.optimizer.restrictions import Restriction
+from txndb.sql.optimizer.restrictions import Restriction, RestrictionKind
 from txndb.sql.optimizer.selectivity import Estimator
 from txndb.sql.plan.expr import Col, Expr
-from txndb.sql.plan.physical import Bounds, KeyPart
+from txndb.sql.plan.physical import Bounds, KeyPart, KeyPartKind
 
 SPANS_MAX: Final = 10_000.0
 """A further list is left to the filter if it would multiply the spans beyond this."""
-_PREFERENCE: Final = ("equal", "null", "list", "array")
+_PREFERENCE: Final = (
+    RestrictionKind.EQUAL,
+    RestrictionKind.NULL,
+    RestrictionKind.LIST,
+    RestrictionKind.ARRAY,
+)
 
 
 class IndexMatch(msgspec.Struct, frozen=True):
@@ -32,11 +37,11 @@ class IndexMatch(msgspec.Struct, frozen=True):
         """Whether each span is one key of a unique index."""
         prefix = self.bounds.prefix
         is_whole = self.index.unique and len(prefix) == len(self.index.columns)
-        return is_whole and all(part.kind not in ("null", "skip") for part in prefix)
+        return is_whole and all(part.kind not in (KeyPartKind.NULL, KeyPartKind.SKIP) for part in prefix)
 
     @property
     def skips(self) -> bool:
-        return any(part.kind == "skip" for part in self.bounds.prefix)
+        return any(part.kind == KeyPartKind.SKIP for part in self.bounds.prefix)
 
     def remaining(self, conditions: Sequence[Expr]) -> tuple[Expr, ...]:
         """Return the conditions that the bounds do not ensure."""
@@ -54,7 +59,7 @@ def match_index(
 ) -> IndexMatch:
     """Use as many leading columns of the index as possible. `key` has its columns. With `skip`, the scan visits each
     value of the first column in turn."""
-    prefix = [KeyPart("skip")] if skip else []
+    prefix = [KeyPart(KeyPartKind.SKIP)] if skip else []
     used = []
     spans = estimator.distinct(key[0], 1.0) if skip else 1.0
     for column in key[len(prefix) :]:
@@ -70,13 +75,14 @@ def match_index(
         )
         if best is None or (spans > 1 and spans * estimator.count(best) > max(spans, SPANS_MAX)):
             break
-        assert best.kind != "low" and best.kind != "high"
-        prefix.append(KeyPart(best.kind, best.values))
+        assert best.kind != RestrictionKind.LOW and best.kind != RestrictionKind.HIGH
+        prefix.append(KeyPart(KeyPartKind(best.kind), best.values))
         used.append(best)
         spans *= estimator.count(best)
     remaining_key = key[len(prefix) :]
     directions = index.descending[len(prefix) :]
-    low, high = (_tightest_bound(estimator, restrictions, remaining_key, kind) for kind in ("low", "high"))
+    low = _tightest_bound(estimator, restrictions, remaining_key, RestrictionKind.LOW)
+    high = _tightest_bound(estimator, restrictions, remaining_key, RestrictionKind.HIGH)
     bounds = Bounds(
         prefix=tuple(prefix),
         low=_bound_values(low, remaining_key, directions),
@@ -88,7 +94,10 @@ def match_index(
 
 
 def _tightest_bound(
-    estimator: Estimator, restrictions: Sequence[Restriction], remaining_key: Sequence[Col], kind: str
+    estimator: Estimator,
+    restrictions: Sequence[Restriction],
+    remaining_key: Sequence[Col],
+    kind: RestrictionKind,
 ) -> Restriction | None:
     ends = [
         restriction

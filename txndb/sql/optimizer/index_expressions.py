@@ -23,6 +23,7 @@ from txndb.sql.plan.expr import (
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import InvertedSearch
 from txndb.sql.types.core import INTEGER_OIDS, TEXT_OIDS
+from txndb.sql.types.representations import ValueKind
 
 
 def predicate_of(scan: Scan, index: IndexDesc) -> list[Expr]:
@@ -40,7 +41,7 @@ def is_implied(scan: Scan, index: IndexDesc, filters: Sequence[Expr]) -> bool:
 
 def _follows_from(part: Expr, filters: Sequence[Expr]) -> bool:
     match part:
-        case IsTest(test="NULL", negated=True, arg=Col() as column) if column.type.kind != "record":
+        case IsTest(test="NULL", negated=True, arg=Col() as column) if column.type.kind != ValueKind.RECORD:
             return any(rejects_null(condition, {column.id}) for condition in filters)
     return part in filters
 

@@ -22,6 +22,7 @@ from txndb.sql.plan.expr import (
     is_volatile,
     walk,
 )
+from txndb.sql.types.representations import ValueKind
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
 _INTEGERS: Final = (21, 23, 20)
@@ -41,7 +42,7 @@ def is_harmless(expr: Expr) -> bool:
         case Col() | Const() | Param() | And() | Or() | Not() | IsTest() | InList():
             return True
         case MakeArray():
-            return all(item.type.kind != "array" for item in expr.items)
+            return all(item.type.kind != ValueKind.ARRAY for item in expr.items)
         case Call(cast=True):
             return expr.source == "{0}" or (expr.name in _WIDENING and expr.type.typmod < 0)
     return _is_safe_comparison(expr)
@@ -53,7 +54,7 @@ def _is_safe_comparison(expr: Expr) -> bool:
     left, right = (part.type for part in expr.children())
     oids = {left.oid, right.element if isinstance(expr, Quantified) else right.oid}
     alike = len(oids) == 1 or oids <= set(_INTEGERS) or left.category == "S"
-    return alike and left.kind not in ("array", "record")
+    return alike and left.kind not in (ValueKind.ARRAY, ValueKind.RECORD)
 
 
 def computed_bound(condition: Expr) -> Expr | None:

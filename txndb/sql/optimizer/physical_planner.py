@@ -26,6 +26,7 @@ from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col, Expr, is_volatile
 from txndb.sql.types.core import BPCHAR
+from txndb.sql.types.representations import ValueKind
 
 VIRTUAL_ROWS: Final = 100.0
 FUNCTION_ROWS: Final = 100.0
@@ -249,11 +250,11 @@ class PhysicalPlanner:
     def _function_rows(self, node: lo.FunctionScan) -> float:
         values = self._estimator.values
         kinds = [arg.type.kind for arg in node.args]
-        if node.name == "generate_series" and kinds == ["int", "int"]:
+        if node.name == "generate_series" and kinds == [ValueKind.INT, ValueKind.INT]:
             return values.estimate(
                 node.args, lambda low, high: max(0, (high or 0) - (low or 0) + 1), FUNCTION_ROWS, 1.0
             )
-        if node.name == "unnest" and kinds[:1] == ["array"]:
+        if node.name == "unnest" and kinds[:1] == [ValueKind.ARRAY]:
             return values.estimate(node.args[:1], lambda array: len(array or ()), FUNCTION_ROWS, 1.0)
         return FUNCTION_ROWS
 

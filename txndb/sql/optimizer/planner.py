@@ -31,7 +31,16 @@ from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast
 from txndb.sql.parse.routinetree import CallProcedure
 from txndb.sql.plan.expr import Call, Col, Const, Expr, columns_of
-from txndb.sql.plan.logical import Apply, Logical, Scan, project, transform_up, walk_plan
+from txndb.sql.plan.logical import (
+    Apply,
+    ApplyKind,
+    Logical,
+    Scan,
+    StatementKind,
+    project,
+    transform_up,
+    walk_plan,
+)
 from txndb.sql.plan.physical import (
     ConflictClause,
     ConstantRows,
@@ -57,7 +66,7 @@ class Rewritten(msgspec.Struct, frozen=True):
 
     root: Callable[[PhysicalPlanner], Root]
     output: tuple[OutputColumn, ...] | None
-    kind: str
+    kind: StatementKind
     locks: bool = False
     as_of: ast.Expr | None = None
     procedure: object = None
@@ -194,7 +203,7 @@ def _bind_call(bind_context: BindContext, node: CallProcedure) -> Rewritten:
     assert isinstance(call, Call)
     root = ConstantRows(layout={}, width=len(call.args), exprs=(call.args,))
     output = tuple(OutputColumn(*field) for field in call.type.fields)
-    return Rewritten(lambda _: root, output or None, "CALL", procedure=call.fn)
+    return Rewritten(lambda _: root, output or None, StatementKind.CALL, procedure=call.fn)
 
 
 def _refuse_nested_as_of(node: object, top: ast.Select | None) -> None:
@@ -228,7 +237,7 @@ def _bind_query(bind_context: BindContext, node: ast.Query) -> Rewritten:
     return Rewritten(
         lambda planner: compact(planner.choose(logical, ALL_ROWS), columns),
         output=output,
-        kind="SELECT",
+        kind=StatementKind.SELECT,
         locks=locks,
         as_of=as_of,
         query=logical,
@@ -253,9 +262,9 @@ def output_columns(
 
 
 def _rewrite_dml(bind_context: BindContext, bound: BoundDml) -> Rewritten:
-    rows = bound.input if bound.kind == "INSERT" else _without_unread_subqueries(bound)
+    rows = bound.input if bound.kind == StatementKind.INSERT else _without_unread_subqueries(bound)
     logical = rewrite(rows, bind_context.info.planner_settings.disabled_rules)
-    if bound.kind != "INSERT":
+    if bound.kind != StatementKind.INSERT:
         logical = transform_up(logical, partial(_with_whole_rows, bound.columns))
     inheritance = bind_child_tables(bind_context, bound) if is_append_rel(bound.table) else None
     output = (
@@ -271,7 +280,7 @@ def _without_unread_subqueries(bound: BoundDml) -> Logical:
     result_ids = {
         node.columns[-1].id
         for node in walk_plan(bound.input)
-        if isinstance(node, Apply) and node.kind in ("exists", "set")
+        if isinstance(node, Apply) and node.kind in (ApplyKind.EXISTS, ApplyKind.SET)
     }
     if not result_ids:
         return bound.input
@@ -310,7 +319,7 @@ def _dml_root(
         "inheritance": inheritance,
     }
     checks: dict[str, Any] = {"checks": bound.checks, "generated": bound.generated, "views": bound.views}
-    if bound.kind == "INSERT":
+    if bound.kind == StatementKind.INSERT:
         return InsertPlan(
             source=compact(physical, columns), conflict=_conflict_clause(bound, layout), **shared, **checks
         )
@@ -320,7 +329,7 @@ def _dml_root(
     )
     if bound.actions or not is_in_place or isinstance(physical, ProjectRows):
         physical = _target_first(physical, columns, layout, width)
-    if bound.kind == "DELETE":
+    if bound.kind == StatementKind.DELETE:
         return DeletePlan(input=physical, **shared)
     assignments = tuple((position, fold(expr)) for position, expr in bound.assignments)
     return UpdatePlan(input=physical, actions=bound.actions, assignments=assignments, **shared, **checks)

@@ -8,6 +8,7 @@ from txndb.sql.catalog.key_versions import has_outdated_keys
 from txndb.sql.optimizer.conditions import as_column, equal_sides, join_pair
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Col, Expr, columns_of, conjuncts
+from txndb.sql.plan.logical import JoinKind
 
 
 def ids_of(node: lo.Logical) -> set[int]:
@@ -60,10 +61,15 @@ def is_unique(node: lo.Logical, ids: Collection[int]) -> bool:
         case lo.SetOp(all=False):
             return all(column.id in ids for column in node.columns)
         case (
-            lo.Filter() | lo.Barrier() | lo.Sort() | lo.Limit() | lo.Window() | lo.Join(kind="SEMI" | "ANTI")
+            lo.Filter()
+            | lo.Barrier()
+            | lo.Sort()
+            | lo.Limit()
+            | lo.Window()
+            | lo.Join(kind=JoinKind.SEMI | JoinKind.ANTI)
         ):
             return is_unique(node.inputs()[0], ids)
-        case lo.Join(kind="INNER" | "LEFT"):
+        case lo.Join(kind=JoinKind.INNER | JoinKind.LEFT):
             return matches_once(node.right, node.conditions) and is_unique(node.left, ids)
     return False
 
@@ -85,9 +91,7 @@ def has_own_order(node: lo.Logical) -> bool:
         case lo.Filter() | lo.Project() | lo.Barrier() | lo.Limit() | lo.Distinct() | lo.ClaimRows():
             return has_own_order(node.input)
         case lo.Apply():
-            return has_own_order(node.input) or (
-                node.kind.startswith("lateral") and has_own_order(node.subplan)
-            )
+            return has_own_order(node.input) or (node.kind.is_lateral and has_own_order(node.subplan))
     return True
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from operator import lt
-from typing import Literal
 
 import msgspec
 
 from txndb.datum import Datum
+from txndb.kinds import Kind
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.optimizer.conditions import COMMUTED, sorts_alike, strip_widening
 from txndb.sql.optimizer.leakproof import is_leakproof
@@ -32,17 +32,35 @@ from txndb.sql.plan.expr import (
 from txndb.sql.plan.physical import OPEN_BOUND
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL, TEXT, TEXT_OIDS, element_of
+from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.text.patterns import like_prefix
 
-Kind = Literal["equal", "null", "list", "array", "low", "high"]
-_BOUNDS: dict[str, Kind] = {"=": "equal", ">": "low", ">=": "low", "<": "high", "<=": "high"}
+
+class RestrictionKind(Kind):
+    """The test of a column: `=`, IS NULL, IN, `= ANY`, a lower bound or an upper bound."""
+
+    EQUAL = "equal"
+    NULL = "null"
+    LIST = "list"
+    ARRAY = "array"
+    LOW = "low"
+    HIGH = "high"
+
+
+_BOUNDS: dict[str, RestrictionKind] = {
+    "=": RestrictionKind.EQUAL,
+    ">": RestrictionKind.LOW,
+    ">=": RestrictionKind.LOW,
+    "<": RestrictionKind.HIGH,
+    "<=": RestrictionKind.HIGH,
+}
 
 
 class Restriction(msgspec.Struct, frozen=True, eq=False):
     """A consequence of the condition `source` for one column. With `exact`, it is all that the condition says."""
 
     column: Col
-    kind: Kind
+    kind: RestrictionKind
     values: tuple[Expr, ...]
     source: Expr
     exact: bool = True
@@ -106,19 +124,21 @@ class RestrictionFinder:
                 ):
                     yield from _prefix_range(column, value, condition)
             case InList() if column := self._compared_column(condition.arg, condition.items):
-                yield Restriction(column, "list", condition.items, condition)
+                yield Restriction(column, RestrictionKind.LIST, condition.items, condition)
             case Quantified(name="=", all=False, array=array) if self._is_value(array):
                 if column := self._compared_column(
                     condition.left, (Const(element_of(array.type) or TEXT, None),)
                 ):
-                    yield Restriction(column, "array", (array,), condition)
+                    yield Restriction(column, RestrictionKind.ARRAY, (array,), condition)
             case IsTest(test="NULL") if (
                 column := self.column(condition.arg)
-            ) and column.type.kind != "record":
+            ) and column.type.kind != ValueKind.RECORD:
                 if condition.negated:
-                    yield Restriction(column, "low", (Const(column.type, OPEN_BOUND),), condition)
+                    yield Restriction(
+                        column, RestrictionKind.LOW, (Const(column.type, OPEN_BOUND),), condition
+                    )
                 else:
-                    yield Restriction(column, "null", (), condition)
+                    yield Restriction(column, RestrictionKind.NULL, (), condition)
             case Or():
                 yield from self._from_or_list(condition)
                 yield from self._from_row_comparison(condition)
@@ -134,10 +154,16 @@ class RestrictionFinder:
             return [Restriction(column, kind, (value,), source, inclusive="=" in operator)]
         if not {column.type.oid, value.type.oid} <= TIME_OIDS:
             return []
-        ends: tuple[Kind, ...] = ("low", "high") if kind == "equal" else (kind,)
+        ends: tuple[RestrictionKind, ...] = (
+            (RestrictionKind.LOW, RestrictionKind.HIGH) if kind == RestrictionKind.EQUAL else (kind,)
+        )
         return [
             Restriction(
-                column, end, (time_bound(value, column.type, is_low=end == "low"),), source, exact=False
+                column,
+                end,
+                (time_bound(value, column.type, is_low=end == RestrictionKind.LOW),),
+                source,
+                exact=False,
             )
             for end in ends
         ]
@@ -152,7 +178,7 @@ class RestrictionFinder:
             tested = condition.arg
             value = condition.test == "TRUE"
         if column := self.column(tested):
-            yield Restriction(column, "equal", (Const(BOOL, value),), condition)
+            yield Restriction(column, RestrictionKind.EQUAL, (Const(BOOL, value),), condition)
 
     def _from_or_list(self, condition: Or) -> Iterator[Restriction]:
         """`a = 1 OR (a = 2 AND …)` restricts `a` to a list."""
@@ -163,7 +189,7 @@ class RestrictionFinder:
             by_column = {
                 restriction.column: restriction
                 for restriction in self.of_branch(arg)
-                if restriction.kind in ("equal", "list")
+                if restriction.kind in (RestrictionKind.EQUAL, RestrictionKind.LIST)
             }
             exact = exact and len(terms) == 1 and all(restriction.exact for restriction in by_column.values())
             lists = {column: [] for column in by_column} if lists is None else lists
@@ -175,7 +201,7 @@ class RestrictionFinder:
         for column, alternatives in (lists or {}).items():
             yield Restriction(
                 column,
-                "list",
+                RestrictionKind.LIST,
                 tuple(value for restriction in alternatives for value in restriction.values),
                 condition,
                 exact=exact,
@@ -191,19 +217,21 @@ class RestrictionFinder:
         if (
             len(first) != 1
             or len(equalities) != 1
-            or not (first[0].exact and first[0].kind in ("low", "high"))
+            or not (first[0].exact and first[0].kind in (RestrictionKind.LOW, RestrictionKind.HIGH))
         ):
             return
         (bound,) = first
         (equal,) = equalities
-        if equal.kind != "equal" or equal.column != bound.column or is_open(bound):
+        if equal.kind != RestrictionKind.EQUAL or equal.column != bound.column or is_open(bound):
             return
         values = bound.values
         following = tuple[Col, ...]()
         if equal.values != bound.values:  # two literals that are written alike are two parameters
             key = sort_key(bound.column.type)
             less = lt if key is None else lambda a, b: key(a) < key(b)
-            values = (MinMax(values[0].type, (*values, *equal.values), bound.kind == "high", less),)
+            values = (
+                MinMax(values[0].type, (*values, *equal.values), bound.kind == RestrictionKind.HIGH, less),
+            )
         elif not bound.inclusive:
             rest = (
                 restriction
@@ -227,9 +255,9 @@ def _extends_row_bound(bound: Restriction) -> bool:
 
 def _prefix_range(column: Col, pattern: Expr, condition: Call) -> Iterator[Restriction]:
     prefix = Call(TEXT, "like_prefix", (pattern,), like_prefix) if condition.name == "~~" else pattern
-    yield Restriction(column, "low", (prefix,), condition, exact=False)
+    yield Restriction(column, RestrictionKind.LOW, (prefix,), condition, exact=False)
     end = Call(TEXT, "prefix_end", (prefix,), _prefix_end)
-    yield Restriction(column, "high", (end,), condition, exact=False, inclusive=False)
+    yield Restriction(column, RestrictionKind.HIGH, (end,), condition, exact=False, inclusive=False)
 
 
 def _prefix_end(prefix: str) -> Datum:

@@ -12,7 +12,7 @@ from txndb.sql.catalog.statistics import TableStatistics
 from txndb.sql.optimizer.conditions import COMMUTED, strip_widening
 from txndb.sql.optimizer.distribution import NULL_FRACTION_DEFAULT, Distribution
 from txndb.sql.optimizer.properties import by_position, unique_keys
-from txndb.sql.optimizer.restrictions import Restriction, RestrictionFinder, is_open
+from txndb.sql.optimizer.restrictions import Restriction, RestrictionFinder, RestrictionKind, is_open
 from txndb.sql.optimizer.values import Values, call, is_cheap
 from txndb.sql.plan.expr import (
     And,
@@ -32,6 +32,7 @@ from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import OPEN_BOUND
 from txndb.sql.types import DEFAULT_CONTEXT
 from txndb.sql.types.ordering import elements
+from txndb.sql.types.representations import ValueKind
 
 EQUAL: Final = 0.005
 INEQUALITY: Final = 1 / 3
@@ -161,7 +162,7 @@ class Estimator:
         ranges: dict[int, dict[str, Restriction]] = {}
         selectivity = 1.0
         for restriction in restrictions:
-            if restriction.kind not in ("low", "high"):
+            if restriction.kind not in (RestrictionKind.LOW, RestrictionKind.HIGH):
                 selectivity *= self._cached_selectivity(restriction, None)
                 continue
             ends = ranges.setdefault(restriction.column.id, {})
@@ -178,7 +179,7 @@ class Estimator:
 
     def count(self, restriction: Restriction) -> float:
         """Return the number of values that a restriction names."""
-        if restriction.kind != "array":
+        if restriction.kind != RestrictionKind.ARRAY:
             return float(max(1, len(restriction.values)))
         key = (id(restriction.source), "count")
         if key not in self._cache:
@@ -204,7 +205,7 @@ class Estimator:
             distribution and distribution.statistics,
         )
         if key not in self._cache:
-            is_range = restriction.kind in ("low", "high")
+            is_range = restriction.kind in (RestrictionKind.LOW, RestrictionKind.HIGH)
             selectivity = (
                 self._range_selectivity(restriction, other_bound, distribution)
                 if is_range
@@ -215,16 +216,16 @@ class Estimator:
         return self._cache[key][0]
 
     def _equality_selectivity(self, restriction: Restriction, distribution: Distribution | None) -> float:
-        if restriction.kind == "null":
+        if restriction.kind == RestrictionKind.NULL:
             return NULL_FRACTION_DEFAULT if distribution is None else distribution.null_fraction
         if distribution:
             typical = distribution.typical
         else:
-            typical = OTHER if restriction.column.type.kind == "bool" else EQUAL
+            typical = OTHER if restriction.column.type.kind == ValueKind.BOOL else EQUAL
         default = typical * self.count(restriction)
         if distribution is None or not distribution.is_skewed or len(restriction.values) > ITEMS_EXAMINED_MAX:
             return default
-        if restriction.kind != "array":
+        if restriction.kind != RestrictionKind.ARRAY:
             return self.values.estimate(
                 restriction.values,
                 lambda *values: sum(map(distribution.equal, values)),
@@ -251,8 +252,8 @@ class Estimator:
         default = RANGE if len(ends) == 2 else INEQUALITY
         if distribution is None:
             return default
-        low = ends.get("low")
-        high = ends.get("high")
+        low = ends.get(RestrictionKind.LOW)
+        high = ends.get(RestrictionKind.HIGH)
         bounds = [end.values[0] if end else Const(restriction.column.type, OPEN_BOUND) for end in (low, high)]
         if distribution.is_ordered:
             inclusive = {

@@ -16,6 +16,7 @@ from txndb.sql.optimizer.properties import has_own_order
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col, Expr, is_volatile
+from txndb.sql.plan.logical import JoinKind
 from txndb.sql.types.core import BPCHAR, INT8
 
 LIMIT_DEFAULT: Final = 50.0
@@ -152,6 +153,6 @@ def push_limit(node: ph.Physical, bounds: tuple[Expr, ...]) -> ph.Physical:
             return replace(node, limit=bounds)
         case ph.ProjectRows():
             return replace(node, input=push_limit(node.input, bounds))
-        case ph.LookupJoin(kind="LEFT") | ph.HashJoin(kind="LEFT"):
+        case ph.LookupJoin(kind=JoinKind.LEFT) | ph.HashJoin(kind=JoinKind.LEFT):
             return replace(node, left=push_limit(node.left, bounds))
     return node

@@ -16,6 +16,8 @@ from txndb.sql.optimizer.sorting import push_limit
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col, Const, columns_of
+from txndb.sql.plan.logical import ApplyKind, JoinKind
+from txndb.sql.plan.physical import KeyPartKind
 from txndb.sql.types.core import INT8
 
 
@@ -27,18 +29,22 @@ def plan_apply(context: PlanContext, choose: Chooser, node: lo.Apply, wanted: Wa
     )
     below = choose(node.input, Wanted(wanted.order[:prefix_length], wanted.fraction))
     subplan = choose(node.subplan, ALL_ROWS)
-    if node.kind == "exists":
+    if node.kind == ApplyKind.EXISTS:
         first_row = Wanted((), 1.0 / subplan.rows)
         subplan = push_limit(choose(node.subplan, first_row), (Const(INT8, 1),))
         subplan = replace(subplan, cost=first_row.cost_of(subplan))
     result_columns = node.columns[len(node.input.columns) :]
-    is_lateral = node.kind.startswith("lateral")
+    is_lateral = node.kind.is_lateral
     rows = below.rows * (subplan.rows if is_lateral else 1.0)
     if not context.penalty("nestloop") and (join := _as_lookup_join(node, below, subplan)) is not None:
         cost = below.cost + subplan.startup_cost + below.rows * (costs.SPAN + subplan.rows * costs.FETCH)
         return replace(join, rows=rows, startup_cost=below.startup_cost, cost=cost, ordering=below.ordering)
     subplan = compact(subplan, node.subplan.columns)
-    keyed = _hashed_subplan(choose, node, subplan) if node.kind in ("exists", "set") and node.outer else None
+    keyed = (
+        _hashed_subplan(choose, node, subplan)
+        if node.kind in (ApplyKind.EXISTS, ApplyKind.SET) and node.outer
+        else None
+    )
     runs = context.estimator.groups([column for column, _ in node.outer], below.rows)
     subplan_cost = runs * (subplan.cost + costs.SUBPLAN)
     if keyed is not None:
@@ -47,7 +53,7 @@ def plan_apply(context: PlanContext, choose: Chooser, node: lo.Apply, wanted: Wa
         "layout": below.layout | {column.id: below.width + at for at, column in enumerate(result_columns)},
         "width": below.width + len(result_columns),
         "nonnull": below.nonnull | {result_columns[0].id}
-        if node.kind in ("exists", "array", "set")
+        if node.kind in (ApplyKind.EXISTS, ApplyKind.ARRAY, ApplyKind.SET)
         else below.nonnull,
         "rows": rows,
         "startup_cost": below.startup_cost + (0.0 if node.outer else subplan_cost),
@@ -77,13 +83,10 @@ def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) ->
         subplan = subplan.input
     if not (isinstance(subplan, ph.LimitRows) and isinstance(scan := subplan.input, ph.IndexScan)):
         return None
-    is_single = node.kind == "scalar" and isinstance(subplan.limit, Const) and subplan.limit.value == 1
-    if (
-        not (is_single or node.kind.startswith("lateral"))
-        or node.may_fail
-        or subplan.offset
-        or not scan.limit
-    ):
+    is_single = (
+        node.kind == ApplyKind.SCALAR and isinstance(subplan.limit, Const) and subplan.limit.value == 1
+    )
+    if not (is_single or node.kind.is_lateral) or node.may_fail or subplan.offset or not scan.limit:
         return None
     correlation = Correlation(node)
     if any(map(correlation.is_correlated, (*scan.filters, *scan.limit))) or not any(
@@ -94,7 +97,7 @@ def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) ->
         scan.lock
         or scan.wait_policy
         or scan.orders_buckets
-        or any(part.kind == "skip" for part in scan.bounds.prefix)
+        or any(part.kind == KeyPartKind.SKIP for part in scan.bounds.prefix)
     ):
         return None
     bounds = replace(
@@ -107,7 +110,7 @@ def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) ->
         high=tuple(map(correlation.over_input, scan.bounds.high)),
     )
     inner = replace(scan, bounds=bounds, rows=subplan.rows, cost=subplan.cost)
-    join = lookup_join("INNER" if node.kind == "lateral" else "LEFT", below, inner, ())
+    join = lookup_join(JoinKind.INNER if node.kind == ApplyKind.LATERAL else JoinKind.LEFT, below, inner, ())
     column_sources = zip(node.columns[len(node.input.columns) :], columns, strict=True)
     layout = below.layout | {
         column.id: below.width + scan.layout[source.id] for column, source in column_sources if source
@@ -125,7 +128,7 @@ def _hashed_subplan(choose: Chooser, node: lo.Apply, per_row_plan: ph.Physical) 
     if not pairs or len(pairs) < len(conditions):
         return None
     outer, inner = zip(*pairs, strict=True)
-    columns = {column.id: column for column in node.subplan.columns} if node.kind == "set" else {}
+    columns = {column.id: column for column in node.subplan.columns} if node.kind == ApplyKind.SET else {}
     for key in inner:
         columns |= columns_of(key)
     subplan = compact(choose(plan, ALL_ROWS), tuple(columns.values()))

@@ -16,6 +16,7 @@ from txndb.errors import TxndbError
 from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Const, Expr, MakeArray, Param, walk
 from txndb.sql.types import EvalContext
+from txndb.sql.types.representations import ValueKind
 
 Evaluate = Callable[[Sequence[Datum], EvalContext], Datum]
 
@@ -31,8 +32,8 @@ def evaluator(expr: Expr) -> Evaluate | None:
             return lambda params, env: value
         case Param(index=index) if index < OUTER_PARAM:
             return lambda params, env: params[index]
-        case MakeArray() if expr.type.kind == "array" and all(
-            item.type.kind != "array" for item in expr.items
+        case MakeArray() if expr.type.kind == ValueKind.ARRAY and all(
+            item.type.kind != ValueKind.ARRAY for item in expr.items
         ):
             items = all_evaluators(expr.items)
             return None if items is None else lambda params, env: [item(params, env) for item in items]

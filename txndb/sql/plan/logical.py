@@ -10,6 +10,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from txndb.kinds import Kind
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.partition_bounds import PartitionBounds
@@ -17,7 +18,36 @@ from txndb.sql.catalog.virtual import VirtualTable
 from txndb.sql.plan.expr import OUTER_PARAM, Aggregate, Col, Expr, Param, WindowCall, is_volatile, walk
 from txndb.txn.api import Lock
 
-JoinKind = Literal["INNER", "LEFT", "RIGHT", "FULL", "SEMI", "ANTI"]
+
+class JoinKind(Kind):
+    """The type of a join. Only a physical hash join can be RIGHT_SEMI or RIGHT_ANTI."""
+
+    INNER = "INNER"
+    LEFT = "LEFT"
+    RIGHT = "RIGHT"
+    FULL = "FULL"
+    SEMI = "SEMI"
+    ANTI = "ANTI"
+    RIGHT_SEMI = "RIGHT SEMI"
+    RIGHT_ANTI = "RIGHT ANTI"
+
+    @property
+    def is_semi_or_anti(self) -> bool:
+        """Whether the join only filters the rows of one input."""
+        return self.endswith(("SEMI", "ANTI"))
+
+
+class StatementKind(Kind):
+    """The statements that have a plan. Each value is the first word of the command tag."""
+
+    SELECT = "SELECT"
+    INSERT = "INSERT"
+    UPDATE = "UPDATE"
+    DELETE = "DELETE"
+    MERGE = "MERGE"
+    CALL = "CALL"
+
+
 SetOperator = Literal["UNION", "INTERSECT", "EXCEPT"]
 
 
@@ -172,7 +202,7 @@ def make_join(
     kind: JoinKind, left: Logical, right: Logical, conditions: Sequence[Expr], *, keeps_order: bool = False
 ) -> Join:
     """Return a join with the columns that its kind implies."""
-    columns = left.columns if kind in ("SEMI", "ANTI") else (*left.columns, *right.columns)
+    columns = left.columns if kind in (JoinKind.SEMI, JoinKind.ANTI) else (*left.columns, *right.columns)
     return Join(columns, kind, left, right, tuple(conditions), keeps_order)
 
 
@@ -236,7 +266,21 @@ class SetOp(Logical, frozen=True, eq=False):
         return SetOp(self.columns, self.op, self.all, left, right)
 
 
-ApplyKind = Literal["scalar", "exists", "set", "array", "list", "lateral", "lateral-left"]
+class ApplyKind(Kind):
+    """How an `Apply` adds the result of its subplan to each row."""
+
+    SCALAR = "scalar"
+    EXISTS = "exists"
+    SET = "set"
+    ARRAY = "array"
+    LIST = "list"
+    LATERAL = "lateral"
+    LATERAL_LEFT = "lateral-left"
+
+    @property
+    def is_lateral(self) -> bool:
+        """Whether the subplan adds its rows, and not a single value."""
+        return self.startswith("lateral")
 
 
 class Apply(Logical, frozen=True, eq=False):
@@ -265,7 +309,7 @@ class Apply(Logical, frozen=True, eq=False):
 
     def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
         made = self.columns[len(self.input.columns) :]
-        if self.kind.startswith("lateral"):
+        if self.kind.is_lateral:
             made = inputs[1].columns
         return msgspec.structs.replace(
             self, columns=(*inputs[0].columns, *made), input=inputs[0], subplan=inputs[1]

@@ -11,6 +11,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from txndb.kinds import Kind
 from txndb.sql.catalog.columnar import CopiedTable
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import VirtualTable
@@ -24,6 +25,7 @@ from txndb.sql.plan.logical import (
     Logical,
     PartitionLevel,
     SortItem,
+    StatementKind,
 )
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import Lock
@@ -69,6 +71,16 @@ OPEN_BOUND: Final = object()
 """A value of a bound that excludes nothing but NULL."""
 
 
+class KeyPartKind(Kind):
+    """How a `KeyPart` gives the values of its column."""
+
+    EQUAL = "equal"
+    LIST = "list"
+    ARRAY = "array"
+    NULL = "null"
+    SKIP = "skip"
+
+
 class KeyPart(msgspec.Struct, frozen=True):
     """The values that one leading column of an index takes.
 
@@ -81,7 +93,7 @@ class KeyPart(msgspec.Struct, frozen=True):
     | skip | every value that the index holds, NULL included; only the first column may be skipped over |
     """
 
-    kind: Literal["equal", "list", "array", "null", "skip"]
+    kind: KeyPartKind
     values: tuple[Expr, ...] = ()
 
 
@@ -183,7 +195,7 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
         if not (self.index.buckets and self.for_order):
             return False
         prefix = self.bounds.prefix
-        return self.index.spans_buckets(len(prefix)) or any(part.kind != "equal" for part in prefix)
+        return self.index.spans_buckets(len(prefix)) or any(part.kind != KeyPartKind.EQUAL for part in prefix)
 
     @property
     def merges_buckets(self) -> bool:
@@ -244,7 +256,7 @@ class HashJoin(_Binary, frozen=True, eq=False, kw_only=True):
     INNER, LEFT, SEMI and ANTI keep the order of the left input. RIGHT SEMI and RIGHT ANTI filter the hashed input.
     """
 
-    kind: JoinKind | Literal["RIGHT SEMI", "RIGHT ANTI"]
+    kind: JoinKind
     left_keys: tuple[Expr, ...]
     right_keys: tuple[Expr, ...]
     conditions: tuple[Expr, ...]
@@ -541,7 +553,7 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """The means to plan again (`custom_plans.PlanChoices`), if other values or statistics might change the plan."""
     param_types: tuple[SqlType, ...] = ()
     outer_count: int = 0
-    kind: str = "SELECT"
+    kind: StatementKind = StatementKind.SELECT
     locks: bool = False
     """Whether the statement locks rows, and so is not read-only."""
     as_of: ast.Expr | None = None

@@ -49,6 +49,7 @@ from txndb.sql.session.statement_kinds import TRANSACTION_CONTROL
 from txndb.sql.session.transactions import UNNAMED
 from txndb.sql.types.core import RECORD, UNKNOWN, SqlType
 from txndb.sql.types.nested.records import type_of_record
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 from txndb.txn.api import ReadView
 
@@ -152,7 +153,7 @@ class CallStack:
             source = UNKNOWN
         elif source == wanted and not target.domain_id and not wanted.fields:
             return value
-        elif source.kind == "record":
+        elif source.kind == ValueKind.RECORD:
             if wanted == RECORD:
                 return value
             source = type_of_record(value)

@@ -23,6 +23,7 @@ from txndb.sql.plan.physical import ConstantRows, Plan, ProjectRows
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import UNKNOWN, SqlType
 from txndb.sql.types.nested.records import class_of
+from txndb.sql.types.representations import ValueKind
 
 Convert = Callable[[Datum, EvalContext], Datum]
 """A conversion: (value, evaluation context) -> value."""
@@ -71,7 +72,7 @@ class CompiledRoutine:
         if found is None:
             slots = sorted(set(sql.slots.values()))
             found = self._rows[sql] = [
-                slot for slot in slots if self.body.declared[slot].type.kind == "record"
+                slot for slot in slots if self.body.declared[slot].type.kind == ValueKind.RECORD
             ]
         return found
 

@@ -22,6 +22,7 @@ from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.reader import first_target
 from txndb.sql.parse.walk import nodes_in
+from txndb.sql.plan.logical import StatementKind
 from txndb.sql.routines.call_stack import CallStack
 from txndb.sql.routines.compiled import CompiledRoutine, PlannedStatement
 from txndb.sql.session.planning.source import Source
@@ -29,6 +30,7 @@ from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types import format_text
 from txndb.sql.types.core import RECORD, UNKNOWN, VOID, SqlType, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of, field_types, type_of_record
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 
@@ -57,7 +59,7 @@ class Activation:
         """Return a variable's type. A row variable has the fields of its value, whose type may have changed since."""
         declared = self.declared[slot].type
         value = self.values[slot]
-        if value is None or declared.kind != "record":
+        if value is None or declared.kind != ValueKind.RECORD:
             return declared
         actual = type_of_record(value)
         return declared if fields_of(self.call_stack.catalog(), declared) == actual.fields else actual
@@ -134,7 +136,7 @@ class Activation:
         if planned.evaluate is not None:
             return StatementOutcome(1, [planned.evaluate((), values, self.env)], planned.made)
         if found.locks:
-            self._must_be_volatile(found.kind if found.kind != "SELECT" else "SELECT FOR UPDATE")
+            self._must_be_volatile(found.kind if found.kind != StatementKind.SELECT else "SELECT FOR UPDATE")
         return StatementOutcome(*self.call_stack.run(found, values, wanted), planned.made)
 
     def _utility(self, source: Source, values: Sequence[Datum]) -> StatementOutcome:
@@ -241,7 +243,7 @@ class Activation:
         if row is None:
             row = [None] * len(made.types)
         first = places[0]
-        if len(places) == 1 and not first.field and self.declared[first.slot].type.kind == "record":
+        if len(places) == 1 and not first.field and self.declared[first.slot].type.kind == ValueKind.RECORD:
             self.assign(first, made(row), RECORD)
             return
         for at, place in enumerate(places):
@@ -258,7 +260,7 @@ class Activation:
         result = self.program.result.type
         wanted = (
             [t for _, t in fields_of(self.call_stack.catalog(), result)]
-            if result.kind == "record"
+            if result.kind == ValueKind.RECORD
             else [result]
         )
         if result != RECORD and [t.oid for t in types] != [t.oid for t in wanted]:
@@ -302,7 +304,12 @@ def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Datum:
     values = []
     for row in rows if function.returns_set else rows[:1]:
         frame.call_stack.step()
-        if whole and made.types[0].oid == RECORD.oid and result.kind == "record" and row[0] is not None:
+        if (
+            whole
+            and made.types[0].oid == RECORD.oid
+            and result.kind == ValueKind.RECORD
+            and row[0] is not None
+        ):
             frame.must_have_width(len(row[0]))
         values.append((frame.result(row[0], made.types[0]) if whole else frame.result(made(row), RECORD),))
     return values if function.returns_set else values[0][0] if values else None

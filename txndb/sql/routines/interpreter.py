@@ -27,6 +27,7 @@ from txndb.sql.routines.loops import rounds_of
 from txndb.sql.session.statement_kinds import PLANNED
 from txndb.sql.types.core import BOOL, INT8, RECORD, TEXT, UNKNOWN, VOID
 from txndb.sql.types.nested.records import class_of, field_types, record_class
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 Leaving = pl.Jump | pl.Return | None
@@ -194,8 +195,8 @@ class Interpreter:
         frame = self.frame
         value, type_ = frame.evaluate(sql)
         wanted = frame.program.result.type
-        if value is not None and wanted.kind == "record" and type_ != wanted:
-            if type_.kind != "record":
+        if value is not None and wanted.kind == ValueKind.RECORD and type_ != wanted:
+            if type_.kind != ValueKind.RECORD:
                 raise sql_error(
                     SqlState.DATATYPE_MISMATCH,
                     "cannot return non-composite value from function returning composite type",
@@ -222,7 +223,7 @@ class Interpreter:
         frame = self.frame
         rows, made = frame.rows(step.query)
         frame.must_fit(made.types, "structure of query does not match function result type")
-        of_rows = frame.program.result.type.kind == "record"
+        of_rows = frame.program.result.type.kind == ValueKind.RECORD
         for row in rows:
             self._call_stack.step()
             self._add_result_row(

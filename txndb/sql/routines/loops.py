@@ -14,6 +14,7 @@ from txndb.sql.routines.frame import Activation
 from txndb.sql.types.core import INT4, element_of
 from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.nested.records import Record
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 
@@ -98,7 +99,7 @@ def _elements(
     for item in items:
         if len(places) == 1:
             frame.assign(places[0], item, type_ if over.dimensions else element)
-        elif element.kind == "record":
+        elif element.kind == ValueKind.RECORD:
             frame.assign_row(places, item, Record if item is None else type(item))
         else:
             raise sql_error(SqlState.DATATYPE_MISMATCH, "cannot assign non-composite value to a row variable")

@@ -10,6 +10,7 @@ import msgspec
 from txndb.datum import Datum
 from txndb.errors import TxndbError
 from txndb.sql.catalog.activity import StatementCounts
+from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.types.collations import Collation
 
@@ -118,9 +119,9 @@ Outcome = Result | Exception | None
 """The outcome of a statement that was submitted to a batch. None means that the caller must run it unbatched."""
 
 
-def command_tag(kind: str, count: int) -> str:
+def command_tag(kind: StatementKind, count: int) -> str:
     """Return the command tag of a query or DML statement."""
-    return f"INSERT 0 {count}" if kind == "INSERT" else f"{kind} {count}"
+    return f"INSERT 0 {count}" if kind == StatementKind.INSERT else f"{kind} {count}"
 
 
 def column_infos(output: tuple[OutputColumn, ...] | None) -> tuple[ColumnInfo, ...] | None:

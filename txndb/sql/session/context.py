@@ -37,6 +37,7 @@ from txndb.sql.session.notifications import Inbox
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.settings import Settings
 from txndb.sql.session.timeouts import Timeouts
+from txndb.sql.types.casts import Coercion
 from txndb.sql.types.core import SqlType
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 from txndb.sql.types.zones import session_zone
@@ -246,7 +247,7 @@ class SessionContext:
         bind_context = BindContext(self.functions.catalog, self.info, self.services.virtual, [], self.env)
         binder = ExprBinder(bind_context, Scope(), no_rows, clause="this expression")
         bound = [
-            coerce(bind_context, binder.bind(expr), target, "a", position=expr.pos)
+            coerce(bind_context, binder.bind(expr), target, Coercion.ASSIGNMENT, position=expr.pos)
             for expr, target in zip(exprs, targets, strict=True)
         ]
         return row_tuple(Codegen({}, 0), bound)((), (), self.env)

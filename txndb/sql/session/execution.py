@@ -19,6 +19,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.read_committed import RestartStatementError, StatementView, read_committed_view
+from txndb.sql.plan.logical import StatementKind
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.block import Block
 from txndb.sql.session.transactions import UNNAMED, Transactions
@@ -63,7 +64,7 @@ class Execution:
         plan = executable.plan
         # A volatile function is refused only if it does write.
         if plan.locks and executes and (block.txn is None or block.writes_refused):
-            block.write_txn("SELECT FOR UPDATE" if plan.kind == "SELECT" else plan.kind)
+            block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
         exec_context.work.locks_all_reads = block.own_ddl and block.must_lock_reads(plan)
         if exec_context.work.locks_all_reads and read_committed_view(exec_context.view):
             exec_context.view = block.view

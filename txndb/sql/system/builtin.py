@@ -59,6 +59,7 @@ from txndb.sql.types.core import (
 )
 from txndb.sql.types.core import INTERNAL as INTERNAL_TYPE
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS
+from txndb.sql.types.representations import ValueKind
 
 INTERNAL: Final = 12
 _HASHED_OIDS: Final = range(6400, 13500)
@@ -148,7 +149,7 @@ def _io_functions(type_: SqlType) -> tuple[str, ...]:
             "R": "multirange_" if "multi" in name else "range_",
         }
         prefix = kinds[type_.category]
-    has_binary = type_.kind != "any" and name != "aclitem"
+    has_binary = type_.kind != ValueKind.ANY and name != "aclitem"
     modified = definition.name if definition and definition.modifier else ""
     return (
         *(

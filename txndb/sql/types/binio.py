@@ -29,7 +29,14 @@ from txndb.sql.types.core import (
 from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.records import Record, class_of, field_types
 from txndb.sql.types.ordering import lower_bounds
-from txndb.sql.types.representations import Decoder, Encoder, bad_binary, decode_text, struct_decoder
+from txndb.sql.types.representations import (
+    Decoder,
+    Encoder,
+    ValueKind,
+    bad_binary,
+    decode_text,
+    struct_decoder,
+)
 from txndb.sql.types.textio import text_decoder, text_encoder
 from txndb.sqlstate import SqlState
 
@@ -53,11 +60,11 @@ def binary_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Enc
     if sql_type.oid in RANGE_ELEMENTS:
         encode_bound = binary_encoder(type_by_oid(RANGE_ELEMENTS[sql_type.oid]))
         return lambda value: _encode_range(value, encode_bound)
-    if sql_type.kind == "str":
+    if sql_type.kind == ValueKind.STR:
         return str.encode
-    if sql_type.kind == "int":
+    if sql_type.kind == ValueKind.INT:
         return _UINT4.pack  # oid, xid and the reg* types
-    if sql_type.kind == "record":
+    if sql_type.kind == ValueKind.RECORD:
         return partial(_encode_record, ctx)
     element = element_of(sql_type)
     if element is not None:
@@ -91,9 +98,9 @@ def _base_decoder(sql_type: SqlType, ctx: EvalContext) -> Decoder:
     if sql_type.oid in RANGE_ELEMENTS:
         decode_bound = binary_decoder(type_by_oid(RANGE_ELEMENTS[sql_type.oid]))
         return lambda data: _decode_range(sql_type.oid, data, decode_bound)
-    if sql_type.kind == "str":
+    if sql_type.kind == ValueKind.STR:
         return decode_text
-    if sql_type.kind == "int":
+    if sql_type.kind == ValueKind.INT:
         return struct_decoder(_UINT4, sql_type.name)
     element = element_of(sql_type)
     if element is not None:

@@ -12,13 +12,14 @@ from collections.abc import Callable
 from decimal import Decimal
 from functools import lru_cache, partial
 from itertools import product
-from typing import Final, Literal, get_args
+from typing import Final, Literal
 
 import msgspec
 
 from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
+from txndb.kinds import Kind
 from txndb.sql.types import bits, embeddings, hstore, macaddr, network
 from txndb.sql.types import core as t
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
@@ -32,9 +33,17 @@ from txndb.sql.types.representations import parse_name, strip_blanks, to_single
 from txndb.sql.types.textio import text_formatter, text_parser
 from txndb.sqlstate import SqlState
 
-Context = Literal["implicit", "assignment", "explicit"]
+
+class Coercion(Kind):
+    """The context of a type conversion, as in pg_cast. Each one allows the casts of those before it."""
+
+    IMPLICIT = "implicit"
+    ASSIGNMENT = "assignment"
+    EXPLICIT = "explicit"
+
+
 Convert = Callable[..., Datum]
-_RANK: Final = {"implicit": 0, "assignment": 1, "explicit": 2}
+_RANK: Final = {coercion: rank for rank, coercion in enumerate(Coercion)}
 
 
 class Cast(msgspec.Struct, frozen=True):
@@ -151,12 +160,12 @@ def _name_of(value: str) -> str:
 
 _SESSION: Final = "session"
 _VECTORS: Final = frozenset((t.INT2VECTOR.oid, t.OIDVECTOR.oid))
-_TABLE: Final[dict[tuple[int, int], tuple[Context, Cast]]] = {}
+_TABLE: Final[dict[tuple[int, int], tuple[Coercion, Cast]]] = {}
 Types = SqlType | tuple[SqlType, ...]
 
 
 def _declare(
-    context: Context,
+    context: Coercion,
     sources: Types,
     targets: Types,
     fn: Convert | None = None,
@@ -171,7 +180,7 @@ def _declare(
         _TABLE[one.oid, other.oid] = context, cast
 
 
-_implicit, _assignment, _explicit = (partial(_declare, context) for context in get_args(Context))
+_implicit, _assignment, _explicit = (partial(_declare, context) for context in Coercion)
 _INTEGERS: Final = (t.INT2, t.INT4, t.INT8)
 _STRINGS: Final = (t.TEXT, t.BPCHAR, t.VARCHAR)
 _OIDS: Final = tuple(map(t.type_by_oid, sorted(REG_OIDS)))
@@ -273,13 +282,13 @@ _OUTPUT_NEEDS_SESSION: Final = REG_OIDS | {
 
 
 @lru_cache(maxsize=4096)
-def find_cast(source: SqlType, target: SqlType, context: Context = "explicit") -> Cast | None:
+def find_cast(source: SqlType, target: SqlType, context: Coercion = Coercion.EXPLICIT) -> Cast | None:
     """Find the cast between two types that is allowed in a context, or return None."""
     if (
         target.oid == t.BIT.oid
         and target.typmod >= 0
         and source in (t.INT4, t.INT8)
-        and context == "explicit"
+        and context == Coercion.EXPLICIT
     ):
         return Cast(
             bits.of_integer(target.typmod)
@@ -287,7 +296,7 @@ def find_cast(source: SqlType, target: SqlType, context: Context = "explicit") -
     base = _base_cast(source, target, context)
     if base is None or target.typmod < 0 or (source.oid == target.oid and source.typmod == target.typmod):
         return base
-    apply = t.typmod_applier(target, explicit=context == "explicit")
+    apply = t.typmod_applier(target, explicit=context == Coercion.EXPLICIT)
     if apply is None:
         return base
     if base.fn is None:
@@ -298,7 +307,7 @@ def find_cast(source: SqlType, target: SqlType, context: Context = "explicit") -
     return Cast(lambda value: apply(convert(value)), None, None, base.volatility)
 
 
-def _base_cast(source: SqlType, target: SqlType, context: Context) -> Cast | None:
+def _base_cast(source: SqlType, target: SqlType, context: Coercion) -> Cast | None:
     if source.oid == target.oid:
         return Cast()
     if source.oid == t.UNKNOWN.oid:
@@ -310,12 +319,12 @@ def _base_cast(source: SqlType, target: SqlType, context: Context) -> Cast | Non
         return row[1]
     if source.oid in t.TEXT_OIDS and target.oid == t.REGCLASS.oid:
         return _input_cast(target)
-    from_vector = source.oid in _VECTORS and context != "explicit"
+    from_vector = source.oid in _VECTORS and context != Coercion.EXPLICIT
     if source.element and target.element and target.oid not in _VECTORS and not from_vector:
         return _array_cast(source, target, context)
-    if target.category == "S" and context != "implicit" and source.category != "S":
+    if target.category == "S" and context != Coercion.IMPLICIT and source.category != "S":
         return _output_cast(source)
-    if source.category == "S" and context == "explicit" and target.category not in "PS":
+    if source.category == "S" and context == Coercion.EXPLICIT and target.category not in "PS":
         return _input_cast(target)
     return None
 
@@ -358,7 +367,7 @@ def _output_cast(source: SqlType) -> Cast:
     return Cast(formatter, "str({0})" if formatter is str else None)
 
 
-def _array_cast(source: SqlType, target: SqlType, context: Context) -> Cast | None:
+def _array_cast(source: SqlType, target: SqlType, context: Coercion) -> Cast | None:
     source_element = element_of(source)
     target_element = element_of(target)
     if source_element is None or target_element is None:
@@ -414,6 +423,6 @@ def can_coerce(source_oid: int, target_oid: int) -> bool:
     return find_cast(source, target, "implicit") is not None
 
 
-def all_casts() -> list[tuple[int, int, Context, bool]]:
+def all_casts() -> list[tuple[int, int, Coercion, bool]]:
     """List the casts for pg_cast, each as (source, target, context, whether the value changes)."""
     return [(source, target, row[0], row[1].fn is not None) for (source, target), row in _TABLE.items()]

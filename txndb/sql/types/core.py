@@ -24,7 +24,7 @@ from txndb.errors import sql_error
 from txndb.sql.types import embeddings, hstore, typmods
 from txndb.sql.types import representations as values
 from txndb.sql.types.collations import Collation
-from txndb.sql.types.representations import Representation
+from txndb.sql.types.representations import Representation, ValueKind
 from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
@@ -36,7 +36,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
 
     oid: int
     name: str
-    kind: str
+    kind: ValueKind
     typmod: int = -1
     length: int = -1
     category: str = "U"
@@ -80,7 +80,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     @property
     def has_forms(self) -> bool:
         """Whether equal values can differ, as in 1.0 = 1.000 and 0 = -0. A cache by value must distinguish them."""
-        return self.kind in ("decimal", "float", "record")
+        return self.kind in (ValueKind.DECIMAL, ValueKind.FLOAT, ValueKind.RECORD)
 
     @property
     def is_vector(self) -> bool:
@@ -90,7 +90,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     @property
     def row_kind(self) -> str:
         """Return the type's kind in the row encoding (`txndb.encoding.rows`)."""
-        return type_by_oid(self.element).kind + "[]" if self.kind == "array" else self.kind
+        return type_by_oid(self.element).kind + "[]" if self.kind == ValueKind.ARRAY else self.kind
 
     @property
     def base(self) -> SqlType:
@@ -132,7 +132,9 @@ _BY_OID: Final[dict[int, SqlType]] = {}
 def _register(one: TypeDefinition) -> SqlType:
     DEFINITIONS[one.oid] = one
     if one.array and not one.element:
-        _BY_OID[one.array] = SqlType(one.array, f"_{one.name}", "array", category="A", element=one.oid)
+        _BY_OID[one.array] = SqlType(
+            one.array, f"_{one.name}", ValueKind.ARRAY, category="A", element=one.oid
+        )
     kind = one.values.kind
     length = one.values.length
     _BY_OID[one.oid] = SqlType(
@@ -152,13 +154,15 @@ _ranked: Final = partial(_basic, extremes=True)
 _internal: Final = partial(_define, comparisons=False, stored_since=0)
 
 
-def _pseudo(oid: int, name: str, kind: str = "any", length: int = 4, title: str = "") -> SqlType:
+def _pseudo(
+    oid: int, name: str, kind: ValueKind = ValueKind.ANY, length: int = 4, title: str = ""
+) -> SqlType:
     return _internal(oid, 0, name, "P", Representation(kind, length), title)
 
 
 def _reg(oid: int, array: int, name: str) -> SqlType:
     """Define a type whose values are oids, and whose text form is a name in the catalog."""
-    return _internal(oid, array, name, "N", Representation("int", 4))
+    return _internal(oid, array, name, "N", Representation(ValueKind.INT, 4))
 
 
 RANGE_ELEMENTS: Final[dict[int, int]] = {}
@@ -170,8 +174,8 @@ MULTIRANGES: Final[dict[int, int]] = {}
 def _range(oid: int, prefix: str, element: SqlType, multirange: int, multirange_array: int) -> SqlType:
     RANGE_ELEMENTS[oid] = element.oid
     MULTIRANGES[multirange] = oid
-    _define(multirange, multirange_array, f"{prefix}multirange", "R", Representation("str"))
-    return _define(oid, oid + 1, f"{prefix}range", "R", Representation("str"))
+    _define(multirange, multirange_array, f"{prefix}multirange", "R", Representation(ValueKind.STR))
+    return _define(oid, oid + 1, f"{prefix}range", "R", Representation(ValueKind.STR))
 
 
 BOOL: Final = _basic(16, 1000, "bool", "B", values.BOOL, "boolean", preferred=True)
@@ -266,25 +270,25 @@ REGCONFIG: Final = _internal(
 
 TID: Final = _define(27, 1010, "tid", "U", values.TID, extremes=True, stored_since=Since.TID_COLUMNS)
 XID: Final = _internal(28, 1011, "xid", "U", values.XID)
-INT2VECTOR: Final = _internal(22, 1006, "int2vector", "A", Representation("array"), element=INT2.oid)
-OIDVECTOR: Final = _internal(30, 1013, "oidvector", "A", Representation("array"), element=OID.oid)
+INT2VECTOR: Final = _internal(22, 1006, "int2vector", "A", Representation(ValueKind.ARRAY), element=INT2.oid)
+OIDVECTOR: Final = _internal(30, 1013, "oidvector", "A", Representation(ValueKind.ARRAY), element=OID.oid)
 PG_NODE_TREE: Final = _internal(194, 0, "pg_node_tree", "Z", values.TEXT)
 ACLITEM: Final = _internal(1033, 1034, "aclitem", "U", values.TEXT._replace(length=12))
 REFCURSOR: Final = _internal(1790, 2201, "refcursor", "U", values.TEXT)
 UNKNOWN: Final = _internal(705, 0, "unknown", "X", values.TEXT._replace(length=-2))
 CSTRING: Final = _internal(2275, 1263, "cstring", "P", values.TEXT._replace(length=-2))
-RECORD: Final = _internal(2249, 2287, "record", "P", Representation("record"))
+RECORD: Final = _internal(2249, 2287, "record", "P", Representation(ValueKind.RECORD))
 VOID: Final = _internal(2278, 0, "void", "P", values.VOID)
 TRIGGER: Final = _pseudo(2279, "trigger")
 EVENT_TRIGGER: Final = _pseudo(3838, "event_trigger")
 INTERNAL: Final = _pseudo(2281, "internal", length=8)
 ANY: Final = _pseudo(2276, "any", title='"any"')
 ANYELEMENT: Final = _pseudo(2283, "anyelement")
-ANYARRAY: Final = _pseudo(2277, "anyarray", "array", -1)
+ANYARRAY: Final = _pseudo(2277, "anyarray", ValueKind.ARRAY, -1)
 ANYNONARRAY: Final = _pseudo(2776, "anynonarray")
 ANYENUM: Final = _pseudo(3500, "anyenum")
 ANYCOMPATIBLE: Final = _pseudo(5077, "anycompatible")
-ANYCOMPATIBLEARRAY: Final = _pseudo(5078, "anycompatiblearray", "array", -1)
+ANYCOMPATIBLEARRAY: Final = _pseudo(5078, "anycompatiblearray", ValueKind.ARRAY, -1)
 
 TEXT_ARRAY: Final = _BY_OID[TEXT.array]
 INTEGER_OIDS: Final = frozenset((INT2.oid, INT4.oid, INT8.oid))
@@ -317,10 +321,10 @@ def type_owner(oid: int) -> int:
 @lru_cache(maxsize=4096)
 def _user_type(oid: int) -> SqlType:
     if oid % 2:
-        return SqlType(oid, "enum[]", "array", -1, -1, "A", False, oid - 1, 0)
+        return SqlType(oid, "enum[]", ValueKind.ARRAY, -1, -1, "A", False, oid - 1, 0)
     if oid >= ROW_TYPES:
-        return SqlType(oid, "composite", "record", -1, -1, "C", False, 0, oid + 1)
-    return SqlType(oid, "enum", "int", -1, 4, "E", False, 0, oid + 1)
+        return SqlType(oid, "composite", ValueKind.RECORD, -1, -1, "C", False, 0, oid + 1)
+    return SqlType(oid, "enum", ValueKind.INT, -1, 4, "E", False, 0, oid + 1)
 
 
 def type_extension(oid: int) -> str:

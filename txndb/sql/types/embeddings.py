@@ -17,7 +17,13 @@ import msgspec
 from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.representations import Representation, bad_binary, format_float4, invalid_syntax
+from txndb.sql.types.representations import (
+    Representation,
+    ValueKind,
+    bad_binary,
+    format_float4,
+    invalid_syntax,
+)
 from txndb.sql.types.typmods import Modifier
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sqlstate import SqlState
@@ -148,7 +154,9 @@ def values_of(name: str) -> Representation:
     parse = partial(_parse, name)
     encode = partial(_encode, name)
     decode = partial(_decode, name)
-    return Representation("bytes", -1, parse, _format, encode, decode, _order_key, ("bytes", _order_key))
+    return Representation(
+        ValueKind.BYTES, -1, parse, _format, encode, decode, _order_key, ("bytes", _order_key)
+    )
 
 
 def modifier_of(name: str) -> Modifier:

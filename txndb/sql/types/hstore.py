@@ -11,7 +11,13 @@ import msgspec
 from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.context import EvalContext
-from txndb.sql.types.representations import Representation, bad_binary, decode_text, parse_text_value
+from txndb.sql.types.representations import (
+    Representation,
+    ValueKind,
+    bad_binary,
+    decode_text,
+    parse_text_value,
+)
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sqlstate import SqlState
 
@@ -103,4 +109,4 @@ def _decode(data: bytes) -> str:
     return of_array(texts)
 
 
-VALUES: Final = Representation("str", -1, _parse, _format, _encode, _decode)
+VALUES: Final = Representation(ValueKind.STR, -1, _parse, _format, _encode, _decode)

@@ -30,6 +30,7 @@ from txndb.sql.types.nested import multiranges, ranges
 from txndb.sql.types.nested.arraytext import shape
 from txndb.sql.types.nested.records import field_types
 from txndb.sql.types.numeric import decimals
+from txndb.sql.types.representations import ValueKind
 
 Key = Callable[[Datum], Any]
 
@@ -54,13 +55,13 @@ class Reversed:
 
 def sort_key(sql_type: SqlType) -> Key | None:
     """Return the ordering key function of a type, or None when values order by themselves."""
-    if sql_type.kind == "float":
+    if sql_type.kind == ValueKind.FLOAT:
         return float_sort_key
-    if sql_type.kind == "decimal":
+    if sql_type.kind == ValueKind.DECIMAL:
         return decimals.sort_key
     if sql_type.collation and sql_type.collation.locale and sql_type.oid == JSONB.oid:
         return partial(jsontext.order_key, string_key=sql_type.collation.sort_key(None))
-    if sql_type.collation and sql_type.collation.locale and sql_type.kind == "str":
+    if sql_type.collation and sql_type.collation.locale and sql_type.kind == ValueKind.STR:
         return sql_type.collation.sort_key(values_of(sql_type).order)
     return _usual_key(sql_type, sort_key)
 
@@ -69,15 +70,17 @@ def group_key(sql_type: SqlType) -> Key | None:
     """Return the equality key function of a type, or None when values compare and hash by themselves."""
     if sql_type.is_nondeterministic:
         return sort_key(sql_type)
-    return _not_nan if sql_type.kind in ("float", "decimal") else _usual_key(sql_type, group_key)
+    return (
+        _not_nan if sql_type.kind in (ValueKind.FLOAT, ValueKind.DECIMAL) else _usual_key(sql_type, group_key)
+    )
 
 
 def _usual_key(sql_type: SqlType, key_of: Callable[[SqlType], Key | None]) -> Key | None:
-    if sql_type.kind == "array":
+    if sql_type.kind == ValueKind.ARRAY:
         return _array_key(sql_type, key_of)
     if sql_type.category == "R":
         return multiranges.order_key if sql_type.oid in MULTIRANGES else ranges.order_key
-    if sql_type.kind != "record":
+    if sql_type.kind != ValueKind.RECORD:
         return values_of(sql_type).order
     collations = tuple(
         field.collation if field.is_nondeterministic or (field.ordering and key_of is sort_key) else None
@@ -94,9 +97,9 @@ def compares(sql_type: SqlType) -> bool:
 
 def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
     """Return the kind and conversion for encoding values in keys, or None if they are encoded as they are."""
-    if sql_type.kind == "record":
+    if sql_type.kind == ValueKind.RECORD:
         return "bytes", _record_form
-    if sql_type.kind == "array":
+    if sql_type.kind == ValueKind.ARRAY:
         element = element_of(sql_type)
         assert element is not None
         return "bytes", _array_form(element)

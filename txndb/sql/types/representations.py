@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.kinds import Kind
 from txndb.sql.types import bits, macaddr, network, tid
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
@@ -35,10 +36,27 @@ Decoder = Callable[[bytes], Datum]
 NAME_BYTES_MAX: Final = 63
 
 
+class ValueKind(Kind):
+    """The Python representation of a type's values, which determines how keys and rows encode them."""
+
+    BOOL = "bool"
+    INT = "int"
+    FLOAT = "float"
+    DECIMAL = "decimal"
+    STR = "str"
+    BYTES = "bytes"
+    UUID = "uuid"
+    INTERVAL = "interval"
+    ARRAY = "array"
+    RECORD = "record"
+    VOID = "void"
+    ANY = "any"
+
+
 class Representation(NamedTuple):
     """The values of a type. Where a function is None, `textio` and `binio` derive it from the type's category."""
 
-    kind: str
+    kind: ValueKind
     """The Python representation, by which keys and rows are encoded (`SqlType.kind`)."""
     length: int = -1
     parse: Parser | None = None
@@ -463,7 +481,7 @@ def _plain(parse: Callable[[str], Datum]) -> Parser:
 
 def _integer(name: str, packer: struct.Struct) -> Representation:
     parse = _int_parser(name, 8 * packer.size, wraps=packer is _UINT4)
-    return Representation("int", packer.size, parse, str, packer.pack, struct_decoder(packer, name))
+    return Representation(ValueKind.INT, packer.size, parse, str, packer.pack, struct_decoder(packer, name))
 
 
 def _address(*, cidr: bool) -> Representation:
@@ -473,66 +491,78 @@ def _address(*, cidr: bool) -> Representation:
 
 
 def _hardware_address(size: int, parse: Callable[[str], bytes], decode: Decoder) -> Representation:
-    return Representation("bytes", size, _plain(parse), lambda value: value.hex(":"), bytes, decode)
+    return Representation(ValueKind.BYTES, size, _plain(parse), lambda value: value.hex(":"), bytes, decode)
 
 
-_string: Final = partial(Representation, "str", -1)
+_string: Final = partial(Representation, ValueKind.STR, -1)
 BOOL: Final = Representation(
-    "bool", 1, parse_bool, format_bool, {True: b"\1", False: b"\0"}.__getitem__, _decode_bool
+    ValueKind.BOOL, 1, parse_bool, format_bool, {True: b"\1", False: b"\0"}.__getitem__, _decode_bool
 )
-BYTEA: Final = Representation("bytes", -1, parse_bytea, format_bytea, bytes, bytes)
-UUID: Final = Representation("uuid", 16, parse_uuid, format_uuid, bytes, _decode_uuid)
-VOID: Final = Representation("void", 4, lambda text, ctx: "", lambda value: "", lambda value: b"")
+BYTEA: Final = Representation(ValueKind.BYTES, -1, parse_bytea, format_bytea, bytes, bytes)
+UUID: Final = Representation(ValueKind.UUID, 16, parse_uuid, format_uuid, bytes, _decode_uuid)
+VOID: Final = Representation(ValueKind.VOID, 4, lambda text, ctx: "", lambda value: "", lambda value: b"")
 
 INT2: Final = _integer("smallint", _INT2)
 INT4: Final = _integer("integer", _INT4)
 INT8: Final = _integer("bigint", _INT8)
 OID: Final = _integer("oid", _UINT4)
-TID: Final = Representation("int", 6, _plain(tid.parse), tid.show, tid.encode, tid.decode)
+TID: Final = Representation(ValueKind.INT, 6, _plain(tid.parse), tid.show, tid.encode, tid.decode)
 XID: Final = _integer("xid", _UINT4)
 REGCONFIG: Final = Representation(
-    "int", 4, _plain(words.configuration), lambda oid: words.CONFIGURATIONS.get(oid, str(oid or "-"))
+    ValueKind.INT, 4, _plain(words.configuration), lambda oid: words.CONFIGURATIONS.get(oid, str(oid or "-"))
 )
 REGDICTIONARY: Final = Representation(
-    "int", 4, _plain(words.dictionary), lambda oid: words.DICTIONARIES.get(oid, str(oid or "-"))
+    ValueKind.INT, 4, _plain(words.dictionary), lambda oid: words.DICTIONARIES.get(oid, str(oid or "-"))
 )
 FLOAT4: Final = Representation(
-    "float", 4, parse_float4, format_float4, _FLOAT4.pack, struct_decoder(_FLOAT4, "real")
+    ValueKind.FLOAT, 4, parse_float4, format_float4, _FLOAT4.pack, struct_decoder(_FLOAT4, "real")
 )
 FLOAT8: Final = Representation(
-    "float", 8, parse_float, format_float, _FLOAT8.pack, struct_decoder(_FLOAT8, "double precision")
+    ValueKind.FLOAT, 8, parse_float, format_float, _FLOAT8.pack, struct_decoder(_FLOAT8, "double precision")
 )
 NUMERIC: Final = Representation(
-    "decimal", -1, _plain(decimals.parse_numeric), decimals.format_numeric, encode_numeric, decode_numeric
+    ValueKind.DECIMAL,
+    -1,
+    _plain(decimals.parse_numeric),
+    decimals.format_numeric,
+    encode_numeric,
+    decode_numeric,
 )
 MONEY: Final = Representation(
-    "int", 8, _plain(money.parse), money.show, _INT8.pack, struct_decoder(_INT8, "money")
+    ValueKind.INT, 8, _plain(money.parse), money.show, _INT8.pack, struct_decoder(_INT8, "money")
 )
 
 TEXT: Final = _string(parse_text_value)
 BPCHAR: Final = TEXT._replace(order=strip_blanks, key=("str", strip_blanks))
 CITEXT: Final = TEXT._replace(order=lower, key=("str", lower))
-NAME: Final = Representation("str", 64, parse_name)
+NAME: Final = Representation(ValueKind.STR, 64, parse_name)
 CHAR: Final = Representation(
-    "str", 1, parse_char_internal, None, lambda value: value.encode() or b"\0", _decode_char
+    ValueKind.STR, 1, parse_char_internal, None, lambda value: value.encode() or b"\0", _decode_char
 )
 BITS: Final = _string(_plain(bits.parse), None, bits.encode, bits.decode)
 
-DATE: Final = Representation("int", 4, dateparse.parse_date, calendar.format_date, _INT4.pack, _decode_date)
+DATE: Final = Representation(
+    ValueKind.INT, 4, dateparse.parse_date, calendar.format_date, _INT4.pack, _decode_date
+)
 TIME: Final = Representation(
-    "int", 8, clock.parse_time, calendar.format_time, clock.encode_time, clock.decode_time
+    ValueKind.INT, 8, clock.parse_time, calendar.format_time, clock.encode_time, clock.decode_time
 )
 TIMETZ: Final = Representation(
-    "int", 12, clock.parse_timetz, clock.format_timetz, clock.encode_timetz, clock.decode_timetz
+    ValueKind.INT, 12, clock.parse_timetz, clock.format_timetz, clock.encode_timetz, clock.decode_timetz
 )
 TIMESTAMP: Final = Representation(
-    "int", 8, dateparse.parse_timestamp, calendar.format_timestamp, _INT8.pack, _timestamp_decoder("without")
+    ValueKind.INT,
+    8,
+    dateparse.parse_timestamp,
+    calendar.format_timestamp,
+    _INT8.pack,
+    _timestamp_decoder("without"),
 )
 TIMESTAMPTZ: Final = Representation(
-    "int", 8, dateparse.parse_timestamptz, None, _INT8.pack, _timestamp_decoder("with")
+    ValueKind.INT, 8, dateparse.parse_timestamptz, None, _INT8.pack, _timestamp_decoder("with")
 )
 INTERVAL: Final = Representation(
-    "interval",
+    ValueKind.INTERVAL,
     16,
     _plain(interval.parse_interval),
     interval.format_interval,

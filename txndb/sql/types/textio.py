@@ -53,6 +53,7 @@ from txndb.sql.types.nested.records import Record, class_of, field_types, split_
 from txndb.sql.types.representations import (
     Formatter,
     Parser,
+    ValueKind,
     decode_text,
     decode_utf8,
     format_float,
@@ -184,7 +185,7 @@ def text_formatter(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> For
         return found
     if sql_type.oid == TIMESTAMPTZ.oid:
         return lambda value: calendar.format_timestamptz(value, ctx.zone)
-    if sql_type.kind == "record":
+    if sql_type.kind == ValueKind.RECORD:
         return lambda value: format_record(_field_texts(value, ctx))
     if sql_type.oid in REG_OIDS:
         return _reg_formatter(sql_type, ctx)
@@ -203,7 +204,7 @@ def text_formatter(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> For
         if sql_type.is_vector:
             return lambda value: format_vector(value, format_element)
         return lambda value: format_array(value, format_element)
-    return str if sql_type.kind == "int" else format_identity
+    return str if sql_type.kind == ValueKind.INT else format_identity
 
 
 def _field_texts(value: tuple[Datum, ...], ctx: EvalContext) -> list[str | bool | None]:

@@ -14,6 +14,7 @@ from txndb.sql.executor.memory import MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
 from txndb.sql.plan.expr import MemberSet, SubqueryFailure
+from txndb.sql.plan.logical import ApplyKind
 from txndb.sql.types import EvalContext
 from txndb.sqlstate import SqlState
 
@@ -26,7 +27,7 @@ _EMPTY_SET: Final = MemberSet([])
 class HashedSubPlan:
     """A hashed subplan: it answers EXISTS or IN for all outer rows from one run of the subquery."""
 
-    def __init__(self, subplan: Operator, kind: str, inner: Batch, outer: Batch, indexed: bool) -> None:
+    def __init__(self, subplan: Operator, kind: ApplyKind, inner: Batch, outer: Batch, indexed: bool) -> None:
         self.subplan = subplan
         self.kind = kind
         self.inner = inner
@@ -43,7 +44,7 @@ class HashedSubPlan:
         sets: dict[Any, list[Datum]] = {}
         async for batch in self.subplan.batches(x):
             keys = await x.call(self.inner, batch)
-            if self.kind == "exists":
+            if self.kind == ApplyKind.EXISTS:
                 table.update(dict.fromkeys(keys, True))
             else:
                 for row, key in zip(batch, keys, strict=True):
@@ -61,7 +62,7 @@ class HashedSubPlan:
         """Return the outer rows, each extended by its result."""
         keys = await x.call(self.outer, batch)
         find = table.get
-        nothing = False if self.kind == "exists" else _EMPTY_SET
+        nothing = False if self.kind == ApplyKind.EXISTS else _EMPTY_SET
         return [(*row, find(key, nothing)) for row, key in zip(batch, keys, strict=True)]
 
 
@@ -71,7 +72,7 @@ class Apply(Operator):
 
     input: Operator
     subplan: Operator
-    kind: str
+    kind: ApplyKind
     outer: Callable[[Sequence[Row], Sequence[Datum], EvalContext], list[Row]] | None
     slots: Sequence[int]
     width: int
@@ -117,7 +118,7 @@ class Apply(Operator):
         self, x: ExecContext, hold: MemoryAccount, batch: Rows, memo: dict[Any, Any]
     ) -> AsyncIterator[Rows]:
         """Run the subplan row by row. The cached results are dropped when they exceed the budget."""
-        lateral = self.kind.startswith("lateral")
+        lateral = self.kind.is_lateral
         keys = self.outer(batch, x.params, x.env) if self.outer is not None else [()] * len(batch)
         out: Rows = []
         size = 0
@@ -141,7 +142,7 @@ class Apply(Operator):
                 out.append((*row, value))
             elif value:
                 out += [(*row, *extra) for extra in value]
-            elif self.kind == "lateral-left":
+            elif self.kind == ApplyKind.LATERAL_LEFT:
                 out.append((*row, *([None] * self.width)))
             if out and (size >= BATCH_BYTES or len(out) >= PAUSE_ROWS):
                 yield out
@@ -154,15 +155,15 @@ class Apply(Operator):
     async def run_once(self, x: ExecContext, key: Row) -> Datum:
         """The subplan's value for these outer values."""
         inner = x.with_outer(self.slots, key) if key else x
-        if self.kind == "exists":
+        if self.kind == ApplyKind.EXISTS:
             async for rows in self.subplan.batches(inner):
                 if rows:  # an operator may yield an empty batch
                     return True
             return False
         rows = await self.subplan.collect(inner)
-        if self.kind.startswith("lateral"):
+        if self.kind.is_lateral:
             return rows
-        if self.kind == "scalar":
+        if self.kind == ApplyKind.SCALAR:
             if len(rows) > 1:
                 raise sql_error(
                     SqlState.CARDINALITY_VIOLATION,
@@ -170,7 +171,7 @@ class Apply(Operator):
                 )
             return rows[0][0] if rows else None
         values = [r[0] for r in rows]
-        return MemberSet(values) if self.kind == "set" else values
+        return MemberSet(values) if self.kind == ApplyKind.SET else values
 
 
 def _is_data_error(error: SqlError) -> bool:

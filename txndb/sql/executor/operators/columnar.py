@@ -24,6 +24,7 @@ from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col
 from txndb.sql.types import EvalContext
+from txndb.sql.types.representations import ValueKind
 
 
 class Part(NamedTuple):
@@ -66,7 +67,11 @@ class ArrowRows(Sequence[tuple[Datum, ...]]):
         """Yield the internal values of each column in some rows."""
         for column, array in zip(self.columns, self.table[rows].columns, strict=False):
             values = array.to_pylist()
-            yield [text and Decimal(text) for text in values] if column.type.kind == "decimal" else values
+            yield (
+                [text and Decimal(text) for text in values]
+                if column.type.kind == ValueKind.DECIMAL
+                else values
+            )
 
     def picked(self, ids: Sequence[int]) -> ArrowRows:
         """Return the columns with these ids, in this order."""

@@ -13,6 +13,7 @@ from txndb.errors import sql_error
 from txndb.sql.executor.codegen import Row
 from txndb.sql.plan.expr import Frame
 from txndb.sql.types.datetime import interval
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 Spans = tuple[tuple[int, int], ...]
@@ -63,7 +64,7 @@ def checked(frame: Frame, distances: Sequence[Datum]) -> tuple[Datum, Datum]:
             continue
         if distance is None:
             raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, f"frame {end} offset must not be null")
-        size = interval.sort_key(distance) if bound.type.kind == "interval" else distance
+        size = interval.sort_key(distance) if bound.type.kind == ValueKind.INTERVAL else distance
         if size != size or size < 0:
             if frame.mode == "RANGE":
                 raise sql_error(

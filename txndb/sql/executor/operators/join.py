@@ -14,6 +14,7 @@ from txndb.sql.executor.operators.pairing import Candidates, Marks, Pairing
 from txndb.sql.executor.operators.scan import FIRST_ROWS, GROWTH
 from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
+from txndb.sql.plan.logical import JoinKind
 
 
 class Join(Operator):
@@ -55,7 +56,12 @@ class HashJoin(Join):
                 piece = right[at : at + PAUSE_ROWS]
                 table.add(piece, await x.call(self.right_key, piece))
                 await x.yield_to_loop(0)
-            counts = self.unread and table.is_unique and pairing.kind == "INNER" and pairing.condition is None
+            counts = (
+                self.unread
+                and table.is_unique
+                and pairing.kind == JoinKind.INNER
+                and pairing.condition is None
+            )
             async for batch in lefts:
                 keys = await x.call(self.left_key, batch)
                 if counts:

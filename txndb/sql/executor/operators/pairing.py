@@ -13,6 +13,7 @@ from txndb.datum import Datum
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.plan.logical import JoinKind
 from txndb.sql.types import EvalContext
 
 Test = Callable[[Row], Datum]
@@ -25,23 +26,23 @@ Marks = set[int]
 class Pairing(Struct, eq=False):
     """Makes the output of a join. `condition` binds the parameters, and returns a test of a joined row."""
 
-    kind: str
+    kind: JoinKind
     left_width: int
     right_width: int
     condition: Callable[[Sequence[Datum], EvalContext], Test] | None
 
     @property
     def keeps_unmatched_left(self) -> bool:
-        return self.kind in ("LEFT", "FULL", "ANTI")
+        return self.kind in (JoinKind.LEFT, JoinKind.FULL, JoinKind.ANTI)
 
     @property
     def keeps_unmatched_right(self) -> bool:
-        return self.kind in ("RIGHT", "FULL", "RIGHT ANTI")
+        return self.kind in (JoinKind.RIGHT, JoinKind.FULL, JoinKind.RIGHT_ANTI)
 
     @property
     def filters_left(self) -> bool:
         """Whether the first match settles if a left row is emitted, as in a semi-join or an anti-join."""
-        return self.kind in ("SEMI", "ANTI")
+        return self.kind in (JoinKind.SEMI, JoinKind.ANTI)
 
     def new_marks(self) -> Marks | None:
         """Return a set for the matched right rows, if this kind of join needs one."""
@@ -51,7 +52,7 @@ class Pairing(Struct, eq=False):
         self, x: ExecContext, lefts: Rows, candidates: Candidates, marks: Marks | None = None
     ) -> AsyncIterator[Rows]:
         """Yield the output for left rows, in their order. No step looks at many more than PAUSE_ROWS pairs."""
-        is_linear = self.condition is None and self.kind.endswith(("SEMI", "ANTI"))
+        is_linear = self.condition is None and self.kind.is_semi_or_anti
         pairs = 0 if is_linear else sum(map(len, candidates))
         if pairs <= 2 * PAUSE_ROWS:
             if rows := self._joined(x, lefts, candidates, marks):
@@ -79,10 +80,10 @@ class Pairing(Struct, eq=False):
             elif rows := self._matches(x, left, others, marks):
                 found = True
                 yield rows
-        if found and self.kind == "SEMI":
+        if found and self.kind == JoinKind.SEMI:
             yield [left]
         elif not found and self.keeps_unmatched_left:
-            yield [left if self.kind == "ANTI" else left + (None,) * self.right_width]
+            yield [left if self.kind == JoinKind.ANTI else left + (None,) * self.right_width]
 
     def has_match(self, x: ExecContext, left: Row, others: Sequence[Row]) -> bool:
         """Whether any of the candidates passes the condition."""
@@ -93,16 +94,12 @@ class Pairing(Struct, eq=False):
     def rest(self, rights: Rows, marks: Marks) -> Rows:
         """Return the output for right rows, after all left rows were joined."""
         matched = map(marks.__contains__, map(id, rights))
-        rows = list(compress(rights, matched if self.kind == "RIGHT SEMI" else map(not_, matched)))
-        return (
-            rows
-            if self.kind.endswith(("SEMI", "ANTI"))
-            else list(map(((None,) * self.left_width).__add__, rows))
-        )
+        rows = list(compress(rights, matched if self.kind == JoinKind.RIGHT_SEMI else map(not_, matched)))
+        return rows if self.kind.is_semi_or_anti else list(map(((None,) * self.left_width).__add__, rows))
 
     def _matches(self, x: ExecContext, left: Row, others: Sequence[Row], marks: Marks | None) -> Rows:
         """Return the joined rows of one left row, without padding."""
-        inner = self if self.kind.startswith("RIGHT") else Pairing("INNER", 0, 0, self.condition)
+        inner = self if self.kind.startswith("RIGHT") else Pairing(JoinKind.INNER, 0, 0, self.condition)
         return inner._joined(x, [left], [others], marks)
 
     def _joined(self, x: ExecContext, lefts: Rows, candidates: Candidates, marks: Marks | None) -> Rows:
@@ -112,8 +109,8 @@ class Pairing(Struct, eq=False):
             if test is not None:
                 pairs = zip(lefts, candidates, strict=True)
                 found = [others and any(map(test, map(left.__add__, others))) for left, others in pairs]
-            return list(compress(lefts, found if self.kind == "SEMI" else map(not_, found)))
-        if marks is not None and self.kind.endswith(("SEMI", "ANTI")):
+            return list(compress(lefts, found if self.kind == JoinKind.SEMI else map(not_, found)))
+        if marks is not None and self.kind.is_semi_or_anti:
             _mark(lefts, candidates, test, marks)
             return []
         padding = ((None,) * self.right_width,) if self.keeps_unmatched_left else ()

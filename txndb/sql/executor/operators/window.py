@@ -32,6 +32,7 @@ from txndb.sql.executor.operators.frames import Partition, Ranges, Spans, checke
 from txndb.sql.plan.expr import Const, WindowCall
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 Values = Iterator[Datum]
@@ -162,7 +163,7 @@ def aggregated(
 ) -> Values:
     """Yield an aggregate's value for each frame. `inputs` has each row's arguments, or None if the row is excluded."""
     spec = call.spec
-    exact = spec.combine is not None and not any(arg.type.kind == "float" for arg in call.args)
+    exact = spec.combine is not None and not any(arg.type.kind == ValueKind.FLOAT for arg in call.args)
     state = _Queue(spec, inputs) if exact else _RunningState(spec, inputs)
     before: Spans | None = None
     value = None

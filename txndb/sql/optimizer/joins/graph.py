@@ -23,6 +23,7 @@ from txndb.sql.optimizer.context import ALL_ROWS, Chooser, PlanContext
 from txndb.sql.optimizer.properties import ids_of, unique_keys
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Expr, columns_of, conjuncts, is_volatile
+from txndb.sql.plan.logical import JoinKind
 from txndb.sql.plan.physical import Physical
 from txndb.sql.types.core import INTEGER_OIDS
 
@@ -40,7 +41,7 @@ class Relation(msgspec.Struct, eq=False):
     plan: Physical
     bit: int
     row_bytes: float
-    kind: lo.JoinKind = "INNER"
+    kind: JoinKind = JoinKind.INNER
     required: int = 0
     """The relations that must be on the left of that join."""
     pairs: list[Pair] = []
@@ -70,7 +71,7 @@ class EquivalenceMember(msgspec.Struct, frozen=True, eq=False):
 class Step(msgspec.Struct, frozen=True, eq=False):
     """The join of two sets of relations."""
 
-    kind: lo.JoinKind
+    kind: JoinKind
     pairs: list[Pair]
     others: list[Expr]
     after: list[Expr]
@@ -98,7 +99,7 @@ class JoinGraph:
         self.is_rigid = self._is_rigid(join)
         """Whether the block is one join that stays as it was written."""
         self.all = self._add_join(join)
-        self.special = sum(bit for bit, relation in self.relations.items() if relation.kind != "INNER")
+        self.special = sum(bit for bit, relation in self.relations.items() if relation.kind != JoinKind.INNER)
         self.classes: list[list[EquivalenceMember]] = []
         self.predicates = [self._predicate(*written) for written in self._extract_equivalences()]
         self._key_corrections = list(self._composite_keys())
@@ -108,7 +109,7 @@ class JoinGraph:
     # --- building the graph
 
     def _is_rigid(self, join: lo.Join) -> bool:
-        return join.kind == "FULL" or join.keeps_order or not self._context.settings.reorders_joins
+        return join.kind == JoinKind.FULL or join.keeps_order or not self._context.settings.reorders_joins
 
     def _add(self, node: lo.Logical) -> int:
         """Add an input of an inner join, or the left input of another, and return its relations."""
@@ -136,13 +137,13 @@ class JoinGraph:
         kind = join.kind
         left = join.left
         right = join.right
-        if kind == "RIGHT":
-            kind = "LEFT"
+        if kind == JoinKind.RIGHT:
+            kind = JoinKind.LEFT
             left = join.right
             right = join.left
         mask = self._add(left)
         conditions = conjuncts(*join.conditions)
-        if kind == "INNER":
+        if kind == JoinKind.INNER:
             mask |= self._add(right)
             self._written_conditions += [(condition, mask) for condition in conditions]
             return mask
@@ -225,11 +226,11 @@ class JoinGraph:
                 key_count, max(rows, *(self.distinct(side) for pair in relation.pairs for side in pair))
             )
         matches = rows / key_count * self._estimator.of(relation.others)
-        if relation.kind in ("LEFT", "FULL"):
+        if relation.kind in (JoinKind.LEFT, JoinKind.FULL):
             return max(1.0, matches)
         covered = prod(min(1.0, self.distinct(right) / self.distinct(left)) for left, right in relation.pairs)
         matched = min(covered, matches)
-        return matched if relation.kind == "SEMI" else max(SELECTIVITY_MIN, 1.0 - matched)
+        return matched if relation.kind == JoinKind.SEMI else max(SELECTIVITY_MIN, 1.0 - matched)
 
     def _composite_keys(self) -> Iterator[tuple[int, float]]:
         """The columns of a composite foreign key are not independent. Yield the two relations of each join on a unique
@@ -340,7 +341,7 @@ class JoinGraph:
                 pairs.append(pair)
             else:
                 others.append(condition)
-        return Step("INNER", pairs, others, [], self.rows(both))
+        return Step(JoinKind.INNER, pairs, others, [], self.rows(both))
 
     def equivalent(self, column_id: int, relation: Relation) -> int | None:
         """Return the relation's column that equals the given one in the result of the block."""

@@ -19,12 +19,19 @@ from txndb.sql.optimizer.sorting import sort_costs, sort_rows
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Expr, Param, Quantified, columns_of, is_volatile, walk
+from txndb.sql.plan.logical import JoinKind
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL, array_of
+from txndb.sql.types.representations import ValueKind
 
 BATCHED_PLANS_MAX: Final = 40
 """A statement plans at most this many inputs again for batched joins."""
-_REVERSED: Final = {"INNER": "INNER", "LEFT": "RIGHT", "SEMI": "RIGHT SEMI", "ANTI": "RIGHT ANTI"}
+_REVERSED: Final[dict[JoinKind, JoinKind]] = {
+    JoinKind.INNER: JoinKind.INNER,
+    JoinKind.LEFT: JoinKind.RIGHT,
+    JoinKind.SEMI: JoinKind.RIGHT_SEMI,
+    JoinKind.ANTI: JoinKind.RIGHT_ANTI,
+}
 
 
 class Path(msgspec.Struct, eq=False):
@@ -79,7 +86,7 @@ class JoinMethods:
             yield self._hash_path(step, step.kind, left, right)
         if not step.pairs or self._context.penalty("hashjoin"):
             yield self._loop_path(step, left, right)
-        if step.kind != "FULL" and (relation := self._graph.relations.get(right.mask)) is not None:
+        if step.kind != JoinKind.FULL and (relation := self._graph.relations.get(right.mask)) is not None:
             yield from filter(
                 None,
                 (self._lookup_path(step, left, relation), self._batched_path(step, left, relation, wanted)),
@@ -87,16 +94,21 @@ class JoinMethods:
 
     def reordering_paths(self, step: Step, left: Path, right: Path) -> Iterator[Path]:
         """Yield the joins that the right input drives, and the merge join."""
-        if step.kind == "FULL":
+        if step.kind == JoinKind.FULL:
             return
         if merge := self._merge_path(step, left, right):
             yield merge
-        swapped = Step("INNER", [(b, a) for a, b in step.pairs], step.others, step.after, step.rows)
-        if step.kind == "INNER":
+        swapped = Step(JoinKind.INNER, [(b, a) for a, b in step.pairs], step.others, step.after, step.rows)
+        if step.kind == JoinKind.INNER:
             yield from self.order_preserving_paths(swapped, right, left, ALL_ROWS)
         elif step.pairs:
             yield self._hash_path(swapped, _REVERSED[step.kind], right, left)
-        if step.kind == "SEMI" and step.pairs and not step.others and left.mask in self._graph.relations:
+        if (
+            step.kind == JoinKind.SEMI
+            and step.pairs
+            and not step.others
+            and left.mask in self._graph.relations
+        ):
             relation = self._graph.relations[left.mask]
             keys = self._distinct_path(right, swapped.pairs)
             joins = (
@@ -141,7 +153,7 @@ class JoinMethods:
             make=make,
             args=args,
         )
-        if step.kind == "FULL":
+        if step.kind == JoinKind.FULL:
             path.ordered = 0
         if not step.after:
             return path
@@ -155,7 +167,7 @@ class JoinMethods:
             args=(path, step.after),
         )
 
-    def _hash_path(self, step: Step, kind: str, probe: Path, build: Path) -> Path:
+    def _hash_path(self, step: Step, kind: JoinKind, probe: Path, build: Path) -> Path:
         startup = build.cost + build.rows * costs.HASH_BUILD + self._context.penalty("hashjoin")
         run = probe.rows * costs.HASH_PROBE
         if spilling := costs.of_spilling(build.rows, self._graph.row_bytes(build.mask)):
@@ -238,7 +250,7 @@ class JoinMethods:
             return None
         inner, conditions = self._inner_plans[key]
         lookup_cost = inner.cost - inner.startup_cost
-        if step.kind in ("SEMI", "ANTI") and not conditions:
+        if step.kind in (JoinKind.SEMI, JoinKind.ANTI) and not conditions:
             lookup_cost = min(lookup_cost, costs.SPAN + (lookup_cost - costs.SPAN) / max(1.0, inner.rows))
         run = left.rows * lookup_cost + left.rows // costs.BATCH_ROWS * costs.REQUEST
         startup = inner.startup_cost + self._context.penalty("nestloop")
@@ -346,7 +358,7 @@ def seeks(node: ph.Physical, params: set[int]) -> bool:
 def _is_plain_key(key: Expr) -> bool:
     """Whether the values compare, hash and sort as Python's do, and can be computed twice."""
     return (
-        key.type.kind in ("int", "str", "bytes", "uuid")
+        key.type.kind in (ValueKind.INT, ValueKind.STR, ValueKind.BYTES, ValueKind.UUID)
         and sort_key(key.type) is None
         and not is_volatile(key)
     )
@@ -355,15 +367,15 @@ def _is_plain_key(key: Expr) -> bool:
 # --- building the chosen joins
 
 
-def _join_fields(kind: str, left: ph.Physical, right: ph.Physical) -> dict[str, Any]:
+def _join_fields(kind: JoinKind, left: ph.Physical, right: ph.Physical) -> dict[str, Any]:
     """Return the fields of a join operator that describe its kind and its row layout."""
-    if kind.endswith(("SEMI", "ANTI")):
+    if kind.is_semi_or_anti:
         side = right if kind.startswith("RIGHT") else left
         return {"kind": kind, "layout": side.layout, "width": side.width, "nonnull": side.nonnull}
     nonnull = [
         side.nonnull
-        for side, preserving_kind in ((left, "LEFT"), (right, "RIGHT"))
-        if kind in ("INNER", preserving_kind)
+        for side, preserving_kind in ((left, JoinKind.LEFT), (right, JoinKind.RIGHT))
+        if kind in (JoinKind.INNER, preserving_kind)
     ]
     return {
         "kind": kind,
@@ -375,7 +387,7 @@ def _join_fields(kind: str, left: ph.Physical, right: ph.Physical) -> dict[str, 
 
 def _keyed_join(
     method: Callable[..., ph.Physical],
-    kind: str,
+    kind: JoinKind,
     left: ph.Physical,
     right: ph.Physical,
     step: Step,
@@ -405,7 +417,7 @@ def _loop_join(left: ph.Physical, right: ph.Physical, step: Step) -> ph.Physical
 
 
 def lookup_join(
-    kind: str, left: ph.Physical, inner: ph.IndexScan, conditions: Sequence[Expr]
+    kind: JoinKind, left: ph.Physical, inner: ph.IndexScan, conditions: Sequence[Expr]
 ) -> ph.LookupJoin:
     """Return a lookup join without estimates."""
     return ph.LookupJoin(

@@ -21,7 +21,7 @@ from txndb.sql.optimizer.context import Chooser, PlanContext, Wanted
 from txndb.sql.optimizer.joins.graph import JoinGraph, Relation, Step, bits
 from txndb.sql.optimizer.joins.methods import JoinMethods, Path, leaf
 from txndb.sql.optimizer.sorting import sort_costs
-from txndb.sql.plan.logical import Join
+from txndb.sql.plan.logical import Join, JoinKind
 from txndb.sql.plan.physical import Physical
 
 EXHAUSTIVE_RELATIONS: Final = 10
@@ -81,7 +81,7 @@ class JoinSearch:
         best = {
             relation.bit: path
             for relation in drivers
-            if relation.kind == "INNER" and (path := self._driver_path(relation, wanted))
+            if relation.kind == JoinKind.INNER and (path := self._driver_path(relation, wanted))
         }
         for left, right, step in self._steps:
             yield_point(20)

@@ -30,6 +30,7 @@ from txndb.sql.plan.expr import (
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, INT4, OID, TID, array_of
 from txndb.sql.types.ordering import elements
+from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.tid import usual_ctid
 
 
@@ -71,7 +72,9 @@ def _usual_ctid(ctid: Any, *arguments: Any) -> int:
 
 
 def _maps_to_key(call: Call) -> bool:
-    return isinstance(call.fn, Ctid) and all(arg.type.kind not in ("record", "array") for arg in call.args)
+    return isinstance(call.fn, Ctid) and all(
+        arg.type.kind not in (ValueKind.RECORD, ValueKind.ARRAY) for arg in call.args
+    )
 
 
 def _equalities(ctid: Call, value: Expr) -> list[Expr]:
@@ -101,7 +104,9 @@ def _key_column(ctid: Call, position: int, tids: Expr) -> Call:
     def key_value(env: EvalContext, tid: int, *_: int) -> Datum:
         key = env.ctids.key_of(env.txn_time_us, table_id, tid)
         fits = (
-            key is not None and len(key) == width and (type_.kind == "int" or type(key[position]) is not int)
+            key is not None
+            and len(key) == width
+            and (type_.kind == ValueKind.INT or type(key[position]) is not int)
         )
         return key[position] if key is not None and fits else None
 

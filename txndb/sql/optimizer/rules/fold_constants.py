@@ -17,6 +17,7 @@ from txndb.sql.bridge import yield_point
 from txndb.sql.plan.expr import And, Call, Col, Const, Expr, InList, Not, Or, Param, walk
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, transform_up
 from txndb.sql.types.core import BOOL
+from txndb.sql.types.representations import ValueKind
 
 IN_LIST_TERMS_MIN: Final = 32
 """Shorter disjunctions are cheap as they are, and keep the form that partial indexes are matched by."""
@@ -72,7 +73,12 @@ def _as_in_list(expr: Or) -> InList | None:
         match term:
             # This template is Python's equality, which a set of the values uses too.
             case Call(source="({0} == {1})", strict=True, args=(Col() as left, Const() | Param() as item)):
-                if column not in (None, left) or left.type.kind not in ("int", "str", "bytes", "uuid"):
+                if column not in (None, left) or left.type.kind not in (
+                    ValueKind.INT,
+                    ValueKind.STR,
+                    ValueKind.BYTES,
+                    ValueKind.UUID,
+                ):
                     return None
                 column = left
                 items.append(item)

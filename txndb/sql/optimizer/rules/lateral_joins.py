@@ -15,6 +15,7 @@ from txndb.sql.optimizer.properties import has_own_order, ids_of, matches_once
 from txndb.sql.optimizer.rules.push_filters import push_filters
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Coalesce, Col, Const, Expr, is_volatile
+from txndb.sql.plan.logical import ApplyKind, JoinKind
 
 JOINS_MAX: Final = 20
 """Further subqueries of a statement are left alone, which bounds the work of planning."""
@@ -36,21 +37,23 @@ def lateral_joins(plan: lo.Logical) -> lo.Logical:
 
 
 def _as_join(node: lo.Apply) -> lo.Logical | None:
-    if node.kind not in ("scalar", "lateral", "lateral-left"):
+    if node.kind not in (ApplyKind.SCALAR, ApplyKind.LATERAL, ApplyKind.LATERAL_LEFT):
         return None
     projection = lo.as_projection(node.subplan)
     if isinstance(projection.input, lo.Aggregation) and not projection.input.keys:
         return _as_grouped_join(node, projection, projection.input)
     decorrelated = Correlation(node).for_join(projection)
-    if decorrelated is None or (node.kind == "scalar" and not matches_once(*decorrelated)):
+    if decorrelated is None or (node.kind == ApplyKind.SCALAR and not matches_once(*decorrelated)):
         return None
-    join = _join(node, "INNER" if node.kind == "lateral" else "LEFT", *decorrelated)
+    join = _join(node, JoinKind.INNER if node.kind == ApplyKind.LATERAL else JoinKind.LEFT, *decorrelated)
     return lo.project(
-        join, node.columns, {node.columns[-1].id: projection.columns[0]} if node.kind == "scalar" else None
+        join,
+        node.columns,
+        {node.columns[-1].id: projection.columns[0]} if node.kind == ApplyKind.SCALAR else None,
     )
 
 
-def _join(node: lo.Apply, kind: lo.JoinKind, right: lo.Logical, conditions: list[Expr]) -> lo.Join:
+def _join(node: lo.Apply, kind: JoinKind, right: lo.Logical, conditions: list[Expr]) -> lo.Join:
     return lo.make_join(kind, node.input, right, conditions, keeps_order=has_own_order(node.input))
 
 
@@ -81,4 +84,4 @@ def _as_grouped_join(
     result_columns = node.columns[len(node.input.columns) :]
     exprs = (correlation.over_input(substitute(expr, counts)) for expr in projection.exprs)
     computed = {column.id: expr for column, expr in zip(result_columns, exprs, strict=True)}
-    return lo.project(_join(node, "LEFT", groups, conditions), node.columns, computed)
+    return lo.project(_join(node, JoinKind.LEFT, groups, conditions), node.columns, computed)

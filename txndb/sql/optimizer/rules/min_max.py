@@ -14,6 +14,7 @@ from txndb.sql.optimizer.properties import by_position, constant_columns, has_lo
 from txndb.sql.optimizer.rules.push_filters import push
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Aggregate, Col, Const, IsTest
+from txndb.sql.plan.logical import ApplyKind, JoinKind
 from txndb.sql.types.core import BOOL, BPCHAR, INT8
 
 AGGREGATES_MAX: Final = 8
@@ -26,7 +27,7 @@ def min_max(plan: lo.Logical) -> lo.Logical:
 
 
 def _visit(node: lo.Logical) -> lo.Logical:
-    if isinstance(node, lo.Apply) and node.kind == "scalar":
+    if isinstance(node, lo.Apply) and node.kind == ApplyKind.SCALAR:
         return _without_aggregation(node)
     if not isinstance(node, lo.Aggregation) or node.keys or not 0 < len(node.aggregates) <= AGGREGATES_MAX:
         return node
@@ -39,7 +40,7 @@ def _visit(node: lo.Logical) -> lo.Logical:
         order = lo.SortItem(column, descending=call.name == "max", nulls_first=call.name == "max")
         first = lo.Limit(rows.columns, lo.Sort(rows.columns, rows, (order,)), Const(INT8, 1), None)
         ends.append(lo.Aggregation((result_column,), first, (), (call,)))
-    return reduce(lambda left, right: lo.make_join("INNER", left, right, ()), ends)
+    return reduce(lambda left, right: lo.make_join(JoinKind.INNER, left, right, ()), ends)
 
 
 def _indexed_argument(call: Aggregate, rows: lo.Logical) -> Col | None:

@@ -9,18 +9,18 @@ from txndb.sql.optimizer.conditions import all_of, may_fail
 from txndb.sql.optimizer.properties import ids_of
 from txndb.sql.optimizer.rules.push_filters import push
 from txndb.sql.plan.expr import Expr, Or, columns_of, conjuncts
-from txndb.sql.plan.logical import Join, Logical
+from txndb.sql.plan.logical import Join, JoinKind, Logical
 from txndb.sql.types.core import BOOL
 
 
 def or_restrictions(plan: Logical) -> Logical:
     """Push the restrictions that join conditions imply. The conditions themselves stay."""
     inputs = plan.inputs()
-    if isinstance(plan, Join) and plan.kind != "FULL":
+    if isinstance(plan, Join) and plan.kind != JoinKind.FULL:
         left, right = inputs
-        if plan.kind in ("INNER", "RIGHT", "SEMI"):
+        if plan.kind in (JoinKind.INNER, JoinKind.RIGHT, JoinKind.SEMI):
             left = push(left, _implied_conditions(plan, left))
-        if plan.kind != "RIGHT":
+        if plan.kind != JoinKind.RIGHT:
             right = push(right, _implied_conditions(plan, right))
         inputs = left, right
     return plan.with_inputs(tuple(map(or_restrictions, inputs)))

@@ -15,6 +15,7 @@ from txndb.sql.plan.expr import Expr, columns_of, is_volatile
 from txndb.sql.plan.logical import (
     Aggregation,
     Apply,
+    ApplyKind,
     Logical,
     Project,
     Recursive,
@@ -54,7 +55,7 @@ def _prune(node: Logical, needed: set[int]) -> Logical:
         case Apply():
             outer = {column.id for column, _ in node.outer}
             read = {column.id for column in node.subplan.columns}
-            if node.kind == "lateral" and isinstance(node.subplan, Apply):  # a group of subqueries
+            if node.kind == ApplyKind.LATERAL and isinstance(node.subplan, Apply):  # a group of subqueries
                 read &= needed
             subplan = _prune(node.subplan, read)
             return node.with_inputs((_prune(node.input, needed | outer), subplan))
@@ -74,5 +75,5 @@ def _prune_projection(node: Project, needed: set[int]) -> Logical:
 
 def _is_unread(node: Apply, needed: set[int]) -> bool:
     """Whether a subquery's value is unused. As in PostgreSQL, it then does not run: it may be expensive, or fail."""
-    has_value = not node.kind.startswith("lateral") and not node.first
+    has_value = not node.kind.is_lateral and not node.first
     return has_value and node.columns[-1].id not in needed and not is_volatile_plan(node.subplan)

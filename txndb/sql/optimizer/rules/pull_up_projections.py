@@ -18,6 +18,7 @@ from txndb.sql.optimizer.rules.prune_columns import prune_columns
 from txndb.sql.optimizer.rules.push_filters import push
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Aggregate, Col, Expr, columns_of, is_volatile
+from txndb.sql.plan.logical import JoinKind
 
 
 def pull_up_projections(plan: lo.Logical) -> lo.Logical:
@@ -69,13 +70,17 @@ def _join_below(node: lo.Join, side_index: int, side: lo.Logical, conditions: Se
 
 
 def _is_movable_subquery(node: lo.Logical) -> bool:
-    if not isinstance(node, lo.Apply) or not node.outer or node.kind.startswith("lateral"):
+    if not isinstance(node, lo.Apply) or not node.outer or node.kind.is_lateral:
         return False
     return not lo.is_volatile_plan(node.subplan) and not has_locks(node.subplan)
 
 
 def _subquery_may_move(join: lo.Join, side: lo.Apply, *, is_left: bool) -> bool:
-    is_preserved = join.kind not in ("FULL", "RIGHT") if is_left else join.kind in ("INNER", "RIGHT")
+    is_preserved = (
+        join.kind not in (JoinKind.FULL, JoinKind.RIGHT)
+        if is_left
+        else join.kind in (JoinKind.INNER, JoinKind.RIGHT)
+    )
     is_read = any(side.columns[-1].id in columns_of(condition) for condition in join.conditions)
     return is_preserved and not is_read and _is_movable_subquery(side)
 
@@ -83,7 +88,7 @@ def _subquery_may_move(join: lo.Join, side: lo.Apply, *, is_left: bool) -> bool:
 def _may_move(join: lo.Join, side: lo.Project, *, is_left: bool) -> bool:
     has_tables = isinstance(side.input, lo.Scan | lo.Join | lo.Filter | lo.Barrier | lo.Project)
     has_tables |= _is_movable_subquery(side.input)
-    if join.kind in ("FULL", "RIGHT" if is_left else "LEFT") or not has_tables:
+    if join.kind in (JoinKind.FULL, JoinKind.RIGHT if is_left else JoinKind.LEFT) or not has_tables:
         return _only_renames(side)
     definitions = side.definitions()
     read_exprs = (

@@ -25,6 +25,7 @@ from txndb.sql.plan.logical import (
     Distinct,
     Filter,
     Join,
+    JoinKind,
     Logical,
     Project,
     Scan,
@@ -207,19 +208,27 @@ def push_at_join(node: Join, above: list[Expr]) -> Logical:
         used = columns_of(condition).keys()
         if is_volatile(condition):
             remaining.append(condition)
-        elif used <= left_ids and used and node.kind in ("INNER", "LEFT", "SEMI", "ANTI"):
+        elif (
+            used <= left_ids
+            and used
+            and node.kind in (JoinKind.INNER, JoinKind.LEFT, JoinKind.SEMI, JoinKind.ANTI)
+        ):
             to_left.append(condition)
-        elif used <= right_ids and used and node.kind in ("INNER", "RIGHT"):
+        elif used <= right_ids and used and node.kind in (JoinKind.INNER, JoinKind.RIGHT):
             to_right.append(condition)
-        elif node.kind == "INNER" and used:
+        elif node.kind == JoinKind.INNER and used:
             join_conditions.append(condition)
         else:
             remaining.append(condition)
     for condition in conjuncts(*node.conditions):
         used = columns_of(condition).keys()
-        if used and used <= left_ids and node.kind in ("INNER", "RIGHT", "SEMI"):
+        if used and used <= left_ids and node.kind in (JoinKind.INNER, JoinKind.RIGHT, JoinKind.SEMI):
             to_left.append(condition)
-        elif used and used <= right_ids and node.kind in ("INNER", "LEFT", "SEMI", "ANTI"):
+        elif (
+            used
+            and used <= right_ids
+            and node.kind in (JoinKind.INNER, JoinKind.LEFT, JoinKind.SEMI, JoinKind.ANTI)
+        ):
             to_right.append(condition)
         else:
             join_conditions.append(condition)

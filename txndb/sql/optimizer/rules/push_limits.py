@@ -18,6 +18,7 @@ from txndb.sql.optimizer.nearest import is_distance
 from txndb.sql.optimizer.properties import has_locks, has_own_order, ids_of, matches_once
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Param, columns_of, is_volatile, walk
+from txndb.sql.plan.logical import JoinKind
 
 KEY_NODES_MAX: Final = 200
 """The size limit of sort keys, which may multiply with each projection that the sort moves below."""
@@ -58,17 +59,15 @@ def _push(limit: lo.Limit, items: tuple[lo.SortItem, ...], node: lo.Logical) -> 
                 return replace(node, first=True).with_inputs(
                     (_push(limit, input_items, node.input), node.subplan)
                 )
-        case lo.Apply(first=False) if not node.kind.startswith("lateral") and sort_column_ids <= ids_of(
-            node.input
-        ):
+        case lo.Apply(first=False) if not node.kind.is_lateral and sort_column_ids <= ids_of(node.input):
             if not lo.is_volatile_plan(node.subplan) and not has_locks(node.subplan):
                 return node.with_inputs((_push(limit, items, node.input), node.subplan))
-        case lo.Join(kind="LEFT") if sort_column_ids <= ids_of(node.left) and matches_once(
+        case lo.Join(kind=JoinKind.LEFT) if sort_column_ids <= ids_of(node.left) and matches_once(
             node.right, node.conditions
         ):
             if not lo.is_volatile_plan(node) and not has_locks(node.right):
                 left = _push(limit, items, node.left)
                 return lo.make_join(
-                    "LEFT", left, node.right, node.conditions, keeps_order=has_own_order(left)
+                    JoinKind.LEFT, left, node.right, node.conditions, keeps_order=has_own_order(left)
                 )
     return limit.with_inputs((lo.Sort(node.columns, node, items) if items else node,))

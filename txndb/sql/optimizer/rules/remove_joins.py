@@ -9,6 +9,7 @@ from txndb.sql.optimizer.properties import has_locks, ids_of, matches_once
 from txndb.sql.optimizer.rules.prune_columns import prune_columns
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import columns_of, is_volatile
+from txndb.sql.plan.logical import JoinKind
 
 
 def remove_joins(plan: lo.Logical) -> lo.Logical:
@@ -39,7 +40,7 @@ def _reads_whole(node: lo.Logical, below: lo.Logical) -> bool:
 
 def _is_needless(join: lo.Join, needed: set[int]) -> bool:
     return (
-        join.kind == "LEFT"
+        join.kind == JoinKind.LEFT
         and needed.isdisjoint(ids_of(join.right))
         and matches_once(join.right, join.conditions)
         and not (

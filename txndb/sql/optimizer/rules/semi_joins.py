@@ -28,6 +28,8 @@ from txndb.sql.plan.expr import (
     is_volatile,
     walk,
 )
+from txndb.sql.plan.logical import ApplyKind, JoinKind
+from txndb.sql.types.representations import ValueKind
 
 
 def semi_joins(plan: lo.Logical) -> lo.Logical:
@@ -40,7 +42,11 @@ def semi_joins(plan: lo.Logical) -> lo.Logical:
     def visit(node: lo.Logical) -> lo.Logical:
         if not (isinstance(node, lo.Filter) and isinstance(apply := node.input, lo.Apply)):
             return node
-        if apply.kind not in ("exists", "set") or apply.may_fail or reads[apply.columns[-1].id] != 1:
+        if (
+            apply.kind not in (ApplyKind.EXISTS, ApplyKind.SET)
+            or apply.may_fail
+            or reads[apply.columns[-1].id] != 1
+        ):
             return node
         for condition in node.conditions:
             if (join := _as_join(apply, condition)) is not None:
@@ -56,7 +62,7 @@ def _as_join(node: lo.Apply, condition: Expr) -> lo.Join | None:
     test = condition.arg if isinstance(condition, Not) else condition
     decorrelated = None
     match test:
-        case Col() if test == result_column and node.kind == "exists":
+        case Col() if test == result_column and node.kind == ApplyKind.EXISTS:
             decorrelated = _decorrelate_exists(node)
         case InSet(members=members) if members == result_column and not negated:
             decorrelated = _decorrelate_in(node, test.arg)
@@ -65,7 +71,7 @@ def _as_join(node: lo.Apply, condition: Expr) -> lo.Join | None:
     if decorrelated is None:
         return None
     right, conditions = decorrelated
-    kind: lo.JoinKind = "ANTI" if negated else "SEMI"
+    kind: JoinKind = JoinKind.ANTI if negated else JoinKind.SEMI
     return lo.make_join(kind, node.input, right, conditions, keeps_order=has_own_order(node.input))
 
 
@@ -98,7 +104,8 @@ def _decorrelate_in(node: lo.Apply, value: Expr) -> tuple[lo.Logical, list[Expr]
             fields = (first,)
     pairs = [(without_equality_key(a), without_equality_key(b)) for a, b in zip(values, fields, strict=True)]
     if not all(
-        columns_of(a) and is_hashable_pair(a.type, b.type) and a.type.kind != "record" for a, b in pairs
+        columns_of(a) and is_hashable_pair(a.type, b.type) and a.type.kind != ValueKind.RECORD
+        for a, b in pairs
     ):
         return None
     equalities: list[Expr] = [equality(a, b) for a, b in pairs]

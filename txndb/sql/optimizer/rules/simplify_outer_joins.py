@@ -16,12 +16,14 @@ from txndb.sql.optimizer.properties import by_position, ids_of
 from txndb.sql.optimizer.rules.push_filters import push, push_filters
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Col, Const, Expr, IsTest
+from txndb.sql.plan.logical import JoinKind
+from txndb.sql.types.representations import ValueKind
 
-_KINDS: Final[dict[tuple[bool, bool], lo.JoinKind]] = {
-    (False, False): "INNER",
-    (True, False): "LEFT",
-    (False, True): "RIGHT",
-    (True, True): "FULL",
+_KINDS: Final[dict[tuple[bool, bool], JoinKind]] = {
+    (False, False): JoinKind.INNER,
+    (True, False): JoinKind.LEFT,
+    (False, True): JoinKind.RIGHT,
+    (True, True): JoinKind.FULL,
 }
 """The kind of join, by whether it keeps unmatched left rows and unmatched right rows."""
 
@@ -41,7 +43,10 @@ def _reduce(node: lo.Logical, above: list[Expr]) -> lo.Logical:
             return anti
         below = [[*above, *node.conditions]]
     elif isinstance(node, lo.Join):
-        if node.kind in ("LEFT", "RIGHT", "FULL") and (kind := _reduced_kind(node, above)) != node.kind:
+        if (
+            node.kind in (JoinKind.LEFT, JoinKind.RIGHT, JoinKind.FULL)
+            and (kind := _reduced_kind(node, above)) != node.kind
+        ):
             node = replace(node, kind=kind)
         below = _conditions_for_inputs(node, above)
     inputs = tuple(_reduce(child, conditions) for child, conditions in zip(node.inputs(), below, strict=True))
@@ -54,35 +59,36 @@ def _conditions_for_inputs(join: lo.Join, above: list[Expr]) -> list[list[Expr]]
     """Return the conditions that a left row and a right row must satisfy to affect the result."""
     join_conditions = list(join.conditions)
     match join.kind:
-        case "INNER":
+        case JoinKind.INNER:
             return [above + join_conditions, above + join_conditions]
-        case "SEMI":
+        case JoinKind.SEMI:
             return [above + join_conditions, join_conditions]
-        case "LEFT" | "ANTI":
+        case JoinKind.LEFT | JoinKind.ANTI:
             return [above, join_conditions]
-        case "RIGHT":
+        case JoinKind.RIGHT:
             return [join_conditions, above]
     return [[], []]
 
 
-def _reduced_kind(join: lo.Join, above: list[Expr]) -> lo.JoinKind:
+def _reduced_kind(join: lo.Join, above: list[Expr]) -> JoinKind:
     def may_be_null(side: lo.Logical) -> bool:
         ids = ids_of(side)
         return not any(rejects_null(condition, ids) for condition in above)
 
     return _KINDS[
-        join.kind != "RIGHT" and may_be_null(join.right), join.kind != "LEFT" and may_be_null(join.left)
+        join.kind != JoinKind.RIGHT and may_be_null(join.right),
+        join.kind != JoinKind.LEFT and may_be_null(join.left),
     ]
 
 
 def _as_anti_join(node: lo.Filter) -> lo.Logical | None:
     join = node.input
-    if not (isinstance(join, lo.Join) and join.kind == "LEFT"):
+    if not (isinstance(join, lo.Join) and join.kind == JoinKind.LEFT):
         return None
     tests, others = split(node.conditions, lambda condition: _means_no_match(condition, join))
     if not tests:
         return None
-    anti = lo.make_join("ANTI", join.left, join.right, join.conditions, keeps_order=join.keeps_order)
+    anti = lo.make_join(JoinKind.ANTI, join.left, join.right, join.conditions, keeps_order=join.keeps_order)
     nulls = {column.id: Const(column.type, None) for column in join.right.columns}
     return push(lo.project(anti, node.columns, nulls), others)
 
@@ -90,7 +96,7 @@ def _as_anti_join(node: lo.Filter) -> lo.Logical | None:
 def _means_no_match(condition: Expr, join: lo.Join) -> bool:
     match condition:
         case IsTest(test="NULL", negated=False, arg=Col() as column) if column in join.right.columns:
-            if column.type.kind == "record":  # a row of NULLs also passes the test
+            if column.type.kind == ValueKind.RECORD:  # a row of NULLs also passes the test
                 return False
             right = join.right
             if isinstance(right, lo.Scan) and right.child_scans is None:

@@ -12,6 +12,7 @@ from txndb.sql.optimizer.properties import constant_columns, ids_of
 from txndb.sql.optimizer.rules.push_filters import push
 from txndb.sql.plan import logical as lo
 from txndb.sql.plan.expr import Col, Expr
+from txndb.sql.plan.logical import JoinKind
 
 Pair = tuple[Col, Col]
 
@@ -19,12 +20,12 @@ Pair = tuple[Col, Col]
 def transitive_equalities(plan: lo.Logical) -> lo.Logical:
     """Carry constant values across the equalities of joins, from the top down."""
     inputs = plan.inputs()
-    if isinstance(plan, lo.Join) and plan.kind != "FULL":
+    if isinstance(plan, lo.Join) and plan.kind != JoinKind.FULL:
         left, right = inputs
         pairs = _equated_columns(plan)
-        if plan.kind != "RIGHT":
+        if plan.kind != JoinKind.RIGHT:
             right = _propagate_constants(left, right, pairs)
-        if plan.kind in ("INNER", "RIGHT", "SEMI"):
+        if plan.kind in (JoinKind.INNER, JoinKind.RIGHT, JoinKind.SEMI):
             left = _propagate_constants(right, left, [(b, a) for a, b in pairs])
         inputs = left, right
     return plan.with_inputs(tuple(map(transitive_equalities, inputs)))
@@ -77,9 +78,9 @@ def _constants(node: lo.Logical) -> dict[int, Expr]:
                 for column, expr in definitions
                 if isinstance(expr, Col) and expr.id in below
             }
-        case lo.Join(kind="LEFT" | "SEMI" | "ANTI"):
+        case lo.Join(kind=JoinKind.LEFT | JoinKind.SEMI | JoinKind.ANTI):
             return _constants(node.left)
-        case lo.Join(kind="INNER"):
+        case lo.Join(kind=JoinKind.INNER):
             constants = _constants(node.left) | _constants(node.right)
             for pair in _equated_columns(node) if constants else ():
                 for a, b in (pair, pair[::-1]):

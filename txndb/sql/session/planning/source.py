@@ -19,6 +19,7 @@ from txndb.sql.plan.physical import Plan
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.services import SqlServices
 from txndb.sql.types.core import INT4, INT8, NUMERIC, TEXT, UNKNOWN, VARCHAR, SqlType
+from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 _LITERAL_TYPES = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
@@ -74,7 +75,7 @@ class Source(msgspec.Struct, eq=False):
             if literal.kind == "unknown":
                 type_ = executable.param_types[first + i]
                 if (
-                    type_.kind != "str"
+                    type_.kind != ValueKind.STR
                     or type_.typmod >= 0
                     or type_.oid not in (TEXT.oid, VARCHAR.oid, UNKNOWN.oid)
                 ):
