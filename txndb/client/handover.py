@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from txndb.pgwire import backend
 
@@ -48,7 +48,7 @@ class HandedRows:
         """Return a chunk of rows, and keep it for the next `fetchone`."""
         if first != self._first:
             data = self._encode(self._rows[first : first + CHUNK_ROWS])
-            messages: list[Any] = backend.BackendParser().feed(data)
+            messages = cast(list[backend.DataRow], backend.BackendParser().feed(data))
             self._first = first
             self._chunk = [message.values for message in messages]
         return self._chunk

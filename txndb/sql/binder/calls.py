@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -32,6 +32,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, CheckElements, Expr, MakeArray, Operand, SetCall, walk
 from txndb.sql.types.casts import Coercion, can_coerce, find_cast
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import JSON, JSONB, RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.representations import ValueKind
@@ -50,7 +51,8 @@ class RoutineCall(msgspec.Struct, frozen=True):
     collation: Collation | None = None
     """The collation of the arguments, which the parameters and the local variables take."""
 
-    def __call__(self, ctx: Any, *values: Datum) -> Datum:
+    def __call__(self, ctx: EvalContext, *values: Datum) -> Datum:
+        assert ctx.routines is not None
         return ctx.routines.call(self, values)
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -45,12 +44,14 @@ from txndb.sql.catalog.descriptors import (
     column_type,
     is_rowid,
 )
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.parse import ast
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.plan.expr import And, Call, Case, Col, Const, Expr, MakeArray, columns_of, transform
 from txndb.sql.plan.logical import ApplyKind, Join, JoinKind, Logical, Project, StatementKind, ValuesRows
 from txndb.sql.plan.physical import PARTITION_CHECK, MergeAction
 from txndb.sql.types.casts import Coercion
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import BOOL, INT8, REGCLASS, TEXT, SqlType, row_type
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
@@ -104,8 +105,8 @@ def assign(st: BindContext, expr: Expr, column: ColumnDesc, position: int = 0) -
         raise
 
 
-def _next_rowid(context: Any, min_rowid: int) -> int:
-    number: int = context.session.sequences.next_rowid(min_rowid)
+def _next_rowid(context: EvalContext, min_rowid: int) -> int:
+    number: int = session_of(context).sequences.next_rowid(min_rowid)
     return number
 
 

@@ -36,6 +36,7 @@ from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Const, Expr, InList, Untyped, columns_of
 from txndb.sql.types import bits
 from txndb.sql.types.casts import Coercion
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     BIT,
     BOOL,
@@ -259,7 +260,7 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
         given = (given[0].with_collation(declared_collation(st, args[0])),)
     fn = found.fn(given) if isinstance(found.fn, Generic) else found.fn
 
-    def with_session(context: Any, *values: Datum) -> Datum:
+    def with_session(context: EvalContext, *values: Datum) -> Datum:
         return fn(context.session, *values)
 
     coerced = []

@@ -18,6 +18,7 @@ from txndb.sql.binder.scope import BindContext, Subquery
 from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, transform
 from txndb.sql.plan.logical import ApplyKind, Logical
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import RECORD
 
 
@@ -34,7 +35,8 @@ class InlineQuery:
         """The executor builds this at the first run, and again when its `inputs` have changed."""
         self.inputs: CacheInputs | None = None
 
-    def __call__(self, ctx: Any, params: Sequence[Datum], *values: Datum) -> Datum:
+    def __call__(self, ctx: EvalContext, params: Sequence[Datum], *values: Datum) -> Datum:
+        assert ctx.routines is not None
         return ctx.routines.subquery(self, params, values)
 
 

@@ -24,6 +24,7 @@ from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
 from txndb.sql.plan.logical import ApplyKind, FromItem, Logical
+from txndb.sql.plan.physical import OutputColumn
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import NAME, TYPE_EXTENSIONS, UNKNOWN, SqlType, is_type_name
 from txndb.sqlstate import SqlState
@@ -77,12 +78,19 @@ def _table_names(syntax: object) -> Counter[str]:
     return names
 
 
+class BoundStatement(Protocol):
+    """The binder's view of a statement that the optimizer has bound and rewritten."""
+
+    @property
+    def output(self) -> tuple[OutputColumn, ...] | None: ...
+
+
 class ModifyingCte(msgspec.Struct):
     """A data-modifying CTE. It runs once, and its rows are stored under its number."""
 
     table: ast.CommonTable
     number: int
-    plan: Any
+    plan: BoundStatement
 
 
 class Recursion(msgspec.Struct):
@@ -184,7 +192,7 @@ class BindContext:
         """Whether the WITH that is bound next is the statement's own."""
         self.changes: list[ModifyingCte] = []
         """The data-modifying CTEs that have been planned."""
-        self.plan_modifying_cte: Callable[[ast.Statement], Any] | None = None
+        self.plan_modifying_cte: Callable[[ast.Statement], BoundStatement] | None = None
         """The function that plans a data-modifying CTE."""
         self.being_bound: list[ast.CommonTable] = []
         self.recursions: list[Recursion] = []

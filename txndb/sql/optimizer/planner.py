@@ -92,7 +92,7 @@ def plan_statement(bind_context: BindContext, node: ast.Statement, *, to_run: bo
     check_unreferenced_ctes(QueryBinder(bind_context))
     if to_run:
         bind_context.required_privileges.check_all()
-    changes = [(change.number, change.plan) for change in bind_context.changes]
+    changes = [(change.number, cast(Rewritten, change.plan)) for change in bind_context.changes]
     context = PlanContext(bind_context.info, bind_context.context, locking=bound.locks or bool(changes))
     choose = partial(_choose_operators, bound, changes, bind_context.outer_count)
     plan = Plan(

@@ -7,7 +7,7 @@ they are, so that most operators copy nothing.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import msgspec
 
@@ -575,7 +575,7 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """How many of the first `changes` the statement itself reads."""
     wants_constants: bool = False
     """Whether the plan may improve if lifted literals are constants that match an index's predicate or expression."""
-    changes: tuple[tuple[int, Any], ...] = ()
+    changes: tuple[tuple[int, ModifyPlan], ...] = ()
     """The data-modifying CTEs in the order they run, each as (the number that identifies its result, its root)."""
     change_names: dict[int, str] = {}
     """The names of the data-modifying CTEs, by number. This and the following fields are only for EXPLAIN."""

@@ -28,7 +28,7 @@ from txndb.sql.catalog.extensions import function_qualifier, type_prefix
 from txndb.sql.catalog.names import CatalogNames, by_oid, stored_type_name, type_is_visible
 from txndb.sql.catalog.parameters import SETTINGS, boolean
 from txndb.sql.catalog.readset import relations_of
-from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.parse.keywords import KEYWORDS, RESERVED, TYPE_OR_FUNCTION, words
 from txndb.sql.system.builtin import Builtins, type_names
@@ -49,6 +49,7 @@ from txndb.sql.system.objects import (
 )
 from txndb.sql.system.partitions import bound_definition
 from txndb.sql.system.triggers import trigger_definition
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
     ACLITEM,
     ANY,
@@ -221,15 +222,15 @@ def _serial_sequence(context: CatalogContext, table_name: str, column_name: str)
     return f"{quote_ident(schema)}.{quote_ident(name)}"
 
 
-def _text_itself(env: Any, expression: str, relation: int, pretty: bool = False) -> str | None:
+def _text_itself(env: EvalContext, expression: str, relation: int, pretty: bool = False) -> str | None:
     if expression.startswith(BOUND_OF) and (oid := expression.removeprefix(BOUND_OF)).isdecimal():
         return bound_definition(env, int(oid))
     match = re.fullmatch(r"\{([A-Z]+) (\d{1,10}) (\d{1,10})\}", expression)
-    owner = match and by_oid(env.session, int(match[2]))
+    owner = match and by_oid(session_of(env), int(match[2]))
     if match is None or owner is None:
         return None if match else expression
     try:
-        return _stored_expression(env.session, owner, match[1], int(match[3]), pretty)
+        return _stored_expression(session_of(env), owner, match[1], int(match[3]), pretty)
     except (LookupError, AttributeError):  # the object has changed since the handle was read
         return None
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
 
 from txndb.sql.binder.printing import definition_sql
 from txndb.sql.catalog.descriptors import BoundDatum, PartitionBound, TableDesc
@@ -11,7 +10,7 @@ from txndb.sql.catalog.inheritance import ancestors_of, children_of, parent_inde
 from txndb.sql.catalog.names import by_oid
 from txndb.sql.catalog.partition_bounds import bounds_of, datum_value, key_types
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import CatalogContext
+from txndb.sql.catalog.virtual import CatalogContext, session_of
 from txndb.sql.functions.definition import CatalogFunction
 from txndb.sql.system.builtin import OPERATOR_CLASS_BY_TYPE, type_facts
 from txndb.sql.system.objects import element_text
@@ -83,13 +82,13 @@ def _literal(env: EvalContext, type_: SqlType, datum: BoundDatum) -> str:
     return text if bare else quote_literal(text)
 
 
-def bound_definition(env: Any, oid: int) -> str | None:
+def bound_definition(env: EvalContext, oid: int) -> str | None:
     """A partition's FOR VALUES, in the session's time zone."""
-    table = by_oid(env.session, oid)
+    table = by_oid(session_of(env), oid)
     if not isinstance(table, TableDesc) or table.bound is None:
         return None
     bound = table.bound
-    (parent,) = parents_of(env.session.catalog, table)
+    (parent,) = parents_of(session_of(env).catalog, table)
     values, upper = (", ".join(_literals(env, parent, some)) for some in (bound.values, bound.upper))
     if bound.modulus:
         return f"FOR VALUES WITH (modulus {bound.modulus}, remainder {bound.remainder})"
@@ -102,13 +101,13 @@ def bound_definition(env: Any, oid: int) -> str | None:
     )
 
 
-def _constraint_definition(env: Any, oid: int) -> str | None:
+def _constraint_definition(env: EvalContext, oid: int) -> str | None:
     """Return the partition constraint, which combines the bounds of all levels."""
-    table = by_oid(env.session, oid)
+    table = by_oid(session_of(env), oid)
     found = list[str]()
     if not isinstance(table, TableDesc) or table.bound is None:
         return None
-    for parent in ancestors_of(env.session.catalog, table):
+    for parent in ancestors_of(session_of(env).catalog, table):
         assert table.bound is not None  # only partitioned tables are above a partition
         found = _conditions(env, parent, table.bound) + found
         table = parent
@@ -119,11 +118,13 @@ def _joined(word: str, parts: Sequence[str]) -> str:
     return parts[0] if len(parts) == 1 else "(" + f" {word} ".join(parts) + ")"
 
 
-def _conditions(env: Any, parent: TableDesc, bound: PartitionBound) -> list[str]:
-    key = _key_texts(env.session, parent)
+def _conditions(env: EvalContext, parent: TableDesc, bound: PartitionBound) -> list[str]:
+    key = _key_texts(session_of(env), parent)
     if bound.is_default:
         others = [
-            one.bound for one in children_of(env.session.catalog, parent) if one.bound and one.bound != bound
+            one.bound
+            for one in children_of(session_of(env).catalog, parent)
+            if one.bound and one.bound != bound
         ]
         taken = [_joined("AND", _conditions(env, parent, other)) for other in others]
         return [f"(NOT {_joined('OR', taken)})"] if taken else []

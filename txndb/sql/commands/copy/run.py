@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from operator import add
-from typing import Any
 
 from txndb.datum import Datum
 from txndb.errors import (
@@ -22,6 +21,7 @@ from txndb.errors import (
 )
 from txndb.sql.binder.targets import has_instead, view_as_table
 from txndb.sql.catalog.descriptors import ViewDesc, column_type, is_rowid
+from txndb.sql.catalog.virtual import session_of
 from txndb.sql.commands.copy.binary import BinaryReader
 from txndb.sql.commands.copy.bulk_load import BulkLoader, bulk_loader_for
 from txndb.sql.commands.copy.export import copy_to
@@ -32,6 +32,7 @@ from txndb.sql.executor.codegen import Batch, Codegen, batch_project
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.modify.modify_table import ModifyTable
+from txndb.sql.executor.operators.base import Rows
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Expr, Param, transform
 from txndb.sql.plan.physical import ConstantRows, InsertPlan
@@ -41,6 +42,7 @@ from txndb.sql.session.execution import Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.session.timeouts import Bound
+from txndb.sql.types.context import EvalContext
 from txndb.sqlstate import SqlState
 
 BATCH_ROWS = 1000
@@ -276,9 +278,9 @@ def _stored_rows(found: Executable) -> Batch:
     project = batch_project(gen, cells)
     floor = rowid.min_rowid
 
-    def with_rowids(rows: Any, params: Any, context: Any) -> Any:
+    def with_rowids(rows: Sequence[tuple[Datum, ...]], params: Sequence[Datum], context: EvalContext) -> Rows:
         """Allocate the hidden row ids of a whole batch, append them as a column, and build the stored rows."""
-        rowids = context.session.sequences.next_rowids(len(rows), floor)
+        rowids = session_of(context).sequences.next_rowids(len(rows), floor)
         return project(list(map(add, rows, zip(rowids))), params, context)
 
     return with_rowids

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from math import log2
 from typing import Any, Final
 
@@ -78,7 +78,8 @@ class JoinMethods:
         self._choose = choose
         self._graph = graph
         self._access_paths: dict[int, AccessPaths] = {}
-        self._inner_plans: dict[tuple[object, ...], Any] = {}
+        self._lookup_scans: dict[Hashable, tuple[ph.IndexScan, Sequence[Expr]] | None] = {}
+        self._batch_plans: dict[Hashable, tuple[ph.Physical, int] | None] = {}
 
     def order_preserving_paths(self, step: Step, left: Path, right: Path, wanted: Wanted) -> Iterator[Path]:
         """Yield the joins that read the left input as a stream, and keep its order."""
@@ -244,11 +245,11 @@ class JoinMethods:
 
     def _lookup_path(self, step: Step, left: Path, relation: Relation) -> Path | None:
         key = (relation.bit, *(id(side) for pair in step.pairs for side in pair), *map(id, step.others))
-        if key not in self._inner_plans:
-            self._inner_plans[key] = self._lookup_scan(relation, [*equalities(step.pairs), *step.others])
-        if self._inner_plans[key] is None:
+        if key not in self._lookup_scans:
+            self._lookup_scans[key] = self._lookup_scan(relation, [*equalities(step.pairs), *step.others])
+        if (lookup := self._lookup_scans[key]) is None:
             return None
-        inner, conditions = self._inner_plans[key]
+        inner, conditions = lookup
         lookup_cost = inner.cost - inner.startup_cost
         if step.kind in (JoinKind.SEMI, JoinKind.ANTI) and not conditions:
             lookup_cost = min(lookup_cost, costs.SPAN + (lookup_cost - costs.SPAN) / max(1.0, inner.rows))
@@ -303,10 +304,10 @@ class JoinMethods:
         size = min(costs.BATCH_ROWS, 4.0 ** round(log2(rows) / 2))
         for index, (outer, inner) in enumerate(step.pairs):
             key = (relation.bit, id(inner), outer.type, size)
-            if key not in self._inner_plans:
-                self._inner_plans[key] = self._batch_plan(node, outer, inner, size)
-            if self._inner_plans[key] is not None:
-                plan, param = self._inner_plans[key]
+            if key not in self._batch_plans:
+                self._batch_plans[key] = self._batch_plan(node, outer, inner, size)
+            if (batch_plan := self._batch_plans[key]) is not None:
+                plan, param = batch_plan
                 startup = plan.startup_cost + self._context.penalty("nestloop")
                 run = (plan.cost + plan.rows * costs.HASH_BUILD) * left.rows / size
                 step = msgspec.structs.replace(
