@@ -18,7 +18,7 @@ from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.context import NodeBuilder
 from txndb.sql.parse.actions.index import ACTIONS
-from txndb.sql.parse.querytree import Node
+from txndb.sql.parse.ast.queries import Node
 from txndb.sql.session.settings import AUTHORIZATION, ROLE
 from txndb.sql.system import catalog_functions, system_schemas
 from txndb.sql.system.relations import no_rows

@@ -49,7 +49,7 @@ from txndb.sql.functions.arrays import accumulated
 from txndb.sql.functions.hstore import POPULATING
 from txndb.sql.functions.registry import ORDERED_SETS, WINDOW_FUNCTIONS
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import WithPart
+from txndb.sql.parse.ast.routines import WithPart
 from txndb.sql.plan.expr import (
     And,
     Call,

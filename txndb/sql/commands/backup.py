@@ -17,7 +17,7 @@ from txndb.sql.catalog.activity import CopyProgress
 from txndb.sql.commands.backup_job import BackupDetails, start_backup
 from txndb.sql.commands.jobs import require_jobs, require_writable
 from txndb.sql.commands.restore_job import RestoreDetails, find_covering_backup, start_restore
-from txndb.sql.parse.backuptree import BackupStatement
+from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.asof import as_of_timestamp

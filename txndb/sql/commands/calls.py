@@ -7,7 +7,7 @@ from typing import cast
 
 from txndb.datum import Datum
 from txndb.errors import RetryError, TxndbError, sql_error
-from txndb.sql.parse.routinetree import CallProcedure, Do
+from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.routines.runtime import Routines
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block

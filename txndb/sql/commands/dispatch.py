@@ -41,10 +41,10 @@ from txndb.sql.commands.transactions import (
 from txndb.sql.commands.vacuum import vacuum
 from txndb.sql.ddl.dispatch import STATEMENTS
 from txndb.sql.parse import ast
-from txndb.sql.parse.backuptree import BackupStatement
-from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
-from txndb.sql.parse.jobtree import ControlJob, ControlSchedule, CreateSchedule, ShowJobs, ShowSchedules
-from txndb.sql.parse.routinetree import CallProcedure, Do
+from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
+from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule, ShowJobs, ShowSchedules
+from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block

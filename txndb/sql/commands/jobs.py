@@ -12,7 +12,7 @@ from txndb.sql.catalog.descriptors import READ_ALL_STATS_ID
 from txndb.sql.commands.job_runner import has_jobs, wait_for_job
 from txndb.sql.jobs.records import JobRecord, JobType, Status, read_job, read_jobs, set_status
 from txndb.sql.jobs.tables import JOB_COLUMNS, job_row
-from txndb.sql.parse.jobtree import ControlJob, ShowJobs
+from txndb.sql.parse.ast.jobs import ControlJob, ShowJobs
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.audit import audit_line
 from txndb.sql.session.block import Block

@@ -34,7 +34,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.recursion.clones import follow_parents
 from txndb.sql.jobs.claims import Claim
 from txndb.sql.jobs.records import GARBAGE_SLOT, JobType, Status, mark_garbage, read_job, state_key
-from txndb.sql.parse.backuptree import BackupStatement
+from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.session import Session
 from txndb.sql.types.representations import NAME_BYTES_MAX

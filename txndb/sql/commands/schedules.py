@@ -26,7 +26,7 @@ from txndb.sql.jobs.schedules import (
     read_schedules,
 )
 from txndb.sql.jobs.tables import SCHEDULE_COLUMNS, schedule_row, schedule_rows
-from txndb.sql.parse.jobtree import ControlSchedule, CreateSchedule, ShowSchedules
+from txndb.sql.parse.ast.jobs import ControlSchedule, CreateSchedule, ShowSchedules
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block, reading
 from txndb.sql.session.planning.source import Source

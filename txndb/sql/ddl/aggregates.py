@@ -18,8 +18,8 @@ from txndb.sql.ddl.routines import argument_of, store_routine
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.functions.resolve import POLYMORPHIC
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.routines import CreateAggregate, Formal
 from txndb.sql.parse.keywords import words
-from txndb.sql.parse.routinetree import CreateAggregate, Formal
 from txndb.sql.plan.expr import Call, Col, Expr
 from txndb.sql.types import parse_text
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, UUID, SqlType, type_by_oid

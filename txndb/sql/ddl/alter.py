@@ -22,8 +22,8 @@ from txndb.sql.ddl.recursion.actions import AlterRecursion
 from txndb.sql.ddl.recursion.indexes import attach_index
 from txndb.sql.ddl.triggers import enable_trigger
 from txndb.sql.parse import ast
-from txndb.sql.parse.acltree import RowSecurity
-from txndb.sql.parse.routinetree import EnableTrigger
+from txndb.sql.parse.ast.acl import RowSecurity
+from txndb.sql.parse.ast.routines import EnableTrigger
 from txndb.sql.parse.walk import nodes_in
 from txndb.sqlstate import SqlState
 

@@ -15,7 +15,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.schemas import find_object, rename
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import AlterView
+from txndb.sql.parse.ast.routines import AlterView
 from txndb.sqlstate import SqlState
 
 _TRUTHS: Final = ("true", "false", "on", "off")

@@ -16,7 +16,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.options import given_options, record
 from txndb.sql.parse import ast
-from txndb.sql.parse.statementtree import CreateCollation, RefreshCollation
+from txndb.sql.parse.ast.statements import CreateCollation, RefreshCollation
 from txndb.sql.types import icu
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation, built_in, icu_locale
 from txndb.sql.types.core import DEFINITIONS, NAME, SqlType, type_by_oid

@@ -18,7 +18,7 @@ from txndb.sql.ddl.dependents import check_type_change, drop_objects
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.optimizer.routine_bodies import declared_type, located_in
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import AlterComposite, Body, CreateComposite
+from txndb.sql.parse.ast.routines import AlterComposite, Body, CreateComposite
 from txndb.sql.types.core import ROW_TYPES, element_of, format_type
 from txndb.sqlstate import SqlState
 

@@ -41,7 +41,7 @@ from txndb.sql.ddl.routines import alter_routine, create_routine, drop_routines
 from txndb.sql.ddl.statistics import change_statistics, create_statistics
 from txndb.sql.ddl.triggers import alter_trigger, create_trigger, drop_trigger
 from txndb.sql.parse import ast
-from txndb.sql.parse.acltree import (
+from txndb.sql.parse.ast.acl import (
     AlterRole,
     ChangeOwned,
     CreateRole,
@@ -51,8 +51,8 @@ from txndb.sql.parse.acltree import (
     GrantRole,
     Policy,
 )
-from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
-from txndb.sql.parse.routinetree import (
+from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
+from txndb.sql.parse.ast.routines import (
     AlterComposite,
     AlterDomain,
     AlterRoutine,
@@ -65,7 +65,7 @@ from txndb.sql.parse.routinetree import (
     DropRoutine,
     DropTrigger,
 )
-from txndb.sql.parse.statementtree import CreateCollation, RefreshCollation
+from txndb.sql.parse.ast.statements import CreateCollation, RefreshCollation
 from txndb.sqlstate import SqlState
 
 S = TypeVar("S", bound=ast.Statement)

@@ -23,7 +23,7 @@ from txndb.sql.executor.codegen import batch_project
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.optimizer.routine_bodies import located_in
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import AlterDomain, Body, CommentConstraint
+from txndb.sql.parse.ast.routines import AlterDomain, Body, CommentConstraint
 from txndb.sql.plan.expr import Col
 from txndb.sqlstate import SqlState
 

@@ -23,7 +23,7 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.parameters import STORAGE_PARAMETERS, boolean
 from txndb.sql.ddl.context import DdlContext
 from txndb.sql.parse import ast
-from txndb.sql.parse.objecttree import BUCKET_COUNT
+from txndb.sql.parse.ast.objects import BUCKET_COUNT
 from txndb.sql.types.core import type_by_oid
 from txndb.sqlstate import SqlState
 from txndb.versions import Since

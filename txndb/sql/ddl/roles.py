@@ -25,7 +25,7 @@ from txndb.sql.catalog.descriptors import (
     plain_role,
 )
 from txndb.sql.ddl.context import DdlContext
-from txndb.sql.parse.acltree import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
+from txndb.sql.parse.ast.acl import CURRENT_USER, SESSION_USER, AlterRole, CreateRole, DropRole, GrantRole
 from txndb.sql.types import lookup_type, parse_text
 from txndb.sqlstate import SqlState
 

@@ -33,7 +33,7 @@ from txndb.sql.optimizer.routine_bodies import (
     plan_sql_body,
 )
 from txndb.sql.parse import ast, parse
-from txndb.sql.parse.routinetree import (
+from txndb.sql.parse.ast.routines import (
     AlterRoutine,
     Body,
     CreateRoutine,

@@ -15,7 +15,7 @@ from txndb.sql.ddl.definitions import define_over, row_binder
 from txndb.sql.ddl.lookup import find_table
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.parse import ast
-from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
+from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
 from txndb.sql.plan.expr import Col
 from txndb.sqlstate import SqlState
 

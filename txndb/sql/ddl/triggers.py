@@ -19,7 +19,7 @@ from txndb.sql.ddl.partitioning.attach import foreign_keys_to_ancestors
 from txndb.sql.functions.text_search import TRIGGER_FUNCTIONS
 from txndb.sql.optimizer.routine_bodies import bind_when
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
+from txndb.sql.parse.ast.routines import AlterTrigger, CreateTrigger, DropTrigger, EnableTrigger
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.types.core import TRIGGER
 from txndb.sqlstate import SqlState

@@ -29,7 +29,7 @@ from txndb.sql.optimizer.physical_planner import PhysicalPlanner
 from txndb.sql.optimizer.rules import rewrite
 from txndb.sql.optimizer.rules.fold_constants import fold
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import CallProcedure
+from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.plan.expr import Call, Col, Const, Expr, columns_of
 from txndb.sql.plan.logical import (
     Apply,

@@ -25,10 +25,10 @@ from txndb.sql.catalog.virtual import CatalogContext, VirtualTable
 from txndb.sql.functions import resolve
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast, parse
+from txndb.sql.parse.ast.routines import Body, TypeOfColumn
 from txndb.sql.parse.deparse import deparse
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.statements import Returns, parse_body
-from txndb.sql.parse.routinetree import Body, TypeOfColumn
 from txndb.sql.plan.expr import Col, Expr
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import (

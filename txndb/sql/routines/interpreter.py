@@ -18,9 +18,9 @@ from txndb.sql.catalog.signatures import signature_of
 from txndb.sql.executor.context import ROWS_HELD_MAX
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.routines import CallProcedure, Do
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.conditions import codes_of
-from txndb.sql.parse.routinetree import CallProcedure, Do
 from txndb.sql.routines.cursors import close_cursor, fetch_rows, open_cursor
 from txndb.sql.routines.frame import Activation
 from txndb.sql.routines.loops import rounds_of

@@ -33,7 +33,7 @@ from txndb.sql.optimizer.context import PlanContext
 from txndb.sql.optimizer.physical_planner import PhysicalPlanner
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
 from txndb.sql.optimizer.rules import rewrite
-from txndb.sql.parse.routinetree import Do
+from txndb.sql.parse.ast.routines import Do
 from txndb.sql.plan.expr import OUTER_PARAM, columns_of
 from txndb.sql.routines.built_in_triggers import update_search_column
 from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatement

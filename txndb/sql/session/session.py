@@ -30,7 +30,7 @@ from txndb.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.activity import Connection
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import CallProcedure
+from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.session.api import ColumnInfo, Notice, Outcome, Result
 from txndb.sql.session.backend_status import BackendStatus
 from txndb.sql.session.batching.submitter import Submitter

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.backuptree import BackupStatement
-from txndb.sql.parse.jobtree import ControlJob, ControlSchedule, CreateSchedule
+from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule
 
 PLANNED: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 """Queries and DML. All others are utility statements."""

@@ -41,7 +41,7 @@ from txndb.sql.ddl.roles import find_role, grantee_id
 from txndb.sql.ddl.routines import find_routine
 from txndb.sql.ddl.schemas import find_owned
 from txndb.sql.parse import ast
-from txndb.sql.parse.acltree import DefaultPrivileges, Grant, Privilege
+from txndb.sql.parse.ast.acl import DefaultPrivileges, Grant, Privilege
 from txndb.sqlstate import SqlState
 
 

@@ -24,7 +24,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.dependents import drop_objects
 from txndb.sql.ddl.owners import hand_over, store_acls
 from txndb.sql.ddl.roles import find_role
-from txndb.sql.parse.acltree import ChangeOwned
+from txndb.sql.parse.ast.acl import ChangeOwned
 from txndb.sqlstate import SqlState
 
 

@@ -10,7 +10,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_policy, unlocated
 from txndb.sql.ddl.roles import grantee_id
 from txndb.sql.ddl.schemas import find_object
-from txndb.sql.parse.acltree import Policy
+from txndb.sql.parse.ast.acl import Policy
 from txndb.sqlstate import SqlState
 
 

@@ -32,7 +32,7 @@ from txndb.sql.ddl.partitioning.merge_attributes import must_fit, with_inherited
 from txndb.sql.executor.codegen import Row, batch_filter
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
-from txndb.sql.parse.partitiontree import ForValues
+from txndb.sql.parse.ast.partitions import ForValues
 from txndb.sqlstate import SqlState
 
 

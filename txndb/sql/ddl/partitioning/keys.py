@@ -18,8 +18,8 @@ from txndb.sql.ddl.definitions import bind_index_expression, define_over
 from txndb.sql.ddl.foreign_keys import SYSTEM_COLUMNS
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.partitions import ForValues, PartitionBy
 from txndb.sql.parse.deparse import deparse
-from txndb.sql.parse.partitiontree import ForValues, PartitionBy
 from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.expr import Col, columns_of, walk
 from txndb.sql.types.core import type_by_oid

@@ -31,7 +31,7 @@ from txndb.sql.ddl.partitioning.merge_attributes import (
     note_merged,
 )
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import EnableTrigger
+from txndb.sql.parse.ast.routines import EnableTrigger
 from txndb.sql.types.core import type_by_oid
 from txndb.sqlstate import SqlState
 

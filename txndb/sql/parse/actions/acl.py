@@ -8,7 +8,8 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
-from txndb.sql.parse.acltree import (
+from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
+from txndb.sql.parse.ast.acl import (
     CURRENT_USER,
     SESSION_USER,
     AlterRole,
@@ -23,8 +24,7 @@ from txndb.sql.parse.acltree import (
     RoleOption,
     RowSecurity,
 )
-from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
-from txndb.sql.parse.routinetree import Signature
+from txndb.sql.parse.ast.routines import Signature
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
-from txndb.sql.parse.clustertree import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
+from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
-from txndb.sql.parse.backuptree import BackupStatement
-from txndb.sql.parse.jobtree import ControlJob, ControlSchedule, CreateSchedule, ShowJobs, ShowSchedules
+from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule, ShowJobs, ShowSchedules
 
 show_jobs = NodeBuilder(ShowJobs)
 show_job = NodeBuilder(ShowJobs, "job_id")

@@ -9,7 +9,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
-from txndb.sql.parse.objecttree import ChangeStatistics, CreateStatistics
+from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 

@@ -10,7 +10,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.actions.tables import TableOption, column_def, create_table
-from txndb.sql.parse.partitiontree import ForValues, PartitionBy
+from txndb.sql.parse.ast.partitions import ForValues, PartitionBy
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
-from txndb.sql.parse.routinetree import (
+from txndb.sql.parse.ast.routines import (
     AlterRoutine,
     Body,
     CallProcedure,

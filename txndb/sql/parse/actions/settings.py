@@ -7,7 +7,7 @@ from typing import Any, NoReturn
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
-from txndb.sql.parse.backuptree import BackupStatement
+from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.parse.tokens import Token
 from txndb.sql.types.datetime.interval import fields_typmod, parse_interval
 from txndb.sqlstate import SqlState

@@ -11,7 +11,7 @@ from txndb.sql.parse import ast, keywords
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, index_storage, pairs_of
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.words import key_words
-from txndb.sql.parse.partitiontree import PartitionBy
+from txndb.sql.parse.ast.partitions import PartitionBy
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 

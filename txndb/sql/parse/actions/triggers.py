@@ -10,7 +10,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
-from txndb.sql.parse.routinetree import (
+from txndb.sql.parse.ast.routines import (
     AlterTrigger,
     CreateTrigger,
     DropTrigger,

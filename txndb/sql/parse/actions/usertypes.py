@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
-from txndb.sql.parse.routinetree import (
+from txndb.sql.parse.ast.routines import (
     AlterComposite,
     AlterDomain,
     CommentConstraint,
     CreateComposite,
 )
-from txndb.sql.parse.statementtree import CreateCollation, RefreshCollation
+from txndb.sql.parse.ast.statements import CreateCollation, RefreshCollation
 from txndb.sql.parse.tokens import Token
 
 create_composite = NodeBuilder(CreateComposite, "name attributes", attributes=())

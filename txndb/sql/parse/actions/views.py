@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of
-from txndb.sql.parse.routinetree import AlterView
+from txndb.sql.parse.ast.routines import AlterView
 from txndb.sql.parse.tokens import Token
 
 check_cascaded = NodeBuilder(ast.StorageParameter, name="check_option", value="cascaded")

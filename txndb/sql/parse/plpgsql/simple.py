@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.routines import WithPart
 from txndb.sql.parse.keywords import words
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.conditions import codes_of, is_sqlstate
 from txndb.sql.parse.plpgsql.declarations import read_close, read_fetch, read_open
 from txndb.sql.parse.plpgsql.reader import TokenStream, first_target
-from txndb.sql.parse.routinetree import WithPart
 from txndb.sqlstate import SqlState
 
 _OPTIONS: Final = words("errcode message detail hint column constraint datatype table schema")

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import TypeOfColumn
+from txndb.sql.parse.ast.routines import TypeOfColumn
 
 
 class Sql(msgspec.Struct, frozen=True, eq=False):

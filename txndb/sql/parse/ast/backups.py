@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.sql.parse.querytree import Expr, Name, Statement
+from txndb.sql.parse.ast.queries import Expr, Name, Statement
 
 
 class BackupStatement(Statement, frozen=True, eq=False):

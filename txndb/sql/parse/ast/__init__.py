@@ -13,7 +13,7 @@ Invariants
  4. A tree is at most `limits.STATEMENT_DEPTH_MAX` nodes deep, so a recursive reader needs no guard of its own.
 """
 
-from txndb.sql.parse.objecttree import *  # noqa: F403 - this module only gathers the nodes
-from txndb.sql.parse.partitiontree import *  # noqa: F403 - this module only gathers the nodes
-from txndb.sql.parse.querytree import *  # noqa: F403 - this module only gathers the nodes
-from txndb.sql.parse.statementtree import *  # noqa: F403 - this module only gathers the nodes
+from txndb.sql.parse.ast.objects import *  # noqa: F403 - this module only gathers the nodes
+from txndb.sql.parse.ast.partitions import *  # noqa: F403 - this module only gathers the nodes
+from txndb.sql.parse.ast.queries import *  # noqa: F403 - this module only gathers the nodes
+from txndb.sql.parse.ast.statements import *  # noqa: F403 - this module only gathers the nodes

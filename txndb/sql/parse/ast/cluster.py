@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.sql.parse.querytree import Name, Statement
+from txndb.sql.parse.ast.queries import Name, Statement
 
 
 class ConfigureZone(Statement, frozen=True, eq=False):

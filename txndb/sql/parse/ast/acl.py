@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from txndb.sql.parse import ast
-from txndb.sql.parse.routinetree import Signature
+from txndb.sql.parse.ast.routines import Signature
 
 CURRENT_USER: Final = ""
 SESSION_USER: Final = "\0"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Literal as Lit
 
-from txndb.sql.parse.objecttree import SequenceOptions, Storage
-from txndb.sql.parse.partitiontree import ForValues, PartitionBy
-from txndb.sql.parse.querytree import (
+from txndb.sql.parse.ast.objects import SequenceOptions, Storage
+from txndb.sql.parse.ast.partitions import ForValues, PartitionBy
+from txndb.sql.parse.ast.queries import (
     Delete,
     Expr,
     IndexElement,

@@ -7,7 +7,7 @@ from __future__ import annotations
 from typing import Final
 from typing import Literal as Lit
 
-from txndb.sql.parse.querytree import Expr, Name, Node, Query, Statement, TypeName
+from txndb.sql.parse.ast.queries import Expr, Name, Node, Query, Statement, TypeName
 
 
 class CreateSchema(Statement, frozen=True, eq=False):

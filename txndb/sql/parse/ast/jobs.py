@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from txndb.sql.parse.backuptree import BackupStatement
-from txndb.sql.parse.querytree import Statement
+from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.parse.ast.queries import Statement
 
 
 class ShowJobs(Statement, frozen=True, eq=False):

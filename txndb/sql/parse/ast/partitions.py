@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.sql.parse.querytree import Expr, IndexElement, Node
+from txndb.sql.parse.ast.queries import Expr, IndexElement, Node
 
 
 class PartitionBy(Node, frozen=True, eq=False):
