@@ -58,6 +58,17 @@ def dispose_simulated_clusters() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
+def check_in_memory_nodes() -> Iterator[None]:
+    """Fail a test in which an in-memory node had a fatal error, also in a background task."""
+    yield
+    nodes = sys.modules.get("tests.support.sql.node")
+    if nodes is not None and nodes.fatal_errors:
+        errors = nodes.fatal_errors.copy()
+        nodes.fatal_errors.clear()
+        raise BaseExceptionGroup("an in-memory node failed", errors)
+
+
+@pytest.fixture(autouse=True)
 def check_sigint_handler() -> Iterator[None]:
     """Fail a test that leaves its own SIGINT handler behind, because a later test that sends SIGINT would hang."""
     yield

@@ -13,7 +13,7 @@ import pytest
 from tests.support.fuzz.budget import seeds
 from tests.support.fuzz.growth import Pumped, is_superlinear
 from tests.support.fuzz.values import VALUES
-from tests.support.sql.harness import Database
+from tests.support.sql.harness import new_session
 from txndb.client.placeholders import convert
 from txndb.errors import TxndbError
 from txndb.shell.statements import spans
@@ -103,7 +103,7 @@ def _check(read: Callable[[str], object], texts: list[str]) -> None:
 @pytest.fixture(scope="module")
 def execute() -> Iterator[Callable[[str, str], object]]:
     with asyncio.Runner() as runner:
-        session = runner.run(Database().session())
+        session = runner.run(new_session())
         for extension in ("citext", "hstore", "vector"):
             runner.run(session.execute(f"CREATE EXTENSION {extension}"))
         runner.run(session.execute("CREATE TYPE pair AS (n int, t text)"))

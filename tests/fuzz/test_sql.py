@@ -18,8 +18,9 @@ from hypothesis import strategies as st
 from tests.support.fuzz.budget import budget
 from tests.support.sql import slt
 from tests.support.sql.harness import Database
+from txndb.encoding.keys import KEY_MAX
 from txndb.errors import TxndbError
-from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, sequence_key
+from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, SYSTEM, sequence_key
 from txndb.sql.session.session import Session
 
 pytestmark = pytest.mark.fuzz
@@ -87,33 +88,33 @@ def mutate(rng: Random, sql: str = "") -> str:
     return "".join(tokens)
 
 
-def contents(database: Database) -> dict[bytes, bytes]:
+async def contents(database: Database) -> dict[bytes, bytes]:
     """Return all committed rows, index entries and catalog entries."""
-    newest = ((key, versions[-1][1]) for key, versions in database.kv.data.items())
-    return {key: value for key, value in newest if value is not None and not key.startswith(_COUNTERS)}
+    pages = database.kv.snapshot().scan(SYSTEM, KEY_MAX)
+    return {key: value async for page in pages for key, value in page if not key.startswith(_COUNTERS)}
 
 
 async def run_and_check(database: Database, session: Session, sql: str) -> None:
     """Run SQL text. If it fails, check that the error is well-formed and that the failed statement changed nothing."""
-    before = contents(database)
+    before = await contents(database)
     try:
         async for _ in session.simple(sql):
-            before = contents(database)
+            before = await contents(database)
     except TxndbError as error:
         assert error.code != "XX000", f"{sql!r}: {error}"
         assert re.fullmatch("[0-9A-Z]{5}", error.code) and error.message
         assert 0 <= (error.position or 0) <= len(sql) + 1
-        assert contents(database) == before, f"{sql!r} failed and had an effect"
+        assert await contents(database) == before, f"{sql!r} failed and had an effect"
 
 
 async def run_block_and_check(database: Database, session: Session, *statements: str) -> None:
     """Run statements in a transaction block, and check that nothing is committed if one fails."""
-    before = contents(database)
+    before = await contents(database)
     for sql in ("BEGIN", *statements):
         await run_and_check(database, session, sql)
     failed = session.status == "E"
     await run_and_check(database, session, "COMMIT")
-    assert not failed or contents(database) == before, f"{statements} failed and had an effect"
+    assert not failed or await contents(database) == before, f"{statements} failed and had an effect"
 
 
 @budget(25, by_seed=True)

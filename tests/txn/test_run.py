@@ -7,15 +7,30 @@ from typing import Any
 
 import pytest
 
-from tests.support.sql.fakekv import FakeKV
+from tests.support.sql.harness import Database
+from tests.support.sql.node import INJECTED_WOUND
 from txndb.errors import RetryError, UnavailableError
 from txndb.txn.api import Txn
 from txndb.txn.run import run
 
 
-def test_retried_transaction_keeps_the_age_of_its_first_attempt() -> None:
-    kv, ages = FakeKV(), []
-    kv.fail_commits = 2
+@pytest.fixture
+def runner():
+    with asyncio.Runner() as runner:
+        yield runner
+
+
+@pytest.fixture
+def kv(runner):
+    async def start():
+        return await Database().start()
+
+    return runner.run(start()).kv
+
+
+def test_retried_transaction_keeps_the_age_of_its_first_attempt(runner, kv) -> None:
+    ages = []
+    kv.commits_to_fail = 2
 
     async def work(txn: Txn) -> str:
         ages.append(txn.age)
@@ -23,29 +38,28 @@ def test_retried_transaction_keeps_the_age_of_its_first_attempt() -> None:
         await txn.commit()
         return "done"
 
-    assert asyncio.run(run(kv, work)) == "done"
+    assert runner.run(run(kv, work)) == "done"
     assert len(ages) == 3 and len(set(ages)) == 1
-    assert kv.read(b"k", kv.tick()) == b"3"
+    assert runner.run(kv.snapshot().get([b"k"])) == [b"3"]
 
 
 @pytest.mark.parametrize(
-    ("exhausted_message", "words"), [("", "told to fail"), ("the row is busy", "the row is busy")]
+    ("exhausted_message", "words"), [("", INJECTED_WOUND), ("the row is busy", "the row is busy")]
 )
-def test_retry_error_is_raised_after_the_last_attempt(exhausted_message: str, words: str) -> None:
-    kv = FakeKV()
-    kv.fail_commits = 9
+def test_retry_error_is_raised_after_the_last_attempt(runner, kv, exhausted_message: str, words: str) -> None:
+    kv.commits_to_fail = 9
 
     async def work(txn: Txn) -> None:
         txn.put(b"k", b"v")
         await txn.commit()
 
     with pytest.raises(RetryError, match=words):
-        asyncio.run(run(kv, work, attempts_max=3, exhausted_message=exhausted_message))
-    assert kv.fail_commits == 6
+        runner.run(run(kv, work, attempts_max=3, exhausted_message=exhausted_message))
+    assert kv.commits_to_fail == 6
 
 
-def test_other_errors_propagate_and_uncommitted_writes_are_rolled_back() -> None:
-    kv, seen = FakeKV(), list[Any]()
+def test_other_errors_propagate_and_uncommitted_writes_are_rolled_back(runner, kv) -> None:
+    seen = list[Any]()
 
     async def work(txn: Txn) -> None:
         seen.append(txn)
@@ -54,7 +68,7 @@ def test_other_errors_propagate_and_uncommitted_writes_are_rolled_back() -> None
             raise UnavailableError("nobody answers")
 
     with pytest.raises(UnavailableError):
-        asyncio.run(run(kv, work))
-    asyncio.run(run(kv, work))
-    assert [txn.done for txn in seen] == [True, True]
-    assert kv.read(b"k", kv.tick()) is None
+        runner.run(run(kv, work))
+    runner.run(run(kv, work))
+    assert [txn.over for txn in seen] == [True, True]
+    assert runner.run(kv.snapshot().get([b"k"])) == [None]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from itertools import pairwise
 
-from tests.support.sql.fakekv import FakeKV
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import (
     DEFAULTDB_ID,
@@ -19,7 +18,7 @@ from txndb.sql.catalog.descriptors import (
 )
 from txndb.sql.catalog.leases import DirectLeases
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.store import IdAllocator, bootstrap_rows
+from txndb.sql.catalog.store import IdAllocator
 
 
 def _table(name: str = "t", object_id: int = 20000) -> TableDesc:
@@ -30,8 +29,7 @@ def _table(name: str = "t", object_id: int = 20000) -> TableDesc:
 
 def test_bootstrap() -> None:
     async def run() -> Catalog:
-        kv = FakeKV()
-        kv.load(bootstrap_rows())
+        kv = (await Database().start()).kv
         return (await DirectLeases().acquire(None, kv.snapshot())).catalog
 
     catalog = run_async(run())
@@ -55,8 +53,7 @@ def test_changes_make_a_new_catalog_and_leave_the_old_one() -> None:
 
 def test_ids_are_never_given_twice_and_rise_across_nodes() -> None:
     async def run() -> list[int]:
-        kv = FakeKV()
-        kv.load(bootstrap_rows())
+        kv = (await Database().start()).kv
         nodes, catalog, ids = [IdAllocator(kv), IdAllocator(kv)], Catalog(1, ()), []
         for node in "0000100011101":
             ids.append(first := await nodes[int(node)].allocate(catalog, 3))

@@ -7,7 +7,6 @@ from tests.support.sql.harness import Database, error_of, outcome, rows, run_asy
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import descriptor_key, raise_version
 from txndb.sql.compat import migrate_definitions
-from txndb.sql.system import system_schemas
 
 SCHEMA = """
 CREATE SCHEMA s;
@@ -39,8 +38,7 @@ async def write_as_older_node(db, descriptor):
 
 
 async def at_version_4():
-    db = Database()
-    db.kv.version_in_use = 4
+    db = Database(version=4)
     session = await db.session()
     assert not (await outcome(session, SCHEMA)).error
     return db, session
@@ -70,7 +68,7 @@ def test_texts_follow_renames_until_the_version_rises():
 def test_after_the_migration_a_rename_changes_one_descriptor(by_ddl):
     async def run():
         db, session = await at_version_4()
-        db.kv.version_in_use = 5
+        await db.upgrade(5)
         await (rows(session, "CREATE TABLE other ()") if by_ddl else migrate_definitions(db.services, print))
         view = await stored(db, session, "v")
         assert isinstance(view["query"], list)
@@ -97,7 +95,8 @@ def test_a_text_that_does_not_bind_is_kept_and_reported_and_blocks_nothing():
     async def run():
         db, session = await at_version_4()
         await write_as_older_node(db, await stored(db, session, "above") | {"query": "SELECT gone FROM v"})
-        db.kv.version_in_use, log = 5, []
+        await db.upgrade(5)
+        log = []
         await migrate_definitions(db.services, log.append)
         assert log[0] == 'a definition of "above" is no longer valid, and is kept as text: SELECT gone FROM v'
         assert (await stored(db, session, "above"))["query"] == "SELECT gone FROM v"
@@ -114,8 +113,7 @@ def test_the_stored_format_is_fixed():
     """A change of this tree needs a new format version, and a migration."""
 
     async def run():
-        db = Database()
-        db.kv.version_in_use = 5
+        db = Database(version=5)
         session = await db.session()
         await outcome(
             session, "CREATE TABLE t (a text); CREATE VIEW v AS SELECT upper(a) FROM t WHERE a > 'x'"
@@ -140,7 +138,7 @@ def test_a_definition_whose_text_could_not_be_read_again_is_refused():
         db, session = await at_version_4()
         create = "CREATE VIEW deep AS SELECT 1" + " UNION SELECT 1 EXCEPT SELECT 2" * 50
         assert (await error_of(session, create)).code == "54001"
-        db.kv.version_in_use = 5
+        await db.upgrade(5)
         await rows(session, create)
         assert await rows(session, "TABLE deep") == [(1,)]
 
@@ -158,7 +156,6 @@ async def stored_database(db):
 
 async def with_extensions():
     db, session = await at_version_4()
-    db.services.virtual = system_schemas()
     session = await db.session()
     create = """CREATE EXTENSION citext; CREATE EXTENSION pgcrypto; CREATE TABLE mail (address citext);
         CREATE VIEW mine AS SELECT 1 AS one FROM mail WHERE address = 'Me'"""
@@ -190,7 +187,7 @@ def test_extensions_are_stored_as_names_until_the_version_rises():
 def test_the_migration_turns_names_into_extensions(first):
     async def run():
         db, session = await with_extensions()
-        db.kv.version_in_use = 5
+        await db.upgrade(5)
         await (rows(session, first) if first else migrate_definitions(db.services, print))
         assert "extensions" not in await stored_database(db)
         await rows(session, "ALTER EXTENSION citext SET SCHEMA s")
@@ -212,7 +209,7 @@ def test_older_nodes_find_the_back_references_and_stored_index_values_that_they_
         assert not any("virtual" in column for column in parent["columns"])
         assert not (await outcome(session, "DROP TABLE c")).error
         assert "referenced_by" not in await stored(db, session, "b")
-        db.kv.version_in_use = 5
+        await db.upgrade(5)
         later = """CREATE UNIQUE INDEX ON b ((id * 2)); ALTER TABLE b ADD y int DEFAULT 3; REINDEX TABLE b;
             UPDATE b SET id = 7 WHERE id = 1; INSERT INTO b VALUES (1)"""
         assert not (await outcome(session, later)).error

@@ -27,7 +27,6 @@ from txndb.sql.catalog.readset import (
 )
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.executor.sequences import sequence_functions
-from txndb.sql.system import system_schemas
 
 HERE = (DEFAULTDB_ID, PUBLIC_SCHEMA_ID)
 LIST = relations_of(DEFAULTDB_ID)
@@ -115,7 +114,6 @@ def test_a_transaction_notes_what_it_looked_up(
 
     async def run() -> tuple[bool, bool]:
         database = Database()
-        database.services.virtual = system_schemas()
         for function in sequence_functions():
             database.services.virtual.register_function(function)
         session = await database.session()

@@ -7,7 +7,6 @@ import pytest
 from tests.support.sql import wire
 from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.errors import TxndbError
-from txndb.sql.system import system_schemas
 
 CORPUS = Path(__file__).parents[1] / "postgres"
 AWKWARD = """
@@ -30,8 +29,8 @@ async def answer(session, sql):
 
 async def compare(statements):
     """Run the statements, and return how many queries were compared with their views."""
-    db, compared = Database(), 0
-    db.kv.version_in_use, db.services.virtual = 5, system_schemas()
+    db = Database(version=5)
+    compared = 0
     session = await db.session()
     for sql in statements:
         if not sql.startswith(("SELECT", "WITH", "VALUES", "(")) or "RETURNING" in sql:

@@ -130,8 +130,7 @@ def test_a_conflict_on_a_collated_key_names_the_table():
 )
 def test_nothing_is_stored_that_older_members_would_misread(statement):
     async def run():
-        db = Database()
-        db.kv.version_in_use = Since.COLLATIONS - 1
+        db = Database(version=Since.COLLATIONS - 1)
         session = await db.session()
         await session.execute("CREATE TABLE t (s text)")
         assert (await error_of(session, statement)).code == "0A000"
@@ -196,8 +195,7 @@ def test_queries_avoid_an_index_that_older_releases_computed_differently(
     version, index, condition, is_affected
 ):
     async def run():
-        db = Database()
-        db.kv.version_in_use = version
+        db = Database(version=version)
         await (await db.session()).execute("CREATE DATABASE x LOCALE_PROVIDER icu ICU_LOCALE 'en'")
         session = await db.session("x")
         for statement in (
@@ -208,7 +206,7 @@ def test_queries_avoid_an_index_that_older_releases_computed_differently(
             "SET enable_seqscan = off",
         ):
             await session.execute(statement)
-        db.kv.version_in_use = Since.ROUTINE_COLLATIONS
+        await db.upgrade(Since.ROUTINE_COLLATIONS)
         plan = await rows(session, f"EXPLAIN SELECT k FROM t WHERE {condition}")
         assert ("Index Cond" in str(plan)) == (version == Since.ROUTINE_COLLATIONS or not is_affected)
 

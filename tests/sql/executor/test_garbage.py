@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sql.harness import Database, run_async
+from txndb.encoding.keys import TABLES
 from txndb.sql.ddl import garbage
+from txndb.txn.coordinator import Transaction
 from txndb.versions import Since
 
 ROWS = 95
@@ -15,35 +17,41 @@ CHUNK = 10
 def test_each_chunk_goes_on_behind_the_keys_that_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     """From the beginning it would read every tombstone so far, with every chunk: the work would grow as the square."""
     monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", CHUNK)
-    db = Database()
-    db.kv.version_in_use = Since.RANGE_DELETIONS - 1
-    tombstones = 0
-    read = db.kv.read
+    scan_starts: list[bytes] = []
+    deleted: list[bytes] = []
+    real_scan = Transaction.scan
+    real_delete = Transaction.delete
 
-    def counted(key: bytes, ts: int) -> bytes | None:
-        nonlocal tombstones
-        value = read(key, ts)
-        tombstones += value is None
-        return value
+    def scan(txn, start, end, **options):
+        if start >= TABLES:
+            scan_starts.append(start)
+            assert sum(start <= key < end for key in deleted) <= 1
+        return real_scan(txn, start, end, **options)
+
+    def delete(txn, key):
+        deleted.append(key)
+        real_delete(txn, key)
 
     async def story() -> None:
+        db = Database(version=Since.RANGE_DELETIONS - 1)
         session = await db.session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY)")
         await session.execute(f"INSERT INTO t SELECT generate_series(1, {ROWS})")
         await session.execute("DROP TABLE t")
-        monkeypatch.setattr(db.kv, "read", counted)
+        monkeypatch.setattr(Transaction, "scan", scan)
+        monkeypatch.setattr(Transaction, "delete", delete)
         assert await garbage.collect_garbage(db.kv) == ROWS
 
     run_async(story())
-    assert tombstones <= 2 * (ROWS // CHUNK + 1)
+    assert len(deleted) >= ROWS
+    assert ROWS // CHUNK < len(scan_starts) <= 2 * (ROWS // CHUNK + 1)
 
 
 def test_a_bounded_collection_is_gone_on_with_by_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", CHUNK)
-    db = Database()
-    db.kv.version_in_use = Since.RANGE_DELETIONS - 1
 
     async def story() -> list[int]:
+        db = Database(version=Since.RANGE_DELETIONS - 1)
         session = await db.session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY)")
         await session.execute(f"INSERT INTO t SELECT generate_series(1, {ROWS})")

@@ -10,7 +10,6 @@ from tests.support.sql.harness import Database, error_of, outcome, rows, run_asy
 from txndb.encoding.keys import bucket_of, encode_int, encode_str
 from txndb.sql.executor.operators import bucket_merge
 from txndb.sql.executor.operators.scan import SpanScan
-from txndb.sql.system import system_schemas
 
 SCHEMA = """
     CREATE TABLE t (id int PRIMARY KEY {0}, a int, n numeric, c char(4), j jsonb, UNIQUE (n, id) {0});
@@ -61,7 +60,6 @@ OPTIONS = "SELECT relname, reloptions FROM pg_class WHERE relkind = 'i' AND reln
 
 async def prepared(script: str):
     database = Database()
-    database.services.virtual = system_schemas()
     session = await database.session()
     done = await outcome(session, script)
     assert not done.error, done.message
@@ -81,7 +79,6 @@ def test_values_in_regular_steps_spread_evenly(step):
 
 @pytest.mark.parametrize("clause", ["USING HASH", "WITH (bucket_count = 3)"])
 def test_the_answers_are_those_of_plain_indexes(clause, monkeypatch):
-    monkeypatch.setattr("txndb.sql.ddl.backfill.BUFFERED_ROWS_MAX", 10_000)  # the fake store has no ingest
 
     async def compare():
         plain, sharded = await prepared(SCHEMA.format("")), await prepared(SCHEMA.format(clause))

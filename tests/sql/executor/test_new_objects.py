@@ -23,13 +23,12 @@ UNKNOWN = (
 @pytest.mark.parametrize("sql", UNKNOWN)
 def test_new_kinds_of_objects_wait_for_all_members(sql: str) -> None:
     async def run() -> None:
-        database = Database()
+        database = Database(version=2)
         session = await database.session()
         await outcome(session, "CREATE TABLE p (id int PRIMARY KEY, v int)")
-        database.kv.version_in_use = 2
         refused = await outcome(session, sql)
         assert refused.error == "0A000" and "before all members" in refused.message
-        database.kv.version_in_use = 3
+        await database.upgrade(3)
         assert (await outcome(session, sql)).error == ""
 
     run_async(run())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections import Counter
 from functools import cache
@@ -9,9 +10,11 @@ from functools import cache
 import pytest
 from msgspec.structs import replace
 
-from tests.support.sql.harness import Database, run_async
+from tests.support.sql.harness import PAGE_ROWS, Database, run_async
 from txndb.limits import NodeLimits
+from txndb.ranges import reading
 from txndb.sql import functions, types
+from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import load_catalog
 from txndb.sql.executor import memory
 from txndb.sql.executor.build import Builder
@@ -33,37 +36,45 @@ ID, A, B, C, KEY, OTHER = (Col(INT4, number) for number in range(6))
 KINDS = ["INNER", "LEFT", "SEMI", "ANTI"]
 
 
-@cache
-def _database():
-    async def load():
-        database = Database()
-        session = await database.session()
-        await session.execute("CREATE TABLE t (id int PRIMARY KEY, a int, b int, c int)")
-        await session.execute(f"INSERT INTO t VALUES {str(TABLE)[1:-1].replace('None', 'NULL')}")
-        await session.execute("CREATE INDEX up ON t (a, b)")
-        await session.execute("CREATE INDEX down ON t (a DESC, b DESC)")
-        await session.execute("CREATE UNIQUE INDEX one ON t (b, id)")
-        [(table_id,)] = (await session.execute("SELECT 't'::regclass::oid")).rows
-        catalog = await load_catalog(database.kv.snapshot(), 0, None)
-        return database, catalog, catalog.by_id(table_id)
+async def _load():
+    database = Database()
+    session = await database.session()
+    await session.execute("CREATE TABLE t (id int PRIMARY KEY, a int, b int, c int)")
+    await session.execute(f"INSERT INTO t VALUES {str(TABLE)[1:-1].replace('None', 'NULL')}")
+    await session.execute("CREATE INDEX up ON t (a, b)")
+    await session.execute("CREATE INDEX down ON t (a DESC, b DESC)")
+    await session.execute("CREATE UNIQUE INDEX one ON t (b, id)")
+    return database, await load_catalog(database.kv.snapshot(), 0, None)
 
-    return run_async(load())
+
+@cache
+def _table():
+    """Return the table's descriptor, which is the same in every new database."""
+    _, catalog = run_async(_load())
+    return catalog.table(DEFAULTDB_ID, "t")
+
+
+@pytest.fixture(scope="module")
+def loaded():
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        yield runner, *runner.run(_load())
 
 
 @pytest.fixture(params=["roomy", "tight"])
-def run(request, monkeypatch):
+def run(request, monkeypatch, loaded):
+    runner, database, catalog = loaded
+    monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", PAGE_ROWS)
     budget = Budget()
     if request.param == "tight":
         budget = Budget(NodeLimits(statement_memory_bytes=3000))
         monkeypatch.setattr(memory, "SPILL_BYTES_MIN", 1)
         monkeypatch.setattr(lookup_join, "GET_BYTES", 9000)
         monkeypatch.setattr(pairing, "PAUSE_ROWS", 50)
-        monkeypatch.setattr("tests.support.sql.fakekv.BATCH", 40)
+        monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", 40)
 
     def run(node):
-        database, catalog, _ = _database()
         x = ExecContext(database.kv.snapshot(), (), types.DEFAULT_CONTEXT, catalog, budget=budget)
-        rows = run_async(Builder(catalog, 0).build(node).collect(x))
+        rows = runner.run(Builder(catalog, 0).build(node).collect(x))
         assert budget.bytes == 0
         return rows
 
@@ -71,14 +82,14 @@ def run(request, monkeypatch):
 
 
 def _index(name):
-    table = _database()[2]
+    table = _table()
     return next((index for index in table.indexes if index.name == name), table.primary)
 
 
 def _scan(index="", bounds=None, **fields):
     fields = {"rows": 700} | fields
     fields |= {"index": _index(index), "bounds": bounds or ph.Bounds(), "covering": not index}
-    return ph.IndexScan(layout={n: n for n in range(4)}, width=4, table=_database()[2], alias="t", **fields)
+    return ph.IndexScan(layout={n: n for n in range(4)}, width=4, table=_table(), alias="t", **fields)
 
 
 def _consts(*values):

@@ -11,8 +11,7 @@ from txndb.versions import Since
 
 
 def database(version=Since.RECORDED_OPTIONS):
-    db = Database()
-    db.kv.version_in_use = version
+    db = Database(version=version)
     return db
 
 

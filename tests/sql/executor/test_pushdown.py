@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.sql.fakekv import FakeSnapshot
 from tests.support.sql.harness import Database, run_async
 from txndb.sql.session.session import Session
+from txndb.txn.coordinator import SnapshotReads
 
 COUNT = 700
 """Several pages."""
@@ -65,7 +65,7 @@ def test_pushed_down_scans_give_what_single_rows_give(monkeypatch: pytest.Monkey
         session = await _session()
         digested = [await _rows(session, sql) for sql in QUERIES]
         for version in (5, 1):
-            monkeypatch.setattr(FakeSnapshot, "can_push_down", lambda *args, v=version: args[3] <= v)
+            monkeypatch.setattr(SnapshotReads, "can_push_down", lambda *args, v=version: args[3] <= v)
             assert digested == [await _rows(session, sql) for sql in QUERIES]
 
     run_async(run())

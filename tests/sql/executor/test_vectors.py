@@ -216,8 +216,7 @@ def test_a_filter_guards_vectors_of_other_dimensions():
 
 def test_older_clusters_store_nothing_new():
     async def run():
-        database = Database()
-        database.kv.version_in_use = 7
+        database = Database(version=7)
         session = await database.session()
         await session.execute("CREATE TABLE t (a int, r int4range, s text, v tsvector)")
         for sql in (
@@ -230,7 +229,7 @@ def test_older_clusters_store_nothing_new():
             "CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION tsvector_update_trigger(v, 'a.b', s)",
         ):
             assert (await outcome(session, sql)).error == "0A000", sql
-        database.kv.version_in_use = 8
+        await database.upgrade(8)
         await session.execute("ALTER TABLE t ADD e vector(3)")
         for sql in (
             "ALTER TABLE t ADD h halfvec",

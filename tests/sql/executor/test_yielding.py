@@ -12,9 +12,11 @@ from txndb.sql.executor.context import PAUSE_ROWS
 ROWS = 12 * PAUSE_ROWS
 
 
-async def turns_during(database: Database, sql: str) -> tuple[int, list[tuple[object, ...]]]:
+async def turns_during(sql: str, *setup: str) -> tuple[int, list[tuple[object, ...]]]:
     """How often the loop came round while a statement ran, and its rows."""
-    session = await database.session()
+    session = await Database().session()
+    for statement in setup:
+        await session.execute(statement)
     turns = 0
 
     async def turn() -> None:
@@ -43,13 +45,13 @@ async def turns_during(database: Database, sql: str) -> tuple[int, list[tuple[ob
     ids=["sort", "top", "correlated subquery"],
 )
 def test_others_run_in_between(sql: str, work: int) -> None:
-    turns, _ = run_async(turns_during(Database(), sql))
+    turns, _ = run_async(turns_during(sql))
     assert turns >= work // PAUSE_ROWS
 
 
 def test_a_sort_in_pieces_is_the_sort() -> None:
     sql = f"SELECT g % 5, g % 3, g FROM generate_series(1, {ROWS}) g ORDER BY 1 DESC, 2"
-    _, rows = run_async(turns_during(Database(), sql))
+    _, rows = run_async(turns_during(sql))
     expected = [(g % 5, g % 3, g) for g in range(1, ROWS + 1)]
     expected.sort(key=lambda row: (-row[0], row[1]))
     assert rows == expected
@@ -57,9 +59,7 @@ def test_a_sort_in_pieces_is_the_sort() -> None:
 
 def test_others_run_between_scans_that_find_nothing() -> None:
     async def run() -> int:
-        database = Database()
-        await (await database.session()).execute("CREATE TABLE empty (a int)")
         sql = "SELECT count(*) FROM generate_series(1, 320) g, LATERAL (SELECT FROM empty WHERE a = g OFFSET 0) e"
-        return (await turns_during(database, sql))[0]
+        return (await turns_during(sql, "CREATE TABLE empty (a int)"))[0]
 
     assert run_async(run()) >= 20

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tests.support.golden import golden_paths, run_golden_text
-from tests.support.sql.harness import Database, error_of, outcome, run_async
+from tests.support.sql.harness import Database, error_of, new_session, outcome, run_async
 from txndb.sql.optimizer.rules import RULES
 from txndb.sql.session.session import Session
 from txndb.workloads.paths import WAYS, set_up_statements
@@ -51,7 +51,7 @@ async def _explain(session: Session, text: str) -> str:
 
 def test_golden() -> None:
     with asyncio.Runner() as runner:
-        session = runner.run(Database().session())
+        session = runner.run(new_session())
         for statement in SCHEMA.strip().split(";\n"):
             runner.run(session.execute(statement))
         for path in golden_paths("plan"):

@@ -40,8 +40,7 @@ def test_roles_of_released_stores_keep_all_privileges():
 
 def test_older_members_meet_no_roles_privileges_or_policies():
     async def work():
-        db = Database()
-        db.kv.version_in_use = 2
+        db = Database(version=2)
         root = await db.session()
         await root.execute("CREATE TABLE t (k int)")
         for sql in (

@@ -18,7 +18,7 @@ class Host(SingleNodeHost):
 
 
 def table(db, node):
-    return AdvisoryLockTable(db.kv, Host(node), lambda: db.kv.now_us, lambda name: None)
+    return AdvisoryLockTable(db.kv, Host(node), db.services.wall_us, lambda name: None)
 
 
 def holder(lease, number, node=1, process=1):
@@ -27,7 +27,7 @@ def holder(lease, number, node=1, process=1):
 
 def test_what_is_given_back_late_takes_no_newer_lock_away() -> None:
     async def run():
-        db = Database()
+        db = await Database().start()
         locks, other = table(db, 1), table(db, 2)
         lease, theirs = await locks.join(), await other.join()
         assert await locks.take(b"a", holder(lease, 1), waits=False) == []
@@ -44,11 +44,11 @@ def test_what_is_given_back_late_takes_no_newer_lock_away() -> None:
 
 def test_a_lease_found_over_is_not_renewed_by_a_clock_that_is_behind() -> None:
     async def run():
-        db = Database()
+        db = await Database().start()
         locks, other = table(db, 1), table(db, 2)
         lease = await locks.join()
         await locks.take(b"a", holder(lease, 1), waits=False)
-        db.kv.now_us += LEASE_US + 1
+        db.kv.time_source.offset_us += LEASE_US + 1
         theirs = await other.join()
         assert await other.take(b"a", holder(theirs, 1, node=2), waits=False) == []
         lease.not_after = far = Timestamp(lease.not_after * 2)  # as if this node's clock had not got there
@@ -74,7 +74,7 @@ def test_what_fails_before_a_commit_leaves_no_transaction() -> None:
         try:
             await session.execute("COMMIT")
         except RetryError:
-            assert block.txn.done and session.status == "I"
+            assert block.txn.over and session.status == "I"
         else:
             raise AssertionError("it committed")
 

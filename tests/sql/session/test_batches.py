@@ -78,7 +78,7 @@ def test_a_query_whose_commit_fails_gives_no_result() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await _put(session, "INSERT INTO t VALUES (1, 1)")
-        db.kv.fail_commits = 1
+        db.kv.commits_to_fail = 1
         given: list[str] = []
         with pytest.raises(RetryError):
             async for result in session.simple("INSERT INTO t VALUES (2, 2)"):
@@ -105,7 +105,7 @@ def test_the_end_of_a_copy_is_its_commit(text: str) -> None:
     async def run() -> None:
         db, session = await _with_table()
         await _put(session, "INSERT INTO t VALUES (1, 1)")
-        db.kv.fail_commits = 1
+        db.kv.commits_to_fail = 1
         with pytest.raises(RetryError):
             await copied(session)
         assert (session.transactions.current, await _seen(db)) == (None, [])

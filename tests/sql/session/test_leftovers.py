@@ -48,7 +48,7 @@ def test_a_setting_does_not_outlive_a_commit_that_failed(
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("SET application_name = 'old'")
-        db.kv.fail_commits = 1
+        db.kv.commits_to_fail = 1
         with pytest.raises(RetryError):
             await transaction(session)
         assert await rows(session, "SHOW application_name") == [("old",)]
@@ -68,7 +68,7 @@ def test_a_portal_does_not_outlive_a_commit_that_failed_at_sync() -> None:
         for _ in range(2):
             session.bind("p", "insert")
             await session.run_portal("p")
-            db.kv.fail_commits = 1
+            db.kv.commits_to_fail = 1
             with pytest.raises(RetryError):
                 await session.sync()
             assert session.queries.portals == {}

@@ -13,7 +13,6 @@ from txndb.sql.routines import runtime
 from txndb.sql.session.block import reading
 from txndb.sql.session.planning import planner
 from txndb.sql.session.planning.source import Source
-from txndb.sql.system import system_schemas
 
 SCHEMA = """
 CREATE ROLE ann LOGIN; CREATE ROLE staff; GRANT staff TO ann;
@@ -211,7 +210,6 @@ def test_codecs_of_dropped_tables_do_not_pile_up():
 def test_the_plan_says_whether_it_needs_the_newest_catalog(sql, reads_catalog):
     async def run():
         database = Database()
-        database.services.virtual = system_schemas()
         for function in sequence_functions():
             database.services.virtual.register_function(function)
         root = await database.session()

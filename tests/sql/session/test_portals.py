@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.sql.fakekv import FakeTxn
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.errors import InFailedTransactionError, SqlError
+from txndb.ids import TIMESTAMP_MAX
 from txndb.sql.session.session import Session
 
 COUNT = 1000
@@ -264,9 +264,9 @@ def test_d1_d2_a_block_with_a_suspended_portal_commits_under_its_lease(
         await _open(session)
         assert session.transactions.current is not None
         lease, txn = session.transactions.current.lease, session.transactions.current.txn
-        assert isinstance(txn, FakeTxn)
+        assert txn.not_after == TIMESTAMP_MAX
         await session.execute("COMMIT")
-        return txn.not_after is not None, revoked
+        return txn.not_after < TIMESTAMP_MAX, revoked
 
     assert run_async(run()) == (True, [True] if change.startswith("ALTER") else [])
 

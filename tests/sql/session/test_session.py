@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from tests.support.sql.fakekv import FakeTxn
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.errors import (
     InFailedTransactionError,
@@ -19,6 +18,7 @@ from txndb.errors import (
 )
 from txndb.sim.broken import without
 from txndb.sql.session.session import Session
+from txndb.txn.coordinator import Transaction
 
 
 async def _with_table() -> tuple[Database, Session]:
@@ -27,6 +27,13 @@ async def _with_table() -> tuple[Database, Session]:
     await session.execute("CREATE TABLE t (a int PRIMARY KEY, b int)")
     await session.execute("INSERT INTO t VALUES (1, 10), (2, 20), (3, 30)")
     return db, session
+
+
+async def _older_transaction(db: Database) -> Session:
+    """Begin a transaction in a new session. It wounds any later one whose locks it needs."""
+    session = await db.session()
+    await session.execute("BEGIN")
+    return session
 
 
 def test_unknown_role_and_database() -> None:
@@ -46,7 +53,7 @@ def test_unknown_role_and_database() -> None:
 def test_k6_autocommit_is_retried_with_its_age() -> None:
     async def run() -> tuple[str, Any]:
         db, session = await _with_table()
-        db.kv.fail_commits = 3
+        db.kv.commits_to_fail = 3
         result = await session.execute("UPDATE t SET b = b + 1 WHERE a = 1")
         return result.tag, await rows(session, "SELECT b FROM t WHERE a = 1")
 
@@ -60,7 +67,7 @@ def test_lost_block_is_40001_and_its_age_is_kept() -> None:
         assert session.transactions.current is not None and session.transactions.current.txn is not None
         age = session.transactions.current.txn.age
         await session.execute("UPDATE t SET b = 0 WHERE a = 1")
-        session.services.kv.fail_commits = 1  # type: ignore[attr-defined]
+        session.services.kv.commits_to_fail = 1
         with pytest.raises(RetryError) as caught:
             await session.execute("COMMIT")
         await session.execute("BEGIN")
@@ -86,11 +93,13 @@ def test_lost_block_is_40001_and_its_age_is_kept() -> None:
 def test_k3_every_way_to_begin_a_retry_keeps_the_age(begin, end, retry):
     async def run():
         db, session = await _with_table()
-        other, results = await db.session(), session.simple(f"{begin}; SELECT b FROM t WHERE a = 1; {end}")
+        older = await _older_transaction(db)
+        results = session.simple(f"{begin}; SELECT b FROM t WHERE a = 1; {end}")
         await anext(results)
         await anext(results)
         age = session.transactions.current.txn.age
-        await other.execute("UPDATE t SET b = 99 WHERE a = 1")
+        await older.execute("UPDATE t SET b = 99 WHERE a = 1")
+        await older.execute("COMMIT")
         with pytest.raises(RetryError):
             [result async for result in results]
         [result async for result in session.simple(retry)]
@@ -102,10 +111,11 @@ def test_k3_every_way_to_begin_a_retry_keeps_the_age(begin, end, retry):
 def test_k4_error_in_a_lost_transaction_is_40001() -> None:
     async def run() -> str:
         db, session = await _with_table()
-        other = await db.session()
+        older = await _older_transaction(db)
         await session.execute("BEGIN")
         await rows(session, "SELECT b FROM t WHERE a = 1")
-        await other.execute("UPDATE t SET b = 99 WHERE a = 1")
+        await older.execute("UPDATE t SET b = 99 WHERE a = 1")
+        await older.execute("COMMIT")
         return (await error_of(session, "SELECT 1 / 0")).code
 
     assert run_async(run()) == "40001"
@@ -114,11 +124,12 @@ def test_k4_error_in_a_lost_transaction_is_40001() -> None:
 def test_k7_dead_transaction_refuses_rollback_to_savepoint() -> None:
     async def run() -> list[str]:
         db, session = await _with_table()
-        other = await db.session()
+        older = await _older_transaction(db)
         await session.execute("BEGIN")
         await session.execute("SAVEPOINT s")
         await rows(session, "SELECT b FROM t WHERE a = 1")
-        await other.execute("UPDATE t SET b = 99 WHERE a = 1")
+        await older.execute("UPDATE t SET b = 99 WHERE a = 1")
+        await older.execute("COMMIT")
         codes = [(await error_of(session, "SELECT b FROM t WHERE a = 2")).code]
         codes.append((await error_of(session, "ROLLBACK TO s")).code)
         codes.append((await error_of(session, "SELECT 1")).code)
@@ -135,10 +146,11 @@ def test_k6_a_block_never_goes_on_in_a_new_attempt(switched_off: bool) -> None:
 
     async def run() -> list[Any]:
         db, session = await _with_table()
-        other = await db.session()
+        older = await _older_transaction(db)
         await session.execute("BEGIN")
         seen = await rows(session, "SELECT b FROM t WHERE a = 1")
-        await other.execute("UPDATE t SET b = b + 90 WHERE a = 1")
+        await older.execute("UPDATE t SET b = b + 90 WHERE a = 1")
+        await older.execute("COMMIT")
         sql = f"UPDATE t SET b = {seen[0][0] + 1} WHERE a = 1"
         code = (await outcome(session, sql)).error
         tag = (await session.execute("COMMIT")).tag
@@ -155,12 +167,13 @@ def test_k7_rollback_to_savepoint_is_what_finds_the_lost_lock(failing: str) -> N
 
     async def run() -> list[Any]:
         db, session = await _with_table()
-        other = await db.session()
+        older = await _older_transaction(db)
         for sql in ("BEGIN", "SELECT b FROM t WHERE a = 1", "SAVEPOINT s", "SAVEPOINT inner_level"):
             await session.execute(sql)
         if failing:
             await error_of(session, failing)
-        await other.execute("UPDATE t SET b = 99 WHERE a = 1")
+        await older.execute("UPDATE t SET b = 99 WHERE a = 1")
+        await older.execute("COMMIT")
         block = session.transactions.current
         assert block is not None and block.txn is not None
         codes: list[Any] = [(await error_of(session, "ROLLBACK TO s")).code, session.status]
@@ -214,20 +227,20 @@ def test_prepared_statements_and_portals() -> None:
 
 
 @pytest.fixture
-def unreachable(monkeypatch: pytest.MonkeyPatch) -> list[FakeTxn]:
+def unreachable(monkeypatch: pytest.MonkeyPatch) -> list[Transaction]:
     """Nobody can tell whether locks are still held; the transactions that asked."""
-    asked: list[FakeTxn] = []
+    asked: list[Transaction] = []
 
-    async def check(txn: FakeTxn) -> None:
+    async def check(txn: Transaction) -> None:
         asked.append(txn)
         raise UnavailableError("range 1 has no leaseholder that answers")
 
-    monkeypatch.setattr(FakeTxn, "check", check)
+    monkeypatch.setattr(Transaction, "check", check)
     return asked
 
 
 def test_k4_where_locks_cannot_be_checked_a_statement_alone_leaves_no_transaction(
-    unreachable: list[FakeTxn],
+    unreachable: list[Transaction],
 ) -> None:
     async def run() -> None:
         _db, session = await _with_table()
@@ -235,10 +248,10 @@ def test_k4_where_locks_cannot_be_checked_a_statement_alone_leaves_no_transactio
             await session.execute("INSERT INTO t VALUES (4, 0), (1, 0)")
 
     run_async(run())
-    assert [txn.done for txn in unreachable] == [True]
+    assert [txn.over for txn in unreachable] == [True]
 
 
-def test_k4_where_locks_cannot_be_checked_a_block_has_failed(unreachable: list[FakeTxn]) -> None:
+def test_k4_where_locks_cannot_be_checked_a_block_has_failed(unreachable: list[Transaction]) -> None:
     """Its failed statement was half done: nothing of it may be committed."""
 
     async def run() -> tuple[str, str, list[Any]]:
@@ -250,10 +263,12 @@ def test_k4_where_locks_cannot_be_checked_a_block_has_failed(unreachable: list[F
         return status, tag, await rows(session, "SELECT a FROM t WHERE a = 4")
 
     assert run_async(run()) == ("E", "ROLLBACK", [])
-    assert [txn.done for txn in unreachable] == [True]
+    assert [txn.over for txn in unreachable] == [True]
 
 
-def test_k4_where_locks_cannot_be_checked_a_copy_leaves_no_transaction(unreachable: list[FakeTxn]) -> None:
+def test_k4_where_locks_cannot_be_checked_a_copy_leaves_no_transaction(
+    unreachable: list[Transaction],
+) -> None:
     async def run() -> None:
         _db, session = await _with_table()
         copy: Any = (await session.execute("COPY t FROM STDIN")).copy
@@ -261,7 +276,7 @@ def test_k4_where_locks_cannot_be_checked_a_copy_leaves_no_transaction(unreachab
             await copy.write(b"4\tx\n")
 
     run_async(run())
-    assert [txn.done for txn in unreachable] == [True]
+    assert [txn.over for txn in unreachable] == [True]
 
 
 def test_k7_a_half_read_portal_is_not_read_on_in_a_failed_block() -> None:
@@ -327,7 +342,7 @@ def test_final_portal_commits_at_once() -> None:
     async def run() -> list[Any]:
         db, session = await _with_table()
         await session.prepare("i", "INSERT INTO t VALUES ($1, 0)", [])
-        db.kv.fail_commits = 2
+        db.kv.commits_to_fail = 2
         session.bind("", "i", [7])
         await session.run_portal("", 0, final=True)
         return await rows(await db.session(), "SELECT a FROM t WHERE a = 7")
@@ -476,11 +491,11 @@ def test_error_positions_in_the_statement_as_sent() -> None:
 def test_as_of_system_time_sees_the_past_and_its_catalog() -> None:
     async def run() -> list[Any]:
         db, session = await _with_table()
-        then = db.kv.now_us
-        db.kv.now_us += 1_000_000
+        then = db.services.wall_us()
+        db.kv.time_source.offset_us += 1_000_000
         await session.execute("ALTER TABLE t ADD COLUMN c int DEFAULT 1")
         await session.execute("DELETE FROM t WHERE a = 1")
-        db.kv.now_us += 1_000_000
+        db.kv.time_source.offset_us += 1_000_000
         return await rows(session, f"SELECT * FROM t AS OF SYSTEM TIME {then} ORDER BY a")
 
     assert run_async(run()) == [(1, 10), (2, 20), (3, 30)]

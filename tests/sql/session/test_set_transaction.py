@@ -292,7 +292,7 @@ def test_s2_as_of_binds_against_the_catalog_of_then(monkeypatch: pytest.MonkeyPa
 def test_a_read_only_default_of_the_connection_holds_for_ddl_too() -> None:
     async def run() -> str:
         session = await open_session(
-            Database().services, "root", "defaultdb", {"default_transaction_read_only": "on"}
+            (await Database().start()).services, "root", "defaultdb", {"default_transaction_read_only": "on"}
         )
         return (await error_of(session, "CREATE TABLE t (a int)")).code
 

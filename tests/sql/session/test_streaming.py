@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.sql.fakekv import FakeSnapshot, FakeTxn
 from tests.support.sql.harness import Database, rows, run_async
 from txndb.errors import QueryCanceledError, RetryError, SqlError
 from txndb.sql.session import streaming
 from txndb.sql.session.api import Result
 from txndb.sql.session.session import Session
+from txndb.txn.coordinator import SnapshotReads, Transaction
 
 COUNT = 1000
 """More rows than the store gives at once."""
@@ -110,9 +110,9 @@ def test_a_lost_query_begins_again_only_before_its_first_row(monkeypatch: pytest
     async def run() -> None:
         _, session = await _session()
         with monkeypatch.context() as patch:
-            patch.setattr(FakeSnapshot, "scan", _failing_scan(FakeSnapshot, 0, [RetryError("lost")]))
+            patch.setattr(SnapshotReads, "scan", _failing_scan(SnapshotReads, 0, [RetryError("lost")]))
             assert (await _all(await session.execute("SELECT a FROM t")))[0] == COUNT
-        monkeypatch.setattr(FakeSnapshot, "scan", _failing_scan(FakeSnapshot, 2, [RetryError("lost")]))
+        monkeypatch.setattr(SnapshotReads, "scan", _failing_scan(SnapshotReads, 2, [RetryError("lost")]))
         result = await session.execute("SELECT a FROM t")
         with pytest.raises(RetryError):
             await _all(result)
@@ -126,10 +126,10 @@ def test_rows_of_a_transaction_that_lost_its_locks_do_not_leave(monkeypatch: pyt
         await session.execute("BEGIN")
         result = await session.execute("SELECT a FROM t")
 
-        async def check(self: FakeTxn) -> None:
+        async def check(self: Transaction) -> None:
             raise RetryError("the transaction lost its locks")
 
-        monkeypatch.setattr(FakeTxn, "check", check)
+        monkeypatch.setattr(Transaction, "check", check)
         with pytest.raises(RetryError):
             await _all(result)
         assert session.status == "E"
@@ -178,7 +178,7 @@ def test_a_snapshot_is_given_back_with_its_answer(end: str) -> None:
 def test_a_statement_timeout_counts_from_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         _, session = await _session()
-        monkeypatch.setattr(FakeSnapshot, "scan", _failing_scan(FakeSnapshot, 0, []))
+        monkeypatch.setattr(SnapshotReads, "scan", _failing_scan(SnapshotReads, 0, []))
         await session.execute("SET statement_timeout = 30")
         result = await session.execute("SELECT a FROM t")
         assert result.rest is not None

@@ -13,20 +13,15 @@ import pytest
 from psycopg.types import TypeInfo
 
 from tests.support.golden import golden_paths, run_golden_text
-from tests.support.sql.sample_schema import make_services
+from tests.support.sql.harness import Database
 from txndb.server.pg.listener import PgServer
-from txndb.sql.startup import open_session
 
 BOUND_S = 60
 
 
 async def _serve() -> tuple[PgServer, int]:
-    services = make_services()
-
-    def new_session(user: str, database: str, options: dict[str, str]) -> Any:
-        return open_session(services, user, database, options)
-
-    server = PgServer(new_session)
+    database = await Database().start()
+    server = PgServer(database.kv.new_session)
     return server, await server.start("127.0.0.1", 0)
 
 

@@ -38,7 +38,7 @@ def pieces(data: bytes, size: int) -> Iterator[bytes]:
 
 
 class Ours:
-    """A session over the in-memory store."""
+    """A session on an in-memory node."""
 
     def __init__(self, session: Session) -> None:
         self.session = session

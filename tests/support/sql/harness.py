@@ -1,53 +1,57 @@
-"""A session over the in-memory store, for tests of the SQL layer."""
+"""Sessions on a real in-memory node, for tests of the SQL layer."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
 from typing import Any, TypeVar
+from unittest import mock
 
-from tests.support.sql.fakekv import FakeKV
+from tests.support.sql.node import MemoryNode
 from tests.support.sql.slt import Outcome
 from txndb.errors import TxndbError
+from txndb.ranges import reading
 from txndb.sql import types
-from txndb.sql.catalog.leases import DirectLeases
-from txndb.sql.catalog.store import bootstrap_rows
-from txndb.sql.ddl.compat import load_resolved
-from txndb.sql.executor.scan_spec import ProgramCompiler
 from txndb.sql.session.api import Result
-from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sql.startup import open_session
 from txndb.sql.types.core import type_by_oid
+from txndb.versions import BINARY_VERSION
 
 T = TypeVar("T")
+PAGE_ROWS = 256
 
 
 def run_async(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine to its end on a fresh loop."""
-    return asyncio.run(work)
+    """Run a coroutine on a new event loop. Scans return short pages, so that small tables take several."""
+    with mock.patch.object(reading, "SCAN_PAGE_ROWS_MAX", PAGE_ROWS):
+        return asyncio.run(work)
 
 
 class Database:
-    """A store with its SQL services; sessions are opened on it."""
+    """A new single-node cluster. Create it on a running event loop, with which it ends."""
 
-    def __init__(self) -> None:
-        self.kv = FakeKV(ProgramCompiler())
-        self.kv.load(bootstrap_rows())
-        self.services = SqlServices(
-            self.kv,
-            DirectLeases(lambda *at: load_resolved(self.services.virtual, *at)),
-            wall_us=self._now,
-            random=lambda: 0.25,
-            random_bytes=lambda count: bytes(range(count)),
-        )
+    def __init__(self, version: int = BINARY_VERSION) -> None:
+        self.kv = MemoryNode(version)
+        self.services = self.kv.sql.services
 
-    def _now(self) -> int:
-        self.kv.now_us += 1
-        return self.kv.now_us
+    async def start(self) -> Database:
+        """Start the node. Only tests that use it before they open a session need to call this."""
+        await self.kv.ensure_started()
+        return self
 
     async def session(self, database: str = "defaultdb", user: str = "root") -> Session:
-        return await open_session(self.services, user, database)
+        await self.start()
+        return await self.kv.new_session(user, database)
+
+    async def upgrade(self, version: int) -> None:
+        """Raise the cluster version, as at the end of a rolling upgrade."""
+        self.kv.version.binary_version = version
+        await self.kv.version.learn(version, version)
+
+
+async def new_session() -> Session:
+    """Open a session on a new database. Unlike `Database()`, this can be passed to a loop that is not running yet."""
+    return await Database().session()
 
 
 async def outcome(session: Session, sql: str) -> Outcome:

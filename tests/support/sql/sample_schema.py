@@ -1,20 +1,11 @@
-"""Sessions over a key-value store in memory, and a sample schema that txndb and PostgreSQL both take."""
+"""A sample schema that txndb and PostgreSQL both accept, and query results as text."""
 
 from __future__ import annotations
 
-from functools import partial
-
-from tests.support.sql.fakekv import FakeKV
+from tests.support.sql.harness import Database
 from txndb.sql import types
-from txndb.sql.catalog.leases import DirectLeases
-from txndb.sql.catalog.store import bootstrap_rows
-from txndb.sql.ddl.compat import load_resolved
-from txndb.sql.executor.scan_spec import ProgramCompiler
 from txndb.sql.session.api import Result
-from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
-from txndb.sql.startup import open_session
-from txndb.sql.system import system_schemas
 from txndb.sql.types.core import type_by_oid
 
 SAMPLE = (
@@ -36,23 +27,9 @@ SAMPLE = (
 )
 
 
-def make_services() -> SqlServices:
-    """A node's services over an empty store."""
-    kv = FakeKV(ProgramCompiler())
-    kv.load(bootstrap_rows())
-    return SqlServices(
-        kv,
-        DirectLeases(partial(load_resolved, virtual := system_schemas())),
-        wall_us=lambda: kv.now_us,
-        random=lambda: 0.5,
-        random_bytes=bytes,
-        virtual=virtual,
-    )
-
-
 async def make_session(*statements: str) -> Session:
     """A session of root in `defaultdb` after the statements."""
-    session = await open_session(make_services(), "root", "defaultdb", {})
+    session = await Database().session()
     for statement in statements:
         await session.execute(statement)
     return session

@@ -1,0 +1,84 @@
+"""The product's in-memory node on the test's own event loop, with hooks for injecting faults."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+from txndb.cluster.node import Node
+from txndb.cluster.options import NodeOptions
+from txndb.encoding.keys import KEY_MAX, TABLES
+from txndb.ids import Timestamp
+from txndb.server.embedded import NoPeers
+from txndb.server.environment import RealEnvironment, exception_handler
+from txndb.server.timesource import AutoTime
+from txndb.txn.api import Txn
+from txndb.txn.coordinator import Transaction
+
+DAY_US = 86_400_000_000
+INJECTED_WOUND = "the test wounded it"
+
+fatal_errors: list[BaseException] = []
+"""The errors that would have stopped a node. A fixture fails the test that leaves any."""
+
+
+class AdvanceableTime(AutoTime):
+    """Real time, plus an offset by which a test can move one node into the future."""
+
+    offset_us = 0
+
+    def wall_us(self) -> int:
+        return super().wall_us() + self.offset_us
+
+    def monotonic_us(self) -> int:
+        return super().monotonic_us() + self.offset_us
+
+
+class MemoryNode(Node):
+    """A node like that of `txndb.connect(":memory:")`, but without a thread of its own.
+
+    It collects no garbage and analyzes no tables in the background, so that results do not depend on a test's duration.
+    """
+
+    def __init__(self, version: int) -> None:
+        self.time_source = AdvanceableTime()
+        self._environment = RealEnvironment(
+            None, self.time_source, NoPeers(), event=print, fatal=fatal_errors.append
+        )
+        self._environment.rand = Random(1)
+        super().__init__(self._environment, NodeOptions(binary_version=version, gc_every_us=DAY_US))
+        self.sql.statistics.refresher.on_time = lambda: None
+        self.commits_to_fail = 0
+        """The number of upcoming commits of table rows whose transactions are wounded just before."""
+        self._closer: asyncio.Task[None] | None = None
+
+    async def ensure_started(self) -> None:
+        """Start the node unless it runs. It closes when `asyncio.run` cancels the remaining tasks."""
+        if self._closer is None:
+            asyncio.get_running_loop().set_exception_handler(exception_handler(fatal_errors.append))
+            self._closer = asyncio.create_task(self._close_when_cancelled())
+            await self.start([], "")
+
+    async def _close_when_cancelled(self) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await self.close()
+            await self._environment.close()
+
+    def begin(self, age: tuple[Timestamp, bytes] | None = None) -> Txn:
+        return _WoundableTransaction(self, age)
+
+
+class _WoundableTransaction(Transaction):
+    """A transaction that obeys `MemoryNode.commits_to_fail`."""
+
+    def __init__(self, node: MemoryNode, age: tuple[Timestamp, bytes] | None) -> None:
+        super().__init__(node, age)
+        self._memory_node = node
+
+    async def commit(self) -> Timestamp:
+        if self._memory_node.commits_to_fail and self.has_writes_in(TABLES, KEY_MAX):
+            self._memory_node.commits_to_fail -= 1
+            self.on_wound(INJECTED_WOUND)
+        return await super().commit()
