@@ -63,7 +63,7 @@ duckdb-1.5.6: $(STAMP)
 	PYTHONPATH=$(VENV)/$@ $(BIN)/python -m pytest -q tests/fuzz/test_duckdb_passes.py tests/cluster/columnar/test_duckdb.py
 
 golden: $(STAMP)
-	TXNDB_REWRITE_GOLDEN=1 $(BIN)/python -m pytest -q -p no:randomly tests -k golden
+	TXNDB_REWRITE_GOLDEN=1 $(BIN)/python -m pytest -q -p no:randomly tests -m golden
 
 sim: $(STAMP)
 	$(BIN)/txndb sim --seed $(SEED) $(SIM_ARGS)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
+from tests.support import golden
 from tests.support.postgres.server import POSTGRES_BIN, temporary_postgres
 
 
@@ -55,6 +56,11 @@ def dispose_simulated_clusters() -> Iterator[None]:
     worlds = sys.modules.get("tests.support.cluster.lease_world")
     if worlds is not None:
         worlds.dispose_worlds()
+
+
+@pytest.fixture(autouse=True)
+def note_golden_marker(request: pytest.FixtureRequest) -> None:
+    golden.in_golden_test = request.node.get_closest_marker("golden") is not None
 
 
 @pytest.fixture(autouse=True)

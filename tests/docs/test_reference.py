@@ -1,24 +1,22 @@
 """The generated reference pages agree with the code."""
 
-import os
 import re
 from pathlib import Path
 
 import pytest
 
 from tests.docs.reference import PAGES
-from tests.support.golden import REWRITE_VARIABLE
+from tests.support.golden import check_golden_file
 from txndb.server.metrics import DESCRIPTIONS
 
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.golden
 @pytest.mark.parametrize("name", PAGES)
 def test_generated_page_matches_its_golden_file(name):
     path, text = ROOT / f"docs/reference/{name}.md", PAGES[name]()
-    if os.environ.get(REWRITE_VARIABLE) == "1":
-        path.write_text(text, "utf-8")
-    assert path.read_text("utf-8") == text
+    check_golden_file(path, text)
 
 
 def test_every_metric_is_described_and_every_description_has_a_metric():

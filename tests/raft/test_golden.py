@@ -10,6 +10,7 @@ from tests.support.golden import golden_paths, run_golden
 from tests.support.raft.script import RaftScript
 
 
+@pytest.mark.golden
 @pytest.mark.parametrize("path", golden_paths("raft"), ids=lambda path: path.stem)
 def test_raft_matches_the_golden_script(path: Path) -> None:
     run_golden(path, RaftScript().handle)

@@ -57,10 +57,12 @@ def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
+@pytest.mark.golden
 def test_script_with_matching_output_passes(script: Path) -> None:
     run_golden(script, handle)
 
 
+@pytest.mark.golden
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -77,6 +79,7 @@ def test_script_with_different_output_fails(script: Path, old: str, new: str) ->
         run_golden(script, handle)
 
 
+@pytest.mark.golden
 def test_rewrite_mode_corrects_the_expected_output(script: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     script.write_text(GOOD.replace("> b", "wrong").replace("ok", ""), encoding="utf-8")
     monkeypatch.setenv(REWRITE_VARIABLE, "1")
@@ -90,6 +93,7 @@ def test_script_without_a_complete_block_is_rejected(text: str) -> None:
         parse_script(text, "script.txt")
 
 
+@pytest.mark.golden
 def test_text_handler_receives_the_whole_block(script: Path) -> None:
     script.write_text("SELECT 1,\n\n  2 -- two\n---\n21\n", encoding="utf-8")
     run_golden_text(script, lambda text: str(len(text)))
@@ -100,3 +104,8 @@ def test_text_handler_receives_the_whole_block(script: Path) -> None:
 def test_command_is_parsed_into_arguments_and_options() -> None:
     command = parse_command("put a=b=c '=x' 1=2 plain", 7)
     assert command == Command("put", ("=x", "1=2", "plain"), {"a": "b=c"}, "a=b=c '=x' 1=2 plain", 7)
+
+
+def test_golden_script_fails_in_a_test_without_the_marker(script: Path) -> None:
+    with pytest.raises(pytest.fail.Exception, match="make golden"):
+        run_golden(script, handle)

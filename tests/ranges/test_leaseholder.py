@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
 
-from tests.support.golden import REWRITE_VARIABLE, golden_paths, run_golden
+from tests.support.golden import golden_paths, run_golden
 from tests.support.ranges.canaries import canaries_of
 from tests.support.ranges.range_script import RangeScript
 from txndb.errors import InternalError
@@ -17,6 +16,7 @@ from txndb.sim.broken import without
 PATHS = golden_paths("leaseholder")
 
 
+@pytest.mark.golden
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)
 def test_leaseholder_matches_the_golden_script(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In scripts named `*_pages`, every transaction counts as large, so it locks whole pages instead of single keys."""
@@ -25,7 +25,6 @@ def test_leaseholder_matches_the_golden_script(path: Path, monkeypatch: pytest.M
     run_golden(path, RangeScript().handle)
 
 
-@pytest.mark.skipif(REWRITE_VARIABLE in os.environ, reason="would record the output of a broken rule")
 @pytest.mark.parametrize(
     ("path", "rule"),
     [(p, rule) for p in PATHS for rule in canaries_of(p)],
@@ -33,4 +32,4 @@ def test_leaseholder_matches_the_golden_script(path: Path, monkeypatch: pytest.M
 )
 def test_golden_script_fails_when_its_rule_is_disabled(path: Path, rule: str) -> None:
     with without([rule]), pytest.raises((AssertionError, InternalError)):
-        run_golden(path, RangeScript().handle)
+        run_golden(path, RangeScript().handle, may_rewrite=False)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
 
-from tests.support.golden import REWRITE_VARIABLE, golden_paths, run_golden
+from tests.support.golden import golden_paths, run_golden
 from tests.support.ranges.canaries import canaries_of
 from tests.support.ranges.lock_script import LockScript, make_txn
 from txndb.errors import InternalError
@@ -20,12 +19,12 @@ from txndb.sim.broken import without
 PATHS = golden_paths("locks")
 
 
+@pytest.mark.golden
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)
 def test_lock_table_matches_the_golden_script(path: Path) -> None:
     run_golden(path, LockScript().handle)
 
 
-@pytest.mark.skipif(REWRITE_VARIABLE in os.environ, reason="would record the output of a broken rule")
 @pytest.mark.parametrize(
     ("path", "rule"),
     [(p, rule) for p in PATHS for rule in canaries_of(p)],
@@ -33,7 +32,7 @@ def test_lock_table_matches_the_golden_script(path: Path) -> None:
 )
 def test_golden_script_fails_when_its_rule_is_disabled(path: Path, rule: str) -> None:
     with without([rule]), pytest.raises((AssertionError, InternalError)):
-        run_golden(path, LockScript().handle)
+        run_golden(path, LockScript().handle, may_rewrite=False)
 
 
 def test_releasing_a_bulk_load_keeps_the_locks_of_other_transactions() -> None:

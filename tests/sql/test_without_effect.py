@@ -1,19 +1,20 @@
 """Nothing is accepted and silently dropped: what the code does not read is declared in `without_effect.toml`.
 
-With TXNDB_REWRITE_GOLDEN=1 in the environment, the page that lists the declarations is generated again.
+`make golden` rewrites the page that lists the declarations.
 """
 
 from __future__ import annotations
 
 import ast
 import fnmatch
-import os
 import re
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from tests.support.golden import REWRITE_VARIABLE
+import pytest
+
+from tests.support.golden import check_golden_file
 from txndb.sql.catalog.parameters import SETTINGS
 from txndb.sql.catalog.without_effect import declarations
 from txndb.sql.parse.actions.context import NodeBuilder
@@ -192,6 +193,7 @@ def test_every_empty_system_relation_is_declared_or_about_something_unsupported(
             assert {name for pattern in one["relations"] for name in fnmatch.filter(names, pattern)} <= empty
 
 
+@pytest.mark.golden
 def test_the_page_is_current() -> None:
     lines = [INTRODUCTION]
     for section, things in declarations().items():
@@ -203,6 +205,4 @@ def test_the_page_is_current() -> None:
             what = f"{one.get('what', '')} {names}".strip()
             lines.append(f"| {what} | {one['instead']} | {'yes' if 'warning' in one else 'no'} |")
         lines.append("")
-    if os.environ.get(REWRITE_VARIABLE) == "1":
-        PAGE.write_text("\n".join(lines), "utf-8")
-    assert PAGE.read_text("utf-8") == "\n".join(lines)
+    check_golden_file(PAGE, "\n".join(lines))

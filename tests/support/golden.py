@@ -17,6 +17,7 @@ There are two runners. `run_golden` passes each parsed command line to a handler
 whole input of a block (including comment lines) as one string. With TXNDB_REWRITE_GOLDEN=1 in
 the environment the file is rewritten with the actual output. Review the diff line by line before committing it.
 
+    @pytest.mark.golden
     @pytest.mark.parametrize("path", golden_paths("raft"), ids=lambda path: path.stem)
     def test_golden(path: Path) -> None:
         run_golden(path, RaftScript().handle)
@@ -32,12 +33,17 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+
 from txndb.errors import TxndbError
 
 GOLDEN_DIR = Path(__file__).parents[1] / "golden"
 REWRITE_VARIABLE = "TXNDB_REWRITE_GOLDEN"
 SEPARATOR = "---"
 _OPTION = re.compile(r"([A-Za-z][A-Za-z0-9_-]*)=(.*)", re.DOTALL)
+
+in_golden_test = False
+"""Whether the running test has the marker `golden`. A fixture sets it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +79,11 @@ def golden_paths(package: str) -> list[Path]:
     return paths
 
 
-def run_golden(path: Path, handler: Callable[[Command], str]) -> None:
-    """Run each command of the script through `handler` and compare (or rewrite) the outputs."""
+def run_golden(path: Path, handler: Callable[[Command], str], *, may_rewrite: bool = True) -> None:
+    """Run each command of the script through `handler`, and compare or rewrite the outputs.
+
+    Pass `may_rewrite=False` where the output is wrong on purpose, as with a canary.
+    """
 
     def run_block(block: Block) -> str:
         outputs = []
@@ -83,7 +92,7 @@ def run_golden(path: Path, handler: Callable[[Command], str]) -> None:
                 outputs.append(_run_line(path, handler, line, block.line_no + offset))
         return "\n".join(output.rstrip("\n") for output in outputs if output)
 
-    _run(path, run_block)
+    _run(path, run_block, may_rewrite=may_rewrite)
 
 
 def run_golden_text(path: Path, handler: Callable[[str], str]) -> None:
@@ -155,7 +164,7 @@ def _format_output(output: str) -> list[str]:
     return lines
 
 
-def _run(path: Path, run_block: Callable[[Block], str]) -> None:
+def _run(path: Path, run_block: Callable[[Block], str], *, may_rewrite: bool = True) -> None:
     text = path.read_text(encoding="utf-8")
     produced: list[str] = []
     for block in parse_script(text, path.name):
@@ -163,10 +172,26 @@ def _run(path: Path, run_block: Callable[[Block], str]) -> None:
             produced.append("")
         produced += [*block.input, SEPARATOR, *_format_output(run_block(block))]
     actual = "\n".join(produced) + "\n"
+    if may_rewrite:
+        check_golden_file(path, actual)
+    else:
+        _compare(path, actual)
+
+
+def check_golden_file(path: Path, actual: str) -> None:
+    """Compare a file with the text that the code produces, or rewrite it under `make golden`."""
+    if not in_golden_test:
+        pytest.fail(f"add @pytest.mark.golden to this test, or `make golden` will not rewrite {path.name}")
     if os.environ.get(REWRITE_VARIABLE) == "1":
         path.write_text(actual, encoding="utf-8")
-    elif actual != text:
+    else:
+        _compare(path, actual)
+
+
+def _compare(path: Path, actual: str) -> None:
+    expected = path.read_text(encoding="utf-8")
+    if actual != expected:
         difference = difflib.unified_diff(
-            text.splitlines(), actual.splitlines(), "expected", "actual", lineterm=""
+            expected.splitlines(), actual.splitlines(), "expected", "actual", lineterm=""
         )
-        raise AssertionError(f"{path}: output differs\n" + "\n".join(difference))
+        raise AssertionError(f"{path}: output differs; `make golden` rewrites it\n" + "\n".join(difference))

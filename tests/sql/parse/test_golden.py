@@ -60,6 +60,7 @@ def outcome(sql: str) -> str:
         return f"error {error.code} at {error.position}: {error.message}"
 
 
+@pytest.mark.golden
 @pytest.mark.parametrize("path", golden_paths("parse"), ids=lambda path: path.stem)
 def test_golden(path: Path) -> None:
     run_golden_text(path, outcome)

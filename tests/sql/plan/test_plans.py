@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.support.golden import golden_paths, run_golden_text
 from tests.support.sql.harness import Database, error_of, new_session, outcome, run_async
 from txndb.sql.optimizer.rules import RULES
@@ -49,6 +51,7 @@ async def _explain(session: Session, text: str) -> str:
     return "\n".join(row[0] or "" for row in found.rows or [])
 
 
+@pytest.mark.golden
 def test_golden() -> None:
     with asyncio.Runner() as runner:
         session = runner.run(new_session())
