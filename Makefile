@@ -1,6 +1,6 @@
 # Two commands do everything on a machine that has Python >= 3.11 and make:
 #   make demo    a three-node cluster that loses its leader under load
-#   make test    the whole test-suite
+#   make test    all tests that need neither a PostgreSQL server nor the Git history
 SHELL := /bin/bash
 # The system's Python is preferred if it can serve. Distributions build it with profile-guided optimization, and it then
 # runs txndb 1.6 times as fast as a default build from source, such as pyenv's.
@@ -21,10 +21,11 @@ CANARY_ARGS ?=
 FUZZ_ARGS ?=
 LEDGER_ARGS ?=
 PYTEST_ARGS ?= -n 2 --dist worksteal
+LIVE := live_postgres or old_releases
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
 
-.PHONY: demo docs test sqlalchemy-2.0 duckdb-1.5.6 check golden sim soak canaries fuzz busy bench ledger clean venv
+.PHONY: demo docs test test-live records sqlalchemy-2.0 duckdb-1.5.6 check golden sim soak canaries fuzz busy bench ledger clean venv
 venv: $(STAMP)
 
 $(BIN)/pip:
@@ -45,7 +46,16 @@ docs: $(STAMP)
 	$(BIN)/mkdocs build --strict
 
 test: $(STAMP)
-	$(BIN)/python -m pytest $(PYTEST_ARGS)
+	$(BIN)/python -m pytest -m 'not ($(LIVE))' $(PYTEST_ARGS)
+
+test-live: $(STAMP)
+	$(BIN)/python -m pytest -m '$(LIVE) or recorded' --postgres=check $(PYTEST_ARGS)
+
+# Records that the run has not rewritten belong to no test any more.
+records: $(STAMP)
+	touch $(VENV)/.recording
+	$(BIN)/python -m pytest -q -p no:randomly -m recorded --postgres=record
+	find tests/recorded -type f ! -newer $(VENV)/.recording -delete
 
 check: docs
 	$(BIN)/ruff format --check .

@@ -18,7 +18,7 @@ from transactions import processor_ms
 
 sys.path.append(str(Path(__file__).resolve().parent.parent))
 
-from tests.support.postgres.server import POSTGRES_BIN, temporary_postgres
+from tests.support.postgres.server import find_postgres, temporary_postgres
 from txndb.tools.localcluster import LocalCluster, wait_replicated
 
 SIZES = (100, 5000)
@@ -104,7 +104,7 @@ def main() -> None:
             wait_replicated(cluster.nodes)
         ours = measure(cluster.nodes[0].url, options.tables, [node.info.pid for node in cluster.nodes])
     peer: Costs = {}
-    if POSTGRES_BIN.exists():
+    if find_postgres() is not None:
         with temporary_postgres() as url:
             peer = measure(url, options.tables)
     print(

@@ -1,4 +1,4 @@
-"""Pytest configuration and fixtures for the whole suite, including a temporary PostgreSQL 15 to compare with."""
+"""The hooks and fixtures that apply to every test."""
 
 from __future__ import annotations
 
@@ -11,7 +11,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
 from tests.support import golden
-from tests.support.postgres.server import POSTGRES_BIN, temporary_postgres
+
+pytest_plugins = ["tests.support.postgres.plugin"]
 
 
 def pytest_configure() -> None:
@@ -80,12 +81,3 @@ def check_sigint_handler() -> Iterator[None]:
     yield
     left = signal.signal(signal.SIGINT, signal.default_int_handler)
     assert left is signal.default_int_handler, "the test has replaced the handler of SIGINT"
-
-
-@pytest.fixture(scope="session")
-def postgres_url() -> Iterator[str]:
-    """Yield the URL of a PostgreSQL server private to this test process. Skip the test if it is not installed."""
-    if not (POSTGRES_BIN / "initdb").exists():
-        pytest.skip("PostgreSQL 15 is not installed (Debian: postgresql-15)")
-    with temporary_postgres() as url:
-        yield url

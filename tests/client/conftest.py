@@ -31,7 +31,13 @@ def _by_url(url: str) -> Connect:
     return connect_remote
 
 
-@pytest.fixture(params=["embedded", pytest.param("node", marks=pytest.mark.process), "postgres"])
+@pytest.fixture(
+    params=[
+        "embedded",
+        pytest.param("node", marks=pytest.mark.process),
+        pytest.param("postgres", marks=pytest.mark.live_postgres),
+    ]
+)
 def database(request: pytest.FixtureRequest) -> Iterator[Connect]:
     """Yield a function that connects to the database under test. Afterwards, drop the tables that tests create."""
     if request.param == "embedded":

@@ -18,6 +18,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 
+from tests.support.pgwire.serving import serving
 from tests.support.server.security import RULES
 from txndb import aio, client
 from txndb.cluster.members.addresses import parse_address
@@ -86,13 +87,13 @@ def test_invalid_login_fails_with_the_right_error(secured, driver, given, sqlsta
     assert driver is psycopg or refusal.value.sqlstate == sqlstate
 
 
-def test_the_driver_refuses_servers_it_cannot_trust(secured, postgres_url):
+def test_the_driver_refuses_servers_it_cannot_trust(secured):
     with pytest.raises(client.OperationalError, match="certificate verify failed"):
         logged_in_user(secured.url(sslrootcert=secured.certs / "other-ca.crt"))
     with pytest.raises(client.InterfaceError, match="cannot read"):
         logged_in_user(secured.url(sslrootcert=secured.certs / "missing"))
-    with pytest.raises(client.OperationalError, match="has no TLS"):
-        logged_in_user(f"{postgres_url}?sslmode=require")
+    with serving() as plain, pytest.raises(client.OperationalError, match="has no TLS"):
+        logged_in_user(f"{plain.url}?sslmode=require")
 
 
 def test_driver_rereads_changed_certificate_key_and_crl_files(secured, tmp_path):

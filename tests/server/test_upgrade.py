@@ -71,6 +71,7 @@ def write_pairs(url, acknowledged, stop, progress):
 
 @pytest.mark.process
 @pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.old_releases
 def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, tmp_path):
     nodes, acknowledged, stop, progress = {}, [], threading.Event(), threading.Condition()
     with ExitStack() as stack:

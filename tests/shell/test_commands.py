@@ -11,7 +11,7 @@ import pytest
 from prompt_toolkit.completion import CompleteEvent
 from prompt_toolkit.document import Document
 
-from tests.support.postgres.server import POSTGRES_BIN
+from tests.support.postgres.server import postgres_program
 from txndb.client import Connection, connect
 from txndb.shell.commands import dispatch
 from txndb.shell.completion import SqlCompleter
@@ -129,7 +129,7 @@ def test_shell_restores_a_pg_dump_script(run: Run, postgres_url: str) -> None:
         with admin.clone(database="a zoo") as conn:
             conn.execute(SCHEMA + "; INSERT INTO people VALUES (1, 'a;\\q'), (2, NULL)")
         dump = subprocess.check_output(
-            [POSTGRES_BIN / "pg_dump", "--create", f"{postgres_url}?dbname=a%20zoo"]
+            [postgres_program("pg_dump"), "--create", f"{postgres_url}?dbname=a%20zoo"]
         )
         admin.execute('DROP DATABASE "a zoo"')
     output, messages = run(dump + b"SELECT current_database(), max(name) FROM public.names;")

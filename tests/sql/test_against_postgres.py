@@ -7,13 +7,16 @@ A statement that is marked as refused must be refused with 0A000 and a position.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 
+from tests.support.postgres.records import Mode, Records
+from tests.support.postgres.statements import recorded_section, run_in_empty_database
 from tests.support.sql import wire
 from txndb.tools.localcluster import LocalCluster
 
@@ -22,22 +25,13 @@ SECTIONS = [(path, name) for path in FILES for name, _ in wire.read(path)]
 
 
 @pytest.fixture(scope="module")
-def reference(postgres_url: str) -> Iterator[wire.Client]:
-    """A database of PostgreSQL's, called as ours is."""
-    with psycopg.connect(postgres_url, autocommit=True) as first:
-        first.execute("CREATE DATABASE defaultdb")
-        client = wire.Client(postgres_url.rpartition("/")[0] + "/defaultdb")
-        yield client
-        client.connection.finish()
-        first.execute("DROP DATABASE defaultdb")
-
-
-@pytest.fixture(scope="module")
-def ours(postgres_url: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[wire.Client]:
+def node_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The URL of a node without its default database, which each section creates anew."""
     with LocalCluster(tmp_path_factory.mktemp("against"), 1) as cluster:
-        client = wire.Client(cluster.nodes[0].url)
-        yield client
-        client.connection.finish()
+        url = make_conninfo(cluster.nodes[0].url, dbname="postgres")
+        with psycopg.connect(url, autocommit=True) as admin:
+            admin.execute("DROP DATABASE defaultdb")
+        yield url
 
 
 def _shown(outcome: wire.Outcome) -> str:
@@ -51,13 +45,18 @@ def _refused(outcomes: list[wire.Outcome]) -> bool:
 
 @pytest.mark.process
 @pytest.mark.parametrize(("path", "name"), SECTIONS, ids=[f"{path.stem}-{name}" for path, name in SECTIONS])
-def test_section(path: Path, name: str, reference: wire.Client, ours: wire.Client) -> None:
+def test_section(
+    path: Path, name: str, postgres_records: Records, postgres_mode: Mode, request: pytest.FixtureRequest
+) -> None:
     statements = dict(wire.read(path))[name]
-    with ThreadPoolExecutor() as threads:
-        expected, actual = threads.map(wire.run_section, (reference, ours), (statements, statements))
+    record_name = re.sub(r"\W+", "_", name.lower())
+    expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements)
+    if postgres_mode is not Mode.READ:
+        return  # This run is about the record. A plain run compares txndb with it.
+    actual = run_in_empty_database(request.getfixturevalue("node_url"), statements)
     problems: list[str] = []
     for statement in statements:
-        modes = [mode for mode in wire.MODES if (statement.line, mode) in expected]
+        modes = statement.modes
         different = [m for m in modes if not expected[statement.line, m].same(actual[statement.line, m])]
         where = f"{path.name}:{statement.line} {statement.sql}"
         if statement.known and not different:

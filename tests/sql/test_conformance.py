@@ -1,15 +1,15 @@
 """The conformance scripts in `sql/`, against the SQL layer and, where it is installed, against PostgreSQL 15.
 
-With TXNDB_REWRITE_GOLDEN=1 the scripts' expectations are rewritten from PostgreSQL's answers.
+`make records` rewrites the scripts' expectations from PostgreSQL's answers.
 """
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
 
+from tests.support.postgres.records import Mode
 from tests.support.sql import slt
 from tests.support.sql.harness import Database, outcome, run_async
 
@@ -29,12 +29,12 @@ def test_script(path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", SHARED, ids=lambda p: p.stem)
-def test_script_agrees_with_postgresql(path: Path, postgres_url: str) -> None:
+def test_script_agrees_with_postgresql(path: Path, postgres_url: str, postgres_mode: Mode) -> None:
     records = slt.read(path)
     with slt.oracle(postgres_url) as run:
         outcomes = [run(r.sql) for r in records]
-    if os.environ.get("TXNDB_REWRITE_GOLDEN"):
+    if postgres_mode is Mode.RECORD:
         slt.write(path, records, outcomes)
         return
     problems = [p for r, o in zip(records, outcomes, strict=True) if (p := slt.check(r, o))]
-    assert not problems, "\n".join(problems)
+    assert not problems, "\n".join([*problems, "`make records` rewrites the script"])

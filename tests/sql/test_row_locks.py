@@ -7,6 +7,7 @@ from itertools import product
 import psycopg
 import pytest
 
+from tests.support.postgres.reference import empty_database
 from tests.support.sql.two_sessions import Client, clients
 from txndb.testing.world import SimulatedCluster
 
@@ -41,19 +42,6 @@ def pair(world):
         yield made
 
 
-@pytest.fixture(scope="module")
-def postgres(postgres_url):
-    with (
-        psycopg.connect(postgres_url, autocommit=True) as one,
-        psycopg.connect(postgres_url, autocommit=True) as two,
-    ):
-        a, b = Client(one), Client(two)
-        a.prepare("CREATE SCHEMA row_locks", "SET search_path = row_locks", *SCHEMA)
-        b.prepare("SET search_path = row_locks")
-        yield a, b
-        a.prepare("DROP SCHEMA row_locks CASCADE")
-
-
 def meet(pair, first: str, second: str, begin: str = COMMITTED, *, second_is_older: bool = False):
     """The answer to `second` while another transaction has run `first`."""
     a, b = pair
@@ -65,6 +53,24 @@ def meet(pair, first: str, second: str, begin: str = COMMITTED, *, second_is_old
     a("ROLLBACK")
     b("ROLLBACK")
     return answer
+
+
+def compare_with_postgres(pair, records, name: str, cases: list[tuple[str, str]]) -> None:
+    """Assert that `meet` gives PostgreSQL's answer for each pair of statements."""
+
+    def ask(url):
+        with (
+            empty_database(url) as database,
+            psycopg.connect(database, autocommit=True) as first,
+            psycopg.connect(database, autocommit=True) as second,
+        ):
+            postgres = (Client(first), Client(second))
+            postgres[0].prepare(*SCHEMA)
+            return [meet(postgres, *case) for case in cases]
+
+    answers = records.answers("row_locks/" + "_".join(name.lower().split()), cases, ask, setup=SCHEMA)
+    for case, expected in zip(cases, answers, strict=True):
+        assert meet(pair, *case) == expected, case
 
 
 def locking(table: str, strength: str, wait: str = "") -> str:
@@ -79,11 +85,10 @@ WRITES = (
 
 
 @pytest.mark.parametrize("wait", ["", "NOWAIT", "SKIP LOCKED"])
-def test_the_four_strengths_conflict_as_in_postgresql(pair, postgres, wait) -> None:
+def test_the_four_strengths_conflict_as_in_postgresql(pair, postgres_records, wait) -> None:
     held = [*(locking("plain", strength, wait) for strength in STRENGTHS), *WRITES]
     asked = [*(locking("plain", strength, wait) for strength in STRENGTHS), *(() if wait else WRITES)]
-    for first, second in product(held, asked):
-        assert meet(pair, first, second) == meet(postgres, first, second), (first, second)
+    compare_with_postgres(pair, postgres_records, f"strengths {wait}", list(product(held, asked)))
 
 
 @pytest.mark.parametrize("wait", ["NOWAIT", "SKIP LOCKED"])
@@ -159,13 +164,18 @@ def test_what_a_serializable_transaction_has_learned_cannot_change(pair, read, w
 
 @pytest.mark.parametrize("wait", ["", "NOWAIT", "SKIP LOCKED"])
 @pytest.mark.parametrize(
-    "cte", ["SELECT k FROM parent", "SELECT min(k) k FROM parent", "SELECT k FROM parent FOR SHARE"]
+    ("name", "cte"),
+    [
+        ("plain", "SELECT k FROM parent"),
+        ("aggregate", "SELECT min(k) k FROM parent"),
+        ("locking", "SELECT k FROM parent FOR SHARE"),
+    ],
 )
-def test_a_locking_clause_does_not_reach_into_a_cte(pair, postgres, cte, wait) -> None:
+def test_a_locking_clause_does_not_reach_into_a_cte(pair, postgres_records, name, cte, wait) -> None:
     first = f"WITH p AS ({cte}) SELECT 1 FROM plain JOIN p USING (k) WHERE k = 1 FOR UPDATE {wait}"
-    for table, strength in product(("plain", "parent"), ("SHARE", "UPDATE")):
-        second = locking(table, strength, "NOWAIT")
-        assert meet(pair, first, second) == meet(postgres, first, second), second
+    locks = product(("plain", "parent"), ("SHARE", "UPDATE"))
+    cases = [(first, locking(table, strength, "NOWAIT")) for table, strength in locks]
+    compare_with_postgres(pair, postgres_records, f"cte {name} {wait}", cases)
 
 
 @pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])

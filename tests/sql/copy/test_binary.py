@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import struct
 
-import pytest
-
-from tests.support.sql.copy import Ours, Postgres
+from tests.support.postgres.records import Records
+from tests.support.sql.copy import Ours, recorded_copy_in, recorded_copy_out
 from tests.support.sql.harness import run_async
 
 QUERIES = (
@@ -32,17 +31,21 @@ DATA = (
 )
 
 
-@pytest.mark.process
-def test_binary_is_postgresqls(postgres_url: str) -> None:
+def test_binary_is_postgresqls(postgres_records: Records) -> None:
+    outputs = recorded_copy_out(
+        postgres_records, "binary_out", [(query, "(FORMAT binary)") for query in QUERIES]
+    )
+    outcomes = recorded_copy_in(
+        postgres_records, "binary_in", [("two", "(FORMAT binary)", data) for data in DATA]
+    )
+
     async def compare() -> list[str]:
-        ours, theirs = await Ours.open(), Postgres(postgres_url)
+        ours = await Ours.open()
         problems = []
-        for query in QUERIES:
-            expected = await theirs.copy_out(query, "(FORMAT binary)")
+        for query, expected in zip(QUERIES, outputs, strict=True):
             found = await ours.copy_out(query, "(FORMAT binary)")
             problems += [] if found == expected else [f"{query}\n  {expected!r}\n  {found!r}"]
-        for data in DATA:
-            expected_rows = await theirs.copy_in("two", "(FORMAT binary)", data)
+        for data, expected_rows in zip(DATA, outcomes, strict=True):
             for piece in (1, 7, 1000):
                 rows = await ours.copy_in("two", "(FORMAT binary)", data, piece)
                 problems += (

@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 from random import Random
 
-from tests.support.sql.copy import Ours, Outcome, Postgres
+from tests.support.postgres.records import Records
+from tests.support.sql.copy import Ours, Outcome, recorded_copy_in, recorded_copy_out
 from tests.support.sql.harness import run_async
 
 READS = 600
@@ -102,46 +103,45 @@ def without_line(outcome: Outcome | bytes | tuple[str, ...]) -> Outcome | bytes 
     return outcome
 
 
-def test_reading(postgres_url: str) -> None:
-    async def run() -> list[object]:
-        ours, postgres = await Ours.open(), Postgres(postgres_url)
-        random = Random(5)
-        different = []
-        for _ in range(READS):
-            data = b"".join(random.choices(NOISE, k=random.randrange(1, 14)))
-            if random.random() < 0.7:  # more of it gets through
-                data = data.replace(b"\0", b"").replace(b"\xe9", b"")
-            # which of two errors is told first, where one wrong byte is both, is nobody's concern
-            data = re.sub(rb"(\\\.|\r)[\0\xe9]+", rb"\1", data)
-            options = options_of(random, writing=False)
-            table = random.choice(("one", "three (a)", "two"))
-            expected = await postgres.copy_in(table, options, data)
-            found = await ours.copy_in(table, options, data, random.choice((1, 2, 5, 1000)))
-            if without_line(found) != without_line(expected):
-                different.append((table, options, data, expected, found))
-        return different
+def test_reading(postgres_records: Records) -> None:
+    random = Random(5)
+    cases = []
+    piece_sizes = []
+    for _ in range(READS):
+        data = b"".join(random.choices(NOISE, k=random.randrange(1, 14)))
+        if random.random() < 0.7:  # Most inputs should be valid UTF-8.
+            data = data.replace(b"\0", b"").replace(b"\xe9", b"")
+        # If one byte causes two errors, either may be reported.
+        data = re.sub(rb"(\\\.|\r)[\0\xe9]+", rb"\1", data)
+        options = options_of(random, writing=False)
+        cases.append((random.choice(("one", "three (a)", "two")), options, data))
+        piece_sizes.append(random.choice((1, 2, 5, 1000)))
+    outcomes = recorded_copy_in(postgres_records, "text_in", cases)
 
-    assert run_async(run()) == []
+    async def run() -> None:
+        ours = await Ours.open()
+        for case, piece_size, expected in zip(cases, piece_sizes, outcomes, strict=True):
+            assert without_line(await ours.copy_in(*case, piece_size)) == without_line(expected), case
+
+    run_async(run())
 
 
-def test_writing(postgres_url: str) -> None:
-    async def run() -> list[object]:
-        ours, postgres = await Ours.open(), Postgres(postgres_url)
-        random = Random(6)
-        different = []
-        for _ in range(WRITES):
-            rows = [
-                ["".join(random.choices(WORDS, k=random.randrange(3))) for _ in range(2)] for _ in range(4)
-            ]
-            cells = ["NULL" if random.random() < 0.1 else _text(cell) for row in rows for cell in row]
-            pairs = ", ".join(f"({a}, {b})" for a, b in zip(cells[::2], cells[1::2], strict=True))
-            columns = random.choice(("a, b", "a"))
-            query = f"SELECT {columns} FROM (VALUES {pairs}) AS v (a, b)"
-            options = options_of(random, writing=True)
-            expected = await postgres.copy_out(query, options)
-            found = await ours.copy_out(query, options)
-            if found != expected:
-                different.append((query, options, expected, found))
-        return different
+def test_writing(postgres_records: Records) -> None:
+    random = Random(6)
+    cases = []
+    for _ in range(WRITES):
+        rows = [["".join(random.choices(WORDS, k=random.randrange(3))) for _ in range(2)] for _ in range(4)]
+        cells = ["NULL" if random.random() < 0.1 else _text(cell) for row in rows for cell in row]
+        pairs = ", ".join(f"({a}, {b})" for a, b in zip(cells[::2], cells[1::2], strict=True))
+        columns = random.choice(("a, b", "a"))
+        cases.append(
+            (f"SELECT {columns} FROM (VALUES {pairs}) AS v (a, b)", options_of(random, writing=True))
+        )
+    outputs = recorded_copy_out(postgres_records, "text_out", cases)
 
-    assert run_async(run()) == []
+    async def run() -> None:
+        ours = await Ours.open()
+        for case, expected in zip(cases, outputs, strict=True):
+            assert await ours.copy_out(*case) == expected, case
+
+    run_async(run())

@@ -129,9 +129,9 @@ def test_positions_map_back() -> None:
     assert normalized.original_position(0) == 0
 
 
-def test_the_corpus_means_the_same(postgres_url) -> None:
+def test_the_corpus_means_the_same(postgres_records) -> None:
     lifted = 0
-    for sql in [*catalog_queries(postgres_url), *captured_statements(postgres_url)]:
+    for sql in [*catalog_queries(postgres_records), *captured_statements(postgres_records)]:
         if "partition " not in sql:
             lifted += len(same_meaning(sql).literals)
     assert lifted > 100

@@ -192,15 +192,15 @@ def test_the_bound_is_the_stated_one() -> None:
     assert len(expression(" AND ".join(["a"] * 3000)).args) == 3000  # type: ignore[attr-defined]
 
 
-def test_psql_catalog_queries_parse(postgres_url) -> None:
-    queries = catalog_queries(postgres_url)
+def test_psql_catalog_queries_parse(postgres_records) -> None:
+    queries = catalog_queries(postgres_records)
     assert len(queries) == 166
     for sql in queries:
         parse(sql)
 
 
-def test_captured_statements_parse(postgres_url) -> None:
-    for sql in captured_statements(postgres_url):
+def test_captured_statements_parse(postgres_records) -> None:
+    for sql in captured_statements(postgres_records):
         try:
             parse(sql)
         except TxndbError as error:

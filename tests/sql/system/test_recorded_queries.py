@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from typing import Any
 
 import psycopg
-import pytest
 
+from tests.support.postgres.records import Records
 from tests.support.postgres.reference import reference_database
 from tests.support.sql.client_statements import captured_statements, catalog_queries, psql_commands
 from tests.support.sql.sample_schema import SAMPLE, as_texts, make_session, texts
@@ -31,8 +30,8 @@ OTHER_OBJECTS = frozenset(
 """What differs by nature: other databases, schemas, roles and functions are built in; sizes are unknown here."""
 
 
-def test_every_recorded_query_runs(postgres_url) -> None:
-    queries = catalog_queries(postgres_url)
+def test_every_recorded_query_runs(postgres_records) -> None:
+    queries = catalog_queries(postgres_records)
 
     async def story() -> dict[str, str]:
         session = await make_session(*SAMPLE)
@@ -48,9 +47,9 @@ def test_every_recorded_query_runs(postgres_url) -> None:
     assert asyncio.run(story()) == NOT_HERE
 
 
-def test_what_pgbench_asks_of_the_catalog(postgres_url) -> None:
+def test_what_pgbench_asks_of_the_catalog(postgres_records) -> None:
     queries = [
-        q for q in captured_statements(postgres_url) if "pg_catalog." in q and q.startswith("select o.n")
+        q for q in captured_statements(postgres_records) if "pg_catalog." in q and q.startswith("select o.n")
     ]
     assert queries
 
@@ -59,14 +58,6 @@ def test_what_pgbench_asks_of_the_catalog(postgres_url) -> None:
         return [await texts(session, query) for query in queries]
 
     assert asyncio.run(story()) == [[("2", None, "0")]] * len(queries)
-
-
-@pytest.fixture(scope="module")
-def reference(postgres_url: str) -> Iterator[psycopg.Connection]:
-    with reference_database(postgres_url) as conn:
-        for statement in SAMPLE:
-            conn.execute(statement.encode())
-        yield conn
 
 
 def _reference_rows(conn: psycopg.Connection, sql: str) -> tuple[list[str], Text]:
@@ -78,17 +69,10 @@ def _oids(rows: Text) -> dict[str, str]:
     return {str(name): str(oid) for name, oid in rows}
 
 
-def _comparable(names: list[str], rows: Text) -> list[dict[str, Any]]:
-    """Rows by column, without oids; a column's answer for the whole query is what is compared."""
-    made = [
-        {
-            n: v
-            for n, v in zip(names, row, strict=True)
-            if n not in ("oid", "reltablespace") and "oid" not in n
-        }
-        for row in rows
-    ]
-    return sorted(made, key=repr)
+def _comparable(names: list[str], rows: Text) -> Text:
+    """Return the rows sorted, and without the columns that hold oids."""
+    columns = [number for number, name in enumerate(names) if name != "reltablespace" and "oid" not in name]
+    return sorted((tuple(row[number] for number in columns) for row in rows), key=repr)
 
 
 async def _ours(queries: list[str]) -> tuple[dict[str, str], list[tuple[list[str], Text]]]:
@@ -109,33 +93,42 @@ def _aimed(sql: str, oids: dict[str, str]) -> str:
     return sql
 
 
-def _compare(reference: psycopg.Connection, queries: list[str]) -> None:
-    oids, ours = asyncio.run(_ours(queries))
-    theirs = _oids(
-        _reference_rows(reference, "select relname, oid from pg_class where relnamespace = 2200")[1]
+def _compare(records: Records, record_name: str, queries: list[str]) -> None:
+    relations_query = "select relname, oid from pg_class where relnamespace = 2200"
+
+    def ask(url: str) -> list[Any]:
+        with reference_database(url) as conn:
+            for statement in SAMPLE:
+                conn.execute(statement.encode())
+            oids = _oids(_reference_rows(conn, relations_query)[1])
+            results = [_reference_rows(conn, _aimed(sql, oids)) for sql in queries]
+        return [sorted(oids), *((names, _comparable(names, rows)) for names, rows in results)]
+
+    relations, *theirs = records.answers(
+        f"catalog/{record_name}", [relations_query, *queries], ask, setup=SAMPLE
     )
-    assert oids.keys() >= theirs.keys()
+    oids, ours = asyncio.run(_ours(queries))
+    assert oids.keys() >= set(relations)
     differing: dict[str, tuple[Any, Any]] = {}
-    for sql, (names, rows) in zip(queries, ours, strict=True):
-        their_names, their_rows = _reference_rows(reference, _aimed(sql, theirs))
+    for sql, (names, rows), (their_names, right) in zip(queries, ours, theirs, strict=True):
         assert names == their_names, sql
-        left, right = _comparable(names, rows), _comparable(their_names, their_rows)
+        left = _comparable(names, rows)
         if left != right:
             differing[sql] = ([r for r in left if r not in right], [r for r in right if r not in left])
     assert differing == {}
 
 
-def test_psql_gets_the_rows_postgresql_gives(reference: psycopg.Connection, postgres_url) -> None:
+def test_psql_gets_the_rows_postgresql_gives(postgres_records) -> None:
     """Every command's queries, those about one relation for each kind of relation."""
     queries: dict[str, None] = {}
-    for command, recorded in psql_commands(postgres_url).items():
+    for command, recorded in psql_commands(postgres_records).items():
         for sql in recorded:
             if command in OTHER_OBJECTS or sql in NOT_HERE or "pg_get_functiondef" in sql:
                 continue
             for name in _RELATIONS if "<OID>" in sql else ("",):
                 queries[sql.replace("<OID>", f"<OID:{name}>")] = None
     assert len(queries) > 150
-    _compare(reference, list(queries))
+    _compare(postgres_records, "psql", list(queries))
 
 
 STANDARD = (
@@ -167,8 +160,8 @@ STANDARD = (
 )
 
 
-def test_standard_views_give_the_rows_postgresql_gives(reference: psycopg.Connection, postgres_url) -> None:
-    _compare(reference, list(STANDARD))
+def test_standard_views_give_the_rows_postgresql_gives(postgres_records) -> None:
+    _compare(postgres_records, "standard_views", list(STANDARD))
 
 
 NESTED = (
@@ -199,13 +192,11 @@ NESTED = (
 """Subqueries whose FROM reads the enclosing query, as introspection queries do."""
 
 
-def test_correlated_subqueries_give_the_rows_postgresql_gives(
-    reference: psycopg.Connection, postgres_url
-) -> None:
-    _compare(reference, list(NESTED))
+def test_correlated_subqueries_give_the_rows_postgresql_gives(postgres_records) -> None:
+    _compare(postgres_records, "subqueries", list(NESTED))
 
 
-def test_types_are_described_as_postgresql_does(reference: psycopg.Connection) -> None:
+def test_types_are_described_as_postgresql_does(postgres_records) -> None:
     query = (
         "select typname, typlen, typbyval, typtype, typcategory, typispreferred, typdelim, typelem, typarray, typalign,"
         " typstorage, typcollation, typinput, typoutput, typreceive, typsend, typmodin, typmodout, typsubscript"
@@ -220,6 +211,12 @@ def test_types_are_described_as_postgresql_does(reference: psycopg.Connection) -
         return [(names,), *found]
 
     names, *ours = asyncio.run(story())
-    theirs = _reference_rows(reference, query % names[0])[1]
+    sql = query % names[0]
+
+    def ask(url: str) -> list[Text]:
+        with reference_database(url) as conn:
+            return [sorted(_reference_rows(conn, sql)[1])]
+
+    (theirs,) = postgres_records.answers("catalog/types", [sql], ask)
     assert sorted(ours) == sorted(theirs)
     assert len(ours) > 60

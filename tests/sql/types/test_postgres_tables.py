@@ -1,16 +1,15 @@
-"""Every line of tests/sql/types/tables/*.txt has PostgreSQL 15's answer (see `cases` for the language)."""
+"""Every line of tests/sql/types/tables/*.txt has PostgreSQL 15's answer (see `type_cases` for the language)."""
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
 
+from tests.support.postgres.records import Mode
 from tests.support.sql.type_cases import Case, evaluate, parse_case
 
 TABLES = Path(__file__).parent / "tables"
-REWRITE = os.environ.get("TXNDB_REWRITE_GOLDEN") == "1"
 
 
 def _zone_of(text: str) -> str:
@@ -46,17 +45,12 @@ def _postgres_answer(connection: object, case: Case) -> str:
 
 
 @pytest.mark.parametrize("table", sorted(path.name for path in TABLES.glob("*.txt")))
-def test_table(table: str, request: pytest.FixtureRequest) -> None:
+def test_table(table: str) -> None:
     text = (TABLES / table).read_text()
     zone = _zone_of(text)
     lines = text.splitlines()
     where = [n for n, line in enumerate(lines) if line.strip() and not line.startswith("#")]
     cases = [parse_case(lines[n].partition(" -> ")[0]) for n in where]
-    if REWRITE:
-        url = request.getfixturevalue("postgres_url")
-        for n, answer in zip(where, _postgres_answers(url, cases, zone), strict=True):
-            lines[n] = lines[n].partition(" -> ")[0] + " -> " + answer.replace("\n", "\\n")
-        (TABLES / table).write_text("\n".join(lines) + "\n")
     wrong = []
     for n, case in zip(where, cases, strict=True):
         expected = lines[n].partition(" -> ")[2]
@@ -67,10 +61,20 @@ def test_table(table: str, request: pytest.FixtureRequest) -> None:
 
 
 @pytest.mark.parametrize("table", sorted(path.name for path in TABLES.glob("*.txt")))
-def test_tables_are_postgres(table: str, postgres_url: str) -> None:
-    text = (TABLES / table).read_text()
-    lines = [line for line in text.splitlines() if line.strip() and not line.startswith("#")]
-    cases = [parse_case(line.partition(" -> ")[0]) for line in lines]
-    answers = _postgres_answers(postgres_url, cases, _zone_of(text))
-    for line, answer in zip(lines, answers, strict=True):
-        assert line.partition(" -> ")[2] == answer.replace("\n", "\\n"), line
+def test_tables_are_postgres(table: str, postgres_url: str, postgres_mode: Mode) -> None:
+    path = TABLES / table
+    text = path.read_text()
+    lines = text.splitlines()
+    expressions = {
+        number: line.partition(" -> ")[0]
+        for number, line in enumerate(lines)
+        if line.strip() and not line.startswith("#")
+    }
+    cases = [parse_case(expression) for expression in expressions.values()]
+    for number, answer in zip(
+        expressions, _postgres_answers(postgres_url, cases, _zone_of(text)), strict=True
+    ):
+        lines[number] = expressions[number] + " -> " + answer.replace("\n", "\\n")
+    if postgres_mode is Mode.RECORD:
+        path.write_text("\n".join(lines) + "\n")
+    assert path.read_text().splitlines() == lines, "`make records` rewrites the table"

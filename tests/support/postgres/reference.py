@@ -7,6 +7,7 @@ from contextlib import contextmanager
 
 import psycopg
 from psycopg.adapt import Loader
+from psycopg.conninfo import make_conninfo
 
 
 class _Text(Loader):
@@ -17,17 +18,21 @@ class _Text(Loader):
 
 
 @contextmanager
-def reference_database(url: str) -> Iterator[psycopg.Connection]:
-    """A connection to a new database of the server at `url`, dropped at the end; values come as text."""
-    with psycopg.connect(url, autocommit=True) as first:
-        first.execute("create database defaultdb")
+def empty_database(url: str) -> Iterator[str]:
+    """Create a database that is named as txndb's default one, yield its connection string, and drop it."""
+    with psycopg.connect(url, autocommit=True) as admin:
+        admin.execute("CREATE DATABASE defaultdb")
         try:
-            with psycopg.connect(url, dbname="defaultdb", autocommit=True) as conn:
-                conn.adapters.register_loader(0, _Text)
-                for row in conn.execute(
-                    "select oid from pg_type where typtype in ('b', 'p', 'd')"
-                ).fetchall():
-                    conn.adapters.register_loader(int(row[0]), _Text)
-                yield conn
+            yield make_conninfo(url, dbname="defaultdb")
         finally:
-            first.execute("drop database defaultdb")
+            admin.execute("DROP DATABASE defaultdb WITH (FORCE)")
+
+
+@contextmanager
+def reference_database(url: str) -> Iterator[psycopg.Connection]:
+    """Connect to an empty database. The connection returns all values as text."""
+    with empty_database(url) as database, psycopg.connect(database, autocommit=True) as conn:
+        conn.adapters.register_loader(0, _Text)
+        for (oid,) in conn.execute("select oid from pg_type where typtype in ('b', 'p', 'd')").fetchall():
+            conn.adapters.register_loader(int(oid), _Text)
+        yield conn

@@ -8,9 +8,10 @@ import subprocess
 from functools import cache
 
 import psycopg
-from psycopg.conninfo import make_conninfo
 
-from tests.support.postgres.server import POSTGRES_BIN
+from tests.support.postgres.records import Records
+from tests.support.postgres.reference import empty_database
+from tests.support.postgres.server import postgres_program
 
 SCHEMA = """
 create table dept(id serial primary key, name text not null unique,
@@ -36,6 +37,8 @@ COMMANDS = re.split(
     \dconfig work_mem| \conninfo| \dC| \do =| \dL| \dc| \dO| \dA| \sf add1| \sv v_emp| \encoding| \dd| \dF|
     \dFd| \dP| \drds| \dX| \dE| \dtS pg_am| \lo_list""",
 )
+UNUSED_OID = "999999999"
+"""The replacement for unquoted oids, which differ from run to run."""
 PGBENCH_RUNS = (
     "-i -I dtgv --unlogged-tables",
     "-i -I dtGvp",
@@ -49,41 +52,47 @@ def _statements_of(program: str, *arguments: str) -> list[str]:
     """Run a client, and return its statements, which the server logs back to it."""
     variables = {"PGOPTIONS": "-c log_statement=all -c client_min_messages=log", "PGCLIENTENCODING": "UTF8"}
     run = subprocess.run(
-        [POSTGRES_BIN / program, *arguments], env=os.environ | variables, capture_output=True, text=True
+        [postgres_program(program), *arguments], env=os.environ | variables, capture_output=True, text=True
     )
     others = r"[A-Z]+:  |Did not find|[a-z ()-]+\.\.\.|\d+ of \d+ tuples|done in |end\.$|psql:|pgbench:|\Z"
     return re.findall(rf"LOG:  (?:statement|execute [^:]+): (.*?)\n(?=(?:{others}))", run.stderr, re.S | re.M)
 
 
-def _new_database(url: str, name: str, schema: str = "") -> str:
-    with psycopg.connect(url, autocommit=True) as connection:
-        connection.execute(f"CREATE DATABASE {name}")
-    with psycopg.connect(made := make_conninfo(url, dbname=name), autocommit=True) as connection:
-        connection.execute(schema)
-    return made
-
-
 @cache
-def psql_commands(url: str) -> dict[str, list[str]]:
-    """Return the queries behind psql's backslash commands, with <OID> for a relation's quoted oid."""
-    database = _new_database(url, "recorded_psql", SCHEMA)
+def _run_psql(url: str) -> list[list[str]]:
     arguments = [f"-c{text}" for command in COMMANDS for text in ("SELECT 'next'", command)]
-    found: list[list[str]] = []
-    for sql in _statements_of("psql", "-X", database, *arguments):
+    with empty_database(url) as database:
+        with psycopg.connect(database, autocommit=True) as connection:
+            connection.execute(SCHEMA)
+        statements = _statements_of("psql", "-X", database, *arguments)
+    queries: list[list[str]] = []
+    for sql in statements:
         if sql == "SELECT 'next'":
-            found.append([])
+            queries.append([])
         else:
-            found[-1].append(re.sub(r"'\d{5,}'", "'<OID>'", sql))
-    return dict(zip(COMMANDS, found, strict=True))
-
-
-def catalog_queries(url: str) -> list[str]:
-    return [sql for queries in psql_commands(url).values() for sql in queries]
+            masked = re.sub(r"'\d{5,}'", "'<OID>'", sql)
+            queries[-1].append(re.sub(r"\b\d{5,}\b", UNUSED_OID, masked))
+    return queries
 
 
 @cache
-def captured_statements(url: str) -> list[str]:
-    """Return what pgbench sends to initialize its tables, and to run its scripts in each protocol mode."""
-    database = _new_database(url, "recorded_pgbench")
-    runs = (_statements_of("pgbench", *run.split(), database) for run in PGBENCH_RUNS)
+def _run_pgbench(url: str) -> list[list[str]]:
+    with empty_database(url) as database:
+        return [_statements_of("pgbench", *run.split(), database) for run in PGBENCH_RUNS]
+
+
+def psql_commands(records: Records) -> dict[str, list[str]]:
+    """Return the queries behind psql's backslash commands, with <OID> for a relation's quoted oid."""
+    return dict(
+        zip(COMMANDS, records.answers("clients/psql", COMMANDS, _run_psql, setup=SCHEMA), strict=True)
+    )
+
+
+def catalog_queries(records: Records) -> list[str]:
+    return [sql for queries in psql_commands(records).values() for sql in queries]
+
+
+def captured_statements(records: Records) -> list[str]:
+    """Return the statements with which pgbench initializes its tables, and runs its scripts in each protocol mode."""
+    runs = records.answers("clients/pgbench", PGBENCH_RUNS, _run_pgbench)
     return list(dict.fromkeys(sql for run in runs for sql in run))

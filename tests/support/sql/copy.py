@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Protocol
+from contextlib import closing
+from typing import Any
 
 from psycopg import pq
 
+from tests.support.postgres.records import Records
+from tests.support.postgres.reference import empty_database
 from tests.support.sql.harness import Database, outcome
 from txndb.errors import TxndbError
 from txndb.sql.session.session import Session
@@ -20,16 +23,6 @@ TABLES = (
     "CREATE TABLE three (id int PRIMARY KEY, a text NOT NULL CHECK (a <> 'bad'), c varchar(3))",
     "CREATE TABLE many (i int, b bigint, s smallint, f float8, n numeric(8,2), d date, t text, v varchar)",
 )
-
-
-class Server(Protocol):
-    """Either of the two."""
-
-    async def copy_in(self, table: str, options: str, data: bytes, piece: int = 1 << 30) -> Outcome:
-        """What COPY FROM leaves in an empty table; the data comes in pieces of so many bytes."""
-
-    async def copy_out(self, query: str, options: str) -> bytes | tuple[str, ...]:
-        """What COPY TO writes."""
 
 
 def pieces(data: bytes, size: int) -> Iterator[bytes]:
@@ -73,23 +66,42 @@ class Ours:
             return (error.code, error.message, error.detail, error.hint, error.context)
 
 
+def recorded_copy_in(records: Records, name: str, cases: list[tuple[str, str, bytes]]) -> list[Outcome]:
+    """Return PostgreSQL's outcome of COPY FROM into an empty table, for each table, options and data."""
+
+    def ask(url: str) -> list[Outcome]:
+        with empty_database(url) as database, closing(Postgres(database)) as postgres:
+            return [postgres.copy_in(*case) for case in cases]
+
+    return records.answers(f"copy/{name}", cases, ask, setup=TABLES)
+
+
+def recorded_copy_out(
+    records: Records, name: str, cases: list[tuple[str, str]]
+) -> list[bytes | tuple[str, ...]]:
+    """Return PostgreSQL's output or error of COPY TO, for each query and options."""
+
+    def ask(url: str) -> list[bytes | tuple[str, ...]]:
+        with empty_database(url) as database, closing(Postgres(database)) as postgres:
+            return [postgres.copy_out(*case) for case in cases]
+
+    return records.answers(f"copy/{name}", cases, ask, setup=TABLES)
+
+
 class Postgres:
     """PostgreSQL 15."""
 
     def __init__(self, url: str) -> None:
         self.connection = pq.PGconn.connect(url.encode())
-        self.connection.exec_(b"SET client_min_messages = error")
         for table in TABLES:
-            self.connection.exec_(b"DROP TABLE IF EXISTS " + table.split()[2].encode())
             assert self.connection.exec_(table.encode()).status == pq.ExecStatus.COMMAND_OK
 
-    async def copy_in(self, table: str, options: str, data: bytes, piece: int = 1 << 30) -> Outcome:
+    def copy_in(self, table: str, options: str, data: bytes) -> Outcome:
         connection = self.connection
         connection.exec_(b"BEGIN")
         result = connection.exec_(f"COPY {table} FROM STDIN {options}".encode())
         if result.status == pq.ExecStatus.COPY_IN:
-            for part in pieces(data, piece):
-                connection.put_copy_data(part)
+            connection.put_copy_data(data)
             connection.put_copy_end()
             result = self._last()
         found: Outcome = _error(result)
@@ -101,7 +113,7 @@ class Postgres:
         connection.exec_(b"ROLLBACK")
         return found
 
-    async def copy_out(self, query: str, options: str) -> bytes | tuple[str, ...]:
+    def copy_out(self, query: str, options: str) -> bytes | tuple[str, ...]:
         result = self.connection.exec_(f"COPY ({query}) TO STDOUT {options}".encode())
         data = []
         if result.status == pq.ExecStatus.COPY_OUT:
@@ -109,6 +121,9 @@ class Postgres:
                 data.append(bytes(got[1]))
             result = self._last()
         return _error(result) or b"".join(data)
+
+    def close(self) -> None:
+        self.connection.finish()
 
     def _last(self) -> pq.abc.PGresult:
         last = self.connection.get_result()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import psycopg
 
-from tests.support.postgres.server import POSTGRES_BIN
+from tests.support.postgres.server import postgres_program
 
 SCRIPT = Path(__file__).with_name("everything.sql").read_bytes()
 RELATIONS = """SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
@@ -15,7 +15,7 @@ RELATIONS = """SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_na
 
 
 def run(program: str, url: str, *options: str, given: bytes = b"") -> bytes:
-    done = subprocess.run([POSTGRES_BIN / program, "-d", url, *options], input=given, capture_output=True)
+    done = subprocess.run([postgres_program(program), "-d", url, *options], input=given, capture_output=True)
     assert (done.returncode, done.stderr.decode()) == (0, "")
     return done.stdout
 

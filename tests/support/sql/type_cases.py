@@ -10,7 +10,7 @@ operator has one argument; ␤ is a newline. An aggregate's argument has one lit
 type and text (`NULL` for NULL), or `error SQLSTATE: message`.
 
 `evaluate` computes a line's answer with txndb, `Case.sql` is the same expression for PostgreSQL. Where
-PostgreSQL 15 is installed the tests ask it for every answer; TXNDB_REWRITE_GOLDEN=1 rewrites the tables from it.
+PostgreSQL 15 is installed the tests ask it for every answer; `make records` rewrites the tables from it.
 """
 
 from __future__ import annotations

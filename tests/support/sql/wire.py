@@ -34,6 +34,11 @@ class Statement(msgspec.Struct, frozen=True):
     data: str
     known: str
 
+    @property
+    def modes(self) -> list[str]:
+        """The protocol modes in which the statement can be sent."""
+        return [mode for mode in MODES if self.fits(mode)]
+
     def fits(self, mode: str) -> bool:
         """Whether it can be sent in a mode: parameters need the extended protocol, several statements the simple."""
         if mode == "simple":
@@ -43,7 +48,7 @@ class Statement(msgspec.Struct, frozen=True):
         )
 
 
-class Column(msgspec.Struct, frozen=True):
+class Column(msgspec.Struct, frozen=True, array_like=True):
     """A column of a result, as its RowDescription has it."""
 
     name: str
@@ -69,12 +74,12 @@ class Outcome(msgspec.Struct, frozen=True):
     notices: tuple[tuple[str, str], ...]
     status: str
     message: str = msgspec.field(default="")
-    told: tuple[tuple[str, str], ...] = ()
+    notifications: tuple[tuple[str, str], ...] = ()
     """What NOTIFY has sent to this connection: channels and texts."""
 
     def same(self, other: Outcome) -> bool:
         """Whether a client can tell no difference (messages aside)."""
-        mine, others = ((one.answers, one.notices, one.status, one.told) for one in (self, other))
+        mine, others = ((one.answers, one.notices, one.status, one.notifications) for one in (self, other))
         return mine == others
 
 
@@ -127,6 +132,9 @@ class Client:
         assert self.connection.status == pq.ConnStatus.OK, self.connection.get_error_message()
         self.connection.notice_handler = self._notice
 
+    def close(self) -> None:
+        self.connection.finish()
+
     def _notice(self, result: pq.abc.PGresult) -> None:
         fields = (pq.DiagnosticField.SEVERITY_NONLOCALIZED, pq.DiagnosticField.SQLSTATE)
         severity, code = (_text(result.error_field(field)) for field in fields)
@@ -166,10 +174,10 @@ class Client:
                 message = _text(result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY))
             answers.append(self._copied() if result.status == pq.ExecStatus.COPY_OUT else _answer(result))
         status = pq.TransactionStatus(connection.transaction_status).name
-        told = []
+        notifications = []
         while (notification := connection.notifies()) is not None:
-            told.append((_text(notification.relname), _text(notification.extra)))
-        return Outcome(tuple(answers), tuple(self.notices), status, message, tuple(told))
+            notifications.append((_text(notification.relname), _text(notification.extra)))
+        return Outcome(tuple(answers), tuple(self.notices), status, message, tuple(notifications))
 
     def _copied(self) -> Answer:
         rows: list[tuple[str | None, ...]] = []

@@ -1,0 +1,57 @@
+"""Recording, reading and checking PostgreSQL's answers, and finding its programs."""
+
+import pytest
+
+from tests.support.postgres import server
+from tests.support.postgres.records import Mode, Records
+
+QUESTIONS = ["SELECT\n'é'", ("COPY", b"\xff")]
+ANSWERS = [[("é", None)], b"\0\n"]
+
+
+def answers(directory, mode, *, name="sample", questions=QUESTIONS, live=ANSWERS, setup="schema"):
+    def server_url():
+        assert mode is not Mode.READ
+        return "url"
+
+    return Records(mode, server_url, "the command", directory).answers(
+        name, questions, lambda _: live, setup=setup
+    )
+
+
+def test_recorded_answers_are_read_back_unchanged(tmp_path):
+    for mode in (Mode.RECORD, Mode.READ, Mode.CHECK):
+        assert answers(tmp_path, mode) == ANSWERS
+
+
+@pytest.mark.parametrize(
+    ("mode", "change", "problem"),
+    [
+        (Mode.READ, {"name": "other"}, "missing"),
+        (Mode.READ, {"questions": QUESTIONS[::-1]}, "stale"),
+        (Mode.READ, {"questions": QUESTIONS[:1]}, "stale"),
+        (Mode.READ, {"setup": "other"}, "stale"),
+        (Mode.CHECK, {"live": ANSWERS[::-1]}, "differs"),
+    ],
+)
+def test_unusable_record_fails_with_the_command_that_rewrites_it(tmp_path, mode, change, problem):
+    answers(tmp_path, Mode.RECORD)
+    with pytest.raises(pytest.fail.Exception, match=f"(?s){problem}.*the command"):
+        answers(tmp_path, mode, **change)
+
+
+@pytest.mark.parametrize("version", [15, 16])
+@pytest.mark.parametrize("on_path", ["client", "server"])
+def test_only_postgresql_15_is_found_through_pg_config_or_the_path(tmp_path, monkeypatch, version, on_path):
+    outputs = {
+        "client/pg_config": tmp_path / "server",
+        "server/postgres": f"postgres (PostgreSQL) {version}.4",
+    }
+    for name, output in outputs.items():
+        program = tmp_path / name
+        program.parent.mkdir()
+        program.write_text(f"#!/bin/sh\necho '{output}'\n")
+        program.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path / on_path))
+    monkeypatch.setattr(server, "DEBIAN_DIRECTORY", tmp_path / "missing")
+    assert server.find_postgres() == (tmp_path / "server" if version == 15 else None)

@@ -1,0 +1,85 @@
+"""PostgreSQL's recorded answers, which let tests compare txndb with PostgreSQL without a server.
+
+A record is a file below `tests/recorded`. Its first line is a checksum of the setup, such as a schema. Each question
+follows on one line, with its answer indented on the next. Both are Python literals.
+"""
+
+from __future__ import annotations
+
+import ast
+import zlib
+from collections.abc import Callable, Sequence
+from enum import StrEnum
+from pathlib import Path
+from typing import NoReturn, TypeVar
+
+import pytest
+
+RECORDS = Path(__file__).parents[2] / "recorded"
+Answer = TypeVar("Answer")
+
+
+class Mode(StrEnum):
+    """The values of pytest's option `--postgres`."""
+
+    READ = "read"
+    """Use the records, and start no server."""
+    CHECK = "check"
+    """Also ask a server, and fail if it disagrees with a record."""
+    RECORD = "record"
+    """Rewrite the records from a server."""
+
+
+class Records:
+    """The source of PostgreSQL's answers for one test. `server_url` is called only if a server is needed."""
+
+    def __init__(
+        self, mode: Mode, server_url: Callable[[], str], command: str, directory: Path = RECORDS
+    ) -> None:
+        self._mode = mode
+        self._server_url = server_url
+        self._command = command
+        """The command that rewrites this test's records."""
+        self._directory = directory
+
+    def answers(
+        self,
+        name: str,
+        questions: Sequence[object],
+        ask: Callable[[str], list[Answer]],
+        *,
+        setup: object = (),
+    ) -> list[Answer]:
+        """Return one answer for each question, from the record `name`.
+
+        `ask` gets the answers from the server at a URL. They may depend only on `questions` and `setup`.
+        """
+        path = self._directory / f"{name}.txt"
+        header = f"# Recorded from PostgreSQL 15. Setup: {zlib.crc32(ascii(setup).encode()):08x}"
+        if self._mode is Mode.RECORD:
+            pairs = zip(questions, ask(self._server_url()), strict=True)
+            body = "".join(f"{question!a}\n  {answer!a}\n" for question, answer in pairs)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(f"{header}\n{body}", encoding="ascii")
+        if not path.exists():
+            self._fail(name, "is missing")
+        lines = path.read_text(encoding="ascii").splitlines()
+        if lines[:1] != [header] or lines[1::2] != [ascii(question) for question in questions]:
+            self._fail(name, "is stale: its questions or their setup have changed")
+        recorded = [ast.literal_eval(line) for line in lines[2::2]]
+        if len(recorded) != len(questions):
+            self._fail(name, "is truncated")
+        if self._mode is Mode.CHECK:
+            differences = [
+                f"\n{question!r}\n  record {old!r}\n  server {new!r}"
+                for question, old, new in zip(questions, recorded, ask(self._server_url()), strict=True)
+                if old != new
+            ]
+            if differences:
+                self._fail(name, "differs from the server:" + "".join(differences))
+        return recorded
+
+    def _fail(self, name: str, problem: str) -> NoReturn:
+        pytest.fail(
+            f"PostgreSQL's record {name} {problem}\nTo rewrite it, run: {self._command}", pytrace=False
+        )

@@ -1,0 +1,82 @@
+"""PostgreSQL's recorded outcomes for the sections in `tests/sql/postgres`.
+
+The answer to a statement has one dictionary for each protocol mode, with the fields of `wire.Outcome` and
+`wire.Answer`. The first holds the fields that differ from `_DEFAULTS`, and the others those that differ from the first.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Any
+
+import msgspec
+
+from tests.support.postgres.records import Records
+from tests.support.postgres.reference import empty_database
+from tests.support.sql import wire
+
+Fields = dict[str, Any]
+_DEFAULTS: Fields = {
+    "kind": "TUPLES_OK",
+    "tag": "",
+    "columns": (),
+    "rows": (),
+    "error": ("", ""),
+    "earlier_answers": [],
+    "notices": (),
+    "status": "IDLE",
+    "message": "",
+    "notifications": (),
+}
+
+
+def run_in_empty_database(url: str, statements: list[wire.Statement]) -> dict[tuple[int, str], wire.Outcome]:
+    """Run a section on txndb or PostgreSQL, unaffected by the sections that ran before."""
+    with empty_database(url) as database, closing(wire.Client(database)) as client:
+        return wire.run_section(client, statements)
+
+
+def recorded_section(
+    records: Records, name: str, statements: list[wire.Statement]
+) -> dict[tuple[int, str], wire.Outcome]:
+    """Return the result of `wire.run_section` on PostgreSQL."""
+
+    def ask(url: str) -> list[list[Fields]]:
+        outcomes = run_in_empty_database(url, statements)
+        return [
+            _pack([outcomes[statement.line, mode] for mode in statement.modes]) for statement in statements
+        ]
+
+    answers = records.answers(f"statements/{name}", [_question(statement) for statement in statements], ask)
+    return {
+        (statement.line, mode): outcome
+        for statement, answer in zip(statements, answers, strict=True)
+        for mode, outcome in zip(statement.modes, _unpack(answer), strict=True)
+    }
+
+
+def _question(statement: wire.Statement) -> object:
+    if statement.params or statement.data:
+        return statement.sql, statement.params, statement.data
+    return statement.sql
+
+
+def _pack(outcomes: list[wire.Outcome]) -> list[Fields]:
+    packed: list[Fields] = []
+    for outcome in outcomes:
+        fields = msgspec.to_builtins(outcome)
+        *earlier, last = fields.pop("answers")
+        fields = {"earlier_answers": earlier, **last, **fields}
+        baseline = _DEFAULTS | packed[0] if packed else _DEFAULTS
+        packed.append({name: value for name, value in fields.items() if value != baseline[name]})
+    assert _unpack(packed) == outcomes
+    return packed
+
+
+def _unpack(packed: list[Fields]) -> list[wire.Outcome]:
+    outcomes = []
+    for differences in packed:
+        fields = _DEFAULTS | packed[0] | differences
+        answers = [*fields["earlier_answers"], fields]
+        outcomes.append(msgspec.convert(fields | {"answers": answers}, wire.Outcome))
+    return outcomes
