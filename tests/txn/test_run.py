@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from tests.support.sql.harness import Database
-from tests.support.sql.node import INJECTED_WOUND
 from txndb.errors import RetryError, UnavailableError
 from txndb.txn.api import Txn
 from txndb.txn.run import run
@@ -44,7 +43,7 @@ def test_retried_transaction_keeps_the_age_of_its_first_attempt(runner, kv) -> N
 
 
 @pytest.mark.parametrize(
-    ("exhausted_message", "words"), [("", INJECTED_WOUND), ("the row is busy", "the row is busy")]
+    ("exhausted_message", "words"), [("", "lost its locks"), ("the row is busy", "the row is busy")]
 )
 def test_retry_error_is_raised_after_the_last_attempt(runner, kv, exhausted_message: str, words: str) -> None:
     kv.commits_to_fail = 9
@@ -70,5 +69,5 @@ def test_other_errors_propagate_and_uncommitted_writes_are_rolled_back(runner, k
     with pytest.raises(UnavailableError):
         runner.run(run(kv, work))
     runner.run(run(kv, work))
-    assert [txn.over for txn in seen] == [True, True]
+    assert [txn.attempt.state.has_ended for txn in seen] == [True, True]
     assert runner.run(kv.snapshot().get([b"k"])) == [None]

@@ -5,7 +5,7 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
-from txndb.sql.catalog.store import descriptor_key, raise_version
+from txndb.sql.catalog.store import descriptor_key
 from txndb.sql.compat import migrate_definitions
 
 SCHEMA = """
@@ -33,8 +33,14 @@ async def stored(db, session, name):
 async def write_as_older_node(db, descriptor):
     txn = db.kv.begin()
     txn.put(descriptor_key(descriptor["id"]), msgspec.msgpack.encode(descriptor))
-    await raise_version(txn)
+    await db.services.leases.revoke(txn, await db.services.leases.acquire_at(db.kv.snapshot()))
     await txn.commit()
+
+
+async def run_migration(db, log):
+    """Run the periodic migration. It looks at the leased catalog, so a catalog query first renews that."""
+    await rows(await db.session(), "SELECT FROM pg_namespace")
+    await migrate_definitions(db.services, log)
 
 
 async def at_version_4():
@@ -69,7 +75,7 @@ def test_after_the_migration_a_rename_changes_one_descriptor(by_ddl):
     async def run():
         db, session = await at_version_4()
         await db.upgrade(5)
-        await (rows(session, "CREATE TABLE other ()") if by_ddl else migrate_definitions(db.services, print))
+        await (rows(session, "CREATE TABLE other ()") if by_ddl else run_migration(db, print))
         view = await stored(db, session, "v")
         assert isinstance(view["query"], list)
         assert not (await outcome(session, "ALTER TABLE a RENAME x TO y; INSERT INTO a DEFAULT VALUES")).error
@@ -97,7 +103,7 @@ def test_a_text_that_does_not_bind_is_kept_and_reported_and_blocks_nothing():
         await write_as_older_node(db, await stored(db, session, "above") | {"query": "SELECT gone FROM v"})
         await db.upgrade(5)
         log = []
-        await migrate_definitions(db.services, log.append)
+        await run_migration(db, log.append)
         assert log[0] == 'a definition of "above" is no longer valid, and is kept as text: SELECT gone FROM v'
         assert (await stored(db, session, "above"))["query"] == "SELECT gone FROM v"
         assert (await error_of(session, "TABLE above")).code == "42P17"
@@ -188,7 +194,7 @@ def test_the_migration_turns_names_into_extensions(first):
     async def run():
         db, session = await with_extensions()
         await db.upgrade(5)
-        await (rows(session, first) if first else migrate_definitions(db.services, print))
+        await (rows(session, first) if first else run_migration(db, print))
         assert "extensions" not in await stored_database(db)
         await rows(session, "ALTER EXTENSION citext SET SCHEMA s")
         assert (await error_of(session, "DROP EXTENSION citext")).code == "2BP01"

@@ -6,7 +6,7 @@ from tests.support.sql.harness import Database, error_of, run_async
 
 
 async def _objects(db: Database) -> list[int]:
-    return list((await db.services.leases.acquire(None, db.kv.snapshot())).catalog.descriptors)
+    return list((await db.catalog()).descriptors)
 
 
 def test_nothing_is_created_in_a_dropped_database() -> None:

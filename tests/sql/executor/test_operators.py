@@ -10,9 +10,8 @@ from functools import cache
 import pytest
 from msgspec.structs import replace
 
-from tests.support.sql.harness import PAGE_ROWS, Database, run_async
+from tests.support.sql.harness import PAGE_ROWS, Database, run_async, short_pages
 from txndb.limits import NodeLimits
-from txndb.ranges import reading
 from txndb.sql import functions, types
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import load_catalog
@@ -63,14 +62,12 @@ def loaded():
 @pytest.fixture(params=["roomy", "tight"])
 def run(request, monkeypatch, loaded):
     runner, database, catalog = loaded
-    monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", PAGE_ROWS)
     budget = Budget()
     if request.param == "tight":
         budget = Budget(NodeLimits(statement_memory_bytes=3000))
         monkeypatch.setattr(memory, "SPILL_BYTES_MIN", 1)
         monkeypatch.setattr(lookup_join, "GET_BYTES", 9000)
         monkeypatch.setattr(pairing, "PAUSE_ROWS", 50)
-        monkeypatch.setattr(reading, "SCAN_PAGE_ROWS_MAX", 40)
 
     def run(node):
         x = ExecContext(database.kv.snapshot(), (), types.DEFAULT_CONTEXT, catalog, budget=budget)
@@ -78,7 +75,8 @@ def run(request, monkeypatch, loaded):
         assert budget.bytes == 0
         return rows
 
-    return run
+    with short_pages(40 if request.param == "tight" else PAGE_ROWS):
+        yield run
 
 
 def _index(name):

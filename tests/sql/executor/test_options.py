@@ -58,7 +58,7 @@ def test_an_older_cluster_accepts_options_and_records_none():
             await session.execute(sql)
         assert len(await warnings_of(session, "CREATE DATABASE x ALLOW_CONNECTIONS false")) == 1
         assert (await error_of(session, "ALTER DATABASE x CONNECTION LIMIT 1")).code == "0A000"
-        catalog = (await db.services.leases.acquire(None, db.kv.snapshot())).catalog
+        catalog = await db.catalog()
         assert not any(b"recorded" in encode_descriptor(one) for one in catalog.descriptors.values())
 
     run_async(run())

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.sql.harness import Database, run_async
 from txndb.sql.session.session import Session
-from txndb.txn.coordinator import SnapshotReads
+from txndb.txn.snapshots import SnapshotReads
 
 COUNT = 700
 """Several pages."""

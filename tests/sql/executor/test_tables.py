@@ -9,12 +9,13 @@ import pytest
 
 from tests.support.sql.harness import Database, error_of, outcome, rows, run_async
 from txndb.encoding.keys import prefix_end, table_prefix
-from txndb.sql.catalog.snapshot import Catalog
+from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.sql.ddl.garbage import collect_garbage, read_retired
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.executor.writer import read_index_values
 from txndb.sql.session.session import Session
 from txndb.txn.api import Lock
+from txndb.txn.coordinator import Transaction
 
 STATEMENTS = (
     "INSERT INTO t VALUES ({a}, {b}, '{c}') ON CONFLICT DO NOTHING",
@@ -30,10 +31,6 @@ STATEMENTS = (
 )
 
 
-async def _catalog(db: Database) -> Catalog:
-    return (await db.services.leases.acquire(None, db.kv.snapshot())).catalog
-
-
 async def _entries(db: Database, start: bytes, end: bytes) -> dict[bytes, bytes]:
     found: dict[bytes, bytes] = {}
     async for batch in db.kv.snapshot().scan(start, end):
@@ -43,7 +40,7 @@ async def _entries(db: Database, start: bytes, end: bytes) -> dict[bytes, bytes]
 
 async def _check_indexes(db: Database) -> int:
     """Every index holds exactly the entries of the table's rows; returns the number of rows."""
-    catalog = await _catalog(db)
+    catalog = await db.catalog()
     table = catalog.tables(100)[0]
     codec = TableCodec(table)
     primary = await _entries(db, codec.primary.start, codec.primary.end)
@@ -187,7 +184,7 @@ def test_failed_backfill_leaves_garbage_that_is_collected() -> None:
         await session.execute("CREATE TABLE t (a int PRIMARY KEY, b int)")
         await session.execute("INSERT INTO t SELECT g, g % 4500 FROM generate_series(1, 5000) g")
         failed = (await outcome(session, "CREATE UNIQUE INDEX t_b ON t (b)")).error
-        table = (await _catalog(db)).tables(100)[0]
+        table = (await db.catalog()).tables(100)[0]
         span = (table_prefix(table.id), prefix_end(table_prefix(table.id)))
         before = len(await _entries(db, *span))
         await collect_garbage(db.kv)
@@ -207,7 +204,7 @@ def test_dropped_and_truncated_data_is_collected() -> None:
         await session.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 300) g")
         await session.execute("TRUNCATE t")
         await session.execute("INSERT INTO t VALUES (1, 1)")
-        table = (await _catalog(db)).tables(100)[0]
+        table = (await db.catalog()).tables(100)[0]
         await session.execute("DROP TABLE t")
         await session.execute("VACUUM")
         return len(await _entries(db, table_prefix(table.id), prefix_end(table_prefix(table.id))))
@@ -269,6 +266,13 @@ def test_error_in_a_filter_is_the_statement_error() -> None:
     assert run_async(run()) == "22012"
 
 
+def _count_exclusive_locks(db: Database, txn: Transaction) -> int:
+    """Return the number of keys that the leaseholder has locked exclusively for a transaction."""
+    (replica,) = db.kv.store.leaders()
+    entry = replica.leaseholder.locks.entries[txn.attempt_id]
+    return sum(mode == EXCLUSIVE for mode in entry.points.values())
+
+
 def test_k2_locks_of_data_changes() -> None:
     """INSERT locks the keys it checks, UPDATE by key the row, all exclusively, before commit."""
 
@@ -281,15 +285,15 @@ def test_k2_locks_of_data_changes() -> None:
         assert session.transactions.current is not None
         txn: Any = session.transactions.current.txn
         await session.execute("INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)")
-        counts.append(len(txn.locked))
+        counts.append(_count_exclusive_locks(db, txn))
         await session.execute("COMMIT")
         await session.execute("BEGIN")
         assert session.transactions.current is not None
         txn = session.transactions.current.txn
         await session.execute("UPDATE t SET c = 5 WHERE a = 1")
-        counts.append(len(txn.locked))
+        counts.append(_count_exclusive_locks(db, txn))
         await session.execute("SELECT * FROM t WHERE a = 2 FOR UPDATE")
-        counts.append(len(txn.locked))
+        counts.append(_count_exclusive_locks(db, txn))
         await session.execute("ROLLBACK")
         return counts
 
@@ -304,11 +308,11 @@ def test_an_expression_index_neither_rewrites_rows_nor_trusts_its_function() -> 
         await session.execute("CREATE TABLE t (a int PRIMARY KEY, b int)")
         await session.execute(function.format("x"))
         await session.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 600) g")
-        primary = TableCodec((await _catalog(db)).tables(100)[0]).primary
+        primary = TableCodec((await db.catalog()).tables(100)[0]).primary
         rows = await _entries(db, primary.start, primary.end)
         await session.execute("CREATE UNIQUE INDEX ON t (f(b)) WHERE f(a) > 5")
         await session.execute("REINDEX TABLE t")
-        assert (await _catalog(db)).tables(100)[0].primary.id == primary.id
+        assert (await db.catalog()).tables(100)[0].primary.id == primary.id
         assert await _entries(db, primary.start, primary.end) == rows
         await session.execute(function.format("x + 10000"))
         await session.execute("UPDATE t SET b = -b WHERE a % 3 = 0")

@@ -76,11 +76,14 @@ async def _check(database: Database, sql: str) -> None:
 
 @pytest.mark.parametrize("name", QUERIES)
 def test_wide_rows_are_not_all_held_at_once(name: str, tmp_path: Path) -> None:
-    database = Database()
-    limits = NodeLimits(statement_memory_bytes=8_000_000)
-    database.services.budget = Budget(limits, lambda: FileScratch(tmp_path / "scratch"))
-    run_async(_check(database, QUERIES[name]))
-    assert database.services.budget.bytes == 0
+    async def run() -> None:
+        database = Database()
+        limits = NodeLimits(statement_memory_bytes=8_000_000)
+        database.services.budget = Budget(limits, lambda: FileScratch(tmp_path / "scratch"))
+        await _check(database, QUERIES[name])
+        assert database.services.budget.bytes == 0
+
+    run_async(run())
 
 
 _LEFT = "SELECT g % 900 AS k, repeat('x', 2000) || g % 2 AS x FROM generate_series(1, 4000) g"
@@ -156,7 +159,9 @@ def test_wide_stored_rows_are_fetched_a_few_at_a_time(source: str) -> None:
         session = await database.session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY, v int, x text)")
         await session.execute("CREATE INDEX ON t (v)")
-        await session.execute(f"INSERT INTO t SELECT g, 1, {WIDE} FROM {SERIES}")
+        # One large commit would leave a large log segment in memory, whose next growth would count as the query's.
+        for part in range(20):
+            await session.execute(f"INSERT INTO t SELECT g, 1, {WIDE} FROM {SERIES} WHERE g % 20 = {part}")
         await _check(database, f"SELECT sum(length(x)) FROM {source}")
 
     run_async(run())

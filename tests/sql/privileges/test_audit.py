@@ -51,7 +51,8 @@ def test_changes_are_logged_when_they_commit():
         await outcome(
             root, 'ROLLBACK TO s; SET ROLE "a\nb"; CREATE TABLE t (k int DEFAULT 7); TABLE t; COMMIT'
         )
-        assert [line.replace(' database="defaultdb" pid=1', "") for line in lines] == [
+        ((pid,),) = (await root.execute("SELECT pg_backend_pid()")).rows
+        assert [line.replace(f' database="defaultdb" pid={pid}', "") for line in lines] == [
             'audit: user="root" role="root" statement: CREATE ROLE "a b" SUPERUSER PASSWORD ?',
             'audit: user="root" role="a\\nb" statement: CREATE TABLE t (k int DEFAULT ?)',
         ]

@@ -74,7 +74,7 @@ def test_what_fails_before_a_commit_leaves_no_transaction() -> None:
         try:
             await session.execute("COMMIT")
         except RetryError:
-            assert block.txn.over and session.status == "I"
+            assert block.txn.attempt.state.has_ended and session.status == "I"
         else:
             raise AssertionError("it committed")
 

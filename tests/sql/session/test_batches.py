@@ -214,8 +214,10 @@ def test_what_a_batch_read_first_holds_when_it_writes(max_rows: int) -> None:
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("INSERT INTO t VALUES (1, 0)")
+        older = await db.older_transaction()
         assert (await _put(session, "SELECT b FROM t WHERE a = 1", max_rows=max_rows)).rows == [(0,)]
-        await (await db.session()).execute("UPDATE t SET b = b + 1")
+        await older.execute("UPDATE t SET b = b + 1")
+        await older.execute("COMMIT")
         with pytest.raises(RetryError):
             await _put(session, "UPDATE t SET b = 1 WHERE a = 1")
         await session.sync()

@@ -264,9 +264,9 @@ def test_d1_d2_a_block_with_a_suspended_portal_commits_under_its_lease(
         await _open(session)
         assert session.transactions.current is not None
         lease, txn = session.transactions.current.lease, session.transactions.current.txn
-        assert txn.not_after == TIMESTAMP_MAX
+        assert txn.attempt.bounds.not_after == TIMESTAMP_MAX
         await session.execute("COMMIT")
-        return txn.not_after < TIMESTAMP_MAX, revoked
+        return txn.attempt.bounds.not_after < TIMESTAMP_MAX, revoked
 
     assert run_async(run()) == (True, [True] if change.startswith("ALTER") else [])
 

@@ -29,13 +29,6 @@ async def _with_table() -> tuple[Database, Session]:
     return db, session
 
 
-async def _older_transaction(db: Database) -> Session:
-    """Begin a transaction in a new session. It wounds any later one whose locks it needs."""
-    session = await db.session()
-    await session.execute("BEGIN")
-    return session
-
-
 def test_unknown_role_and_database() -> None:
     async def run() -> list[str]:
         db = Database()
@@ -93,7 +86,7 @@ def test_lost_block_is_40001_and_its_age_is_kept() -> None:
 def test_k3_every_way_to_begin_a_retry_keeps_the_age(begin, end, retry):
     async def run():
         db, session = await _with_table()
-        older = await _older_transaction(db)
+        older = await db.older_transaction()
         results = session.simple(f"{begin}; SELECT b FROM t WHERE a = 1; {end}")
         await anext(results)
         await anext(results)
@@ -111,7 +104,7 @@ def test_k3_every_way_to_begin_a_retry_keeps_the_age(begin, end, retry):
 def test_k4_error_in_a_lost_transaction_is_40001() -> None:
     async def run() -> str:
         db, session = await _with_table()
-        older = await _older_transaction(db)
+        older = await db.older_transaction()
         await session.execute("BEGIN")
         await rows(session, "SELECT b FROM t WHERE a = 1")
         await older.execute("UPDATE t SET b = 99 WHERE a = 1")
@@ -124,7 +117,7 @@ def test_k4_error_in_a_lost_transaction_is_40001() -> None:
 def test_k7_dead_transaction_refuses_rollback_to_savepoint() -> None:
     async def run() -> list[str]:
         db, session = await _with_table()
-        older = await _older_transaction(db)
+        older = await db.older_transaction()
         await session.execute("BEGIN")
         await session.execute("SAVEPOINT s")
         await rows(session, "SELECT b FROM t WHERE a = 1")
@@ -146,7 +139,7 @@ def test_k6_a_block_never_goes_on_in_a_new_attempt(switched_off: bool) -> None:
 
     async def run() -> list[Any]:
         db, session = await _with_table()
-        older = await _older_transaction(db)
+        older = await db.older_transaction()
         await session.execute("BEGIN")
         seen = await rows(session, "SELECT b FROM t WHERE a = 1")
         await older.execute("UPDATE t SET b = b + 90 WHERE a = 1")
@@ -167,7 +160,7 @@ def test_k7_rollback_to_savepoint_is_what_finds_the_lost_lock(failing: str) -> N
 
     async def run() -> list[Any]:
         db, session = await _with_table()
-        older = await _older_transaction(db)
+        older = await db.older_transaction()
         for sql in ("BEGIN", "SELECT b FROM t WHERE a = 1", "SAVEPOINT s", "SAVEPOINT inner_level"):
             await session.execute(sql)
         if failing:
@@ -248,7 +241,7 @@ def test_k4_where_locks_cannot_be_checked_a_statement_alone_leaves_no_transactio
             await session.execute("INSERT INTO t VALUES (4, 0), (1, 0)")
 
     run_async(run())
-    assert [txn.over for txn in unreachable] == [True]
+    assert [txn.attempt.state.has_ended for txn in unreachable] == [True]
 
 
 def test_k4_where_locks_cannot_be_checked_a_block_has_failed(unreachable: list[Transaction]) -> None:
@@ -263,7 +256,7 @@ def test_k4_where_locks_cannot_be_checked_a_block_has_failed(unreachable: list[T
         return status, tag, await rows(session, "SELECT a FROM t WHERE a = 4")
 
     assert run_async(run()) == ("E", "ROLLBACK", [])
-    assert [txn.over for txn in unreachable] == [True]
+    assert [txn.attempt.state.has_ended for txn in unreachable] == [True]
 
 
 def test_k4_where_locks_cannot_be_checked_a_copy_leaves_no_transaction(
@@ -276,7 +269,7 @@ def test_k4_where_locks_cannot_be_checked_a_copy_leaves_no_transaction(
             await copy.write(b"4\tx\n")
 
     run_async(run())
-    assert [txn.over for txn in unreachable] == [True]
+    assert [txn.attempt.state.has_ended for txn in unreachable] == [True]
 
 
 def test_k7_a_half_read_portal_is_not_read_on_in_a_failed_block() -> None:
@@ -520,10 +513,11 @@ def test_copy_does_not_overlook_as_of_system_time() -> None:
 def test_ddl_of_others_fails_an_old_catalog_user() -> None:
     async def run() -> str:
         db, session = await _with_table()
-        other = await db.session()
+        older = await db.older_transaction()
         await session.execute("BEGIN")
         await session.execute("INSERT INTO t VALUES (60, 1)")
-        await other.execute("ALTER TABLE t ADD COLUMN c int")
+        await older.execute("ALTER TABLE t ADD COLUMN c int")
+        await older.execute("COMMIT")
         return (await error_of(session, "COMMIT")).code
 
     assert run_async(run()) == "40001"

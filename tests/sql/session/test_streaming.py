@@ -13,7 +13,8 @@ from txndb.errors import QueryCanceledError, RetryError, SqlError
 from txndb.sql.session import streaming
 from txndb.sql.session.api import Result
 from txndb.sql.session.session import Session
-from txndb.txn.coordinator import SnapshotReads, Transaction
+from txndb.txn.coordinator import Transaction
+from txndb.txn.snapshots import SnapshotReads
 
 COUNT = 1000
 """More rows than the store gives at once."""

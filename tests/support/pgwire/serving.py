@@ -24,9 +24,14 @@ class Serving:
         self.sessions: list[FakeSession] = []
         self.server = PgServer(self._new_session, types=FakeTypes(), **options)
         self.port = 0
-        self._loop = new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="serving")
+        self._runner = asyncio.Runner(loop_factory=new_event_loop)
+        self._loop = self._runner.get_loop()
+        self._thread = threading.Thread(target=self._run, name="serving")
         self._thread.start()
+
+    def _run(self) -> None:
+        with self._runner:  # On exit, it cancels the remaining tasks and closes the loop.
+            self._loop.run_forever()
 
     def _new_session(self, user: str, database: str, options: dict[str, str]) -> FakeSession:
         if user not in ("root", "postgres"):
@@ -53,7 +58,6 @@ class Serving:
         self.call(self.server.close)
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
-        self._loop.close()
 
     @property
     def url(self) -> str:

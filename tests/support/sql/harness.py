@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Coroutine
+from contextlib import AbstractContextManager
 from typing import Any, TypeVar
 from unittest import mock
 
@@ -12,6 +14,7 @@ from tests.support.sql.slt import Outcome
 from txndb.errors import TxndbError
 from txndb.ranges import reading
 from txndb.sql import types
+from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.session.api import Result
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import type_by_oid
@@ -21,9 +24,16 @@ T = TypeVar("T")
 PAGE_ROWS = 256
 
 
+def short_pages(rows: int = PAGE_ROWS) -> AbstractContextManager[object]:
+    """End the pages of scans after few rows, so that small tables take several, and never because time has passed."""
+    return mock.patch.multiple(
+        reading, SCAN_PAGE_ROWS_MAX=rows, SCAN_EXAMINED_MAX=rows, SCAN_PAGE_US_MAX=sys.maxsize
+    )
+
+
 def run_async(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine on a new event loop. Scans return short pages, so that small tables take several."""
-    with mock.patch.object(reading, "SCAN_PAGE_ROWS_MAX", PAGE_ROWS):
+    """Run a coroutine on a new event loop, with short pages."""
+    with short_pages():
         return asyncio.run(work)
 
 
@@ -42,6 +52,17 @@ class Database:
     async def session(self, database: str = "defaultdb", user: str = "root") -> Session:
         await self.start()
         return await self.kv.new_session(user, database)
+
+    async def older_transaction(self) -> Session:
+        """Begin a transaction in a new session. It promptly wounds any later transaction whose locks it needs."""
+        session = await self.session()
+        await session.execute("SET deadlock_timeout = '1ms'")
+        await session.execute("BEGIN")
+        return session
+
+    async def catalog(self) -> Catalog:
+        """Return the newest committed catalog."""
+        return (await self.services.leases.acquire_at(self.kv.snapshot())).catalog
 
     async def upgrade(self, version: int) -> None:
         """Raise the cluster version, as at the end of a rolling upgrade."""

@@ -7,7 +7,7 @@ from random import Random
 
 from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions
-from txndb.encoding.keys import KEY_MAX, TABLES
+from txndb.encoding.keys import TABLES
 from txndb.ids import Timestamp
 from txndb.server.embedded import NoPeers
 from txndb.server.environment import RealEnvironment, exception_handler
@@ -16,7 +16,6 @@ from txndb.txn.api import Txn
 from txndb.txn.coordinator import Transaction
 
 DAY_US = 86_400_000_000
-INJECTED_WOUND = "the test wounded it"
 
 fatal_errors: list[BaseException] = []
 """The errors that would have stopped a node. A fixture fails the test that leaves any."""
@@ -78,7 +77,7 @@ class _WoundableTransaction(Transaction):
         self._memory_node = node
 
     async def commit(self) -> Timestamp:
-        if self._memory_node.commits_to_fail and self.has_writes_in(TABLES, KEY_MAX):
+        if self._memory_node.commits_to_fail and any(key >= TABLES for key in self.writes):
             self._memory_node.commits_to_fail -= 1
-            self.on_wound(INJECTED_WOUND)
+            self.attempt.on_wound("the test wounded it")
         return await super().commit()
