@@ -147,3 +147,20 @@ def test_a_name_that_was_not_there_is_used() -> None:
         return block.lease.uses(((*HERE, "nothing"),))
 
     assert run_async(run())
+
+
+def test_attaching_a_partition_again_with_another_bound_writes_its_parent():
+    async def run():
+        database = Database()
+        session = await database.session()
+        await session.execute("CREATE TABLE p (k int) PARTITION BY LIST (k)")
+        await session.execute("CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1)")
+        await session.execute("CREATE TABLE rest PARTITION OF p DEFAULT")
+        before = await database.catalog()
+        await session.execute("BEGIN")
+        await session.execute("ALTER TABLE p DETACH PARTITION p1")
+        await session.execute("ALTER TABLE p ATTACH PARTITION p1 FOR VALUES IN (2)")
+        await session.execute("COMMIT")
+        assert before.table(DEFAULTDB_ID, "p").id in write_set(before, await database.catalog())
+
+    run_async(run())

@@ -119,8 +119,8 @@ def _after(point: Point) -> Point:
 
 
 def bounds_of(catalog: Catalog, table: TableDesc) -> PartitionBounds:
-    """Return a table's bounds, cached per catalog version. The partitions stay out of the read set, because no bound
-    changes unless the table does."""
+    """Return a table's bounds, cached per catalog version. The partitions stay out of the read set, because a change of
+    a bound puts the table in the write set."""
     catalog.note_inputs(table.child_ids)
     found = catalog.derived.get(("partition bounds", table.id))
     if not isinstance(found, PartitionBounds):

@@ -477,4 +477,28 @@ def write_set(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
                 keys.update(lookup_keys(found), (list_key(found),))
         if was is not None and role_attributes(was) != role_attributes(now):
             keys.add(attributes_of(was.id))
+        if isinstance(was, TableDesc) and isinstance(now, TableDesc):
+            for relative in _affected_relatives(after, was, now):
+                keys.update(lookup_keys(relative))
     return frozenset(keys)
+
+
+def _affected_relatives(catalog: Catalog, was: TableDesc, now: TableDesc) -> Iterator[TableDesc]:
+    """Yield the tables whose statements depend on this change without having the changed table in their read sets."""
+    if was.bound != now.bound:
+        # The parent stands for the bounds of all its partitions. DETACH followed by ATTACH leaves it unchanged.
+        yield from _tables_by_id(catalog, now.parent_ids)
+    if now.strategy and (was.has_primary_key != now.has_primary_key or was.parent_ids != now.parent_ids):
+        # A partition's `ctid` depends on the primary keys of its ancestors.
+        yield from _descendants(catalog, now)
+
+
+def _descendants(catalog: Catalog, table: TableDesc) -> Iterator[TableDesc]:
+    for child in _tables_by_id(catalog, table.child_ids):
+        yield child
+        yield from _descendants(catalog, child)
+
+
+def _tables_by_id(catalog: Catalog, table_ids: Iterable[int]) -> list[TableDesc]:
+    descriptors = map(catalog.tracking(None).by_id, table_ids)
+    return [table for table in descriptors if isinstance(table, TableDesc)]
