@@ -11,9 +11,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-import psycopg
 import pytest
-from psycopg.conninfo import make_conninfo
 
 from tests.support.postgres.records import Mode, Records
 from tests.support.postgres.statements import recorded_section, run_in_empty_database
@@ -26,12 +24,8 @@ SECTIONS = [(path, name) for path in FILES for name, _ in wire.read(path)]
 
 @pytest.fixture(scope="module")
 def node_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a node without its default database, which each section creates anew."""
     with LocalCluster(tmp_path_factory.mktemp("against"), 1) as cluster:
-        url = make_conninfo(cluster.nodes[0].url, dbname="postgres")
-        with psycopg.connect(url, autocommit=True) as admin:
-            admin.execute("DROP DATABASE defaultdb")
-        yield url
+        yield cluster.nodes[0].url
 
 
 def _shown(outcome: wire.Outcome) -> str:

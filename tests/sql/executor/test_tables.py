@@ -297,7 +297,7 @@ def test_k2_locks_of_data_changes() -> None:
         await session.execute("ROLLBACK")
         return counts
 
-    assert run_async(run()) == [4, 1, 2]
+    assert run_async(run()) == [4, 1, 3]  # FOR UPDATE also takes the existence lock of the row.
 
 
 def test_an_expression_index_neither_rewrites_rows_nor_trusts_its_function() -> None:

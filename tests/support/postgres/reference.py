@@ -18,14 +18,14 @@ class _Text(Loader):
 
 
 @contextmanager
-def empty_database(url: str) -> Iterator[str]:
-    """Create a database that is named as txndb's default one, yield its connection string, and drop it."""
+def empty_database(url: str, name: str = "defaultdb") -> Iterator[str]:
+    """Create a database, yield its connection string, and drop it."""
     with psycopg.connect(url, autocommit=True) as admin:
-        admin.execute("CREATE DATABASE defaultdb")
+        admin.execute(f"CREATE DATABASE {name}")
         try:
-            yield make_conninfo(url, dbname="defaultdb")
+            yield make_conninfo(url, dbname=name)
         finally:
-            admin.execute("DROP DATABASE defaultdb WITH (FORCE)")
+            admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
 
 
 @contextmanager

@@ -32,7 +32,7 @@ _DEFAULTS: Fields = {
 
 def run_in_empty_database(url: str, statements: list[wire.Statement]) -> dict[tuple[int, str], wire.Outcome]:
     """Run a section on txndb or PostgreSQL, unaffected by the sections that ran before."""
-    with empty_database(url) as database, closing(wire.Client(database)) as client:
+    with empty_database(url, "sectiondb") as database, closing(wire.Client(database)) as client:
         return wire.run_section(client, statements)
 
 

@@ -1,7 +1,7 @@
 r"""Statements put to a server over the wire, and everything it answers: for comparing two servers.
 
 A file of statements is lines, each a statement (`\n` in it is a line break), under headings `== name`: a section, run
-on one connection from an empty schema. Around a statement there may be
+on one connection in an empty database named `sectiondb`. Around a statement there may be
 
     # …                              a comment
     … ||| 5 ||| NULL                 parameters, as text: of the extended protocol only
