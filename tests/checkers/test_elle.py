@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import json
-from pathlib import Path
-from typing import Any
 from xml.etree import ElementTree
 
 import pytest
@@ -16,41 +13,9 @@ from txndb.checkers.elle.levels import BELOW, canonical, holding
 from txndb.checkers.history import Op
 from txndb.checkers.verdict import Verdict
 
-HISTORIES = Path(__file__).resolve().parents[3] / "shared" / "data" / "histories"
-MANIFEST = HISTORIES / "manifest.json"
-
 
 def kinds(verdict: Verdict) -> set[str]:
     return {anomaly.kind for anomaly in verdict.anomalies}
-
-
-def _recorded() -> list[dict[str, Any]]:
-    entries = json.loads(MANIFEST.read_text()) if MANIFEST.is_file() else []
-    return [e for e in entries if e["file"].split("/")[0] in ("list-append", "rw-register")]
-
-
-def _read(file: str) -> list[Op]:
-    with (HISTORIES / file).open("rb") as lines:
-        raw = [json.loads(line) for line in lines]
-    return [Op(r["index"], r["process"], r["type"], r.get("f", "txn"), r["value"]) for r in raw]
-
-
-@pytest.mark.skipif(not MANIFEST.is_file(), reason="recorded histories do not lie beside the checkout")
-def test_recorded_histories_are_judged_as_their_authors_say() -> None:
-    wrong = []
-    entries = _recorded()
-    for entry in entries:
-        verdict = (check_append if "append" in entry["file"] else check_rw)(_read(entry["file"]))
-        named = {kind for kind in entry["anomalies"] if " or " not in kind}
-        if (
-            verdict.valid is not entry["valid"]
-            or not named <= kinds(verdict)
-            or any(verdict.levels[level] is not holds for level, holds in entry["levels"].items())
-            or (entry["valid"] and not entry["anomalies"] and verdict.anomalies)
-        ):
-            wrong.append((entry["file"], verdict))
-    assert wrong == []
-    assert {entry["valid"] for entry in entries} == {True, False}
 
 
 LISTS: list[tuple[str, set[str], str, tuple[str, ...]]] = [

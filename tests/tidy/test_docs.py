@@ -220,7 +220,7 @@ def test_every_chapter_and_decision_is_reachable() -> None:
             continue
         seen.add(page)
         todo += [page.parent / target.partition("#")[0] for _, target in LINK.findall(prose(page))]
-    pages = {p.resolve() for p in (ROOT / "docs").rglob("*.md") if p.name != "plan.md"}
+    pages = {p.resolve() for p in (ROOT / "docs").rglob("*.md")}
     assert sorted(name_of(p) for p in pages - seen) == []
 
 
