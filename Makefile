@@ -21,6 +21,8 @@ CANARY_ARGS ?=
 FUZZ_ARGS ?=
 LEDGER_ARGS ?=
 PYTEST_ARGS ?= -n 2 --dist worksteal
+# With STRICT_SKIPS=1, as in the gate, an unexpected skip fails the run.
+PYTEST := $(BIN)/python -m pytest $(if $(STRICT_SKIPS),--strict-skips)
 LIVE := live_postgres or old_releases
 # The suite starts many processes: without bytecode each spends a second of processor time on compiling what it imports.
 export PYTHONDONTWRITEBYTECODE :=
@@ -46,15 +48,15 @@ docs: $(STAMP)
 	$(BIN)/mkdocs build --strict
 
 test: $(STAMP)
-	$(BIN)/python -m pytest -m 'not ($(LIVE))' $(PYTEST_ARGS)
+	$(PYTEST) -m 'not ($(LIVE))' $(PYTEST_ARGS)
 
 test-live: $(STAMP)
-	$(BIN)/python -m pytest -m '$(LIVE) or recorded' --postgres=check $(PYTEST_ARGS)
+	$(PYTEST) -m '$(LIVE) or recorded' --postgres=check $(PYTEST_ARGS)
 
 # Records that the run has not rewritten belong to no test any more.
 records: $(STAMP)
 	touch $(VENV)/.recording
-	$(BIN)/python -m pytest -q -p no:randomly -m recorded --postgres=record
+	$(PYTEST) -q -p no:randomly -m recorded --postgres=record
 	find tests/recorded -type f ! -newer $(VENV)/.recording -delete
 
 check: docs
@@ -62,18 +64,18 @@ check: docs
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	PYTHONPATH=. $(BIN)/lint-imports --config importlinter.toml
-	$(BIN)/python -m pytest -q -p no:randomly tests/tidy
+	$(PYTEST) -q -p no:randomly tests/tidy
 
 sqlalchemy-2.0: $(STAMP)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ SQLAlchemy==2.0.30
-	PYTHONPATH=$(VENV)/$@ $(BIN)/python -m pytest -q tests/client/test_sqlalchemy.py
+	PYTHONPATH=$(VENV)/$@ $(PYTEST) -q tests/client/test_sqlalchemy.py
 
 duckdb-1.5.6: $(STAMP)
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/$@ duckdb==1.5.6
-	PYTHONPATH=$(VENV)/$@ $(BIN)/python -m pytest -q tests/fuzz/test_duckdb_passes.py tests/cluster/columnar/test_duckdb.py
+	PYTHONPATH=$(VENV)/$@ $(PYTEST) -q tests/fuzz/test_duckdb_passes.py tests/cluster/columnar/test_duckdb.py
 
 golden: $(STAMP)
-	TXNDB_REWRITE_GOLDEN=1 $(BIN)/python -m pytest -q -p no:randomly tests -m golden
+	TXNDB_REWRITE_GOLDEN=1 $(PYTEST) -q -p no:randomly tests -m golden
 
 sim: $(STAMP)
 	$(BIN)/txndb sim --seed $(SEED) $(SIM_ARGS)
@@ -85,11 +87,11 @@ canaries: $(STAMP)
 	$(BIN)/python -m txndb.sim.canaries $(CANARY_ARGS)
 
 fuzz: $(STAMP)
-	TXNDB_FUZZ_EXAMPLES=$(EXAMPLES) $(BIN)/python -m pytest -q --timeout $$((600 + 10 * $(EXAMPLES))) \
+	TXNDB_FUZZ_EXAMPLES=$(EXAMPLES) $(PYTEST) -q --timeout $$((600 + 10 * $(EXAMPLES))) \
 		-o faulthandler_timeout=$$((630 + 10 * $(EXAMPLES))) -m fuzz $(FUZZ_ARGS) tests
 
 busy: $(STAMP)
-	TXNDB_BUSY_ROWS=$(ROWS) $(BIN)/python -m pytest -q -p no:randomly --timeout $$((600 + $(ROWS) / 50)) \
+	TXNDB_BUSY_ROWS=$(ROWS) $(PYTEST) -q -p no:randomly --timeout $$((600 + $(ROWS) / 50)) \
 		-o faulthandler_timeout=$$((630 + $(ROWS) / 50)) --durations=0 tests/server/test_busy_machine.py
 
 bench: $(STAMP)

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings, strategies
 
 from tests.support import golden
 
-pytest_plugins = ["tests.support.postgres.plugin"]
+pytest_plugins = ["tests.support.postgres.plugin", "tests.support.skips"]
 
 
 def pytest_configure() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +15,7 @@ import txndb.client as driver
 from tests.support.client.failover import kill, url_of
 from tests.support.client.fixtures import Connect
 from tests.support.pgwire.serving import serving
+from tests.support.skips import Capability, require
 from txndb.client.dial import dialer_for
 from txndb.client.keywords import KEYWORDS
 from txndb.client.target import parse_target
@@ -24,8 +24,7 @@ from txndb.testing.cluster import free_port
 
 def test_dead_peer_is_detected_but_a_slow_peer_stays_connected() -> None:
     alone = ["unshare", "--map-root-user", "--net"]
-    if not shutil.which("unshare") or subprocess.run([*alone, "ip", "link"], capture_output=True).returncode:
-        pytest.skip("network namespaces are not available")
+    require(Capability.USER_NAMESPACES)
     command = [*alone, sys.executable, "-m", "tests.client.network_outage"]
     printed = subprocess.check_output(command, cwd=Path(__file__).parents[2], timeout=120)
     assert set(json.loads(printed)) == {"held up", "asking", "awaiting", "node"}

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from tests.support.skips import Capability, require
 from txndb.errors import StoreError
 from txndb.server.main import ReadyInfo
 from txndb.testing.cluster import free_port
@@ -130,8 +131,8 @@ def test_missing_log_directory_prevents_startup(stopped: LocalNode) -> None:
 
 def test_start_on_a_full_disk_fails_with_a_one_line_error(tmp_path: Path) -> None:
     mount = ["mount", "-t", "tmpfs", "-o", "size=64k", "tmpfs", str(tmp_path)]
-    if os.geteuid() != 0 or subprocess.run(mount, capture_output=True, check=False).returncode != 0:
-        pytest.skip("needs the right to mount a small tmpfs")
+    require(Capability.MOUNTS)
+    subprocess.run(mount, check=True)
     try:
         filler = tmp_path / "filler"
         with open(filler, "wb") as f:

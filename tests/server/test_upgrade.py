@@ -9,13 +9,14 @@ from pathlib import Path
 import pytest
 
 import txndb
+from tests.support.skips import FIRST_RELEASE, Capability, require
 from txndb.errors import StoreError
 from txndb.testing.cluster import free_port
 from txndb.tools.localcluster import LocalNode, wait_replicated
 from txndb.versions import BINARY_VERSION, Since
 
 RELEASES = {
-    1: "10eb2f9",
+    1: FIRST_RELEASE,
     3: "981752a",
     4: "23efe29",
     5: "603c21b",
@@ -47,11 +48,11 @@ def use_definitions(nodes):
 @pytest.fixture
 def old(tmp_path, version):
     """Extract an earlier release, and return the environment variables that make a node run it."""
+    require(Capability.GIT_HISTORY)
     done = subprocess.run(
         ["git", "archive", RELEASES[version], "txndb"], cwd=Path(__file__).parents[2], capture_output=True
     )
-    if done.returncode:
-        pytest.skip(f"commit {RELEASES[version]} is not in this copy's history")
+    assert done.returncode == 0, done.stderr
     subprocess.run(["tar", "-x", "-C", tmp_path], input=done.stdout, check=True)
     return {"PYTHONPATH": str(tmp_path), "PYTHONSAFEPATH": "1"}
 

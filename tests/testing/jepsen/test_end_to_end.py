@@ -21,12 +21,13 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+from tests.support.skips import Capability, require
 from txndb.errors import RetryError, SqlError
 from txndb.shell.cli import main
 from txndb.testing.cluster import RealCluster
 from txndb.testing.jepsen import disk, namespaces, nemesis
 from txndb.testing.jepsen.client import WireConnection
-from txndb.testing.jepsen.namespaces import NamespaceLinks, ToolError, owner_lives, owner_tag, run
+from txndb.testing.jepsen.namespaces import NamespaceLinks, owner_lives, owner_tag, run
 from txndb.testing.jepsen.run import remove_leftovers
 from txndb.workloads.api import ConnectionLostError
 
@@ -175,8 +176,7 @@ def test_unreachable_node_raises_connection_lost() -> None:
 
 @pytest.fixture
 def links() -> Iterator[NamespaceLinks]:
-    if why := namespaces.why_not():
-        pytest.skip(why)
+    require(Capability.NETWORK_FAULTS)
     made = NamespaceLinks()
     yield made
     made.close()
@@ -247,10 +247,8 @@ def test_delay_affects_only_the_selected_links(
         host = places[receiver].rpc.partition(":")[0]
         return float(run([*prefix, sys.executable, "-S", "-c", _TIME, host]))
 
-    try:
-        links.delay([(1, 2), (2, 1)], 0.07)
-    except ToolError as error:
-        pytest.skip(f"tc lacks something here: {error}")
+    require(Capability.PACKET_DELAYS)
+    links.delay([(1, 2), (2, 1)], 0.07)
     slow_s = [refused_after_s(1, 2), refused_after_s(2, 1)]
     others_s = [refused_after_s(*link) for link in ((1, 3), (3, 2), (0, 1))]
     links.heal()
@@ -272,12 +270,8 @@ def test_cleanup_removes_only_the_namespaces_of_dead_runs(links: NamespaceLinks)
 
 
 def test_a_small_disk_fills_up_and_is_released(tmp_path: Path) -> None:
-    if why := disk.why_not():
-        pytest.skip(why)
-    try:
-        small = disk.SmallDisk(tmp_path / "data", 4 * 1024 * 1024)
-    except ToolError as error:
-        pytest.skip(f"no tmpfs here: {error}")
+    require(Capability.MOUNTS)
+    small = disk.SmallDisk(tmp_path / "data", 4 * 1024 * 1024)
     try:
         (small.directory / "kept").write_bytes(b"x" * 5000)
         small.fill()
@@ -293,8 +287,7 @@ def test_a_small_disk_fills_up_and_is_released(tmp_path: Path) -> None:
 
 
 def test_namespace_network_can_be_recreated_right_after_closing() -> None:
-    if why := namespaces.why_not():
-        pytest.skip(why)
+    require(Capability.NETWORK_FAULTS)
     for _ in range(2):
         links = NamespaceLinks()
         try:

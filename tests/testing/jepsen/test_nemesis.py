@@ -16,6 +16,7 @@ import psycopg
 import pytest
 from click.testing import CliRunner
 
+from tests.support.skips import Capability, require
 from txndb.limits import LOG_ROOM_BYTES_MIN
 from txndb.shell.cli import main
 from txndb.testing.jepsen import nemesis
@@ -133,6 +134,7 @@ def test_each_nemesis_takes_effect_without_causing_a_violation(
     tmp_path: Path, max_effects: dict[str, float], workload: str, kinds: tuple[str, ...], monkeypatch
 ) -> None:
     # Counting dropped packets needs network namespaces, as "loss" does.
+    require(Capability.NETWORK_FAULTS)
     if missing := unavailable([*kinds, "loss"]):
         pytest.skip("; ".join(missing.values()))
     run_until_all_faults_complete(kinds, monkeypatch)
