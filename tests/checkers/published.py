@@ -12,7 +12,8 @@ from pathlib import Path
 
 import msgspec
 
-from txndb.checkers.history import HistoryError, Op
+from txndb.checkers.calls import HistoryError
+from txndb.checkers.history import Op
 from txndb.checkers.models import ALIASES, MODELS, judge
 from txndb.checkers.reader import read_history
 
