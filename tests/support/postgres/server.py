@@ -46,10 +46,10 @@ def postgres_program(name: str) -> Path:
 
 
 @contextmanager
-def temporary_postgres() -> Iterator[str]:
+def temporary_postgres(*, autovacuum: bool = True) -> Iterator[str]:
     """Start a server on a free port, and yield its URL."""
     home = Path(tempfile.mkdtemp(prefix="txndb-postgres-"))  # the postgres user must be able to reach it
-    user = "postgres" if os.geteuid() == 0 else None  # the server refuses to run as root
+    user = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root
     if user is not None:
         owner = pwd.getpwnam(user)
         os.chown(home, owner.pw_uid, owner.pw_gid)
@@ -67,7 +67,9 @@ def temporary_postgres() -> Iterator[str]:
     )
     for _ in range(START_ATTEMPTS_MAX):  # retry if another process takes the chosen port first
         port = free_port()
-        options = f"-F -p {port} -k {home} -c listen_addresses=127.0.0.1 -c timezone=UTC"
+        options = (
+            f"-F -p {port} -k {home} -c listen_addresses=127.0.0.1 -c timezone=UTC -c autovacuum={autovacuum}"
+        )
         if run(postgres_program("pg_ctl"), "-D", data, "-w", "-o", options, "start") == 0:
             break
     else:

@@ -6,10 +6,12 @@ The answer to a statement has one dictionary for each protocol mode, with the fi
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from tests.support.postgres.records import Records
 from tests.support.postgres.reference import empty_database
@@ -44,7 +46,8 @@ def recorded_section(
     def ask(url: str) -> list[list[Fields]]:
         outcomes = run_in_empty_database(url, statements)
         return [
-            _pack([outcomes[statement.line, mode] for mode in statement.modes]) for statement in statements
+            _pack([_repeatable(statement, outcomes[statement.line, mode]) for mode in statement.modes])
+            for statement in statements
         ]
 
     answers = records.answers(f"statements/{name}", [_question(statement) for statement in statements], ask)
@@ -56,9 +59,20 @@ def recorded_section(
 
 
 def _question(statement: wire.Statement) -> object:
+    sql = f"! refused {statement.sql}" if statement.known == "refused" else statement.sql
     if statement.params or statement.data:
-        return statement.sql, statement.params, statement.data
-    return statement.sql
+        return sql, statement.params, statement.data
+    return sql
+
+
+def _repeatable(statement: wire.Statement, outcome: wire.Outcome) -> wire.Outcome:
+    """Remove the parts that vary between runs and are never compared: the numbers of generated names in the message,
+    and the rows of a statement that txndb refuses."""
+    answers = outcome.answers
+    if statement.known == "refused":
+        answers = tuple(replace(answer, rows=()) for answer in answers)
+    message = re.sub(r"(?<=_)\d{5,}|(?<=pg_temp_)\d+", "N", outcome.message)
+    return replace(outcome, answers=answers, message=message)
 
 
 def _pack(outcomes: list[wire.Outcome]) -> list[Fields]:

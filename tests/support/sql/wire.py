@@ -23,6 +23,7 @@ from psycopg import pq
 MODES = ("simple", "extended", "binary")
 FIRST_USER_OID = 16384
 RECORD_OID = 2249
+REGCLASS_OID = 2205
 
 
 class Statement(msgspec.Struct, frozen=True):
@@ -215,7 +216,11 @@ def _cell(result: pq.abc.PGresult, row: int, column: int) -> str | None:
     value = result.get_value(row, column)
     if value is None:
         return None
-    return _text(value) if result.fformat(column) == pq.Format.TEXT else value.hex()
+    if result.fformat(column) == pq.Format.TEXT:
+        return _text(value)
+    if result.ftype(column) == REGCLASS_OID and len(value) == 4 and int.from_bytes(value) >= FIRST_USER_OID:
+        return "<OID>"  # It differs between servers, and from run to run.
+    return value.hex()
 
 
 def run_section(client: Client, statements: list[Statement]) -> dict[tuple[int, str], Outcome]:
