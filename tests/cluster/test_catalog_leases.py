@@ -13,7 +13,9 @@ from functools import partial
 import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
-from txndb.cluster.catalogleases import LeaseRow, NodeLeases, Revoke, _encode
+from txndb.cluster.catalogleases import NodeLeases
+from txndb.cluster.catalogleases.messages import Revoke, encode_message
+from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.errors import InternalError, LockTimeoutError, OutcomeUnknownError, RetryError, UnavailableError
 from txndb.ids import NodeId, Timestamp
 from txndb.limits import CATALOG_LEASE_GIVE_UP_S
@@ -118,8 +120,8 @@ def test_unknown_outcome_of_a_lease_acquisition_is_reported_as_unavailable(
     async def acquire(age: Age | None) -> None:
         raise OutcomeUnknownError("no quorum answers")
 
-    monkeypatch.setattr(leases, "_acquire", acquire)
-    leases._held = None
+    monkeypatch.setattr(leases._acquirer, "_acquire", acquire)
+    leases._table.current = None
     with pytest.raises(UnavailableError):
         world.at(3, "SELECT k FROM t")
 
@@ -137,7 +139,7 @@ def test_d4_lease_release_cancels_a_pending_acquisition(world: LeaseWorld) -> No
     assert not waiting.done(), "an older transaction uses the table"
 
     async def stop() -> None:
-        leases._start_acquiring(None)
+        leases._acquirer._start(None)
         await asyncio.sleep(0.2)
         await leases.give_up()
 
@@ -298,8 +300,8 @@ def test_d4_without_waiting_for_unreleased_leases_a_node_reads_with_a_stale_cata
 def test_d4_restarted_node_does_not_release_the_lease_of_its_previous_process(world: LeaseWorld) -> None:
     world.restart(3)
     before_us = world.loop.now_us
-    row = world.node(3).sql.leases  # The new process has not acquired a lease yet.
-    assert row.acquired_count == 0
+    leases = world.node(3).sql.leases  # The new process has not acquired a lease yet.
+    assert leases._table.installed_number == 0
     world.at(1, "TRUNCATE t")
     assert world.loop.now_us - before_us > LEASE_US / 2, (
         "DDL must wait, because writes sent by the killed process could still commit"
@@ -330,11 +332,11 @@ def test_d5_lease_revoked_before_it_is_installed_is_unusable(
     revoke = Revoke(1, number, Timestamp(1), b"", node.incarnation)
     incarnation = world.hosts[2].incarnation
     assert incarnation is not None
-    incarnation.call_soon(leases.on_message, NodeId(1), _encode(revoke))
+    incarnation.call_soon(leases.on_message, NodeId(1), encode_message(revoke))
     world.wait(0.1)
     assert leases.cached(None) is None
     row = LeaseRow(number, Timestamp(node.clock.now() + (LEASE_US << 12)), node.incarnation)
-    world.finish(incarnation.spawn(leases._install(row, 1, node.clock.now())))
+    world.finish(incarnation.spawn(leases._installer.install(row, 1, node.clock.now())))
     assert (leases.cached(None) is not None) is usable
     assert _violated_invariant(world, 3) == violation
 
@@ -344,7 +346,7 @@ def test_late_acquisition_does_not_replace_a_newer_lease(world: LeaseWorld) -> N
     stay current, so that the next DDL waits for the transactions that use it.
     """
     node, incarnation = world.node(3), world.hosts[2].incarnation
-    first = node.sql.leases._held
+    first = node.sql.leases._table.current
     assert incarnation is not None and first is not None
     late = LeaseRow(first.number, first.not_after, node.incarnation)
     world.isolate(3)
@@ -353,7 +355,9 @@ def test_late_acquisition_does_not_replace_a_newer_lease(world: LeaseWorld) -> N
     world.wait(2.0)
     user = world.connect(3)
     world.execute(user, "BEGIN", "INSERT INTO t VALUES (2, 20)")
-    world.finish(incarnation.spawn(node.sql.leases._install(late, first.catalog.version, node.clock.now())))
+    world.finish(
+        incarnation.spawn(node.sql.leases._installer.install(late, first.catalog.version, node.clock.now()))
+    )
     drop = world.start(world.connect(1).execute("DROP TABLE t"))
     world.wait(0.5)
     assert not drop.done(), "DROP must wait for the older transaction"
@@ -400,8 +404,8 @@ def test_d6_without_age_inheritance_an_older_transaction_waits_behind_younger_dd
 
 def _lease_number(leases: NodeLeases) -> int:
     """Return the sequence number of the node's current lease."""
-    assert leases._held is not None
-    return leases._held.number
+    assert leases._table.current is not None
+    return leases._table.current.number
 
 
 def _is_committing(world: LeaseWorld, number: int) -> bool:
@@ -538,7 +542,7 @@ def test_d2_concurrent_acquisitions_keep_track_of_all_lease_users(
     node, process = world.node(3), world.hosts[2].incarnation
     leases = node.sql.leases
     assert isinstance(leases, NodeLeases)
-    before, leases._held = leases._held, None
+    before, leases._table.current = leases._table.current, None
     assert process is not None
     assert before is not None
     loaded: list[asyncio.Future[None]] = [world.loop.create_future() for _ in range(2)]
@@ -550,11 +554,12 @@ def test_d2_concurrent_acquisitions_keep_track_of_all_lease_users(
         await gate
         return catalog
 
-    monkeypatch.setattr("txndb.cluster.catalogleases.load_catalog", load_late)
+    monkeypatch.setattr(leases._installer, "_load", load_late)
     for number in (1, 2):
         row = LeaseRow(before.number + number, before.not_after, node.incarnation)
-        process.spawn(leases._install(row, before.catalog.version, before.not_before))
+        process.spawn(leases._installer.install(row, before.catalog.version, before.not_before))
     world.wait(0.1)
+    assert not waiting, "both acquisitions are loading the catalog"
     age = (Timestamp(1), b"reader")
     loaded[0].set_result(None)
     world.wait(0.1)
@@ -562,9 +567,9 @@ def test_d2_concurrent_acquisitions_keep_track_of_all_lease_users(
     assert lease is not None
     loaded[1].set_result(None)
     world.wait(0.1)
-    assert leases._held is not None
-    assert leases._held.number == before.number + 2
-    assert age in [user.age for user in leases._held.users]
+    assert leases._table.current is not None
+    assert leases._table.current.number == before.number + 2
+    assert age in [user.age for user in leases._table.current.users]
     leases.release(lease, Timestamp(0))
 
 

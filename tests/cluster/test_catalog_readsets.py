@@ -10,8 +10,9 @@ from typing import Any
 import pytest
 
 from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, leased
-from txndb.cluster import catalogleases
-from txndb.cluster.catalogleases import ChangeNotice, LeaseRow, _encode
+from txndb.cluster.catalogleases.acquirer import Acquisition
+from txndb.cluster.catalogleases.messages import ChangeNotice, encode_message
+from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.errors import RetryError, SqlError
 from txndb.ids import NodeId, Timestamp
 from txndb.sim.nemesis import both
@@ -19,6 +20,7 @@ from txndb.sql.catalog import store
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.readset import lookup_keys
 from txndb.sql.ddl.context import DdlContext
+from txndb.versions import Since
 
 LEASE_S = LEASE_US / 1e6
 NO_WAIT_S = LEASE_S / 8
@@ -122,7 +124,7 @@ def _older_txn_proceeds_during_ddl(world: LeaseWorld) -> bool:
     world.node(2).sql.leases.on_message = lambda sender, payload: None  # type: ignore[method-assign]
     alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT"))
     leases = world.node(3).sql.leases
-    while leases._held is None or not leases._held.ended:
+    while leases._table.current is None or not leases._table.current.ended:
         world.wait(0.01)
     waits = world.start(younger.execute("INSERT INTO t (k) VALUES (3)"))
     world.wait(0.1)
@@ -155,15 +157,16 @@ def test_d5_change_notice_applies_to_a_lease_that_is_still_being_acquired(
     world = build(*canaries)
     node, process = world.node(3), world.hosts[2].incarnation
     leases = node.sql.leases
-    held = leases._held
+    held = leases._table.current
     assert held is not None and process is not None
     uses = frozenset(lookup_keys(held.catalog.tables(DEFAULTDB_ID)[0]))
     row = LeaseRow(held.number + 5, held.not_after, node.incarnation)
     change = ChangeNotice(1, row.number, Timestamp(1), b"", node.incarnation, list(uses), True)
-    leases._acquiring = process.spawn(asyncio.sleep(1.0))  # Keep the node from acquiring a newer lease.
-    process.call_soon(leases.on_message, NodeId(1), _encode(change))
+    # Keep the node from acquiring a newer lease.
+    leases._acquirer._running = Acquisition(process.spawn(asyncio.sleep(1.0)), on_behalf_of=None)
+    process.call_soon(leases.on_message, NodeId(1), encode_message(change))
     world.wait(0.1)
-    world.finish(process.spawn(leases._install(row, held.catalog.version, node.clock.now())))
+    world.finish(process.spawn(leases._installer.install(row, held.catalog.version, node.clock.now())))
     lease = leases.cached((Timestamp(2), b"user"))
     assert lease is not None
     assert lease.may_use(uses) is may
@@ -228,7 +231,7 @@ def test_catalog_is_loaded_incrementally_if_the_change_log_covers_the_gap(
     world, monkeypatch, log_versions, incremental
 ):
     monkeypatch.setattr(store, "CHANGE_LOG_VERSIONS", log_versions)
-    known = world.node(1).sql.leases._held.catalog
+    known = world.node(1).sql.leases._table.current.catalog
     world.at(2, "CREATE TABLE u (k SERIAL PRIMARY KEY)", "DROP TABLE other", "ALTER TABLE u RENAME TO w")
 
     async def load():
@@ -307,7 +310,7 @@ def test_d9_ddl_is_correct_while_nodes_disagree_on_the_cluster_version(
     """One node revokes whole catalog leases, while another invalidates only the objects that it changes."""
     reader = world.connect(3)
     for turn in range(6):
-        monkeypatch.setattr(catalogleases.Since, "CATALOG_READ_SETS", 2 + turn % 2)
+        monkeypatch.setattr(Since, "CATALOG_READ_SETS", 2 + turn % 2)
         world.execute(reader, "BEGIN READ ONLY", "SELECT k FROM t")
         writers = [world.connect(number) for number in (1, 2, 3)]
         for writer in writers:
@@ -382,7 +385,7 @@ def test_d9_leases_on_unused_catalog_versions_do_not_accumulate(world):
     reader = world.connect(1)
     world.execute(reader, "BEGIN READ ONLY", "SELECT * FROM t")
     world.at(1, *(f"CREATE TABLE m{n} (k INT PRIMARY KEY)" for n in range(12)))
-    assert len(world.node(1).sql.leases._leases(catalogleases.NUMBER_MAX)) <= 4
+    assert len(world.node(1).sql.leases._table.leases()) <= 4
     assert world.execute(reader, "SELECT * FROM other") == [(1, 10)]
 
 

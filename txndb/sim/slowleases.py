@@ -9,19 +9,20 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from txndb.cluster.catalogleases import LeaseRow, NodeLeases
+from txndb.cluster.catalogleases.installer import Installer
+from txndb.cluster.catalogleases.rows import LeaseRow
 from txndb.ids import Timestamp
 from txndb.sim.broken.variants import Variant
 
 _DELAY_S: Final = 0.3
-_install = NodeLeases._install
+_install = Installer.install
 
 
-async def _install_late(self: NodeLeases, row: LeaseRow, version: int, at: Timestamp) -> None:
+async def _install_late(self: Installer, row: LeaseRow, version: int, at: Timestamp) -> None:
     """Delay every third acquisition of a node, and different ones at different nodes."""
     if (row.number + self._node.node) % 3 == 0:
         await asyncio.sleep(_DELAY_S)
     await _install(self, row, version, at)
 
 
-SLOW_LEASES: Final = (Variant(NodeLeases, "_install", _install_late),)
+SLOW_LEASES: Final = (Variant(Installer, "install", _install_late),)

@@ -1,0 +1,180 @@
+"""Hands out shares of a node's catalog lease to its sessions, and decides when to renew the lease."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from txndb.cluster.catalogleases import compat
+from txndb.cluster.catalogleases.acquirer import Acquirer
+from txndb.cluster.catalogleases.calls import HolderCalls
+from txndb.cluster.catalogleases.holder import Holder
+from txndb.cluster.catalogleases.installer import Installer
+from txndb.cluster.catalogleases.messages import (
+    InUseReply,
+    LeasesReturned,
+    decode_message,
+)
+from txndb.cluster.catalogleases.revoker import Revoker
+from txndb.cluster.catalogleases.rows import (
+    lease_duration_us,
+)
+from txndb.cluster.catalogleases.shares import LatestUse, UserLease
+from txndb.cluster.catalogleases.table import NUMBER_MAX, LeaseTable
+from txndb.cluster.catalogleases.users import CHANGED, Users
+from txndb.cluster.role import NodeRole
+from txndb.errors import (
+    InternalError,
+    RetryError,
+)
+from txndb.ids import NodeId, Timestamp, physical_us
+from txndb.limits import CATALOG_LEASE_GIVE_UP_S
+from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader, DirectLeases
+from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.sql.catalog.store import load_catalog
+from txndb.txn.api import ReadView, Txn
+from txndb.txn.coordinator import Transaction
+
+OLDEST_AGE: Final[Age] = (Timestamp(0), b"")
+"""An age that wounds every transaction."""
+
+
+class NodeLeases:
+    """The catalog leases of one node (`txndb.sql.catalog.leases.CatalogLeases`)."""
+
+    def __init__(self, node: NodeRole, load: CatalogLoader = load_catalog) -> None:
+        self._node = node
+        self._table = LeaseTable()
+        self._latest_use = LatestUse(node.clock)
+        self._installer = Installer(node, self._table, load)
+        self._acquirer = Acquirer(node, self._installer, self._latest_use)
+        self._users = Users(node, self._table, self._latest_use)
+        self._holder = Holder(node, self._users, self._acquirer)
+        self._calls = HolderCalls(node)
+        self._revoker = Revoker(node, load, self._users, self._holder, self._calls)
+        self._historical = DirectLeases(self._installer.load_historical)
+
+    # -- for sessions --------------------------------------------------------------------------------------
+
+    def cached(self, age: Age | None) -> CatalogLease | None:
+        """Return a share of the current lease, or None if there is no usable one."""
+        held = self._table.current
+        if held is None or self._acquirer.is_stopped:
+            return None
+        wall_us = self._node.env.time.wall_us()
+        if physical_us(held.not_after) - wall_us < lease_duration_us(self._node) // 4:
+            return None
+        held.used_us = wall_us
+        user = UserLease(self._latest_use, held, age)
+        if age is not None:
+            held.users[user] = None
+        return user
+
+    def current_catalog(self) -> Catalog | None:
+        return None if self._table.current is None else self._table.current.catalog
+
+    async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
+        """Return a share, waiting for an acquisition if there is no lease."""
+        while True:
+            lease = self.cached(age)
+            if lease is not None:
+                return lease
+            await self._acquirer.wait(age)
+
+    async def renew(self, lease: CatalogLease) -> CatalogLease:
+        """Return a share of a renewed lease, or of a lease on a newer version."""
+        if not isinstance(lease, UserLease):
+            return lease
+        before = lease.held
+        number = before.number
+        while lease.held is before and before.number == number and self._table.current in (before, None):
+            await self._acquirer.wait(lease.age)
+        if lease.age is None:
+            renewed = await self.acquire(None, self._node.snapshot())
+            assert isinstance(renewed, UserLease)
+            if renewed.catalog is not lease.catalog and lease.uses(write_set(lease.catalog, renewed.catalog)):
+                raise RetryError(CHANGED)
+            renewed.noted = lease.noted
+            renewed.planned = lease.planned
+            return renewed
+        if lease.held is before and before.number == number:
+            raise RetryError(CHANGED)
+        return lease
+
+    async def acquire_at(self, view: ReadView) -> CatalogLease:
+        """Return the catalog as of a historical view (S2)."""
+        return await self._historical.acquire_at(view)
+
+    def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
+        """Release a user's share. `used_ts` matters if no commit wait has moved the clock past it (D4)."""
+        lease.note_use(used_ts)
+        if not isinstance(lease, UserLease) or lease.age is None:
+            return
+        lease.held.users.pop(lease, None)
+
+    async def revoke(self, txn: Txn, lease: CatalogLease) -> None:
+        """Ensure that no transaction uses the DDL's changed objects at or above its commit timestamp (D2)."""
+        if not isinstance(txn, Transaction):
+            raise InternalError("only a transaction of this node can revoke catalog leases")
+        await self._revoker.revoke(txn, lease)
+
+    # -- for the node --------------------------------------------------------------------------------------
+
+    def on_message(self, sender: NodeId, payload: bytes) -> None:
+        """Handle a lease message from another node."""
+        message = decode_message(payload)
+        if isinstance(message, InUseReply | LeasesReturned):
+            self._calls.on_reply(sender, message)
+        else:
+            self._holder.on_request(sender, message)
+
+    def on_time(self) -> None:
+        """Renew a lease that is in use once half of it has passed, and replace one that a DDL has restricted (D3)."""
+        if self._acquirer.is_stopped:
+            return
+        self._table.forget_expired(self._node.clock.earliest())
+        now_us = self._node.env.time.wall_us()
+        duration_us = lease_duration_us(self._node)
+        self._renew_overdue(now_us, duration_us)
+        held = self._table.current
+        if held is None:
+            return
+        is_in_use = bool(held.users) or now_us - held.used_us < duration_us
+        ends_soon = physical_us(held.not_after) - now_us < duration_us // 2
+        if (is_in_use and ends_soon) or held.ended:
+            self._acquirer.start_in_background()
+
+    def _renew_overdue(self, now_us: int, duration_us: int) -> None:
+        """Give an overdue renewal the age of the lease's oldest user, so that no younger DDL can block it (D6)."""
+        overdue = compat.revoked_leases_to_renew(self._table, before_us=now_us + duration_us // 2)
+        held = self._table.current
+        if held is not None and physical_us(held.not_after) - now_us < duration_us // 4:
+            overdue.append(held)
+        oldest = self._users.oldest_running(overdue, excluding=self._revoker.waiting)
+        if oldest is not None:
+            self._acquirer.start_for(oldest)
+
+    async def give_up(self) -> None:
+        """Give up the lease at a graceful stop, so that no DDL waits for its expiry. This ends its users and shortens
+        the lease row. It is best effort, with a timeout."""
+        self._acquirer.stop()
+        task = self._node.spawn(self._give_up(), "giving the catalog lease up")
+        try:
+            # Cancelling would wait for a commit in flight. The task ends with the node at the latest.
+            await asyncio.wait_for(asyncio.shield(task), CATALOG_LEASE_GIVE_UP_S)
+        except TimeoutError:
+            return  # the lease will expire instead
+
+    async def _give_up(self) -> None:
+        await self._acquirer.cancel()  # an acquisition would renew the lease for a full period
+        used_ts = await self._users.drain_leases(NUMBER_MAX, OLDEST_AGE)
+        await self._acquirer.shorten_lease(used_ts)
+
+    def validate(self) -> None:
+        """Raise `InternalError` if an invariant of this package does not hold."""
+        self._table.validate()
+        self._acquirer.validate()
+        self._installer.validate()
+        if self._table.current is not None:
+            for user in self._table.current.users:
+                user.validate()

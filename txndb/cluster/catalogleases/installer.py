@@ -1,0 +1,104 @@
+"""Puts an acquired catalog lease into use, after loading its version of the catalog."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from txndb.cluster.catalogleases import compat
+from txndb.cluster.catalogleases.rows import (
+    LeaseRow,
+)
+from txndb.cluster.catalogleases.shares import HeldLease
+from txndb.cluster.catalogleases.table import LeaseTable
+from txndb.cluster.role import NodeRole
+from txndb.errors import (
+    InternalError,
+)
+from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.sql.catalog.leases import CatalogLoader
+from txndb.sql.catalog.snapshot import Catalog, write_set
+from txndb.txn.api import ReadView
+from txndb.txn.snapshots import SnapshotReads
+
+
+class LoadedCatalog(NamedTuple):
+    """A catalog version, and the timestamp at which this node first read it."""
+
+    catalog: Catalog
+    read_ts: Timestamp
+
+
+class FirstLease(NamedTuple):
+    """A catalog version, and the number of this node's first lease on it."""
+
+    version: int
+    number: int
+
+
+class Installer:
+    """Turns committed lease rows into leases in memory. They may arrive late, concurrently and out of order."""
+
+    def __init__(self, node: NodeRole, table: LeaseTable, load: CatalogLoader) -> None:
+        self._node = node
+        self._table = table
+        self._load = load
+        self._newest: LoadedCatalog | None = None
+        self._newest_leased = FirstLease(version=0, number=0)
+        """The newest version that an acquisition found. Only `validate` needs it."""
+
+    async def install(self, row: LeaseRow, version: int, at: Timestamp) -> None:
+        """Install a lease whose acquisition committed at `at`, unless it was revoked meanwhile (D5)."""
+        if version > self._newest_leased.version:
+            self._newest_leased = FirstLease(version, row.number)
+        if self._reuse_existing_lease(row, version):
+            return
+        known = None if self._newest is None else self._newest.catalog
+        catalog = await self._load(SnapshotReads(self._node, at), version, known)
+        if self._newest is None or version > self._newest.catalog.version:
+            self._newest = LoadedCatalog(catalog, at)
+        if self._table.was_revoked(row.number):
+            return
+        # Another acquisition may have finished meanwhile, and DDL must still find its lease's users (D2).
+        if not self._reuse_existing_lease(row, version):
+            self._table.add(HeldLease(catalog, row.number, not_before=at, not_after=row.expiry))
+
+    def _reuse_existing_lease(self, row: LeaseRow, version: int) -> bool:
+        """Keep a later lease, or extend a lease on the same version (D3). Return False if a new lease is needed."""
+        table = self._table
+        if row.number <= table.installed_number:
+            return True  # the outcome of this acquisition was learned late
+        lease = table.current or compat.lease_to_reinstate(table, version)
+        if lease is None or lease.catalog.version != version:
+            return False
+        table.extend(lease, row)
+        return True
+
+    async def load_historical(self, view: ReadView, version: int, known: Catalog | None) -> Catalog:
+        """Load a version from the nearer of `known` and the newest leased catalog, so that few descriptors are read."""
+        known_version = known.version if known else 0
+        if self._newest is not None and known_version < self._newest.catalog.version <= version:
+            known = self._newest.catalog
+        return await self._load(view, version, known)
+
+    def validate(self) -> None:
+        """Raise `InternalError` if two versions of an object are usable at the same timestamp (invariant 7)."""
+        version, number = self._newest_leased
+        for lease in self._table.leases():
+            if lease.catalog.version < version and lease.number >= number:
+                raise InternalError(
+                    f"catalog leases, invariant 7: lease {lease.number} is used for version "
+                    f"{lease.catalog.version}, although lease {number} was acquired on version {version}"
+                )
+        if self._newest is None:
+            return
+        newest, read_ts = self._newest
+        for lease in self._table.leases():
+            if lease.catalog.version >= newest.version:
+                continue
+            for key in write_set(lease.catalog, newest):
+                end = min(lease.not_after, lease.ended.get(key, TIMESTAMP_MAX))
+                if end >= read_ts:
+                    raise InternalError(
+                        f"catalog leases, invariant 7: {key} of version {lease.catalog.version} may be used "
+                        f"until {end}, but version {newest.version} had changed it by {read_ts}"
+                    )

@@ -1,0 +1,183 @@
+"""The DDL's side of a catalog change: before it commits, it ends all leases on what it changes (rule D2)."""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final
+
+from txndb.cluster.catalogleases import compat
+from txndb.cluster.catalogleases.calls import ASK_AGAIN_US, HolderCalls, OlderUsers
+from txndb.cluster.catalogleases.holder import Holder
+from txndb.cluster.catalogleases.messages import (
+    ChangeNotice,
+)
+from txndb.cluster.catalogleases.rows import (
+    LeaseRow,
+    is_own_lease,
+    lease_duration_us,
+    read_rows,
+)
+from txndb.cluster.catalogleases.shares import UserLease
+from txndb.cluster.catalogleases.users import Users
+from txndb.cluster.catalogleases.waits import check_ddl_may_wait
+from txndb.cluster.role import NodeRole
+from txndb.ids import NodeId, Timestamp, make_timestamp
+from txndb.sql.catalog.leases import Age, CatalogLease, CatalogLoader
+from txndb.sql.catalog.readset import LookupKey
+from txndb.sql.catalog.snapshot import write_set
+from txndb.sql.catalog.store import log_changes, raise_version
+from txndb.txn.coordinator import Transaction
+from txndb.txn.gather import gather
+from txndb.versions import Since
+
+ASK_FIRST_US: Final = 10_000
+"""The first pause after a holder has reported an older user. It doubles up to `ASK_AGAIN_US`."""
+
+
+class Revoker:
+    """Prepares the commits of one node's DDL transactions."""
+
+    def __init__(
+        self, node: NodeRole, load: CatalogLoader, users: Users, holder: Holder, calls: HolderCalls
+    ) -> None:
+        self._node = node
+        self._load = load
+        self._users = users
+        self._holder = holder
+        self._calls = calls
+        self.waiting: set[Age] = set()
+        """The DDL transactions that wait for leases to be returned. Their own leases need no renewal."""
+
+    async def revoke(self, ddl: Transaction, lease: CatalogLease) -> None:
+        """Ensure that no transaction uses the DDL's changed objects at or above its commit timestamp."""
+        node = self._node
+        revocation = self._new_revocation(ddl, lease)
+        since_us = node.env.time.monotonic_us()
+        self.waiting.add(ddl.age)
+        # A younger DDL may hold the version row and wait for this one, which no probe finds (K9).
+        ddl.waits.grace_us = 0
+        try:
+            await revocation.wait_for_older_users(since_us)
+            version = await raise_version(ddl)
+            await self._check_read_set(ddl, lease, version - 1)
+            revocation.log_changes(version)
+            not_before = lease.not_before
+            rows = await read_rows(ddl)
+            lease_ends = await gather(
+                [self._end_lease(revocation, holder, row) for holder, row in rows.items()]
+            )
+        finally:
+            self.waiting.remove(ddl.age)
+        floor = max([not_before, *lease_ends])
+        # The floor may come from a faster clock or a user with an unknown outcome, so wait for it (T2).
+        while wait_us := node.clock.wait_us_until_allowed(floor):
+            await asyncio.sleep(min(wait_us, ASK_AGAIN_US) / 1e6)
+            await check_ddl_may_wait(node, ddl, since_us)
+        ddl.lift_lease_deadline(Timestamp(floor + 1))
+
+    def _new_revocation(self, ddl: Transaction, lease: CatalogLease) -> Revocation:
+        if self._node.version_in_use < Since.CATALOG_READ_SETS or lease.changes is None:
+            return compat.WholeLeaseRevocation(ddl, self._users, self._calls)
+        return ObjectRevocation(
+            self._node, ddl, lease.changes, users=self._users, holder=self._holder, calls=self._calls
+        )
+
+    async def _check_read_set(self, ddl: Transaction, lease: CatalogLease, version: int) -> None:
+        """Check that the DDL's read set is unchanged in `version`, the version that it replaces (D2, D9)."""
+        if isinstance(lease, UserLease) and not lease.read_set_is_current():
+            raise ddl.attempt.fail("the catalog changed while its own change was made")
+        if version == lease.version:
+            return
+        newest = await self._load(self._node.snapshot(), version, lease.catalog)
+        if lease.uses(write_set(lease.catalog, newest)):
+            raise ddl.attempt.fail("the catalog changed before its own change of it")
+
+    async def _end_lease(self, revocation: Revocation, holder: NodeId, row: LeaseRow) -> Timestamp:
+        """Return the timestamp that the DDL's commit must exceed: the lease's `used_ts` or else its expiry (D4)."""
+        if is_own_lease(self._node, holder, row):
+            return await revocation.end_own_lease(row)
+        return await revocation.end_other_lease(holder, row)
+
+
+class ObjectRevocation:
+    """The steps by which one DDL ends the leases for the objects that it changes, and for no others (D9)."""
+
+    def __init__(
+        self,
+        node: NodeRole,
+        ddl: Transaction,
+        changes: frozenset[LookupKey],
+        *,
+        users: Users,
+        holder: Holder,
+        calls: HolderCalls,
+    ) -> None:
+        self._node = node
+        self._ddl = ddl
+        self._changes = changes
+        self._users = users
+        self._holder = holder
+        self._calls = calls
+
+    async def wait_for_older_users(self, since_us: int) -> None:
+        """Wait until no holder has an older user. Renewals continue meanwhile, as the version row is not locked yet."""
+        while True:
+            rows = await read_rows(self._node.snapshot())
+            waited = await gather(
+                [self._wait_for_holder(holder, row, since_us) for holder, row in rows.items()]
+            )
+            if not any(waited):
+                return
+
+    async def _wait_for_holder(self, holder: NodeId, row: LeaseRow, since_us: int) -> bool:
+        """Wait until the holder has no older user or its lease expires. Return whether it had such a user."""
+        node = self._node
+        waited = False
+        expiry = row.expiry
+        pause_us = ASK_FIRST_US
+        while node.clock.earliest() <= expiry or is_own_lease(node, holder, row):
+            older_users = await self._find_older_users(holder, row)
+            if older_users is OlderUsers.NONE:
+                break
+            await check_ddl_may_wait(node, self._ddl, since_us)
+            if older_users is OlderUsers.SOME:
+                waited = True
+                await asyncio.sleep(pause_us / 1e6)
+                pause_us = min(2 * pause_us, ASK_AGAIN_US)
+                # A holder that responds is also renewing its lease.
+                expiry = max(expiry, make_timestamp(node.env.time.wall_us() + lease_duration_us(node)))
+        return waited
+
+    async def _find_older_users(self, holder: NodeId, row: LeaseRow) -> OlderUsers:
+        if not is_own_lease(self._node, holder, row):
+            return await self._calls.ask_for_older_users(holder, partial(self._make_notice, row, last=False))
+        has_older = self._users.has_older(self._changes, self._ddl.age, local_ddl=self._ddl)
+        return OlderUsers.SOME if has_older else OlderUsers.NONE
+
+    def log_changes(self, version: int) -> None:
+        """Record the ids of the changed descriptors, so that other nodes read only those."""
+        if self._node.version_in_use >= Since.CATALOG_CHANGE_LOG:
+            log_changes(self._ddl, version, sorted(key for key in self._changes if isinstance(key, int)))
+
+    async def end_own_lease(self, row: LeaseRow) -> Timestamp:
+        return await self._holder.end_objects(row.number, self._changes, self._ddl.age, local_ddl=self._ddl)
+
+    async def end_other_lease(self, holder: NodeId, row: LeaseRow) -> Timestamp:
+        make_request = partial(self._make_notice, row, last=True)
+        return await self._calls.ask_to_end_lease(self._ddl, holder, row, make_request)
+
+    def _make_notice(self, row: LeaseRow, request_id: int, *, last: bool) -> ChangeNotice:
+        age_ts, age_id = self._ddl.age
+        return ChangeNotice(
+            request=request_id,
+            number=row.number,
+            age_ts=age_ts,
+            age_id=age_id,
+            incarnation=row.incarnation,
+            uses=sorted(self._changes, key=str),
+            last=last,
+        )
+
+
+Revocation = ObjectRevocation | compat.WholeLeaseRevocation

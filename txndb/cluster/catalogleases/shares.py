@@ -1,0 +1,131 @@
+"""A catalog lease in memory, and the share of it that each transaction holds."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from txndb.clock import Clock
+from txndb.errors import (
+    InternalError,
+)
+from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.sql.catalog.leases import Age, CatalogLease
+from txndb.sql.catalog.readset import LookupKey
+from txndb.sql.catalog.snapshot import Catalog, write_set
+
+
+class LatestUse:
+    """Tracks the highest timestamp at which this node's leases may have been used (D4)."""
+
+    __slots__ = ("clock", "recorded_ts")
+
+    def __init__(self, clock: Clock) -> None:
+        self.clock = clock
+        self.recorded_ts = Timestamp(0)
+        """The highest timestamp of a user that did no commit wait, or whose outcome is unknown."""
+
+    def record(self, at: Timestamp) -> None:
+        self.recorded_ts = max(self.recorded_ts, at)
+
+    def upper_bound(self) -> Timestamp:
+        """Return a timestamp that no finished user has exceeded."""
+        return max(self.clock.latest(), self.clock.now(), self.recorded_ts)
+
+
+class HeldLease:
+    """The node's lease in memory, shared by its users."""
+
+    __slots__ = ("__weakref__", "catalog", "ended", "not_after", "not_before", "number", "used_us", "users")
+
+    def __init__(self, catalog: Catalog, number: int, not_before: Timestamp, not_after: Timestamp) -> None:
+        self.catalog = catalog
+        self.number = number
+        self.not_before = not_before
+        self.not_after = not_after
+        self.used_us = 0
+        """The wall time at which the last share was handed out."""
+        self.users: dict[UserLease, None] = {}
+        """The read-write transactions that use the lease. Snapshots are tracked only by their timestamps (D4)."""
+        self.ended: dict[LookupKey, Timestamp] = {}
+        """The last usable timestamp of each object that DDL is changing or has changed. It is `TIMESTAMP_MAX` while a
+        DDL waits for the remaining users, when no new users are admitted (D9)."""
+
+
+class UserLease(CatalogLease):
+    """One user's share of a lease. It grows with renewals of the same version (D3), is capped when the lease is
+    returned (D4), and moves to a later version in which its read set is unchanged (D9)."""
+
+    __slots__ = ("_latest_use", "age", "earlier", "held")
+
+    def __init__(self, latest_use: LatestUse, held: HeldLease, age: Age | None) -> None:
+        super().__init__(held.catalog, held.catalog.version, held.not_before, TIMESTAMP_MAX)
+        self._latest_use = latest_use
+        self.held = held
+        self.age = age
+        """The age of the read-write transaction, or None for a snapshot."""
+        self.earlier: tuple[tuple[set[LookupKey], set[LookupKey]], ...] = ()
+        """For each earlier version, the look-ups made in it, which may still grow, and the changes since."""
+
+    @property
+    def not_after(self) -> Timestamp:
+        held = self.held
+        return self._used_until(held) if held.ended else held.not_after
+
+    def _used_until(self, held: HeldLease) -> Timestamp:
+        ends = [end for use, end in held.ended.items() if self.uses((use,))]
+        return min(held.not_after, min(ends, default=TIMESTAMP_MAX))
+
+    def uses(self, touched: Collection[LookupKey]) -> bool:
+        """Return whether the read set contains any of these keys."""
+        return super().uses(touched) or any(not noted.isdisjoint(touched) for noted, _ in self.earlier)
+
+    def may_use(self, uses: frozenset[LookupKey]) -> bool:
+        """Return whether a statement may start to use these keys. A DDL that waits for users admits no new ones. A
+        snapshot precedes the DDL as long as the DDL has not been cleared to commit."""
+        ended = self.held.ended
+        if not ended or ended.keys().isdisjoint(uses):
+            return True
+        if self.age is None:
+            latest = self._latest_use.clock.latest()
+            return all(ended.get(use, latest) >= latest for use in uses)
+        return all(use not in ended or (ended[use] == TIMESTAMP_MAX and self.uses((use,))) for use in uses)
+
+    def is_newest(self) -> bool:
+        return not self.held.ended
+
+    def is_outdated(self) -> bool:
+        ended = self.held.ended
+        return bool(ended) and self._latest_use.clock.latest() > self._used_until(self.held)
+
+    def is_usable(self) -> bool:
+        return self.read_set_is_current() and self._latest_use.clock.latest() <= self.not_after
+
+    def read_set_is_current(self) -> bool:
+        """Return whether no look-up in an earlier version found an object that has changed since."""
+        return all(noted.isdisjoint(changed) for noted, changed in self.earlier)
+
+    def note_use(self, at: Timestamp) -> None:
+        if at > self._latest_use.recorded_ts:
+            self._latest_use.recorded_ts = at
+
+    def move(self, held: HeldLease, changed: frozenset[LookupKey]) -> None:
+        """Move to a later version, whose changes (`changed`) are outside the read set."""
+        self.earlier += ((self.noted, set()),)
+        for _, since in self.earlier:
+            since |= changed
+        self.noted = set()
+        del self.held.users[self]
+        held.users[self] = None
+        self.held = held
+        self.catalog = held.catalog
+        self.version = held.catalog.version
+        self.not_before = max(self.not_before, held.not_before)
+
+    def validate(self) -> None:
+        """Raise `InternalError` if something that was used has changed in the version that is in use."""
+        for uses, catalog in self.planned.items():
+            if catalog is not self.catalog and not uses.isdisjoint(write_set(catalog, self.catalog)):
+                raise InternalError(
+                    f"catalog leases, invariant 8: transaction {self.age} moved to version {self.version}, "
+                    f"which changed an object that it used in version {catalog.version}"
+                )

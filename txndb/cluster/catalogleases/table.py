@@ -1,0 +1,157 @@
+"""The catalog leases that a node holds in memory, and the limits that DDL has placed on them."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+from txndb.cluster.catalogleases.rows import (
+    LeaseRow,
+)
+from txndb.cluster.catalogleases.shares import HeldLease, UserLease
+from txndb.errors import (
+    InternalError,
+)
+from txndb.ids import TIMESTAMP_MAX, Timestamp
+from txndb.sql.catalog.readset import LookupKey
+from txndb.sql.catalog.snapshot import write_set
+
+NUMBER_MAX: Final = 1 << 62
+"""A lease number above all real ones."""
+
+
+class ObjectEnd(NamedTuple):
+    """The limit on an object that DDL changes: leases up to `number` may use it only until the timestamp `at`."""
+
+    number: int
+    at: Timestamp
+
+
+class LeaseTable:
+    """The leases of one node. Each is current, superseded by a lease on a newer catalog version, or revoked."""
+
+    def __init__(self) -> None:
+        self.current: HeldLease | None = None
+        """The only lease that gets new users."""
+        self._superseded: WeakKeyDictionary[HeldLease, dict[UserLease, None]] = WeakKeyDictionary()
+        """Unexpired leases on earlier versions, under which snapshots may use unchanged objects (D9). They get no new
+        shares, so each is dropped with its last share. The values hold the shares of read-write transactions."""
+        self.revoked: list[HeldLease] = []
+        """Revoked leases that still have users, or snapshots that could still fix their timestamp."""
+        self.installed_number = 0
+        """The number of the latest acquisition that came into use."""
+        self._revoked_up_to = 0
+        """The highest lease number that was revoked (D5)."""
+        self._object_ends: dict[LookupKey, ObjectEnd] = {}
+        """The limits on the objects that DDL changes. They also apply to a lease that is still being acquired (D5)."""
+
+    def leases(self, up_to: int = NUMBER_MAX) -> list[HeldLease]:
+        """Return the leases up to this number that may still be in use."""
+        current = [] if self.current is None else [self.current]
+        return [lease for lease in (*current, *self.revoked, *self._superseded) if lease.number <= up_to]
+
+    # -- new and renewed leases ----------------------------------------------------------------------------
+
+    def add(self, lease: HeldLease) -> None:
+        """Make a new lease the current one, which supersedes the previous one."""
+        previous = self.current
+        self.current = lease
+        self.installed_number = lease.number
+        self._apply_object_ends(lease)
+        if previous is not None:
+            self._superseded[previous] = previous.users
+            self._carry_over(previous, lease)
+
+    def extend(self, lease: HeldLease, row: LeaseRow) -> None:
+        """Give a lease the number and expiry of its renewal and make it current, unless the renewal was revoked."""
+        if row.number <= self._revoked_up_to:
+            return
+        lease.number = row.number
+        lease.not_after = row.expiry
+        self.current = lease
+        self.installed_number = row.number
+        self._apply_object_ends(lease)
+        if lease in self.revoked:
+            self.revoked.remove(lease)
+
+    def _apply_object_ends(self, lease: HeldLease) -> None:
+        """End a lease for the changed objects if it was acquired before the DDL ended, however late that is learned
+        (D5). A lease acquired afterwards is unrestricted."""
+        self._object_ends = {key: end for key, end in self._object_ends.items() if end.number >= lease.number}
+        lease.ended = {key: end.at for key, end in self._object_ends.items()}
+
+    def _carry_over(self, before: HeldLease, after: HeldLease) -> None:
+        """Move the users of unchanged objects to the newer version. For the other users the old lease ends (D9).
+        Snapshots are not moved (S2)."""
+        changed = write_set(before.catalog, after.catalog)
+        for user in list(before.users):
+            if not user.uses(changed):
+                user.move(after, changed)
+
+    def forget_expired(self, earliest: Timestamp) -> None:
+        """Forget the superseded leases that expired before `earliest`."""
+        for lease in [lease for lease in self._superseded if lease.not_after < earliest]:
+            del self._superseded[lease]
+
+    # -- ending leases for some objects --------------------------------------------------------------------
+
+    def close_objects(self, number: int, objects: frozenset[LookupKey]) -> None:
+        """Admit no new users of these objects under the leases up to `number`."""
+        for key in objects:
+            end = self._object_ends.get(key, ObjectEnd(number, TIMESTAMP_MAX))
+            self._object_ends[key] = ObjectEnd(max(end.number, number), end.at)
+        self._cap_objects(number, objects, TIMESTAMP_MAX)
+
+    def end_objects(self, number: int, objects: frozenset[LookupKey], used_ts: Timestamp) -> None:
+        """Make closed objects unusable after `used_ts`, once their last user has ended."""
+        for key in objects:
+            if (end := self._object_ends.get(key)) is not None:
+                self._object_ends[key] = ObjectEnd(end.number, min(end.at, used_ts))
+        self._cap_objects(number, objects, used_ts)
+
+    def _cap_objects(self, number: int, objects: frozenset[LookupKey], at: Timestamp) -> None:
+        for lease in self.leases(number):
+            for key in objects:
+                lease.ended[key] = min(lease.ended.get(key, TIMESTAMP_MAX), at)
+
+    # -- ending whole leases -------------------------------------------------------------------------------
+
+    def revoke(self, number: int) -> None:
+        """Admit no new users to the leases up to `number`."""
+        self._revoked_up_to = max(self._revoked_up_to, number)
+        if self.current is not None and self.current.number <= self._revoked_up_to:
+            self.revoked.append(self.current)
+            self.current = None
+        for lease in [lease for lease in self._superseded if lease.number <= self._revoked_up_to]:
+            self.revoked.append(lease)
+            del self._superseded[lease]
+
+    def was_revoked(self, number: int) -> bool:
+        """Return whether a lease was revoked during its acquisition, so that it must never be used (D5)."""
+        return number <= self._revoked_up_to
+
+    def end_revoked(self, number: int, used_ts: Timestamp) -> None:
+        """End the revoked leases up to `number` at `used_ts` and forget them, once their last user has ended."""
+        self._cap_revoked(number, used_ts)
+        self.revoked = [lease for lease in self.revoked if lease.number > number]
+
+    def _cap_revoked(self, number: int, used_ts: Timestamp) -> None:
+        """Cap the returned leases, so that their users commit no later than the timestamp reported to the DDL (D4)."""
+        for lease in self.revoked:
+            if lease.number <= number:
+                lease.not_after = min(lease.not_after, used_ts)
+
+    def validate(self) -> None:
+        """Raise `InternalError` if the current lease is usable for more than it may be (invariant 1)."""
+        current = self.current
+        if current is None:
+            return
+        if current.number <= self._revoked_up_to:
+            raise InternalError(
+                f"catalog leases, invariant 1: lease {current.number} is used after its revocation"
+            )
+        for key, end in self._object_ends.items():
+            if current.number <= end.number and key not in current.ended:
+                raise InternalError(
+                    f"catalog leases, invariant 1: lease {current.number} was ended for {key}, but still covers it"
+                )

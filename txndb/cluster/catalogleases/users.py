@@ -1,0 +1,150 @@
+"""Ends the use of a node's catalog leases, by wounding some transactions and waiting for the others (rule D2).
+
+In this module, `age` is the age of the DDL. `local_ddl` is its transaction if that runs on this node: it uses a lease
+too, and must not wait for itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from enum import Enum, auto
+from typing import Final
+
+from txndb.cluster.catalogleases.shares import HeldLease, LatestUse, UserLease
+from txndb.cluster.catalogleases.table import LeaseTable
+from txndb.cluster.catalogleases.waits import check_ddl_may_wait
+from txndb.cluster.role import NodeRole
+from txndb.ids import Timestamp
+from txndb.sql.catalog.leases import Age
+from txndb.sql.catalog.readset import LookupKey, is_list
+from txndb.txn.attempt import Attempt
+from txndb.txn.coordinator import Transaction
+
+CHANGED: Final = "the catalog changed under it"
+USERS_POLL_S: Final = 0.002
+CHECK_TURNS: Final = 50
+"""A waiting DDL validates its locks once in this many polls, as that costs a request to every range it locked."""
+
+
+class Conflict(Enum):
+    """How a DDL resolves its conflict with a user of a lease."""
+
+    WAIT = auto()
+    WOUND = auto()
+    """The user is aborted. If it has already sent its commit, it is waited for instead."""
+
+
+def _without_lists(objects: frozenset[LookupKey]) -> frozenset[LookupKey]:
+    """Leave out lists of objects, because a reader of a list loses to any DDL that changes it (D9)."""
+    return frozenset(key for key in objects if not is_list(key))
+
+
+class Users:
+    """The read-write transactions that use the leases of one node."""
+
+    def __init__(self, node: NodeRole, table: LeaseTable, latest_use: LatestUse) -> None:
+        self._node = node
+        self._table = table
+        self._latest_use = latest_use
+
+    def has_older(
+        self, objects: frozenset[LookupKey], age: Age, *, local_ddl: Transaction | None = None
+    ) -> bool:
+        """Return whether the DDL would have to wait for an older user of these objects."""
+        single_objects = _without_lists(objects)
+        earliest = self._node.clock.earliest()
+        older_ages = {
+            user.age
+            for lease in self._table.leases()
+            for user in lease.users
+            if user.age is not None
+            and user.age < age
+            and user.uses(single_objects)
+            and user.not_after >= earliest
+        }
+        return bool(older_ages) and any(
+            attempt.age in older_ages for attempt in self._live_attempts(local_ddl)
+        )
+
+    def oldest_running(self, leases: list[HeldLease], *, excluding: Collection[Age]) -> Age | None:
+        """Return the age of the oldest user of these leases that has yet to send its commit."""
+        ages = [user.age for lease in leases for user in lease.users if user.age is not None]
+        if not ages:
+            return None
+        running = {attempt.age for attempt in self._live_attempts() if not attempt.state.is_sealed}
+        return min((age for age in ages if age in running and age not in excluding), default=None)
+
+    async def drain_objects(
+        self, number: int, objects: frozenset[LookupKey], age: Age, *, local_ddl: Transaction | None = None
+    ) -> Timestamp:
+        """End the leases up to `number` for these objects only (D9). Return a bound on their last use (D4)."""
+        single_objects = _without_lists(objects)
+
+        def find_conflicts() -> dict[Age, Conflict]:
+            return {
+                user.age: Conflict.WOUND if user.age > age or not user.uses(single_objects) else Conflict.WAIT
+                for user in self._unexpired_users(self._table.leases(number))
+                if user.age is not None and user.uses(objects)
+            }
+
+        self._table.close_objects(number, objects)
+        used_ts = await self._resolve_conflicts(find_conflicts, local_ddl)
+        self._table.end_objects(number, objects, used_ts)
+        return used_ts
+
+    async def drain_leases(self, number: int, age: Age, *, local_ddl: Transaction | None = None) -> Timestamp:
+        """End the leases up to `number` entirely, as a stopping node does. Return a bound on their last use (D4)."""
+
+        def find_conflicts() -> dict[Age, Conflict]:
+            leases = [lease for lease in self._table.revoked if lease.number <= number]
+            return {
+                user.age: Conflict.WOUND if user.age > age else Conflict.WAIT
+                for user in self._unexpired_users(leases)
+                if user.age is not None
+            }
+
+        self._table.revoke(number)
+        used_ts = await self._resolve_conflicts(find_conflicts, local_ddl)
+        self._table.end_revoked(number, used_ts)
+        return used_ts
+
+    async def _resolve_conflicts(
+        self, find_conflicts: Callable[[], Mapping[Age, Conflict]], local_ddl: Transaction | None
+    ) -> Timestamp:
+        """Poll until no conflicting user can commit, and return a timestamp that none of them has exceeded."""
+        polls = 0
+        since_us = self._node.env.time.monotonic_us()
+        while self._wound_users(find_conflicts(), local_ddl):
+            await asyncio.sleep(USERS_POLL_S)
+            polls += 1
+            if local_ddl is not None and polls % CHECK_TURNS == 0:
+                await check_ddl_may_wait(self._node, local_ddl, since_us)
+        return self._latest_use.upper_bound()
+
+    def _wound_users(self, conflicts: Mapping[Age, Conflict], local_ddl: Transaction | None) -> list[Attempt]:
+        """Wound the users that lose to the DDL, and return those that it must wait for."""
+        if not conflicts:
+            return []
+        blockers = []
+        for attempt in self._live_attempts(local_ddl):
+            conflict = conflicts.get(attempt.age)
+            if conflict is Conflict.WOUND and not attempt.state.is_sealed:
+                attempt.on_wound(CHANGED)
+            elif conflict is not None:
+                blockers.append(attempt)
+        return blockers
+
+    def _unexpired_users(self, leases: list[HeldLease]) -> list[UserLease]:
+        """Return the users of those leases under which a commit is still possible (D1)."""
+        earliest = self._node.clock.earliest()
+        return [user for lease in leases if lease.not_after >= earliest for user in lease.users]
+
+    def _live_attempts(self, local_ddl: Transaction | None = None) -> list[Attempt]:
+        """Return this node's attempts that can still commit, except the DDL's own."""
+        own = None if local_ddl is None else local_ddl.attempt
+        return [
+            attempt
+            for attempt in self._node.transactions.values()
+            if attempt.can_commit and attempt is not own
+        ]
