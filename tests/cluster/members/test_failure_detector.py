@@ -104,6 +104,7 @@ def test_full_disk_is_broadcast_without_waiting_for_probes(monkeypatch):
     monkeypatch.setattr(failure_detector, "PROBES", 0)
     world = LeaseWorld()
     world.wait(2)
-    monkeypatch.setattr(type(world.node(3).store), "has_room", property(lambda store: store.node != 3))
+    full = world.node(3).store.capacity
+    monkeypatch.setattr(type(full), "has_room", property(lambda capacity: capacity is not full))
     world.wait(3)
     assert world.node(1).store.resources.full_peers == world.node(2).store.resources.full_peers == {3}

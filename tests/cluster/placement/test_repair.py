@@ -91,7 +91,9 @@ def test_adding_a_replica_that_fills_the_targets_disk_is_retried_with_backoff(mo
     world = PlaceWorld(4, rebalance=False)
     small = world.node(4).store
     monkeypatch.setattr(
-        type(small), "has_room", property(lambda store: store is not small or not store.slots)
+        type(small.capacity),
+        "has_room",
+        property(lambda capacity: capacity is not small.capacity or not small.slots),
     )
     monkeypatch.setattr("txndb.raft.core.Raft.may_promote", lambda raft, learner: False)
     before = world.ranges()[0].next_sequence
