@@ -22,7 +22,7 @@ from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.operators import lookup_join, pairing
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Col, Const, Param
-from txndb.sql.plan.logical import SortItem
+from txndb.sql.plan.logical import JoinKind, SortItem
 from txndb.sql.types.core import BOOL, INT4
 
 _rng = random.Random(1)
@@ -133,7 +133,7 @@ def _matches(conditions, rights=TABLE):
 @pytest.mark.parametrize("conditions", [(), (_less(OTHER, C),)], ids=["keys", "conditions"])
 @pytest.mark.parametrize("kind", [*KINDS, "RIGHT", "FULL", "RIGHT SEMI", "RIGHT ANTI"])
 def test_joins_by_keys(run, kind, conditions):
-    shared = {"layout": {}, "width": 0, "kind": kind, "conditions": conditions}
+    shared = {"layout": {}, "width": 0, "kind": JoinKind(kind), "conditions": conditions}
     shared |= {"left_keys": (KEY,), "right_keys": (A,)}
     expected = _naive(kind, LEFT, _matches(conditions))
     found = run(ph.HashJoin(left=_left(), right=_scan(), **shared))
@@ -152,7 +152,7 @@ def test_joins_by_keys(run, kind, conditions):
 def test_loop_joins(run, kind):
     conditions = (_less(A, KEY), _less(C, OTHER), _less(B, KEY))
     node = ph.LoopJoin(
-        layout={}, width=0, kind=kind, left=_left(LEFT[:9]), right=_scan(), conditions=conditions
+        layout={}, width=0, kind=JoinKind(kind), left=_left(LEFT[:9]), right=_scan(), conditions=conditions
     )
 
     def matches(left):
@@ -180,7 +180,9 @@ def test_lookup_joins(run, kind):
             found = [r for r in rights if r[1] in left[: 1 + listed] and r[2] <= left[1]][: limit or None]
             return [r for r in found if not conditions or left[1] < r[3]]
 
-        node = ph.LookupJoin(layout={}, width=0, kind=kind, left=_left(), inner=inner, conditions=conditions)
+        node = ph.LookupJoin(
+            layout={}, width=0, kind=JoinKind(kind), left=_left(), inner=inner, conditions=conditions
+        )
         assert run(node) == _naive(kind, LEFT, matches)
     inner = _scan("", ph.Bounds((ph.KeyPart("equal", (KEY,)),)), point=True, filters=(_less(A, C),))
     expected = _naive(
