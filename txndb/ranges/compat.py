@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from txndb.ids import Timestamp
 from txndb.raft.types import Config
@@ -10,8 +11,10 @@ from txndb.ranges import api
 from txndb.ranges.command import IngestCommand
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.lockitems import EXCLUSIVE
-from txndb.ranges.lockitems import FREE_ONLY as FREE_ONLY
 from txndb.ranges.locks import EntryState, LockTable
+
+FREE_ONLY: Final = 3
+"""The lock mode by which gateways of cluster version 3 ask for EXCLUSIVE with the wait policy SKIP_LOCKED."""
 
 
 def lock_mode(request: api.Get) -> int:

@@ -20,8 +20,6 @@ from typing import Final
 # Lock modes are plain integers. A dictionary of a million enum members would be scanned by Python's garbage collector.
 SHARED: Final = 1
 EXCLUSIVE: Final = 2
-FREE_ONLY: Final = 3
-"""The mode by which gateways of cluster version 3 ask for EXCLUSIVE with the wait policy SKIP_LOCKED."""
 
 Item = tuple[bytes, bytes | None, int]
 """(key, None, mode) for a point, (start, end, mode) for a span."""

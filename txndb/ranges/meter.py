@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from txndb.ranges import api
-from txndb.ranges.lockitems import FREE_ONLY
+from txndb.ranges.compat import FREE_ONLY
 
 SAMPLES_MAX: Final = 1024
 SAMPLES_MIN: Final = 32

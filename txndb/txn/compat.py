@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from txndb.ids import AttemptId, Timestamp, Token
 from txndb.ranges import api
+from txndb.ranges.compat import FREE_ONLY
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.lockitems import FREE_ONLY
 from txndb.txn import recovery
 from txndb.txn.api import Lock
 from txndb.txn.footprint import NO_TOKEN, LockFootprint
