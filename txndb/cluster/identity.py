@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import msgspec
 
+from txndb.cluster import compat
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import store_key
 from txndb.errors import CorruptionError, StoreError
@@ -44,7 +45,7 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
         """Whether the node must assume that it has its own clock. Only then does `--clock auto` need a bound on the
         clock's error.
         """
-        return self.error_bound_us > 0 if self.off_host is None else self.off_host
+        return compat.infer_left_host(self.error_bound_us) if self.off_host is None else self.off_host
 
     @property
     def settled_bound_us(self) -> int:
@@ -52,7 +53,7 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
         clock, or 0 if none is known.
         """
         if self.settled_us is None:
-            return self.latest_bound_us if self.left_host else 0
+            return compat.infer_settled_bound_us(self.latest_bound_us, left_host=self.left_host)
         return self.settled_us
 
 

@@ -33,6 +33,7 @@ from txndb.cluster.housekeeping.background import BackgroundTasks
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.members import claim, host_clock, joining, version
 from txndb.cluster.members.claim import check_sole_process
+from txndb.cluster.members.compat import fill_in_host
 from txndb.cluster.members.joining import JOIN_PAUSE_S
 from txndb.cluster.members.membership import Membership, decommissioned
 from txndb.cluster.members.version import ClusterVersion
@@ -169,7 +170,7 @@ class Node:
                 raise decommissioned(identity.node)
             members = load_members(node.engine)
             await check_sole_process(env, identity, members)
-            await node._take_identity(host_clock.with_host(identity, members), fresh=False)
+            await node._take_identity(fill_in_host(identity, members), fresh=False)
             node.store.lifecycle.load()
         return node
 

@@ -142,7 +142,7 @@ def test_range_too_large_for_a_snapshot_is_split_before_it_is_replicated(
     _fill(world, 400)  # All rows are in one range.
     world.restart(1)  # A restart resets the count of bytes written.
     _set_max_range_bytes(monkeypatch, 40_000)
-    monkeypatch.setattr("txndb.cluster.housekeeping.split_queue.SNAPSHOT_BYTES_MAX", 100_000)
+    monkeypatch.setattr("txndb.cluster.housekeeping.compat.SNAPSHOT_BYTES_MAX", 100_000)
     world.join(2)
     world.wait(10.0)
     assert world.at(2, "UPDATE t SET v = 'new' WHERE k = 399 RETURNING k") == [(399,)]
@@ -158,7 +158,7 @@ def test_unsplittable_range_too_large_for_a_snapshot_is_replicated_after_gc(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     _set_max_range_bytes(monkeypatch, 40_000)
-    monkeypatch.setattr("txndb.cluster.housekeeping.split_queue.SNAPSHOT_BYTES_MAX", 100_000)
+    monkeypatch.setattr("txndb.cluster.housekeeping.compat.SNAPSHOT_BYTES_MAX", 100_000)
     world = LeaseWorld(started=1, binary_version=2)
     connection = world.connect(1)
     world.execute(connection, "CREATE TABLE t (k int PRIMARY KEY, v text)", "INSERT INTO t VALUES (1, '')")

@@ -35,6 +35,7 @@ from typing import Any, Protocol
 import msgspec
 
 from txndb.clock import Clock
+from txndb.cluster import compat
 from txndb.cluster.clocks.watch import compare
 from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
@@ -262,7 +263,9 @@ class ClockBound:
 
     async def learn(self, response: JoinResponse) -> None:
         """Adopt the E of the member that accepted this node's join request: this node may have missed a raise."""
-        off_host = response.error_bound_us > 0 if response.off_host is None else response.off_host
+        off_host = response.off_host
+        if off_host is None:
+            off_host = compat.infer_left_host(response.error_bound_us)
         await self._widen(
             response.error_bound_us,
             response.latest_bound_us,

@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
+from txndb.cluster import compat
 from txndb.cluster.clocks.watch import ClockWatch
 from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.housekeeping.index import RangeIndex
@@ -154,8 +155,8 @@ class BackgroundTasks:
         if self._node.clock_bound.is_outgrown():
             self._node.spawn(self._node.clock_bound.raise_if_due(), "clock bound")
         if not self._comparing:
-            gossips = self._node.version_in_use >= Since.GOSSIP
-            sample = self._placement.store_pool.doubtful() if gossips else None
+            polls_all = compat.polls_all_members(self._node.version_in_use)
+            sample = None if polls_all else self._placement.store_pool.doubtful()
             self._node.spawn(self.compare_clocks(sample), "clock watch")
 
     async def compare_clocks(self, sample: Collection[NodeId] | None = None) -> None:

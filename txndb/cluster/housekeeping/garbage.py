@@ -21,6 +21,7 @@ from typing import Final
 
 import msgspec
 
+from txndb.cluster import compat
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import data_span
 from txndb.errors import TxndbError
@@ -169,11 +170,7 @@ class GarbageCollector:
             make_timestamp(max(0, now_us - us)) for us in (limits.versions_us, limits.backup_hold_us)
         )
         if self._protected_timestamps is None:
-            return (
-                Timestamp(0)
-                if self._node.version_in_use >= Since.JOBS
-                else min(ttl_threshold, backup_threshold)
-            )
+            return min(ttl_threshold, compat.protection_expiry(self._node.version_in_use, backup_threshold))
         in_force = (
             protected
             for protected in self._protected_timestamps

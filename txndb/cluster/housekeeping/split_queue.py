@@ -6,30 +6,24 @@ table that is often updated should not pay that after a few minutes.
 
 Ranges are measured by a scan, in small steps and one after the other, and a size is cached until enough new data was
 written. A range that grows by bulk loads needs no further scan (`txndb.ranges.sizes`).
-
-Before cluster version 3 there is no placement (`txndb.cluster.placement`), and ranges get their first replicas here:
-1. A range gets another replica only when its size is known, and small enough for a snapshot.
-2. Only one new replica at a time gets its first snapshot from this node. It is a voter at once, and a group of two
-   commits nothing without it, so if it is lost before it has its data, only one range waits for it.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from itertools import pairwise
 from typing import Final
 
+from txndb.cluster import compat
+from txndb.cluster.housekeeping.compat import VoterAdder
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
 from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.role import NodeRole
 from txndb.encoding.keys import META_END, decode_data_key
 from txndb.errors import UnavailableError
-from txndb.ids import NodeId, RangeId
-from txndb.limits import RANGE_BYTES_SPLIT, REPLICATION_FACTOR
-from txndb.raft.types import NotLeader, ProposalDropped
+from txndb.ids import RangeId
+from txndb.limits import RANGE_BYTES_SPLIT
 from txndb.ranges import api
-from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
 from txndb.ranges.sizes import UNKNOWN, SizeSketch
 from txndb.ranges.state import RangeState
@@ -41,8 +35,6 @@ STEP_BYTES: Final = 1024 * 1024
 STEP_PAUSE_S: Final = 0.01
 WAITING_BYTES_MAX: Final = 2 * RANGE_BYTES_SPLIT
 """A range that has grown by this much more is split even while long transactions use it."""
-SNAPSHOT_BYTES_MAX: Final = 16 * RANGE_BYTES_SPLIT
-"""The largest snapshot that a binary older than cluster version 3 accepts."""
 MARKS: Final = 16
 """The number of candidate split keys within the maximum size of a range."""
 OLD_VERSION_DISCOUNT: Final = 8
@@ -50,75 +42,23 @@ OLD_VERSION_DISCOUNT: Final = 8
 
 
 class SplitQueue:
-    """The sizes and replicas of the ranges that one node leads."""
+    """Measures and splits the ranges that one node leads."""
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
         self._scan_backoff = ScanBackoff()
         self._last_policy = node.policy
         self._measuring = False
-        self._newcomer: tuple[Replica, NodeId] | None = None
-        """The range that last got a new replica, and that replica's node."""
+        self._voter_adder = VoterAdder(node)
 
     def turn(self) -> None:
-        """Start the work that is due: measuring ranges, and adding one replica."""
+        """Start measuring the ranges that have grown. In an old cluster, also add a missing replica."""
         if self._scan_backoff.skips(self._node.store):
             return
-        under_replicated: list[tuple[int, int, Replica]] = []
-        due = False
-        for replica in self._node.store.leaders():
-            state = replica.state
-            if state is None:
-                continue
-            if state.unmeasured_bytes >= 0:
-                due = due or self._may_split(replica)
-            elif (
-                len(state.descriptor.replicas) < REPLICATION_FACTOR
-                and self._node.version_in_use < Since.PLACEMENT
-            ):
-                # Groups of two come first, because they tolerate no failure. Range 1 is last among equals: while it
-                # waits for a new replica, no node can join.
-                under_replicated.append((-len(state.descriptor.replicas), -replica.range_id, replica))
-        if due and not self._measuring:
+        if not self._measuring and self._next_due() is not None:
             self._measuring = True
             self._node.spawn(self._measure_all(), "sizes")
-        for _, _, replica in sorted(under_replicated, key=lambda entry: entry[:2]):
-            if not self._new_replica_caught_up() or self._add_replica(replica):
-                return
-
-    # -- replicas ------------------------------------------------------------------------------------------
-
-    def _new_replica_caught_up(self) -> bool:
-        if self._newcomer is None:
-            return True
-        replica, node = self._newcomer
-        if replica.leaseholder is not None and node in self._node.live_peers:
-            if any(peer.match == 0 and node_of(peer.replica) == node for peer in replica.raft.status().peers):
-                return False
-        self._newcomer = None
-        return True
-
-    def _add_replica(self, replica: Replica) -> bool:
-        """Add a replica on a live node that has none of this range. Returns whether one was added."""
-        node = self._node
-        state = replica.state
-        if state is None or state.measured_bytes > SNAPSHOT_BYTES_MAX // 2:
-            return False
-        holders = state.descriptor.nodes()
-        # A voter that cannot answer yet would keep its own admission from being committed.
-        candidates = [peer for peer in node.live_peers if peer in node.introduced and peer not in holders]
-        peer = min(candidates, default=None)
-        if peer is None or any(holder != node.node and holder not in node.live_peers for holder in holders):
-            return False
-        with contextlib.suppress(NotLeader, ProposalDropped):
-            # The lease has moved, or the previous change is not committed yet. The next round checks again.
-            node.store.handle(replica.range_id, api.AddReplica(state.descriptor.start, peer), None)
-        if not any(node_of(voter) == peer for voter in replica.raft.config.voters):
-            return False
-        self._newcomer = (replica, peer)
-        return True
-
-    # -- sizes ---------------------------------------------------------------------------------------------
+        self._voter_adder.add_next_voter()
 
     async def _measure_all(self) -> None:
         try:
@@ -183,7 +123,7 @@ class SplitQueue:
         descriptor = state.descriptor
         sketch = SizeSketch()
         state.sketch = sketch  # it records the writes made during the scan
-        discount = OLD_VERSION_DISCOUNT if self._node.version_in_use >= Since.STREAMED_SNAPSHOTS else 1
+        discount = compat.limit_split_discount(self._node.version_in_use, OLD_VERSION_DISCOUNT)
         size = 0
         weight = 0
         mark_at = bytes_max // MARKS

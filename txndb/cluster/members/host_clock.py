@@ -32,7 +32,6 @@ from typing import Any, Protocol
 import msgspec
 
 from txndb.cluster.clocks.bound import BoundNode, ClockBound
-from txndb.cluster.identity import Identity
 from txndb.cluster.members.membership import Membership
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.messages import Member
@@ -75,14 +74,6 @@ class HostClockNode(BoundNode, Protocol):
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Run a coroutine as a task of the node."""
-
-
-def with_host(identity: Identity, members: list[Member]) -> Identity:
-    """Fill in the host of an identity that was written without one, from the node's last announcement."""
-    for member in members:
-        if identity.host_id is None and member.node == identity.node:
-            return msgspec.structs.replace(identity, host_id=member.host_id)
-    return identity
 
 
 def answer(host: HostClockNode, payload: bytes) -> bytes:

@@ -18,6 +18,7 @@ import msgspec
 
 from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.identity import Identity
+from txndb.cluster.members import compat
 from txndb.cluster.members.addresses import parse_address
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.policy import DecommissionStage, Policy
@@ -102,12 +103,8 @@ class Membership:
             known = self.members.get(member.node)
             if known == member or self._node.policy.stage(member.node) is DecommissionStage.DECOMMISSIONED:
                 continue
-            if (
-                known is not None
-                and member.incarnation == known.incarnation
-                and member.binary_version > known.binary_version
-            ):
-                self.add(member)  # A member of version 1 forwards other members without their binary version.
+            if known is not None and compat.restores_binary_version(known, member):
+                self.add(member)
             elif known is None or member.incarnation > known.incarnation:
                 self.add(member)
                 changed.append(member)

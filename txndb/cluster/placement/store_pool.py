@@ -12,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from txndb.cluster import compat
 from txndb.cluster.machines import machine_of_member
 from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.placement.allocator import LOAD_MIN, NodeView
@@ -21,7 +22,6 @@ from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
 from txndb.ids import NodeId, RangeId
 from txndb.raft.quorum import majority_value
-from txndb.versions import Since
 
 AWAY_US: Final = 3_500_000
 TURN_US_MAX: Final = 1_500_000
@@ -72,7 +72,7 @@ class StorePool:
         self._last_round_us = now_us
         others = node.other_members()
         detector = self.detector
-        if node.version_in_use < Since.GOSSIP:
+        if compat.polls_all_members(node.version_in_use):
             extra_probes = list(others)
         else:
             extra_probes = [
@@ -155,7 +155,7 @@ class StorePool:
 
     def is_live(self, member: NodeId) -> bool:
         """Return whether a member is connected and reports."""
-        has_reported = member in self.reports or self._node.version_in_use < Since.PLACEMENT
+        has_reported = member in self.reports or compat.is_live_without_report(self._node.version_in_use)
         connected = has_reported and member in self._node.live_peers
         return member == self._node.node or (connected and self.silent_us(member) < AWAY_US)
 

@@ -11,13 +11,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Final
 
+from txndb.cluster import compat
 from txndb.cluster.replicas.replica_gc import ReplicaGC
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, IncomingSnapshot, SnapshotHeader, read_header
 from txndb.cluster.replicas.store import Slot
 from txndb.cluster.wire.envelopes import Chain
 from txndb.storage.engine import WriteBatch
-from txndb.versions import Since
 
 GATHERED_BYTES_MAX = 1024 * 1024
 SYNC_CHUNKS: Final = 16
@@ -171,15 +171,15 @@ class SnapshotReceiver:
         return True
 
     def _stays_in_memory(self, transfer: SnapshotTransfer) -> bool:
-        """Return whether the snapshot stays in memory. Earlier releases cannot open a store with a partial snapshot. A
-        frozen range is small, and its left neighbour may need its state at any moment."""
+        """Return whether the snapshot stays in memory. A frozen range is small, and its left neighbour may need its
+        state at any moment."""
         state = transfer.slot.replica.state
         incoming = transfer.incoming
         frozen = state is not None and state.freeze is not None and state.descriptor == incoming.descriptor
         return (
             incoming.size_bytes <= GATHERED_BYTES_MAX
             or frozen
-            or self._node.version_in_use < Since.STREAMED_SNAPSHOTS
+            or compat.buffers_whole_snapshots(self._node.version_in_use)
         )
 
     def _discard_transfer(self) -> bool:

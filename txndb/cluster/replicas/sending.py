@@ -12,13 +12,13 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Final
 
+from txndb.cluster import compat
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.replicas.snapshots import POSITION, OutgoingSnapshot
 from txndb.errors import LimitError, ProtocolError, UnavailableError
 from txndb.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges.descriptor import node_of
 from txndb.ranges.replica import Replica
-from txndb.versions import Since
 
 STALL_S: Final = 30.0
 """A stream is abandoned if its next chunk is not accepted for this long. There is no limit while it progresses."""
@@ -110,7 +110,7 @@ class SnapshotSender:
 
     async def _ask_position(self, replica: Replica, outgoing: OutgoingSnapshot) -> int:
         """Return how many chunks the receiver has, or 0 if it does not answer or resuming is pointless."""
-        if self._node.version_in_use < Since.STREAMED_SNAPSHOTS:
+        if compat.buffers_whole_snapshots(self._node.version_in_use):
             return 0
         loop = asyncio.get_running_loop()
         to = outgoing.head.message.to
