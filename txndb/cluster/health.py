@@ -12,7 +12,9 @@ from typing import Final
 
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.machines import count_machines
+from txndb.cluster.policy import Policy
 from txndb.cluster.role import NodeRole
+from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError, sql_error
 from txndb.ids import NodeId
@@ -55,7 +57,7 @@ class Health:
         self.started = False
         self.troubles: dict[str, str] = {}
         self._logged_elections_won = self._logged_leases_lost = 0
-        self._unhealthy_ranges_inputs: object = None
+        self._unhealthy_ranges_inputs: tuple[set[NodeId], Policy, list[Member], int] | None = None
         self._unhealthy_ranges: tuple[list[RangeDescriptor], list[RangeDescriptor]] = [], []
 
     def present(self) -> set[NodeId]:

@@ -15,7 +15,7 @@ It decides nothing itself: ranges decide in `txndb.ranges`, transactions in `txn
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
 from contextvars import copy_context
 from typing import Any
@@ -24,6 +24,7 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.cluster import activity, probes, tracer
+from txndb.cluster.clocks import bound
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import BOUND_MAX_US, ClockBound
 from txndb.cluster.environment import Environment
@@ -44,7 +45,7 @@ from txndb.cluster.replicas.opening import open_log, reconcile_store
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.sqlnode import SqlNode
 from txndb.cluster.wire import member_calls
-from txndb.cluster.wire.calls import Calls
+from txndb.cluster.wire.calls import Calls, RemoteHandle
 from txndb.cluster.wire.messages import (
     AliveQuery,
     AliveReply,
@@ -480,7 +481,7 @@ class Node:
     def send_queued(self) -> None:
         self.calls.flush()
 
-    def answer_remote(self, handle: Any, response: api.Response) -> None:
+    def answer_remote(self, handle: RemoteHandle, response: api.Response) -> None:
         self.calls.answer(handle, response)
 
     def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:
@@ -678,13 +679,13 @@ class Node:
             raise ProtocolError(f"not a message of {method!r}: {error}") from error
 
     async def _dispatch_call(self, method: str, payload: bytes) -> bytes:
-        if method == "join":
+        if method == joining.JOIN_METHOD:
             answer = await self.membership.admit(self, self.clock_bound, payload)
             # Without this sync, a power loss could make this member forget the node that it admitted, and raise the
             # clock error bound without it (T1).
             await self.store.writer.sync()
             return answer
-        if method == "clock-bound":
+        if method == bound.METHOD:
             return await self.clock_bound.on_call(payload)
         if method == version.METHOD:
             return await self.version.on_call(payload)
@@ -709,7 +710,7 @@ class Node:
             return self.sql.activity_collector.on_call(payload)
         if method == tracer.METHOD:
             return self.sql.tracer.on_call(payload)
-        if method == "cluster-id":
+        if method == joining.CLUSTER_ID_METHOD:
             return self.cluster_id
         if method == "debug.checksums":
             return msgspec.json.encode(
@@ -827,7 +828,7 @@ class Node:
             attempt.validate()
 
 
-_ITEM_HANDLERS: dict[type, Any] = {
+_ITEM_HANDLERS: dict[type[Item], Callable[..., None]] = {
     RaftEnvelope: Node._on_raft,
     KvRequest: Node._on_kv_request,
     KvResponse: Node._on_kv_response,

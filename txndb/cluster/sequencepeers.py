@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from txndb.cluster.role import NodeRole
 from txndb.ids import NodeId
 from txndb.sql.executor.sequence_cache import BlockQuestion, BlockUse, SequenceCache
 
 SUBJECT: Final = "sequence blocks"
-_ANSWER: Final[Any] = list[BlockUse | None]
 
 
 class SequencePeers:
@@ -27,4 +26,4 @@ class SequencePeers:
         """Return a node's answer, or None. A node that is not connected is not asked."""
         if node not in self._node.live_peers:
             return None
-        return await self._node.member_calls.ask(NodeId(node), SUBJECT, question, _ANSWER)
+        return await self._node.member_calls.ask(NodeId(node), SUBJECT, question, list[BlockUse | None])

@@ -6,7 +6,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from txndb.cluster.columnar.copies import CopyReport
+from txndb.cluster.columnar.copies import CopyReport, CopyState
 from txndb.cluster.node import Node
 from txndb.cluster.placement.inventory import ReplicaReport, collect_inventories, ranges_of
 from txndb.console.catalog import CatalogReader, TableSize, name_of, stored_tables
@@ -218,7 +218,9 @@ def _leader_cells(leader: ReplicaReport | None) -> tuple[object, ...]:
 
 def _copy_row(catalog: Catalog, copy: CopyReport) -> tuple[object, ...]:
     name = name_of(catalog, copy.table_id)
-    label = state(copy.state, {"ready": "good", "dropped": "bad"}.get(copy.state, "busy"))
+    label = state(
+        copy.state.value, {CopyState.READY: "good", CopyState.DROPPED: "bad"}.get(copy.state, "busy")
+    )
     if copy.size_bytes is None:
         return name, copy.node, label, "", "", "", "", copy.detail or ""
     sizes = f"{copy.versions:,}", f"{copy.pending_versions:,}", size(copy.size_bytes)

@@ -44,6 +44,7 @@ from txndb.cluster.wire.messages import JoinRequest, JoinResponse, Member
 from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError
 from txndb.ids import NodeId
 
+METHOD = "clock-bound"
 CALL_TIMEOUT_US = 3_000_000
 BOUND_MIN_US = 10_000
 """The smallest E between hosts."""
@@ -212,9 +213,7 @@ class ClockBound:
             return await self._apply_step(call)
         request = _encode(msgspec.structs.replace(call, to=member.node))
         try:
-            answer = await self._node.env.transport.call(
-                member.address, "clock-bound", request, CALL_TIMEOUT_US
-            )
+            answer = await self._node.env.transport.call(member.address, METHOD, request, CALL_TIMEOUT_US)
         except UnavailableError as error:
             raise UnavailableError(
                 f"the clock error bound cannot be raised without node {member.node}: {error.message}",

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from decimal import Decimal
 from operator import attrgetter
-from typing import Any, Final
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
+from txndb.datum import Datum
 from txndb.encoding.rows import join_rows, part_decoder
 from txndb.errors import ColumnarError
 from txndb.sql.catalog.columnar import ColumnSummary, CopiedColumn, CopiedTable
@@ -39,7 +40,7 @@ class VersionConverter:
 
     def convert(
         self, keys: Sequence[bytes], born: Sequence[int], died: Sequence[int], rows: Sequence[bytes]
-    ) -> Any:
+    ) -> pa.RecordBatch:
         """Return versions as a record batch. A deletion has an empty row."""
         decoded = self._decode(join_rows([row or _EMPTY_ROW for row in rows]))
         arrays = {"key": pa.array(keys, pa.binary()), "born": pa.array(born, pa.uint64())}
@@ -62,7 +63,9 @@ class VersionConverter:
         return pa.record_batch(arrays)
 
 
-def _convert_column(column: CopiedColumn, stored: list[Any]) -> tuple[Any, Any, ColumnSummary]:
+def _convert_column(
+    column: CopiedColumn, stored: list[Datum]
+) -> tuple[pa.Array, pa.Array | None, ColumnSummary]:
     """Return a column's values, the scales of numerics, and their summary."""
     if column.kind == "decimal":
         return _convert_numerics(stored, _TYPES[column.duckdb_type])
@@ -79,7 +82,9 @@ def _convert_column(column: CopiedColumn, stored: list[Any]) -> tuple[Any, Any, 
     return values, None, summary
 
 
-def _convert_numerics(stored: list[Any], arrow_type: Any) -> tuple[Any, Any, ColumnSummary]:
+def _convert_numerics(
+    stored: list[Datum], arrow_type: pa.DataType
+) -> tuple[pa.Array, pa.Array | None, ColumnSummary]:
     digits = {}
     scales = {}
     for text in filter(None, set(stored)):
@@ -102,22 +107,22 @@ def _convert_numerics(stored: list[Any], arrow_type: Any) -> tuple[Any, Any, Col
     return values, pa.array(list(map(scales.get, stored)), pa.int8()), summary
 
 
-def table_of(batches: Sequence[Any]) -> Any:
+def table_of(batches: Sequence[pa.RecordBatch]) -> pa.Table:
     return pa.Table.from_batches(batches)
 
 
-def versions_table(keys: Sequence[bytes], born: Sequence[int]) -> Any:
+def versions_table(keys: Sequence[bytes], born: Sequence[int]) -> pa.Table:
     return pa.table({"key": pa.array(keys, pa.binary()), "born": pa.array(born, pa.uint64())})
 
 
-def to_bytes(table: Any) -> bytes:
+def to_bytes(table: pa.Table) -> bytes:
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, table.schema) as writer:
         writer.write_table(table)
     return bytes(sink.getvalue())
 
 
-def from_bytes(streams: Sequence[bytes]) -> Any:
+def from_bytes(streams: Sequence[bytes]) -> pa.Table:
     """Return the rows of one or more tables with the same columns as one."""
     try:
         return pa.concat_tables([pa.ipc.open_stream(stream).read_all() for stream in streams])

@@ -6,6 +6,7 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from enum import StrEnum
 from typing import Final
 
 import msgspec
@@ -35,12 +36,21 @@ STOP_GRACE_S: Final = 0.25
 _NO_ROOM: Final = "the disk has no room for columnar copies"
 
 
+class CopyState(StrEnum):
+    """The state of a table's columnar copy on one node."""
+
+    WANTED = "wanted"
+    BUILDING = "building"
+    READY = "ready"
+    DROPPED = "dropped"
+
+
 class CopyReport(msgspec.Struct, frozen=True, array_like=True):
     """A line of `txndb_internal.columnar_copies`."""
 
     node: int
     table_id: int
-    state: str
+    state: CopyState
     progress: float | None
     versions: int | None
     pending_versions: int | None
@@ -289,7 +299,7 @@ class NodeCopies:
         for interest in self._interests.values():
             copy = interest.copy
             if copy is None:
-                state = "dropped" if interest.reason else "wanted"
+                state = CopyState.DROPPED if interest.reason else CopyState.WANTED
                 reports.append(
                     CopyReport(
                         node=self._node.node,
@@ -304,7 +314,7 @@ class NodeCopies:
                 )
                 continue
             progress = 1.0 if copy.is_built else min(0.99, copy.versions / max(1.0, copy.table.rows))
-            state = "ready" if copy.is_built else "building"
+            state = CopyState.READY if copy.is_built else CopyState.BUILDING
             reports.append(
                 CopyReport(
                     node=self._node.node,

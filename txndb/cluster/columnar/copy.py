@@ -17,15 +17,22 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from itertools import groupby
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from txndb.cluster.columnar.workers import DuckWorkers
+from txndb.datum import Datum
 from txndb.encoding.keys import data_span
 from txndb.errors import ColumnarError
 from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.columnar import ColumnSummary, CopiedTable
 from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Engine, Op
 from txndb.storage.mvcc import WALK_MAX, decode_value
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from txndb.cluster.columnar.arrow import VersionConverter
+
 
 STEP_VERSIONS: Final = 512
 STEP_BYTES: Final = 512 * 1024
@@ -67,7 +74,8 @@ class Copy:
         self._pending: list[Op] = []
         self._dead_count = 0
         self._lock = asyncio.Lock()
-        self._converter: Any = None
+        self._converter: VersionConverter
+        """Set by `create`."""
 
     @property
     def summaries(self) -> dict[int, ColumnSummary]:
@@ -91,7 +99,7 @@ class Copy:
     def should_compact(self) -> bool:
         return self._dead_count >= max(COMPACT_VERSIONS_MIN, self.versions // COMPACT_SHARE)
 
-    def visible_rows(self, at: Timestamp, spans: Sequence[Span] | None, parameters: dict[str, Any]) -> str:
+    def visible_rows(self, at: Timestamp, spans: Sequence[Span] | None, parameters: dict[str, Datum]) -> str:
         """Return the subquery of the rows at a timestamp, in some spans or in all, and add its parameters."""
         parameters["at"] = at
         stamp = "CAST($at AS UBIGINT)"
@@ -102,7 +110,7 @@ class Copy:
             f"(SELECT * FROM {self._name} WHERE born <= {stamp} AND died > {stamp} AND ({tests or 'true'}))"
         )
 
-    def _key_condition(self, start: bytes, end: bytes, parameters: dict[str, Any]) -> str:
+    def _key_condition(self, start: bytes, end: bytes, parameters: dict[str, Datum]) -> str:
         tests = ["true"]
         for symbol, bound in ((">=", start), ("<", end)):
             if self.start < bound < self.end:
@@ -128,7 +136,7 @@ class Copy:
     # --- changes of DuckDB's table
 
     async def _write(
-        self, *statements: str, parameters: dict[str, Any] | None = None, **inputs: Any
+        self, *statements: str, parameters: dict[str, Datum] | None = None, **inputs: pa.Table
     ) -> list[int]:
         if self.is_dropped:
             raise ColumnarError("the copy was dropped")
@@ -161,7 +169,7 @@ class Copy:
                 await self._workers.checkpoint()
                 self.is_built = True
 
-    def _read_page(self) -> Any:
+    def _read_page(self) -> pa.RecordBatch:
         """Read the next keys' versions above `lowest`, and the last one of each before that."""
         keys = list[bytes]()
         born = []
@@ -197,7 +205,7 @@ class Copy:
                 break
         return self._converter.convert(keys, born, died, rows)
 
-    def _combine_and_count(self, batches: list[Any]) -> Any:
+    def _combine_and_count(self, batches: list[pa.RecordBatch]) -> pa.Table:
         table = self._workers.arrow.table_of(batches)
         self.versions += table.num_rows
         self.size_bytes += table.nbytes
@@ -212,7 +220,7 @@ class Copy:
             for is_clear, group in groupby(pending, lambda op: op[0] == DELETE_RANGE):
                 ops = list(group)
                 for _, start, end in ops if is_clear else ():
-                    parameters: dict[str, Any] = {}
+                    parameters: dict[str, Datum] = {}
                     await self._delete(self._key_condition(start, end, parameters), parameters)
                 if puts := [op for op in ops if op[0] == PUT]:
                     await self._add(puts)
@@ -251,7 +259,9 @@ class Copy:
         )
         self._dead_count += ended
 
-    async def _delete(self, condition: str, parameters: dict[str, Any] | None = None, **inputs: Any) -> None:
+    async def _delete(
+        self, condition: str, parameters: dict[str, Datum] | None = None, **inputs: pa.Table
+    ) -> None:
         (count,) = await self._write(
             f"DELETE FROM {self._name} WHERE {condition}", parameters=parameters, **inputs
         )

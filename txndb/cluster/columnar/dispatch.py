@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import cache
 from importlib.util import find_spec
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -38,6 +38,10 @@ from txndb.sql.catalog.columnar import (
 from txndb.sql.session.services import SqlServices
 from txndb.txn.gather import gather
 from txndb.versions import Since
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
 
 _TASK: Final = "columnar task"
 _REPORTS: Final = "columnar copies"
@@ -203,7 +207,7 @@ class LocalRead:
         self.summaries = current.summaries
         self.nodes = {int(cluster.node.node)}
 
-    async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> Any:
+    async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> pa.Table:
         return await self._cluster.local.run(self._current, sql, self._cluster.result_bytes_max)
 
 
@@ -247,7 +251,7 @@ class RemoteRead:
                     if position in received and (name, position) in kinds
                 }
 
-    async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> Any:
+    async def run(self, sql: ColumnarSql, fragments: Sequence[Fragment]) -> pa.Table:
         cluster = self._cluster
         workers = self._cluster.copies.workers
         await workers.start()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterable, Mapping
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -21,6 +21,10 @@ from txndb.ranges import api
 from txndb.ranges.stale import readable_ts
 from txndb.ranges.state import RangeState
 from txndb.sql.catalog.columnar import ColumnarSql, Demand, Summaries
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
 
 T = TypeVar("T")
 CATCH_UP_S: Final = 5.0
@@ -100,7 +104,7 @@ class LocalReads:
         current.check()
         return current
 
-    async def run(self, current: CurrentCopies, sql: ColumnarSql, bytes_max: int) -> Any:
+    async def run(self, current: CurrentCopies, sql: ColumnarSql, bytes_max: int) -> pa.Table:
         """Run a query on prepared copies, and return an Arrow table."""
         task = current.task
         text = sql.text
@@ -118,7 +122,9 @@ class LocalReads:
         current.check()
         return result
 
-    async def query(self, demand: Demand, sql: ColumnarSql, inputs: Mapping[str, Any], bytes_max: int) -> Any:
+    async def query(
+        self, demand: Demand, sql: ColumnarSql, inputs: Mapping[str, pa.Table], bytes_max: int
+    ) -> pa.Table:
         """Run a query in DuckDB. It waits for a worker only as long as it would take on rows."""
         patience_s = None if demand.waits else demand.row_cost_us / 1e6
         try:

@@ -6,6 +6,7 @@ import asyncio
 import importlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from txndb.cluster.environment import IoExecutor
@@ -14,6 +15,8 @@ from txndb.errors import ColumnarError, ColumnarMemoryError
 from txndb.sql.executor.memory import Budget
 
 if TYPE_CHECKING:
+    import pyarrow as pa
+
     from txndb.storage.duck import DuckConnection, DuckDatabase, Statement
 
 T = TypeVar("T")
@@ -34,7 +37,7 @@ class DuckWorkers:
         self._running: dict[DuckConnection, asyncio.Future[Any]] = {}
         self.used_us = 0
         """When `start` was last called."""
-        self.arrow: Any = None
+        self.arrow: ModuleType
         """The module `txndb.cluster.columnar.arrow`, once `start` has imported it."""
 
     @property
@@ -78,7 +81,7 @@ class DuckWorkers:
             if database is not None and self._writer is not None:
                 await self._writer.run(database.close)
 
-    async def write(self, statements: Sequence[Statement], inputs: Mapping[str, Any]) -> list[int]:
+    async def write(self, statements: Sequence[Statement], inputs: Mapping[str, pa.Table]) -> list[int]:
         """Run statements after all earlier ones, and return how many rows each has changed."""
         connection = self._connect()
         assert self._writer is not None
@@ -90,8 +93,8 @@ class DuckWorkers:
         await self._call(self._writer, connection, connection.checkpoint, None)
 
     async def query(
-        self, statement: Statement, inputs: Mapping[str, Any], bytes_max: int, patience_s: float | None
-    ) -> Any:
+        self, statement: Statement, inputs: Mapping[str, pa.Table], bytes_max: int, patience_s: float | None
+    ) -> pa.Table:
         """Run a query, if a worker becomes free in time. One that runs out of memory runs again alone."""
         try:
             return await self._query(await self._take_worker(patience_s), statement, inputs, bytes_max)
@@ -113,8 +116,8 @@ class DuckWorkers:
             raise ColumnarError("other queries keep DuckDB busy") from None
 
     async def _query(
-        self, worker: IoExecutor, statement: Statement, inputs: Mapping[str, Any], bytes_max: int
-    ) -> Any:
+        self, worker: IoExecutor, statement: Statement, inputs: Mapping[str, pa.Table], bytes_max: int
+    ) -> pa.Table:
         """Run a query. It is charged a statement's whole memory budget, so that other statements spill sooner."""
         budget = self._budget
         budget.bytes += budget.statement_bytes

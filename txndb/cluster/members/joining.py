@@ -20,6 +20,8 @@ from txndb.cluster.wire.messages import JoinRequest, JoinResponse
 from txndb.errors import ProtocolError, StoreError, TxndbError, UnavailableError
 from txndb.txn.routing import RangeCache
 
+JOIN_METHOD: Final = "join"
+CLUSTER_ID_METHOD: Final = "cluster-id"
 JOIN_TIMEOUT_US: Final = 10_000_000
 CHECK_TIMEOUT_US: Final = 1_000_000
 JOIN_PAUSE_S: Final = 0.2
@@ -109,7 +111,7 @@ async def check_cluster(node: JoiningNode, addresses: list[str]) -> None:
     """Raise `StoreError` if a restarted node's `--join` addresses belong to another cluster than its store."""
     for address in addresses:
         try:
-            answer = await node.env.transport.call(address, "cluster-id", b"", CHECK_TIMEOUT_US)
+            answer = await node.env.transport.call(address, CLUSTER_ID_METHOD, b"", CHECK_TIMEOUT_US)
         except UnavailableError:
             continue
         if answer and answer != node.cluster_id:
@@ -137,7 +139,7 @@ async def _ask(node: JoiningNode, address: str, *, id_only: bool = False) -> Joi
         id_only=id_only,
         binary_version=node.version.binary_version,
     )
-    payload = await node.env.transport.call(address, "join", encode_join(request), JOIN_TIMEOUT_US)
+    payload = await node.env.transport.call(address, JOIN_METHOD, encode_join(request), JOIN_TIMEOUT_US)
     return decode_join_response(payload)
 
 

@@ -18,6 +18,7 @@ from txndb.errors import sql_error
 from txndb.ids import NodeId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import node_of
+from txndb.sql.parse.ast.cluster import NodeAction
 from txndb.sql.session.cluster import RangeShape
 from txndb.sqlstate import SqlState
 
@@ -93,12 +94,12 @@ class Control:
                     hint=hint,
                 )
 
-    async def alter_node(self, node: int, action: str) -> None:
+    async def alter_node(self, node: int, action: NodeAction) -> None:
         decommissioner = self._placement.decommissioner
         actions = {
-            "drain": decommissioner.drain,
-            "decommission": decommissioner.decommission,
-            "recommission": decommissioner.recommission,
+            NodeAction.DRAIN: decommissioner.drain,
+            NodeAction.DECOMMISSION: decommissioner.decommission,
+            NodeAction.RECOMMISSION: decommissioner.recommission,
         }
         await actions[action](NodeId(node))
 

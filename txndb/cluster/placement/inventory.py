@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Final
 
 import msgspec
@@ -32,10 +33,20 @@ class ReplicaReport(msgspec.Struct, array_like=True):
     load: int = 0
 
 
+class OperationKind(StrEnum):
+    """The kind of background work on a range."""
+
+    REPLICATE = "replicate"
+    SNAPSHOT = "snapshot"
+    SPLIT = "split"
+    MERGE = "merge"
+    CONSISTENCY = "consistency"
+
+
 class RangeOperation(msgspec.Struct, frozen=True, array_like=True):
     """A background operation on a range."""
 
-    queue: str
+    queue: OperationKind
     range_id: RangeId
     running: bool
     detail: str = ""

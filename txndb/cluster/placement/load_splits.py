@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
+from enum import StrEnum
 from typing import Final
 
 from txndb.cluster.role import NodeRole
@@ -19,6 +20,13 @@ COLD_SHARE: Final = 10
 COLD_LOAD_MAX: Final = 150
 
 
+class SplitReason(StrEnum):
+    """Why a range is split, other than for its size."""
+
+    ZONE = "zone"
+    LOAD = "load"
+
+
 def is_cold(node: NodeRole, load: int) -> bool:
     """Whether two ranges with this load are far from being split again."""
     split_load = node.policy.settings.range_split_load
@@ -30,7 +38,7 @@ class LoadSplitter:
 
     def __init__(self, node: NodeRole) -> None:
         self._node = node
-        self.splitting: dict[RangeId, str] = {}
+        self.splitting: dict[RangeId, SplitReason] = {}
         """The ranges being split, each with the reason."""
 
     def on_time(self, leaders: list[Replica]) -> None:
@@ -55,7 +63,7 @@ class LoadSplitter:
             )
             busy = 0 < load_max < load and bool(node.live_peers)  # a single node has no peer to take a half
             if (boundary or busy) and descriptor.range_id not in self.splitting:
-                self.splitting[descriptor.range_id] = "zone" if boundary else "load"
+                self.splitting[descriptor.range_id] = SplitReason.ZONE if boundary else SplitReason.LOAD
                 node.spawn(self._split_range(holder, boundary), f"split r{descriptor.range_id}")
 
     async def _split_range(self, holder: Leaseholder, boundary: bytes | None) -> None:

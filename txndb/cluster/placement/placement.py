@@ -6,7 +6,13 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from txndb.cluster.placement.decommission import Decommissioner
-from txndb.cluster.placement.inventory import SUBJECT, Inventory, RangeOperation, report_replica
+from txndb.cluster.placement.inventory import (
+    SUBJECT,
+    Inventory,
+    OperationKind,
+    RangeOperation,
+    report_replica,
+)
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.placement.leases import spread_leases
 from txndb.cluster.placement.load_splits import LoadSplitter
@@ -134,18 +140,21 @@ class Placement:
         for range_id, replica in self.replicate_queue.changing.items():
             learning = [f"node {node_of(learner)} catches up" for learner in replica.raft.config.learners]
             yield RangeOperation(
-                "replicate", range_id, running=True, detail=", ".join(learning) or "the voters change"
+                OperationKind.REPLICATE,
+                range_id,
+                running=True,
+                detail=", ".join(learning) or "the voters change",
             )
         for replica, change in self.replicate_queue.queue:
             yield RangeOperation(
-                "replicate",
+                OperationKind.REPLICATE,
                 replica.range_id,
                 running=False,
                 detail=f"{describe(change)} ({change.reason.name.lower()})",
             )
         for key in filter(None, (self.sender.in_progress, *self.sender.waiting)):
             yield RangeOperation(
-                "snapshot",
+                OperationKind.SNAPSHOT,
                 key[0],
                 running=key == self.sender.in_progress,
                 detail=f"to node {node_of(key[1])}",
@@ -155,17 +164,21 @@ class Placement:
                 f"{transfer.incoming.size_bytes} bytes from node {node_of(transfer.head.message.sender)}"
             )
             yield RangeOperation(
-                "snapshot", transfer.head.range_id, running=transfer.stream is not None, detail=arrived
+                OperationKind.SNAPSHOT,
+                transfer.head.range_id,
+                running=transfer.stream is not None,
+                detail=arrived,
             )
         yield from (
-            RangeOperation("split", range_id, running=True, detail=reason)
+            RangeOperation(OperationKind.SPLIT, range_id, running=True, detail=reason.value)
             for range_id, reason in self.load_splitter.splitting.items()
         )
         yield from (
-            RangeOperation("merge", range_id, running=True) for range_id in sorted(self.merger.merging)
+            RangeOperation(OperationKind.MERGE, range_id, running=True)
+            for range_id in sorted(self.merger.merging)
         )
         yield from (
-            RangeOperation("consistency", range_id, running=True)
+            RangeOperation(OperationKind.CONSISTENCY, range_id, running=True)
             for range_id in sorted(self.consistency.checking)
         )
 

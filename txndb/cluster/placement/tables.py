@@ -6,8 +6,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-from msgspec.structs import astuple
-
 from txndb.cluster.columnar.dispatch import ClusterCopies
 from txndb.cluster.placement.allocator import NodeView, views_of
 from txndb.cluster.placement.inventory import Inventory, ReplicaReport, collect_inventories, ranges_of
@@ -197,7 +195,7 @@ class InternalTables:
     async def _queues(self, catalog: Catalog) -> Rows:
         inventories = await collect_inventories(self._node)
         return [
-            (inventory.node, operation.queue, operation.range_id, operation.running, operation.detail)
+            (inventory.node, operation.queue.value, operation.range_id, operation.running, operation.detail)
             for inventory in inventories
             for operation in inventory.work
         ]
@@ -218,13 +216,20 @@ class InternalTables:
         return rows
 
     async def _columnar_copies(self, catalog: Catalog) -> Rows:
-        reports = [
-            (astuple(report), catalog.by_id(report.table_id)) for report in await self._columnar.reports()
-        ]
         return [
-            (*report[:2], table.name, *report[2:])
-            for report, table in reports
-            if isinstance(table, TableDesc)
+            (
+                report.node,
+                report.table_id,
+                table.name,
+                report.state.value,
+                report.progress,
+                report.versions,
+                report.pending_versions,
+                report.size_bytes,
+                report.detail,
+            )
+            for report in await self._columnar.reports()
+            if isinstance(table := catalog.by_id(report.table_id), TableDesc)
         ]
 
 

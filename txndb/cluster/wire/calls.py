@@ -24,6 +24,9 @@ INCARNATION_SHIFT = 40
 FRAME_BYTES_GOAL = FRAME_BYTES_MAX // 4
 """A larger frame holds only one item, because a peer's queue drops a whole frame that does not fit."""
 
+RemoteHandle = tuple[NodeId, int]
+"""Identifies a request from a peer: the peer, and the number of the call there."""
+
 
 class PendingCall:
     """One request that waits for its answer."""
@@ -54,7 +57,7 @@ class Calls:
         self._flush_due = False
         self._last_number = 0
         self._pending: dict[int, PendingCall] = {}
-        self._serving: dict[tuple[NodeId, int], None] = {}
+        self._serving: dict[RemoteHandle, None] = {}
         """Requests of peers that are parked here."""
 
     def begin(self, incarnation: int) -> None:
@@ -169,7 +172,7 @@ class Calls:
         self._serving[handle] = None
         return True
 
-    def answer(self, handle: tuple[NodeId, int], response: api.Response) -> None:
+    def answer(self, handle: RemoteHandle, response: api.Response) -> None:
         """Answer a peer's request."""
         self._serving.pop(handle, None)
         self.send(handle[0], KvResponse(handle[1], response))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import msgspec
 
@@ -45,11 +45,11 @@ class MemberCalls:
 
     def __init__(self, node: AskingNode) -> None:
         self._node = node
-        self._handlers: dict[str, tuple[Any, Callable[[Any], Awaitable[object]]]] = {}
+        self._handlers: dict[str, Callable[[bytes], Awaitable[object]]] = {}
 
     def answer(self, subject: str, question_type: type[T], handler: Callable[[T], Awaitable[object]]) -> None:
         """Register the handler of a subject."""
-        self._handlers[subject] = (question_type, handler)
+        self._handlers[subject] = lambda encoded: handler(msgspec.msgpack.decode(encoded, type=question_type))
 
     async def ask(
         self, to: NodeId, subject: str, question: object, answer: type[T], timeout_us: int = TIMEOUT_US
@@ -79,7 +79,4 @@ class MemberCalls:
             )
         if request.subject not in self._handlers:
             raise ProtocolError(f"unknown subject {request.subject!r}")
-        question_type, handler = self._handlers[request.subject]
-        return msgspec.msgpack.encode(
-            await handler(msgspec.msgpack.decode(request.question, type=question_type))
-        )
+        return msgspec.msgpack.encode(await self._handlers[request.subject](request.question))

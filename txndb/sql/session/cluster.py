@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from txndb.ids import Timestamp
+from txndb.sql.parse.ast.cluster import NodeAction
 
 
 class RangeShape(NamedTuple):
@@ -33,7 +34,7 @@ class ClusterControl(Protocol):
     async def configure_zone(self, table_id: int, options: Mapping[str, str | None]) -> str:
         """Configure a table's zone, or the default zone for id 0. No options resets it. Return a warning, if any."""
 
-    async def alter_node(self, node: int, action: str) -> None:
+    async def alter_node(self, node: int, action: NodeAction) -> None:
         """Start to drain, decommission or recommission a node."""
 
     async def unsplit(self, keys: Sequence[bytes]) -> None:

@@ -119,7 +119,7 @@ class LogCompactor:
             heard_us = self._env.time.monotonic_us() - HEARTBEAT_MISSED_US
             for peer in replica.raft.status().peers:
                 # A follower is silent while it installs a snapshot.
-                is_active = peer.active_us > heard_us or peer.state == "snapshot"
+                is_active = peer.active_us > heard_us or replica.raft.awaits_snapshot(peer.replica)
                 index = min(index, max(peer.match, active_floor if is_active else silent_floor))
         if not replica.is_sending_snapshot:
             index = max(index, min(log.last_index_before(limit), state.applied_index))

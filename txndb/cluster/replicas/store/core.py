@@ -262,7 +262,7 @@ class Store:
         if isinstance(handle, asyncio.Future):
             if not handle.done():
                 handle.set_result(output.response)
-        elif handle is not None:
+        elif isinstance(handle, tuple):
             self._owner.answer_remote(handle, output.response)
 
     def _notify_wounded(self, slot: Slot, output: NotifyWounded) -> None:

@@ -6,14 +6,12 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, Protocol
 
+from txndb.cluster.wire.calls import RemoteHandle
 from txndb.cluster.wire.messages import Item
 from txndb.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.locks import LockEntry
-from txndb.ranges.outputs import (
-    Handle,
-)
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import (
     Effect,
@@ -29,7 +27,7 @@ class StoreNode(Protocol):
     def send_queued(self) -> None:
         """Send the queued items now, rather than in the next turn of the loop."""
 
-    def answer_remote(self, handle: Handle, response: api.Response) -> None:
+    def answer_remote(self, handle: RemoteHandle, response: api.Response) -> None:
         """Answer a peer's request."""
 
     def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:

@@ -5,7 +5,13 @@ from __future__ import annotations
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
-from txndb.sql.parse.ast.cluster import AlterNode, ConfigureZone, SetClusterSetting, ShowClusterSetting
+from txndb.sql.parse.ast.cluster import (
+    AlterNode,
+    ConfigureZone,
+    NodeAction,
+    SetClusterSetting,
+    ShowClusterSetting,
+)
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 
@@ -46,6 +52,6 @@ def set_cluster_setting(
 
 
 def alter_node(ctx: ParseContext, pos: int, node: int, action: Token) -> AlterNode:
-    if action.value not in ("drain", "decommission", "recommission"):
+    if action.value not in list(NodeAction):
         raise ctx.fail(action.start + 1)
-    return AlterNode(node, action.value, pos=pos)
+    return AlterNode(node, NodeAction(action.value), pos=pos)

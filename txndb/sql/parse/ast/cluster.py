@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
+
 from txndb.sql.parse.ast.queries import Name, Statement
 
 
@@ -24,8 +26,14 @@ class ShowClusterSetting(Statement, frozen=True, eq=False):
     name: str
 
 
-class AlterNode(Statement, frozen=True, eq=False):
-    """ALTER NODE. `action` is drain, decommission or recommission."""
+class NodeAction(StrEnum):
+    """The change that ALTER NODE asks for."""
 
+    DRAIN = "drain"
+    DECOMMISSION = "decommission"
+    RECOMMISSION = "recommission"
+
+
+class AlterNode(Statement, frozen=True, eq=False):
     node: int
-    action: str
+    action: NodeAction
