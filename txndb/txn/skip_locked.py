@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from functools import partial
 from itertools import filterfalse, repeat
 from typing import Final
 
@@ -50,20 +51,30 @@ async def claim(locker: Locker, keys: Sequence[bytes], lock: Lock, since: Timest
         return await _claim_existence_keys(locker, keys, since)
     keys_to_lock = dict.fromkeys(with_existence_keys(keys) if lock is Lock.UPDATE else keys)
     claims = {key: Claim.OWN for key in keys_to_lock if key in locker.attempt.buffer.writes}
-
-    async def send(descriptor: RangeDescriptor, part: Sequence[bytes]) -> None:
-        response = await _lock_free_keys(locker, descriptor, part, lock)
-        claims.update(dict.fromkeys(response.skipped, Claim.TAKEN))
-        has_changed = response.newest > since
-        locked_rows = group_with_existence_keys(key for key in part if key not in claims)
-        for row_keys in locked_rows:
-            if has_changed and len(locked_rows) > 1:  # The response does not say which row has changed.
-                await split_and_send(gateway.sender, row_keys, split_keys, send)
-            else:
-                claims.update(dict.fromkeys(row_keys, Claim.CHANGED if has_changed else Claim.OWN))
-
+    send = partial(_claim_in_range, locker, lock, since, claims)
     await split_and_send(gateway.sender, [key for key in keys_to_lock if key not in claims], split_keys, send)
     return [min(claims[key], claims.get(existence_key_of(key), Claim.OWN)) for key in keys]
+
+
+async def _claim_in_range(
+    locker: Locker,
+    lock: Lock,
+    since: Timestamp,
+    claims: dict[bytes, Claim],
+    descriptor: RangeDescriptor,
+    keys: Sequence[bytes],
+) -> None:
+    """Lock the free keys of one range, and add the results to `claims`."""
+    response = await _lock_free_keys(locker, descriptor, keys, lock)
+    claims.update(dict.fromkeys(response.skipped, Claim.TAKEN))
+    has_changed = response.newest > since
+    locked_rows = group_with_existence_keys(key for key in keys if key not in claims)
+    for row_keys in locked_rows:
+        if has_changed and len(locked_rows) > 1:  # The response does not say which row has changed.
+            send = partial(_claim_in_range, locker, lock, since, claims)
+            await split_and_send(locker.gateway.sender, row_keys, split_keys, send)
+        else:
+            claims.update(dict.fromkeys(row_keys, Claim.CHANGED if has_changed else Claim.OWN))
 
 
 async def _claim_existence_keys(locker: Locker, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:

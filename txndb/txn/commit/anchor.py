@@ -22,14 +22,14 @@ from txndb.txn.state import CommitProtocol, Phase
 class AnchorClient:
     """Sends the deciding request of one attempt, and asks for the outcome if the response leaves it open."""
 
-    __slots__ = ("_attempt", "_gateway", "_key", "cancel_deferred", "transmissions")
+    __slots__ = ("_attempt", "_cancel_deferred", "_gateway", "_key", "transmissions")
 
     def __init__(self, gateway: Gateway, attempt: Attempt, key: bytes) -> None:
         self._gateway = gateway
         self._attempt = attempt
         self._key = key
         self.transmissions = Transmissions()
-        self.cancel_deferred = False
+        self._cancel_deferred = False
         """Whether the caller was cancelled while the outcome was open."""
 
     async def commit_in_one_phase(self, request: api.OnePhase) -> api.Outcome:
@@ -86,13 +86,18 @@ class AnchorClient:
     def defer_cancellation(self, error: BaseException) -> None:
         """Remember `error` for after the outcome, if it is a cancellation."""
         if isinstance(error, asyncio.CancelledError):
-            self.cancel_deferred = True
+            self._cancel_deferred = True
+
+    def raise_deferred_cancellation(self) -> None:
+        """Deliver a deferred cancellation to an aborted attempt. Any other error might make its caller retry."""
+        if self._cancel_deferred:
+            raise asyncio.CancelledError
 
     def proves_abort(self, outcome: api.Outcome) -> bool:
         """Return whether this outcome, after a failed request, means that the attempt never commits."""
         if outcome.status == api.OutcomeStatus.UNKNOWN_TOO_OLD:
             # Late copies are now refused (M6). That suffices if every earlier copy was answered.
-            return not (self.transmissions.ambiguous or self.cancel_deferred)
+            return not (self.transmissions.ambiguous or self._cancel_deferred)
         return outcome.status == api.OutcomeStatus.ABORTED
 
     async def ask_outcome(self) -> api.Outcome:
@@ -108,7 +113,7 @@ class AnchorClient:
             except asyncio.CancelledError:
                 if query.cancelled():
                     raise
-                self.cancel_deferred = True
+                self._cancel_deferred = True
 
     async def _query(self) -> api.Outcome:
         sender = self._gateway.sender

@@ -18,7 +18,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import NoReturn
 
 from msgspec.structs import replace
 
@@ -156,7 +155,15 @@ class Committer:
         except OutcomeUnknownError:
             raise
         except (TxndbError, asyncio.CancelledError) as error:
-            outcome = await self._outcome_despite(error)
+            if self._state.is_in_doubt and self._anchor.transmissions.copies:
+                self._anchor.defer_cancellation(error)
+                outcome = await self._anchor.ask_outcome()
+                if not self._anchor.proves_abort(outcome):
+                    return self._report(outcome)
+            self._give_up(error)
+            if not isinstance(error, asyncio.CancelledError):
+                self._anchor.raise_deferred_cancellation()
+            raise
         return self._report(outcome)
 
     # --- locking
@@ -194,8 +201,7 @@ class Committer:
             return outcome
 
         self._state.enter(Phase.RESTARTING)
-        if self._anchor.cancel_deferred:
-            raise asyncio.CancelledError
+        self._anchor.raise_deferred_cancellation()
         spans = self._participants.sent or [(key, key) for key in self._write_set.keys]
         await recovery.drop_prepared(sender, attempt.meta.attempt, spans, sender.deadline_us())
         await held_locks.release(sender, attempt, self._write_set.keys)
@@ -311,24 +317,20 @@ class Committer:
 
     # --- ending
 
-    async def _outcome_despite(self, error: BaseException) -> api.Outcome:
-        """Return the recorded outcome if the attempt may have committed despite `error`. Otherwise abort and raise."""
-        anchor = self._anchor
-        final_phase = Phase.ABORTED
-        if anchor.transmissions.copies:
-            if self._state.is_in_doubt:
-                anchor.defer_cancellation(error)
-                outcome = await anchor.ask_outcome()
-                if not anchor.proves_abort(outcome):
-                    return outcome
-            elif self._state.phase is Phase.DECIDING and isinstance(error, asyncio.CancelledError):
-                final_phase = Phase.UNKNOWN  # Only a shutdown interrupts this phase.
+    def _give_up(self, error: BaseException) -> None:
+        """End the attempt after an error, and start to drop its prepared writes and to release its locks."""
+        # Once the deciding request has left, only the shutdown of the node lets a cancellation through.
+        is_interrupted = (
+            self._state.phase is Phase.DECIDING
+            and self._anchor.transmissions.copies > 0
+            and isinstance(error, asyncio.CancelledError)
+        )
+        final_phase = Phase.UNKNOWN if is_interrupted else Phase.ABORTED
         if self._participants.sent:
             self._state.enter(final_phase)
             self._cleanup().after_abort()
         else:
             _end_unprepared(self._gateway, self._attempt, final_phase)
-        self._raise(error)
 
     def _report(self, outcome: api.Outcome) -> Timestamp:
         """End the attempt with its outcome, and start the cleanup."""
@@ -350,16 +352,11 @@ class Committer:
             self._gateway.unregister(self._attempt)
             if has_participants:
                 self._cleanup().after_abort()
-            self._raise(self._attempt.fail("it was aborted while its commit was under way"))
+            self._anchor.raise_deferred_cancellation()
+            raise self._attempt.fail("it was aborted while its commit was under way")
         state.enter(Phase.UNKNOWN)
         self._gateway.unregister(self._attempt)
         raise OutcomeUnknownError("the outcome of the commit is no longer recorded")
-
-    def _raise(self, error: BaseException) -> NoReturn:
-        """Raise the error of an aborted attempt. A deferred cancellation comes first, or the caller might retry."""
-        if self._anchor.cancel_deferred and not isinstance(error, asyncio.CancelledError):
-            raise asyncio.CancelledError from error
-        raise error
 
     def _cleanup(self) -> Cleanup:
         return Cleanup(self._gateway, self._attempt, self._write_set, self._participants)
