@@ -130,7 +130,7 @@ class Acquirer:
         try:
             await self._installer.install(row, version, commit_ts)
         except SnapshotTooOldError as error:
-            raise RetryError("its outcome came too late to read the catalog as of then") from error
+            raise RetryError("the catalog is no longer readable at the lease's commit timestamp") from error
 
     async def _write_row(self, txn: Txn) -> tuple[LeaseRow, int]:
         """Fix the number and expiry under the row's exclusive lock (D3). Return the row and the catalog version."""
@@ -169,7 +169,7 @@ class Acquirer:
         try:
             await run(node, shorten, attempts_max=1)
         except (UnavailableError, RetryError, OutcomeUnknownError) as error:
-            node.env.event(f"the catalog lease runs out by itself: {error.message}")
+            node.env.event(f"could not give up the catalog lease, so it will expire: {error.message}")
 
     def validate(self) -> None:
         """Raise `InternalError` if a transaction waits for a younger acquisition (invariant 3)."""

@@ -158,7 +158,7 @@ class NodeLeases:
         """Give up the lease at a graceful stop, so that no DDL waits for its expiry. This ends its users and shortens
         the lease row. It is best effort, with a timeout."""
         self._acquirer.stop()
-        task = self._node.spawn(self._give_up(), "giving the catalog lease up")
+        task = self._node.spawn(self._give_up(), "give up catalog lease")
         try:
             # Cancelling would wait for a commit in flight. The task ends with the node at the latest.
             await asyncio.wait_for(asyncio.shield(task), CATALOG_LEASE_GIVE_UP_S)

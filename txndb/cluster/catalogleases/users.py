@@ -21,7 +21,7 @@ from txndb.sql.catalog.readset import LookupKey, is_list
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 
-CHANGED: Final = "the catalog changed under it"
+CHANGED: Final = "a schema change affected an object that the transaction uses"
 USERS_POLL_S: Final = 0.002
 CHECK_TURNS: Final = 50
 """A waiting DDL validates its locks once in this many polls, as that costs a request to every range it locked."""

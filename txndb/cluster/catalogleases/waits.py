@@ -13,7 +13,7 @@ from txndb.txn.coordinator import Transaction
 
 T = TypeVar("T")
 
-WAITED_FOR_USERS: Final = "It waited for older transactions that use the catalog as it is."
+WAITED_FOR_USERS: Final = "The schema change waited for older transactions that use the current schema."
 
 
 async def check_ddl_may_wait(node: NodeRole, ddl: Transaction, since_us: int) -> None:

@@ -47,7 +47,8 @@ OVERLOADED_PAUSE_S: Final = 0.2
 """The pause on an overloaded node. It still lets a range lose 5,000 versions a second."""
 BATCH_TIMEOUT_S: Final = 10.0
 """How long to wait for a batch to apply. After that, its leader has lost the lease or has no quorum."""
-HOLDS_S: Final = 2.0
+METADATA_TIMEOUT_S: Final = 2.0
+"""The timeout for reading or changing protected timestamps, and for reading retired spans."""
 ROWS_MAX: Final = 1_000
 """The most removals in one batch."""
 EXAMINED_MAX: Final = 4_096
@@ -111,7 +112,7 @@ class GarbageCollector:
             return
         own = ProtectedTimestamps(node, f"snapshots of node {node.identity.node}")
         with suppress(TxndbError, TimeoutError):  # the next round tries again
-            async with asyncio.timeout(HOLDS_S):
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
                 self._protected = None
                 if oldest:
                     await own.add(ProtectedTimestamp(Timestamp(oldest), ()))
@@ -121,7 +122,7 @@ class GarbageCollector:
     async def _read_protected_timestamps(self) -> list[ProtectedTimestamp] | None:
         """Read the protected timestamps, or return None if they cannot be read now."""
         try:
-            async with asyncio.timeout(HOLDS_S):
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
                 return (
                     await read_protected_timestamps(self._node)
                     if self._node.version_in_use >= Since.BACKUPS
@@ -135,7 +136,7 @@ class GarbageCollector:
         node = self._node
         before = make_timestamp(max(0, node.env.time.wall_us() - node.limits.versions_us))
         try:
-            async with asyncio.timeout(HOLDS_S):
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
                 return (
                     await read_retired(node, before) if node.version_in_use >= Since.RANGE_DELETIONS else []
                 )
