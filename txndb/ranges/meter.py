@@ -105,8 +105,10 @@ class Meter:
 
 
 def _is_batch(request: api.Request) -> bool:
+    """Return whether a request may serve independent statements. A batch takes its locks with SKIP_LOCKED. So does
+    SELECT … SKIP LOCKED, but its commit still counts as a whole."""
     if isinstance(request, api.Get):
-        return request.mode == FREE_ONLY
+        return request.wait_policy == api.WaitPolicy.SKIP_LOCKED or request.mode == FREE_ONLY
     return request.is_batch if isinstance(request, api.OnePhase) else isinstance(request, api.SnapshotGet)
 
 

@@ -9,6 +9,8 @@ from tests.support.cluster.placement_world import ROWS, PlaceWorld
 from txndb.cluster.placement.allocator import NodeView, choose_change, choose_leader
 from txndb.cluster.policy import Zone
 from txndb.ranges import api
+from txndb.ranges.compat import FREE_ONLY
+from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.meter import Meter
 
 
@@ -78,10 +80,21 @@ def commit_of(keys, is_batch=False):
     return api.OnePhase(None, b"", [], [(key, b"") for key in keys], keys[0], 0, 0, 0, is_batch=is_batch)
 
 
+def locking_read_of(keys, mode=EXCLUSIVE, **options):
+    return api.Get(txn=None, token=b"", keys=keys, mode=mode, **options)
+
+
 @pytest.mark.parametrize(
     ("request_of", "is_divided"),
-    [(partial(api.SnapshotGet, 1), True), (partial(commit_of, is_batch=True), True), (commit_of, False)],
-    ids=["reads", "batches", "transactions"],
+    [
+        (partial(api.SnapshotGet, 1), True),
+        (partial(commit_of, is_batch=True), True),
+        (commit_of, False),
+        (partial(locking_read_of, wait_policy=api.WaitPolicy.SKIP_LOCKED), True),
+        (partial(locking_read_of, mode=FREE_ONLY), True),
+        (locking_read_of, False),
+    ],
+    ids=["reads", "batches", "transactions", "batch-locks", "batch-locks-version-3", "transaction-locks"],
 )
 def test_load_split_may_divide_batches_if_enabled_but_never_transactions(request_of, is_divided):
     rng = Random(1)
