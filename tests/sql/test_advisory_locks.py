@@ -1,4 +1,6 @@
-"""An advisory lock has one holder, bounds its holder's commit, and is free once its transaction has ended."""
+"""Advisory locks are exclusive across nodes, a transaction that lost one cannot commit, and releases take effect
+promptly.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ def world():
         yield made
 
 
-def test_a_lock_that_is_taken_late_in_an_idle_lease_stays_held(world) -> None:
+def test_lock_taken_just_before_an_idle_lease_expires_stays_held(world) -> None:
     with clients(world, 1, 2) as (a, b):
         for idle_s in (10, 11.5, 13.5, 14.5):
             a("SELECT pg_advisory_lock(1)", "SELECT pg_advisory_unlock(1)")
@@ -37,7 +39,7 @@ def test_a_transaction_that_has_lost_its_lock_cannot_unlock_and_commit(world) ->
         assert b("TABLE t") == []
 
 
-def test_a_transaction_may_go_on_for_long_after_it_has_unlocked(world) -> None:
+def test_transaction_can_commit_long_after_releasing_its_lock(world) -> None:
     with clients(world, 1) as (a,):
         a.prepare("CREATE TABLE t (v int)")
         a("BEGIN", "SELECT pg_advisory_lock(1)", "INSERT INTO t VALUES (1)", "SELECT pg_advisory_unlock(1)")
@@ -45,7 +47,7 @@ def test_a_transaction_may_go_on_for_long_after_it_has_unlocked(world) -> None:
         assert a("COMMIT", "TABLE t") == [1]
 
 
-def test_a_lock_is_free_when_the_end_of_its_transaction_is_acknowledged(world) -> None:
+def test_transaction_lock_is_free_as_soon_as_commit_or_rollback_returns(world) -> None:
     take = "SELECT pg_try_advisory_xact_lock(1)"
     ends = [
         (take,),

@@ -1,8 +1,8 @@
-"""Every statement of `postgres/*.txt` gives what PostgreSQL 15 gives: rows, names and types of columns, command tags,
-SQLSTATEs, error positions, notices and the transaction's state, by both protocols.
+"""Every statement in `postgres/*.txt` behaves as on PostgreSQL 15, in the simple and extended protocols.
 
-What is known to differ is marked in the files, and must differ: a mark that is not needed any more is a failure too.
-A statement that is marked as refused must be refused with 0A000 and a position.
+The comparison covers rows, column names and types, command tags, SQLSTATEs, error positions, notices and the
+transaction status. Known differences are marked in the files, and an obsolete mark fails the test. A statement marked
+as refused must fail with 0A000 and a position.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def node_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield cluster.nodes[0].url
 
 
-def _shown(outcome: wire.Outcome) -> str:
+def _describe(outcome: wire.Outcome) -> str:
     return f"{outcome.answers} {outcome.notices} {outcome.status} {outcome.message}"[:1000]
 
 
@@ -39,14 +39,14 @@ def _refused(outcomes: list[wire.Outcome]) -> bool:
 
 @pytest.mark.process
 @pytest.mark.parametrize(("path", "name"), SECTIONS, ids=[f"{path.stem}-{name}" for path, name in SECTIONS])
-def test_section(
+def test_statements_match_postgres(
     path: Path, name: str, postgres_records: Records, postgres_mode: Mode, request: pytest.FixtureRequest
 ) -> None:
     statements = dict(wire.read(path))[name]
     record_name = re.sub(r"\W+", "_", name.lower())
     expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements)
     if postgres_mode is not Mode.READ:
-        return  # This run is about the record. A plain run compares txndb with it.
+        return  # This mode only checks or rewrites the record.
     actual = run_in_empty_database(request.getfixturevalue("node_url"), statements)
     problems: list[str] = []
     for statement in statements:
@@ -54,13 +54,13 @@ def test_section(
         different = [m for m in modes if not expected[statement.line, m].same(actual[statement.line, m])]
         where = f"{path.name}:{statement.line} {statement.sql}"
         if statement.known and not different:
-            problems.append(f"{where}\n  does not differ any more")
+            problems.append(f"{where}\n  is marked as different, but now matches PostgreSQL")
         if statement.known == "refused" and not _refused([actual[statement.line, m] for m in modes]):
             problems.append(f"{where}\n  is not refused with 0A000 and a position")
         if not statement.known:
             problems += [
-                f"{where}\n  {m}\n  PostgreSQL {_shown(expected[statement.line, m])}"
-                f"\n  txndb      {_shown(actual[statement.line, m])}"
+                f"{where}\n  {m}\n  PostgreSQL {_describe(expected[statement.line, m])}"
+                f"\n  txndb      {_describe(actual[statement.line, m])}"
                 for m in different
             ]
     assert not problems, "\n".join(problems)

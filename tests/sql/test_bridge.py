@@ -1,4 +1,4 @@
-"""Code that waits in place on a greenlet still belongs to its task."""
+"""Synchronous code that runs on a greenlet keeps the context variables of its asyncio task."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from txndb.sql.bridge import bridged, on_new_stack, uninterruptible, wait
 OWNER: ContextVar[str] = ContextVar("owner", default="nobody")
 
 
-def test_a_greenlet_and_the_tasks_that_it_starts_have_the_context_of_the_statement() -> None:
+def test_greenlets_and_their_tasks_inherit_context_variables() -> None:
     async def owner() -> str:
         return OWNER.get()
 

@@ -15,11 +15,11 @@ from tests.support.sql.harness import Database, outcome, run_async
 
 SCRIPTS = sorted(slt.SCRIPTS.glob("*.slt"))
 SHARED = [path for path in SCRIPTS if not path.stem.startswith("txndb_")]
-"""Without the scripts of what PostgreSQL does not have."""
+"""The scripts that also run on PostgreSQL, because they use no txndb-specific features."""
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=lambda p: p.stem)
-def test_script(path: Path) -> None:
+def test_conformance_script_passes_on_txndb(path: Path) -> None:
     async def run() -> list[str]:
         session = await Database().session()
         return [problem for r in slt.read(path) if (problem := slt.check(r, await outcome(session, r.sql)))]
@@ -29,7 +29,7 @@ def test_script(path: Path) -> None:
 
 
 @pytest.mark.parametrize("path", SHARED, ids=lambda p: p.stem)
-def test_script_agrees_with_postgresql(path: Path, postgres_url: str, postgres_mode: Mode) -> None:
+def test_conformance_script_passes_on_postgres(path: Path, postgres_url: str, postgres_mode: Mode) -> None:
     records = slt.read(path)
     with slt.oracle(postgres_url) as run:
         outcomes = [run(r.sql) for r in records]

@@ -1,4 +1,4 @@
-"""Foreign keys between sessions: a row that refers and the row it refers to never part, whoever comes first."""
+"""Foreign keys hold under concurrent transactions: no order of operations leaves an orphaned row."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PARENTS = 6
 
 
 @pytest.fixture
-def family(tmp_path) -> Iterator[tuple[txndb.Connection, txndb.Connection]]:
+def connections(tmp_path) -> Iterator[tuple[txndb.Connection, txndb.Connection]]:
     with closing(txndb.connect(str(tmp_path))) as a, closing(txndb.connect(str(tmp_path))) as b:
         with a.cursor() as cursor:
             cursor.execute("CREATE TABLE p (id int PRIMARY KEY, v int)")
@@ -27,8 +27,8 @@ def family(tmp_path) -> Iterator[tuple[txndb.Connection, txndb.Connection]]:
         yield a, b
 
 
-def test_a_parent_that_is_referred_to_waits_and_is_then_refused(family) -> None:
-    a, b = family
+def test_delete_of_a_parent_waits_for_an_uncommitted_child_and_then_fails(connections) -> None:
+    a, b = connections
     run(a, "INSERT INTO c VALUES (1, 1)")
     run(b, "SET lock_timeout = '50ms'")
     b.commit()
@@ -37,8 +37,8 @@ def test_a_parent_that_is_referred_to_waits_and_is_then_refused(family) -> None:
     assert state_of(b, "DELETE FROM p WHERE id = 1") == "23503"
 
 
-def test_a_child_of_a_parent_that_goes_waits_and_is_then_refused(family) -> None:
-    a, b = family
+def test_insert_of_a_child_waits_for_an_uncommitted_parent_delete_and_then_fails(connections) -> None:
+    a, b = connections
     run(a, "DELETE FROM p WHERE id = 1")
     run(b, "SET lock_timeout = '50ms'")
     b.commit()
@@ -47,8 +47,8 @@ def test_a_child_of_a_parent_that_goes_waits_and_is_then_refused(family) -> None
     assert state_of(b, "INSERT INTO c VALUES (1, 1)") == "23503"
 
 
-def test_nothing_but_the_rows_concerned_is_locked(family) -> None:
-    a, b = family
+def test_foreign_key_checks_do_not_lock_unrelated_rows(connections) -> None:
+    a, b = connections
     run(b, "SET lock_timeout = '2s'")
     b.commit()
     run(a, "INSERT INTO c VALUES (1, 1)")
@@ -64,8 +64,8 @@ def test_nothing_but_the_rows_concerned_is_locked(family) -> None:
     a.commit()
 
 
-def _live(path: str, seed: int) -> set[str | None]:
-    """Parents and children come and go; the SQLSTATEs met."""
+def _run_random_writes(path: str, seed: int) -> set[str | None]:
+    """Run random writes on parent and child rows. Return the SQLSTATEs seen, with None for success."""
     rng = Random(seed)
     met: set[str | None] = set()
     with closing(txndb.connect(path, autocommit=True)) as connection:
@@ -86,7 +86,7 @@ def _live(path: str, seed: int) -> set[str | None]:
 
 
 @pytest.mark.parametrize("index", [True, False])
-def test_no_child_is_ever_left_without_its_parent(tmp_path, index: bool) -> None:
+def test_concurrent_writes_leave_no_orphaned_rows(tmp_path, index: bool) -> None:
     path = str(tmp_path)
     with closing(txndb.connect(path, autocommit=True)) as connection:
         run(connection, "CREATE TABLE p (id int PRIMARY KEY)")
@@ -96,7 +96,7 @@ def test_no_child_is_ever_left_without_its_parent(tmp_path, index: bool) -> None
             run(connection, "CREATE INDEX ON c (p)")
             run(connection, "CREATE INDEX ON n (p)")
         with ThreadPoolExecutor(4) as pool:
-            met = set().union(*pool.map(_live, [path] * 4, range(4)))
+            met = set().union(*pool.map(_run_random_writes, [path] * 4, range(4)))
         assert met == {None, "23503"}
         for table in ("c", "n"):
             orphans = f"SELECT * FROM {table} WHERE p IS NOT NULL AND p NOT IN (SELECT id FROM p)"
@@ -104,8 +104,8 @@ def test_no_child_is_ever_left_without_its_parent(tmp_path, index: bool) -> None
         assert run(connection, "SELECT count(*) > 0 FROM n WHERE p IS NULL") == [(True,)]
 
 
-def test_ddl_on_another_child_concerns_nobody_who_writes_here(family) -> None:
-    a, b = family
+def test_ddl_on_one_referencing_table_does_not_conflict_with_writes_to_another(connections) -> None:
+    a, b = connections
     run(b, "CREATE TABLE other (id int PRIMARY KEY, p int REFERENCES p)")
     run(b, "SET lock_timeout = '1s'")
     b.commit()
@@ -117,9 +117,9 @@ def test_ddl_on_another_child_concerns_nobody_who_writes_here(family) -> None:
     assert run(a, "SELECT v FROM p WHERE id = 5") == [(7,)]
 
 
-def test_a_parent_may_change_beside_a_new_child(family) -> None:
-    """Two orders get their items at once, and each counts them up: neither loses."""
-    a, b = family
+def test_parent_can_be_updated_while_another_transaction_inserts_a_child(connections) -> None:
+    """Two transactions each insert a child and then increment a counter in the same parent. Both commit."""
+    a, b = connections
     run(a, "INSERT INTO c VALUES (1, 1)")
     run(b, "INSERT INTO c VALUES (2, 1)")
     run(a, "UPDATE p SET v = v + 1 WHERE id = 1")

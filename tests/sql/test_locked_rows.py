@@ -1,4 +1,4 @@
-"""FOR UPDATE with SKIP LOCKED and NOWAIT: what others have locked is passed by, or refused, and never waited for."""
+"""FOR UPDATE with SKIP LOCKED skips rows that other transactions have locked, and NOWAIT fails on them."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ def rows(connection, sql):
         return [row[0] for row in cursor.fetchall()]
 
 
-def test_workers_take_one_job_each_in_the_order_they_ask_for(jobs) -> None:
+def test_skip_locked_gives_each_worker_a_different_job_in_priority_order(jobs) -> None:
     a, b = jobs
-    assert rows(a, TAKE) == [2]  # priority 2, which no index orders by
+    assert rows(a, TAKE) == [2]  # The highest priority wins, although no index provides this order.
     assert rows(b, TAKE) == [5]
-    assert rows(a, TAKE) == [2]  # it has that already
+    assert rows(a, TAKE) == [2]  # A transaction does not skip a row that it has locked itself.
     with a.cursor() as cursor:
         cursor.execute("UPDATE jobs SET state = 'done' WHERE id = 2")
-    assert rows(a, TAKE) == [8]  # its own change is seen
+    assert rows(a, TAKE) == [8]  # The transaction sees its own update.
     a.commit()
     b.rollback()
     assert rows(b, TAKE) == [5]
     assert rows(b, "SELECT id FROM jobs ORDER BY id FOR UPDATE SKIP LOCKED") == list(range(1, 10))
 
 
-def test_a_row_that_changed_meanwhile_is_looked_at_again(jobs) -> None:
+def test_skip_locked_sees_updates_committed_by_another_session(jobs) -> None:
     a, b = jobs
     assert rows(b, "SELECT count(*) FROM jobs") == [9]
     b.commit()
@@ -53,7 +53,7 @@ def test_a_row_that_changed_meanwhile_is_looked_at_again(jobs) -> None:
     assert rows(b, TAKE) == [1]
 
 
-def test_nowait_refuses_what_is_locked_and_finds_own_changes(jobs) -> None:
+def test_nowait_fails_on_locked_rows_and_sees_own_writes(jobs) -> None:
     a, b = jobs
     with a.cursor() as cursor:
         cursor.execute("UPDATE jobs SET priority = 7 WHERE id = 1")
@@ -66,7 +66,7 @@ def test_nowait_refuses_what_is_locked_and_finds_own_changes(jobs) -> None:
 
 
 @pytest.mark.parametrize("item", ["ready", "(TABLE jobs)"])
-def test_of_names_a_view_or_subquery(jobs, item) -> None:
+def test_for_update_of_accepts_a_view_or_subquery(jobs, item) -> None:
     a, b = jobs
     with a.cursor() as cursor:
         cursor.execute("CREATE VIEW ready AS TABLE jobs")

@@ -1,4 +1,4 @@
-"""Functions and triggers beside other sessions, and at their bounds: what a comparison of answers cannot show."""
+"""Concurrency, retries and limits of functions and procedures, which comparisons with PostgreSQL do not cover."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def pair(tmp_path: Path) -> Iterator[Pair]:
         yield a, b
 
 
-def test_a_function_that_another_calls_is_in_use_also_by_a_cached_plan(pair: Pair) -> None:
+def test_replacing_a_function_waits_for_a_transaction_that_called_it_indirectly(pair: Pair) -> None:
     a, b = pair
     run(b, "SET lock_timeout = '50ms'; SELECT fee()")
     b.commit()
@@ -45,7 +45,7 @@ def test_a_function_that_another_calls_is_in_use_also_by_a_cached_plan(pair: Pai
 
 
 @pytest.mark.parametrize("failing", ["UPDATE t SET v = 3", "PERFORM 1 / 0"])
-def test_a_lost_transaction_is_not_caught(pair: Pair, failing: str) -> None:
+def test_exception_handler_cannot_catch_a_serialization_failure(pair: Pair, failing: str) -> None:
     older, younger = pair
     run(older, "SELECT v FROM t WHERE k = 2")
     run(younger, "UPDATE t SET v = 1 WHERE k = 1")
@@ -56,7 +56,7 @@ def test_a_lost_transaction_is_not_caught(pair: Pair, failing: str) -> None:
     )
 
 
-def test_a_lock_that_is_not_free_is_caught(pair: Pair) -> None:
+def test_exception_handler_catches_lock_not_available(pair: Pair) -> None:
     a, b = pair
     run(a, "UPDATE t SET v = 1 WHERE k = 1")
     handler = "WHEN lock_not_available THEN UPDATE t SET v = 9 WHERE k = 2"
@@ -68,9 +68,9 @@ def test_a_lock_that_is_not_free_is_caught(pair: Pair) -> None:
 @pytest.mark.parametrize(
     "body", ["LOOP END LOOP", "LOOP PERFORM deep(9); END LOOP", "PERFORM pg_sleep(1000)"]
 )
-def test_a_timeout_ends_a_loop_and_is_not_caught(body: str) -> None:
+def test_statement_timeout_interrupts_a_loop_and_cannot_be_caught(body: str) -> None:
     async def scenario() -> None:
-        session = await _with_deep()
+        session = await _session_with_recursive_function()
         await session.execute("SET statement_timeout = 30")
         error = await error_of(
             session, f"DO 'BEGIN {body}; EXCEPTION WHEN query_canceled OR OTHERS THEN END'"
@@ -84,16 +84,16 @@ def test_a_timeout_ends_a_loop_and_is_not_caught(body: str) -> None:
     run_async(scenario())
 
 
-async def _with_deep() -> Session:
+async def _session_with_recursive_function() -> Session:
     session = await Database().session()
     body = "BEGIN IF n = 0 THEN RETURN 0; END IF; RETURN (SELECT 1 + deep(n - 1)); END"
     await session.execute(f"CREATE FUNCTION deep(n int) RETURNS int LANGUAGE plpgsql AS '{body}'")
     return session
 
 
-def test_recursion_goes_deep_and_ends() -> None:
+def test_deep_recursion_works_and_infinite_recursion_hits_the_depth_limit() -> None:
     async def scenario() -> None:
-        session = await _with_deep()
+        session = await _session_with_recursive_function()
         assert (await error_of(session, "SELECT deep(-1)")).code == "54001"
         assert await rows(session, "SELECT deep(900)") == [(900,)]
         assert (await error_of(session, f"DO '{'BEGIN ' * 2000}{'END;' * 2000}'")).code == "54001"
@@ -102,7 +102,7 @@ def test_recursion_goes_deep_and_ends() -> None:
 
 
 @pytest.mark.parametrize("order", ["k", "k DESC", "v", "v DESC"])
-def test_a_scan_of_many_pages_does_not_see_what_its_function_writes(
+def test_scan_does_not_see_the_writes_of_a_function_in_its_select_list(
     order: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("txndb.sql.executor.statement_snapshot.PAUSE_ROWS", 3)
@@ -121,7 +121,7 @@ def test_a_scan_of_many_pages_does_not_see_what_its_function_writes(
 
 
 @pytest.mark.parametrize(("losing", "code", "notices"), [(1, None, 2), (2, "40000", 2)])
-def test_a_procedure_is_run_again_only_before_its_first_commit(
+def test_procedure_is_retried_only_before_its_first_commit(
     losing: int, code: str | None, notices: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scenario() -> None:

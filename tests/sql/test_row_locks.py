@@ -1,4 +1,4 @@
-"""Row locks conflict as PostgreSQL's do, and a serializable transaction locks whatever it learns (rule K8)."""
+"""Row locks conflict as in PostgreSQL, and a serializable transaction locks everything that it reads (rule K8)."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ def pair(world):
         yield made
 
 
-def meet(pair, first: str, second: str, begin: str = COMMITTED, *, second_is_older: bool = False):
-    """The answer to `second` while another transaction has run `first`."""
+def run_overlapping(pair, first: str, second: str, begin: str = COMMITTED, *, second_is_older: bool = False):
+    """Run `first` in one transaction, and return the result of `second` in another while the first is still open."""
     a, b = pair
     for client in (b, a) if second_is_older else (a, b):
         client(begin, "SELECT 1")
@@ -56,7 +56,7 @@ def meet(pair, first: str, second: str, begin: str = COMMITTED, *, second_is_old
 
 
 def compare_with_postgres(pair, records, name: str, cases: list[tuple[str, str]]) -> None:
-    """Assert that `meet` gives PostgreSQL's answer for each pair of statements."""
+    """Assert that `run_overlapping` gives PostgreSQL's answer for each pair of statements."""
 
     def ask(url):
         with (
@@ -66,11 +66,11 @@ def compare_with_postgres(pair, records, name: str, cases: list[tuple[str, str]]
         ):
             postgres = (Client(first), Client(second))
             postgres[0].prepare(*SCHEMA)
-            return [meet(postgres, *case) for case in cases]
+            return [run_overlapping(postgres, *case) for case in cases]
 
     answers = records.answers("row_locks/" + "_".join(name.lower().split()), cases, ask, setup=SCHEMA)
     for case, expected in zip(cases, answers, strict=True):
-        assert meet(pair, *case) == expected, case
+        assert run_overlapping(pair, *case) == expected, case
 
 
 def locking(table: str, strength: str, wait: str = "") -> str:
@@ -85,7 +85,7 @@ WRITES = (
 
 
 @pytest.mark.parametrize("wait", ["", "NOWAIT", "SKIP LOCKED"])
-def test_the_four_strengths_conflict_as_in_postgresql(pair, postgres_records, wait) -> None:
+def test_row_lock_strengths_conflict_as_in_postgres(pair, postgres_records, wait) -> None:
     held = [*(locking("plain", strength, wait) for strength in STRENGTHS), *WRITES]
     asked = [*(locking("plain", strength, wait) for strength in STRENGTHS), *(() if wait else WRITES)]
     compare_with_postgres(pair, postgres_records, f"strengths {wait}", list(product(held, asked)))
@@ -97,7 +97,7 @@ def test_at_serializable_every_read_counts_as_for_share(pair, wait, second_is_ol
     held = ["SELECT k FROM plain WHERE k = 1", *(locking("plain", strength) for strength in STRENGTHS)]
     for first, strength in product(held, STRENGTHS):
         conflict = "UPDATE" in first or "UPDATE" in strength
-        answer = meet(
+        answer = run_overlapping(
             pair, first, locking("plain", strength, wait), SERIALIZABLE, second_is_older=second_is_older
         )
         assert answer == (("55P03" if wait == "NOWAIT" else []) if conflict else [1]), (first, strength)
@@ -107,23 +107,23 @@ def test_at_serializable_every_read_counts_as_for_share(pair, wait, second_is_ol
 @pytest.mark.parametrize(
     ("table", "column"), [("parent", "k"), ("parent", "u"), ("parts", "p"), ("part", "p")]
 )
-def test_only_for_update_conflicts_with_a_new_child(pair, begin, table, column) -> None:
+def test_only_for_update_conflicts_with_inserting_a_referencing_row(pair, begin, table, column) -> None:
     insert = f"INSERT INTO child ({column}) VALUES (1)"
     for strength, wait in product(STRENGTHS, ("", "NOWAIT", "SKIP LOCKED")):
         lock, conflict = locking(table, strength, wait), strength == "UPDATE"
-        assert meet(pair, lock, insert, begin) == ("55P03" if conflict else None), lock
+        assert run_overlapping(pair, lock, insert, begin) == ("55P03" if conflict else None), lock
         refused = [] if wait == "SKIP LOCKED" else "55P03"
-        assert meet(pair, insert, lock, begin) == (refused if conflict else [1]), lock
+        assert run_overlapping(pair, insert, lock, begin) == (refused if conflict else [1]), lock
 
 
-def test_each_table_of_a_join_has_the_strength_of_its_own_clause(pair) -> None:
+def test_each_joined_table_is_locked_according_to_its_own_locking_clause(pair) -> None:
     both = (
         "SELECT 1 FROM plain a JOIN parent b USING (k) WHERE k = 1 FOR SHARE OF a FOR UPDATE OF b SKIP LOCKED"
     )
-    assert meet(pair, both, locking("plain", "SHARE")) == [1]
-    assert meet(pair, both, locking("plain", "UPDATE")) == "55P03"
-    assert meet(pair, both, locking("parent", "KEY SHARE")) == "55P03"
-    assert meet(pair, locking("plain", "UPDATE"), both) == "55P03"  # only `b` may be skipped
+    assert run_overlapping(pair, both, locking("plain", "SHARE")) == [1]
+    assert run_overlapping(pair, both, locking("plain", "UPDATE")) == "55P03"
+    assert run_overlapping(pair, both, locking("parent", "KEY SHARE")) == "55P03"
+    assert run_overlapping(pair, locking("plain", "UPDATE"), both) == "55P03"  # only `b` may be skipped
 
 
 @pytest.mark.parametrize(
@@ -158,8 +158,8 @@ def test_each_table_of_a_join_has_the_strength_of_its_own_clause(pair) -> None:
         ),
     ],
 )
-def test_what_a_serializable_transaction_has_learned_cannot_change(pair, read, write) -> None:
-    assert meet(pair, read, write, SERIALIZABLE) == "55P03"
+def test_serializable_reads_block_writes_that_would_change_their_result(pair, read, write) -> None:
+    assert run_overlapping(pair, read, write, SERIALIZABLE) == "55P03"
 
 
 @pytest.mark.parametrize("wait", ["", "NOWAIT", "SKIP LOCKED"])
@@ -171,7 +171,7 @@ def test_what_a_serializable_transaction_has_learned_cannot_change(pair, read, w
         ("locking", "SELECT k FROM parent FOR SHARE"),
     ],
 )
-def test_a_locking_clause_does_not_reach_into_a_cte(pair, postgres_records, name, cte, wait) -> None:
+def test_locking_clause_does_not_apply_to_tables_in_a_cte(pair, postgres_records, name, cte, wait) -> None:
     first = f"WITH p AS ({cte}) SELECT 1 FROM plain JOIN p USING (k) WHERE k = 1 FOR UPDATE {wait}"
     locks = product(("plain", "parent"), ("SHARE", "UPDATE"))
     cases = [(first, locking(table, strength, "NOWAIT")) for table, strength in locks]
@@ -180,25 +180,25 @@ def test_a_locking_clause_does_not_reach_into_a_cte(pair, postgres_records, name
 
 @pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])
 @pytest.mark.parametrize("table", ["plain", "parts"])
-def test_nowait_with_a_limit_leaves_the_later_rows_alone(pair, begin, table) -> None:
+def test_nowait_with_limit_does_not_lock_later_rows(pair, begin, table) -> None:
     first = f"SELECT k FROM {table} ORDER BY k LIMIT 1 FOR UPDATE NOWAIT"
     later = f"SELECT k FROM {table} WHERE k = 150 FOR UPDATE"
-    assert meet(pair, first, later, begin) == [150]
-    assert meet(pair, later, first, begin) == [1]
+    assert run_overlapping(pair, first, later, begin) == [150]
+    assert run_overlapping(pair, later, first, begin) == [1]
 
 
 @pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])
 @pytest.mark.parametrize("table", ["unindexed", "prefixed"])
 def test_a_cascade_locks_the_rows_that_it_changes(pair, begin, table) -> None:
     cascade, share = "DELETE FROM top", locking(table, "SHARE", "SKIP LOCKED")
-    assert meet(pair, cascade, share, begin) == []
-    assert meet(pair, share, cascade, begin) == "55P03"
+    assert run_overlapping(pair, cascade, share, begin) == []
+    assert run_overlapping(pair, share, cascade, begin) == "55P03"
 
 
-def test_skip_locked_leaves_the_rest_of_its_table_free(pair) -> None:
+def test_skip_locked_with_limit_does_not_lock_the_rest_of_the_table(pair) -> None:
     take = "SELECT k FROM plain ORDER BY v LIMIT 1 FOR UPDATE SKIP LOCKED"
-    assert meet(pair, take, take, SERIALIZABLE) == [2]
-    assert meet(pair, take, "INSERT INTO plain VALUES (0, 0, 0)", SERIALIZABLE) is None
+    assert run_overlapping(pair, take, take, SERIALIZABLE) == [2]
+    assert run_overlapping(pair, take, "INSERT INTO plain VALUES (0, 0, 0)", SERIALIZABLE) is None
 
 
 @pytest.mark.parametrize(
@@ -213,7 +213,7 @@ def test_skip_locked_leaves_the_rest_of_its_table_free(pair) -> None:
         "DELETE FROM plain WHERE k > 1",
     ],
 )
-def test_rollback_to_frees_the_locks_taken_since_and_no_others(pair, lock) -> None:
+def test_rollback_to_savepoint_releases_only_the_locks_taken_after_it(pair, lock) -> None:
     a, b = pair
     a(COMMITTED, "SELECT FROM plain WHERE k = 50 FOR SHARE", "SELECT FROM plain WHERE k = 60 FOR UPDATE")
     assert a("SAVEPOINT s", lock, "ROLLBACK TO s") is None
@@ -228,8 +228,10 @@ def test_rollback_to_frees_the_locks_taken_since_and_no_others(pair, lock) -> No
 
 def test_an_exception_block_frees_its_locks_at_read_committed(pair) -> None:
     block = "DO $$ BEGIN UPDATE plain SET v = 0 WHERE k = 1; RAISE 'no'; EXCEPTION WHEN others THEN END $$"
-    assert meet(pair, block, locking("plain", "UPDATE", "NOWAIT")) == [1]
+    assert run_overlapping(pair, block, locking("plain", "UPDATE", "NOWAIT")) == [1]
 
 
 def test_lock_table_nowait_does_not_wound_a_younger_holder(pair) -> None:
-    assert meet(pair, locking("plain", "SHARE"), "LOCK plain NOWAIT", second_is_older=True) == "55P03"
+    assert (
+        run_overlapping(pair, locking("plain", "SHARE"), "LOCK plain NOWAIT", second_is_older=True) == "55P03"
+    )

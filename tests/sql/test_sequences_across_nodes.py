@@ -1,4 +1,4 @@
-"""Every node caches a block of a sequence's values. setval(), RESTART and ALTER SEQUENCE reach all of them."""
+"""Each node caches a block of sequence values. setval(), RESTART and ALTER SEQUENCE invalidate all these caches."""
 
 from __future__ import annotations
 
@@ -28,21 +28,21 @@ def trio(world):
 
 
 @pytest.mark.parametrize("change", ["SELECT setval('s', 5000, false)", "ALTER SEQUENCE s RESTART 5000"])
-def test_no_node_goes_on_with_its_block(trio, change) -> None:
+def test_setval_and_restart_discard_the_cached_values_on_every_node(trio, change) -> None:
     trio[0].prepare(change)
     for client in reversed(trio):
         client.prepare()
     assert [client(NEXT) for client in reversed(trio)] == [[5000], [5064], [5128]]
 
 
-def test_setval_outwaits_a_node_that_it_cannot_reach(world, trio) -> None:
+def test_setval_waits_for_the_lease_of_an_unreachable_node_to_expire(world, trio) -> None:
     world.pause(3)
     trio[0].prepare("SELECT setval('s', 5000)")
     world.resume(3)
     assert trio[2]("SET lock_timeout = 0", NEXT) == [5001]
 
 
-def test_a_block_outlasts_its_lease_without_a_gap(world, trio) -> None:
+def test_cached_values_are_not_skipped_after_their_lease_expires(world, trio) -> None:
     world.wait(5)
     assert [client(NEXT) for client in trio] == [[2], [66], [130]]
 
@@ -52,7 +52,7 @@ def test_every_node_reads_the_last_value_that_was_used(trio) -> None:
         assert client("SELECT last_value FROM s") == client("SELECT last_value FROM pg_sequences") == [129]
 
 
-def test_a_new_increment_goes_on_from_the_last_value(trio) -> None:
+def test_new_increment_applies_from_the_last_used_value(trio) -> None:
     trio[0].prepare("ALTER SEQUENCE s INCREMENT 10")
     assert trio[1](NEXT) == [139]
 
@@ -63,7 +63,7 @@ def test_one_node_does_not_take_all_values_of_a_short_sequence(trio) -> None:
 
 
 @pytest.mark.parametrize("stored", [0, 64, [3, 1, True], [5, 0, False]])
-def test_counters_of_earlier_versions_keep_their_meaning(stored) -> None:
+def test_counters_stored_by_earlier_versions_are_decoded_correctly(stored) -> None:
     sequence = SequenceDesc(1, 1, 1, "s", start=10, increment=2)
     taken, shift = (stored, 0) if isinstance(stored, int) else stored[:2]
     data = msgspec.msgpack.encode(stored)
@@ -73,7 +73,7 @@ def test_counters_of_earlier_versions_keep_their_meaning(stored) -> None:
 
 
 @pytest.mark.parametrize("change", ["INCREMENT -1", "MAXVALUE 129 CYCLE"])
-def test_an_alter_that_is_rolled_back_does_not_turn_the_sequence_back(trio, change) -> None:
+def test_rolled_back_alter_sequence_does_not_cause_duplicate_values(trio, change) -> None:
     a = trio[0]
     a.prepare("BEGIN", f"ALTER SEQUENCE s {change}")
     assert a(NEXT) == "0A000"

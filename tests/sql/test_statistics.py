@@ -1,4 +1,4 @@
-"""Sampling, the planner's cache of statistics, and the texts of pg_stat_statements."""
+"""Table sampling, the planner's statistics cache, and query fingerprints for pg_stat_statements."""
 
 import pytest
 
@@ -30,7 +30,7 @@ class Example:
         return self.statistics.cache.of(await self.table())
 
 
-def test_a_sample_estimates_a_larger_table():
+def test_sampled_statistics_approximate_the_whole_table():
     async def work():
         example = Example()
         await example.run(
@@ -65,7 +65,7 @@ def test_the_sample_of_wide_rows_is_bounded(monkeypatch):
     run_async(work())
 
 
-def test_the_planner_gets_a_new_object_only_for_a_large_change():
+def test_cached_statistics_change_only_after_a_large_change_in_row_count():
     async def work():
         example, fill = Example(), "INSERT INTO t SELECT generate_series(1, {})"
         await example.run("CREATE TABLE t (a int)")
@@ -84,7 +84,7 @@ def test_the_planner_gets_a_new_object_only_for_a_large_change():
     run_async(work())
 
 
-def test_an_uncommitted_analysis_is_for_the_planner_only():
+def test_uncommitted_analyze_is_visible_only_to_the_planner():
     async def work():
         example = Example()
         writer = await example.run(
@@ -100,7 +100,7 @@ def test_an_uncommitted_analysis_is_for_the_planner_only():
     run_async(work())
 
 
-def test_a_table_of_many_ranges_is_measured_from_three():
+def test_size_of_a_table_with_many_ranges_is_extrapolated_from_three_ranges():
     async def work():
         example = Example()
         await example.run(
@@ -135,11 +135,11 @@ def test_a_table_of_many_ranges_is_measured_from_three():
         ("ALTER ROLE r PASSWORD secret", "ALTER ROLE r PASSWORD ?"),
     ],
 )
-def test_fingerprints(text, shown):
+def test_fingerprint_replaces_constants_and_collapses_lists(text, shown):
     assert fingerprint(text) == shown
 
 
-def test_a_list_longer_than_the_text_limit_is_folded():
+def test_in_list_longer_than_the_text_limit_has_the_same_fingerprint_as_a_short_one():
     statements = Statements(slow_us=9)
     for count in (2, 3000):
         items = ", ".join(f"${n + 1}" for n in range(count))

@@ -1,4 +1,4 @@
-"""Nothing is accepted and silently dropped: what the code does not read is declared in `without_effect.toml`.
+"""Every option or setting that txndb accepts but ignores must be declared in `without_effect.toml`.
 
 `make golden` rewrites the page that lists the declarations.
 """
@@ -42,7 +42,7 @@ SECTIONS = {
     "catalog": "System relations and functions",
 }
 
-NOISE = {
+IGNORABLE_ARGUMENTS = {
     # the key words that select the rule, and optional words such as WORK
     *(
         "_as",
@@ -61,7 +61,7 @@ NOISE = {
     *("_op", "_open", "_rows", "_similar", "_star", "_to", "_verb", "_view", "_word"),
     # these raise an error
     *("unsupported_able._", "unsupported_from_current._", "unsupported_trigger_from._"),
-    # the rule of the argument has checked it, or the action reads the source text instead
+    # the argument's own grammar rule has validated it, or the action reads the source text instead
     *("copy_query._source", "copy_table._source", "return_body._value"),
     # PostgreSQL ignores these too, or nothing can depend on the object
     *("add_attribute._cascade", "rename_attribute._cascade", "retype_attribute._cascade", "revoke_role._"),
@@ -72,13 +72,13 @@ NOISE = {
     # the action of rules that mean "none"
     "none._ignored",
 }
-"""The arguments of parser actions that have no meaning of their own, by name or as action.name."""
+"""The arguments that parser actions may ignore, written as `name` or `action.name`."""
 UNSUPPORTED = """*foreign* *user_mapping* column_options *transform* *publication* *subscription* *replication*
     *seclabel* pg_event_trigger pg_largeobject* pg_parameter_acl pg_prepared_xacts pg_rules pg_backend_memory_contexts
     pg_shmem_allocations pg_stat_archiver pg_stat_bgwriter pg_stat_database_conflicts pg_stat_gssapi
     pg_stat_progress_cluster pg_stat_recovery_prefetch pg_stat_slru pg_stat_wal*""".split()  # noqa: SIM905
-"""The system relations that are rightly empty, because txndb does not have their subject."""
-INFORMATIVE = {key for key, one in SETTINGS.items() if one.context[0] in ("internal", "postmaster")}
+"""The system relations that are correctly empty, because they describe features that txndb lacks."""
+READ_ONLY_SETTINGS = {key for key, one in SETTINGS.items() if one.context[0] in ("internal", "postmaster")}
 """The settings that cannot be changed."""
 
 
@@ -151,13 +151,15 @@ def dropped_after_parsing() -> Iterator[str]:
         yield from (f"{node.__name__}.{name}" for name in node.__annotations__ if name not in read)
 
 
-def test_every_option_of_the_syntax_is_read_or_declared() -> None:
+def test_every_syntax_option_is_used_or_declared_as_ignored() -> None:
     dropped = {*dropped_by_the_parser(), *dropped_after_parsing()}
-    meaningful = {name for name in dropped - NOISE if name.partition(".")[2] not in NOISE}
+    meaningful = {
+        name for name in dropped - IGNORABLE_ARGUMENTS if name.partition(".")[2] not in IGNORABLE_ARGUMENTS
+    }
     assert meaningful == set(declared("syntax"))
 
 
-def test_every_setting_is_read_or_declared() -> None:
+def test_every_setting_is_used_or_declared_as_ignored() -> None:
     texts = {
         node.value.lower()
         for path, module in modules().items()
@@ -169,10 +171,12 @@ def test_every_setting_is_read_or_declared() -> None:
         if isinstance(node, ast.Constant) and isinstance(node.value, str)
     }
     listed = {name for pattern in declared("settings") for name in fnmatch.filter(SETTINGS, pattern)}
-    assert set(SETTINGS) - texts - INFORMATIVE - {ROLE, AUTHORIZATION, "transaction_isolation"} == listed
+    assert (
+        set(SETTINGS) - texts - READ_ONLY_SETTINGS - {ROLE, AUTHORIZATION, "transaction_isolation"} == listed
+    )
 
 
-def test_the_declared_names_exist() -> None:
+def test_names_declared_as_ignored_exist() -> None:
     known = {
         "settings": list(SETTINGS),
         "relations": [table.name for table in system_schemas().tables()],
@@ -183,7 +187,7 @@ def test_the_declared_names_exist() -> None:
     ] == []
 
 
-def test_every_empty_system_relation_is_declared_or_about_something_unsupported() -> None:
+def test_every_empty_system_relation_is_declared_or_describes_an_unsupported_feature() -> None:
     empty = {table.name for table in system_schemas().tables() if table.rows is no_rows}
     known = [*declared("relations"), *UNSUPPORTED]
     assert empty - {name for pattern in known for name in fnmatch.filter(empty, pattern)} == set()
@@ -194,7 +198,7 @@ def test_every_empty_system_relation_is_declared_or_about_something_unsupported(
 
 
 @pytest.mark.golden
-def test_the_page_is_current() -> None:
+def test_generated_without_effect_page_is_up_to_date() -> None:
     lines = [INTRODUCTION]
     for section, things in declarations().items():
         lines += [f"## {SECTIONS[section]}\n", "| What | What happens | WARNING |", "|---|---|---|"]

@@ -1,11 +1,11 @@
-"""The tidy tests keep the syntax of the whole repository in memory, but only while they run."""
+"""Frees the syntax trees that the tidy tests cache for the whole repository."""
 
 import pytest
 
 
 @pytest.fixture(autouse=True, scope="module")
-def syntax_is_forgotten(request):
-    """Millions of objects would make every later garbage collection take a second."""
+def clear_syntax_caches(request):
+    """Clear the module's caches, whose millions of objects would make each later garbage collection take a second."""
     yield
     for value in vars(request.module).values():
         if hasattr(value, "cache_clear"):

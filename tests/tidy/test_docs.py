@@ -1,11 +1,11 @@
-"""The documentation names code that exists: links, paths, and names of modules, classes and functions.
+"""The links, paths, modules, classes and functions that the documentation mentions all exist.
 
-What is checked, in README.md, docs/ and the other Markdown files of the repository, outside fenced blocks:
+These forms are checked outside fenced blocks, in README.md, docs/ and the repository's other Markdown files:
     [text](path)              the file exists; a #fragment is a heading of it (checked in fenced blocks too)
     [`Class.method`](x.py)    the name is defined in x.py (`name`, `Class.name`, `x.name`; inherited members count)
-    `txndb/a/b.py`            paths below the repository's directories exist (a trailing / or * is a directory's)
-    `txndb.a.b.name`          modules, and names in them; or a setting
-    `module.name`             where `module` is a module's last name, and `Class.name` where `Class` is a class of ours
+    `txndb/a/b.py`            paths below the repository's directories exist (a trailing / or * means a directory)
+    `txndb.a.b.name`          it is a module, a name in a module, or a setting
+    `module.name`             the name exists, if txndb has a module of that name; likewise for `Class.name`
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ PATH = re.compile(rf"(?:{'|'.join(re.escape(t) for t in TOPS)})(?:/[\w.-]+)*/?")
 DOTTED = re.compile(r"[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)+")
 
 Names = dict[str, set[str]]
-"""Name defined in a module -> names defined in that class (empty for what is no class)."""
+"""Maps each top-level name of a module to its class members. The set is empty if the name is not a class."""
 
 
 def documents() -> list[Path]:
@@ -48,7 +48,7 @@ def prose(path: Path) -> str:
 
 @cache
 def slugs(path: Path) -> frozenset[str]:
-    """The fragments that a page's headings answer to."""
+    """Return the URL fragments of a page's headings."""
     headings = re.findall(r"^#+\s+(.*)$", prose(path), re.MULTILINE)
     kept = (re.sub(r"[^\w\- ]", "", heading.lower()) for heading in headings)
     return frozenset(text.strip().replace(" ", "-") for text in kept)
@@ -94,7 +94,7 @@ def class_index() -> dict[str, list[ast.ClassDef]]:
 
 @cache
 def members(node: ast.ClassDef, depth: int = 8) -> set[str]:
-    """A class's members, those of its bases of ours included."""
+    """Return the names of a class's members, including those inherited from txndb classes."""
     found = set(_members(node))
     for base in node.bases if depth else ():
         for parent in class_index().get(ast.unparse(base).rpartition(".")[2], ()):
@@ -125,7 +125,7 @@ def defines(path: Path, parts: list[str]) -> bool:
 
 @cache
 def stems() -> dict[str, list[Path]]:
-    """Last name of a module -> the modules called so."""
+    """Map each unqualified module name to the files that have it."""
     found: dict[str, list[Path]] = {}
     for path in sorted((ROOT / "txndb").rglob("*.py")):
         stem = path.parent.name if path.name == "__init__.py" else path.stem
@@ -133,7 +133,7 @@ def stems() -> dict[str, list[Path]]:
     return found
 
 
-def absolute(dotted: list[str]) -> bool:
+def qualified_name_exists(dotted: list[str]) -> bool:
     """Whether `txndb.a.b.name` is a module, or a name in one."""
     for count in range(len(dotted), 0, -1):
         base = ROOT.joinpath(*dotted[:count])
@@ -145,12 +145,12 @@ def absolute(dotted: list[str]) -> bool:
 
 
 def name_is_known(token: str) -> bool:
-    """False only for a dotted name that claims to be ours and is not."""
+    """Return False if a dotted name starts with a txndb module or class but does not exist, and True otherwise."""
     parts = token.split(".")
     if parts[-1] in SUFFIXES or token in SETTINGS:
         return True
     if parts[0] == "txndb":
-        return absolute(parts) or (
+        return qualified_name_exists(parts) or (
             len(parts) == 2 and parts[1] in names_in(ROOT / "txndb/client/__init__.py")
         )
     if parts[0] in class_index():
@@ -161,11 +161,11 @@ def name_is_known(token: str) -> bool:
 
 
 def path_exists(token: str) -> bool:
-    """As a path of the repository, or of the package (`sql/types`)."""
+    """Whether the path exists, relative to the repository or to the `txndb` package (as in `sql/types`)."""
     return (ROOT / token).exists() or (ROOT / "txndb" / token).exists()
 
 
-def test_links_lead_somewhere() -> None:
+def test_relative_links_are_not_broken() -> None:
     broken = []
     for page in documents():
         for target in TARGET.findall(page.read_text("utf-8")):
@@ -178,7 +178,7 @@ def test_links_lead_somewhere() -> None:
     assert broken == []
 
 
-def test_linked_names_are_defined_where_the_link_leads() -> None:
+def test_names_in_link_text_are_defined_in_the_linked_file() -> None:
     wrong = []
     for page in documents():
         for text, target in LINK.findall(prose(page)):
@@ -197,7 +197,7 @@ def test_linked_names_are_defined_where_the_link_leads() -> None:
     assert wrong == []
 
 
-def test_named_code_exists() -> None:
+def test_paths_and_names_mentioned_in_the_docs_exist() -> None:
     unknown = []
     for page in documents():
         for code in CODE.findall(LINK.sub(lambda m: m[1], prose(page))):
@@ -210,8 +210,8 @@ def test_named_code_exists() -> None:
     assert unknown == []
 
 
-def test_every_chapter_and_decision_is_reachable() -> None:
-    """Whoever begins at docs/README.md finds every page."""
+def test_every_docs_page_is_reachable_from_the_readme() -> None:
+    """A reader who follows links from the top-level README.md can find every page under docs/."""
     seen: set[Path] = set()
     todo = [ROOT / "README.md"]
     while todo:
@@ -224,12 +224,12 @@ def test_every_chapter_and_decision_is_reachable() -> None:
     assert sorted(name_of(p) for p in pages - seen) == []
 
 
-def test_the_checks_themselves_can_fail() -> None:
+def test_name_and_path_checks_detect_missing_targets() -> None:
     assert name_is_known("txndb.cluster.replicas.store.flush_loop.FlushLoop._pump")
     assert not name_is_known("txndb.cluster.replicas.store.flush_loop.FlushLoop.no_such_thing")
     assert not name_is_known("txndb.cluster.no_such_module")
     assert name_is_known("Leaseholder._redirect"), "inherited members count"
     assert not name_is_known("Leaseholder.no_such_thing")
     assert not name_is_known("routing.no_such_thing")
-    assert name_is_known("cur.execute"), "what is not ours is not judged"
+    assert name_is_known("cur.execute"), "names from outside txndb must be accepted"
     assert not path_exists("txndb/no/such/file.py")

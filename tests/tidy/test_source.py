@@ -1,4 +1,4 @@
-"""The house rules that ruff and mypy do not check: sizes, docstrings, words, and what may be left lying about."""
+"""Coding rules that ruff and mypy do not check, such as size limits, module docstrings and forbidden constructs."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def tree(path: Path) -> ast.Module:
 
 @cache
 def nodes(path: Path) -> tuple[ast.AST, ...]:
-    """All of a module's syntax: several rules look at it."""
+    """Return all syntax nodes of a module. They are cached because several tests scan them."""
     return tuple(ast.walk(tree(path)))
 
 
@@ -98,31 +98,31 @@ def test_lines_are_short() -> None:
     assert long == []
 
 
-def test_every_module_says_what_it_is() -> None:
+def test_every_module_has_a_docstring() -> None:
     spoken = [p for p in modules() if p.name != "__init__.py" or name(p).startswith("txndb")]
     silent = [name(p) for p in spoken if not ast.get_docstring(tree(p))]
     assert silent == []
 
 
-def test_every_package_directory_is_a_package() -> None:
+def test_every_source_directory_has_an_init_file() -> None:
     directories = {p.parent for p in modules("txndb")}
     assert [name(d) for d in sorted(directories) if not (d / "__init__.py").exists()] == []
 
 
-def test_nothing_is_left_undone() -> None:
-    """A comment or an exception that promises later work is a stub; an issue says it instead."""
+def test_source_has_no_todo_markers_or_stubs() -> None:
+    """Unfinished work belongs in the issue tracker, not in comments or placeholder exceptions."""
     found = []
     for path in modules("txndb", "bench"):
         text = path.read_text("utf-8")
         if not LEFTOVERS.search(text):
-            continue  # nor is it in a comment or a name
+            continue  # Skip tokenizing a file that has no match at all.
         for token in tokenize.generate_tokens(io.StringIO(text).readline):
             if token.type in (tokenize.COMMENT, tokenize.NAME) and LEFTOVERS.search(token.string):
                 found.append(f"{name(path)}:{token.start[0]} {token.string}")
     assert found == []
 
 
-def test_no_machine_is_named() -> None:
+def test_files_contain_no_machine_specific_paths() -> None:
     found = []
     for path in texts():
         for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):
@@ -131,7 +131,7 @@ def test_no_machine_is_named() -> None:
     assert found == []
 
 
-def test_one_module_knows_the_platform() -> None:
+def test_platform_specific_calls_are_confined_to_the_platform_module() -> None:
     """`txndb jepsen` is exempt, because its faults need Linux's namespaces and mounts."""
     specific = re.compile(
         r"sys\.platform|os\.(fsync|fdatasync|O_DSYNC|sched_getaffinity|sysconf)|[\"']/(proc|sys)/|time\.CLOCK_"
@@ -146,8 +146,8 @@ def test_one_module_knows_the_platform() -> None:
     assert found == []
 
 
-def test_no_error_is_swallowed() -> None:
-    """`except …: pass` hides what happened; `contextlib.suppress` names what may, in one line."""
+def test_source_has_no_empty_except_blocks() -> None:
+    """`except …: pass` hides errors. Use `contextlib.suppress` to ignore an exception explicitly."""
     silent = []
     for path in modules("txndb"):
         for node in nodes(path):
@@ -161,7 +161,7 @@ def test_no_error_is_swallowed() -> None:
 
 
 def test_tests_do_not_sleep() -> None:
-    """Waiting a while is no synchronisation: a test waits for what it needs."""
+    """Sleeping is not synchronization. A test must wait for the condition that it needs."""
     sleepers = []
     for path in modules("tests"):
         for node in nodes(path):

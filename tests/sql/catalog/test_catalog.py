@@ -1,4 +1,4 @@
-"""The catalog: bootstrap, storage, snapshots, counters."""
+"""Catalog bootstrap, descriptor encoding, immutable catalog versions and id allocation."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _table(name: str = "t", object_id: int = 20000) -> TableDesc:
     return TableDesc(object_id, DEFAULTDB_ID, PUBLIC_SCHEMA_ID, name, columns, 3, primary, True)
 
 
-def test_bootstrap() -> None:
+def test_bootstrap_creates_the_default_databases_roles_and_schema() -> None:
     async def run() -> Catalog:
         kv = (await Database().start()).kv
         return (await DirectLeases().acquire(None, kv.snapshot())).catalog
@@ -43,7 +43,7 @@ def test_descriptor_round_trip() -> None:
     assert decode_descriptor(encode_descriptor(_table())) == _table()
 
 
-def test_changes_make_a_new_catalog_and_leave_the_old_one() -> None:
+def test_with_changes_returns_a_new_catalog_and_leaves_the_old_one_unchanged() -> None:
     old = Catalog(7, [_table()])
     new = old.with_changes([_table("u", 30000)], [20000])
     assert (old.table(DEFAULTDB_ID, "t"), new.table(DEFAULTDB_ID, "t")) == (_table(), None)
@@ -51,7 +51,7 @@ def test_changes_make_a_new_catalog_and_leave_the_old_one() -> None:
     assert new.name_taken(DEFAULTDB_ID, PUBLIC_SCHEMA_ID, "u_pkey")
 
 
-def test_ids_are_never_given_twice_and_rise_across_nodes() -> None:
+def test_object_ids_are_unique_and_increasing_across_nodes() -> None:
     async def run() -> list[int]:
         kv = (await Database().start()).kv
         nodes, catalog, ids = [IdAllocator(kv), IdAllocator(kv)], Catalog(1, ()), []
@@ -65,7 +65,9 @@ def test_ids_are_never_given_twice_and_rise_across_nodes() -> None:
     assert all(later >= earlier + 3 for earlier, later in pairwise(ids))
 
 
-def test_d8_positions_are_not_reused_and_missing_values_stay() -> None:
+def test_readded_column_shows_its_initial_default_in_existing_rows() -> None:
+    """Column positions are never reused, and a later SET DEFAULT does not affect existing rows (rule D8)."""
+
     async def run() -> list[list[str | None]]:
         session = await Database().session()
         for text in (
@@ -83,7 +85,7 @@ def test_d8_positions_are_not_reused_and_missing_values_stay() -> None:
     assert run_async(run()) == [["1", "5"], ["2", "6"]]
 
 
-def test_two_creators_of_one_name() -> None:
+def test_second_concurrent_create_table_of_the_same_name_fails_at_commit() -> None:
     async def run() -> tuple[str, str]:
         db = Database()
         one, two = await db.session(), await db.session()
@@ -97,7 +99,7 @@ def test_two_creators_of_one_name() -> None:
     assert run_async(run()) == ("40001", "42P07")
 
 
-def test_messages_name_a_type_as_the_session_sees_it():
+def test_uncommitted_type_rename_appears_only_in_its_own_sessions_errors():
     async def run():
         database = Database()
         one, other = await database.session(), await database.session()

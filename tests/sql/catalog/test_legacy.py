@@ -1,4 +1,4 @@
-"""Definitions that cluster versions before 5 store as text: how they are bound, written again and migrated."""
+"""Binding, rewriting and migration of the definitions that cluster versions before 5 store as SQL text."""
 
 import msgspec
 import pytest
@@ -50,7 +50,7 @@ async def at_version_4():
     return db, session
 
 
-def test_texts_follow_renames_until_the_version_rises():
+def test_renames_rewrite_text_definitions_before_the_upgrade():
     async def run():
         db, session = await at_version_4()
         renames = """ALTER TABLE a RENAME x TO y; ALTER TYPE s.mood RENAME VALUE 'ok' TO 'fine';
@@ -71,7 +71,7 @@ def test_texts_follow_renames_until_the_version_rises():
 
 
 @pytest.mark.parametrize("by_ddl", [False, True])
-def test_after_the_migration_a_rename_changes_one_descriptor(by_ddl):
+def test_column_rename_does_not_rewrite_a_view_after_the_migration(by_ddl):
     async def run():
         db, session = await at_version_4()
         await db.upgrade(5)
@@ -85,7 +85,7 @@ def test_after_the_migration_a_rename_changes_one_descriptor(by_ddl):
     run_async(run())
 
 
-def test_a_natural_join_that_is_stored_as_written_keeps_its_columns():
+def test_natural_join_stored_as_text_ignores_a_column_added_later():
     async def run():
         db, session = await at_version_4()
         await write_as_older_node(
@@ -97,7 +97,7 @@ def test_a_natural_join_that_is_stored_as_written_keeps_its_columns():
     run_async(run())
 
 
-def test_a_text_that_does_not_bind_is_kept_and_reported_and_blocks_nothing():
+def test_migration_logs_and_keeps_an_invalid_view_without_blocking_ddl():
     async def run():
         db, session = await at_version_4()
         await write_as_older_node(db, await stored(db, session, "above") | {"query": "SELECT gone FROM v"})
@@ -115,7 +115,7 @@ def test_a_text_that_does_not_bind_is_kept_and_reported_and_blocks_nothing():
     run_async(run())
 
 
-def test_the_stored_format_is_fixed():
+def test_stored_format_of_a_view_definition_is_stable():
     """A change of this tree needs a new format version, and a migration."""
 
     async def run():
@@ -126,12 +126,12 @@ def test_the_stored_format_is_fixed():
         )
         return (await stored(db, session, "v"))["query"], (await stored(db, session, "t"))["id"]
 
-    def spelled(tree):
-        return f"{tree[0]}({', '.join(map(spelled, tree[1]))})" if isinstance(tree, list) else str(tree)
+    def format_tree(tree):
+        return f"{tree[0]}({', '.join(map(format_tree, tree[1]))})" if isinstance(tree, list) else str(tree)
 
     (version, tree, references), t = run_async(run())
     assert (version, references) == (1, [[t, 0]])
-    assert spelled(tree) == (
+    assert format_tree(tree) == (
         f"query(select(list(target(call(upper, list(column(1, {t}, 0, 0)), False, False, False, list(), None, None, "
         f"list()), upper)), list(from table(relation({t}, False), range(1, None, list()))), "
         f"binary(>, column(1, {t}, 0, 0), constant(type(25, -1), x)), list(), None, False, list(), list()), "
@@ -139,7 +139,7 @@ def test_the_stored_format_is_fixed():
     )
 
 
-def test_a_definition_whose_text_could_not_be_read_again_is_refused():
+def test_view_too_deep_to_store_as_text_is_rejected_before_the_upgrade():
     async def run():
         db, session = await at_version_4()
         create = "CREATE VIEW deep AS SELECT 1" + " UNION SELECT 1 EXCEPT SELECT 2" * 50
@@ -169,7 +169,7 @@ async def with_extensions():
     return db, session
 
 
-def test_extensions_are_stored_as_names_until_the_version_rises():
+def test_extensions_are_stored_as_a_list_of_names_before_the_upgrade():
     async def run():
         db, session = await with_extensions()
         assert "OPERATOR" not in (await stored(db, session, "mine"))["query"]
@@ -190,7 +190,7 @@ def test_extensions_are_stored_as_names_until_the_version_rises():
 
 
 @pytest.mark.parametrize("first", ["", "DROP EXTENSION pgcrypto", "ALTER EXTENSION pgcrypto SET SCHEMA s"])
-def test_the_migration_turns_names_into_extensions(first):
+def test_migration_converts_extension_names_to_descriptors(first):
     async def run():
         db, session = await with_extensions()
         await db.upgrade(5)
@@ -204,7 +204,7 @@ def test_the_migration_turns_names_into_extensions(first):
     run_async(run())
 
 
-def test_older_nodes_find_the_back_references_and_stored_index_values_that_they_need():
+def test_back_references_and_index_expression_values_are_stored_for_older_nodes():
     async def run():
         db, session = await at_version_4()
         made = """ALTER TABLE b ADD PRIMARY KEY (id); CREATE TABLE c (id int REFERENCES b, whole b);
@@ -225,7 +225,7 @@ def test_older_nodes_find_the_back_references_and_stored_index_values_that_they_
     run_async(run())
 
 
-def test_a_function_with_a_setting_that_an_earlier_release_did_not_check_still_runs():
+def test_function_with_an_invalid_setting_from_an_older_release_still_runs():
     async def run():
         db, session = await at_version_4()
         await rows(session, "CREATE FUNCTION f() RETURNS int LANGUAGE sql SET work_mem = '1MB' AS 'SELECT 1'")

@@ -1,4 +1,4 @@
-"""What a transaction uses of the catalog, and what a change touches (rule D9)."""
+"""The catalog read set of a transaction and the write set of a schema change, which decide conflicts (rule D9)."""
 
 from __future__ import annotations
 
@@ -28,31 +28,31 @@ from txndb.sql.catalog.readset import (
 from txndb.sql.catalog.snapshot import Catalog, write_set
 from txndb.sql.executor.sequences import sequence_functions
 
-HERE = (DEFAULTDB_ID, PUBLIC_SCHEMA_ID)
-LIST = relations_of(DEFAULTDB_ID)
+PUBLIC = (DEFAULTDB_ID, PUBLIC_SCHEMA_ID)
+RELATION_LIST = relations_of(DEFAULTDB_ID)
 
 
 def _table(table_id: int, name: str) -> TableDesc:
     primary = IndexDesc(table_id + 1, f"{name}_pkey", (0,), (False,), True, True)
-    return TableDesc(table_id, *HERE, name, (), 0, primary, True)
+    return TableDesc(table_id, *PUBLIC, name, (), 0, primary, True)
 
 
-def _read_anew(catalog: Catalog) -> Catalog:
-    """The same catalog from other bytes."""
+def _reloaded(catalog: Catalog) -> Catalog:
+    """Copy a catalog by encoding and decoding each descriptor."""
     found = [decode_descriptor(encode_descriptor(d)) for d in catalog.descriptors.values()]
     return Catalog(catalog.version + 1, found)
 
 
-def test_a_change_touches_every_way_to_what_it_changes() -> None:
+def test_write_set_contains_every_lookup_key_of_a_changed_object() -> None:
     t, other = _table(100, "t"), _table(200, "other")
     before = Catalog(1, [t, other])
     renamed = msgspec.structs.replace(t, name="u")
-    assert write_set(before, _read_anew(before)) == frozenset()
-    ways = {100, 101, (*HERE, "t"), (*HERE, "t_pkey"), LIST}
-    edges = {members_of(*HERE), dependents_of(t.owner_id)}
-    assert write_set(before, before.with_changes([], [100])) == ways | edges
-    assert write_set(before.with_changes([], [100]), before) == ways | edges
-    assert write_set(before, before.with_changes([renamed], [])) == ways | {(*HERE, "u")}
+    assert write_set(before, _reloaded(before)) == frozenset()
+    lookup_keys = {100, 101, (*PUBLIC, "t"), (*PUBLIC, "t_pkey"), RELATION_LIST}
+    edges = {members_of(*PUBLIC), dependents_of(t.owner_id)}
+    assert write_set(before, before.with_changes([], [100])) == lookup_keys | edges
+    assert write_set(before.with_changes([], [100]), before) == lookup_keys | edges
+    assert write_set(before, before.with_changes([renamed], [])) == lookup_keys | {(*PUBLIC, "u")}
     assert write_set(before, before.with_changes([RoleDesc(7, "ann")], [])) == {
         7,
         named("role", "ann"),
@@ -60,17 +60,19 @@ def test_a_change_touches_every_way_to_what_it_changes() -> None:
     }
 
 
-def test_dependents_follow_changes_and_conflict_only_with_related_ddl() -> None:
+def test_dependents_are_kept_current_and_conflict_only_with_related_ddl() -> None:
     t, other = _table(1000, "t"), _table(2000, "other")
     v, w = (
-        ViewDesc(n, *HERE, f"v{n}", (), Definition(node("relation", t.id, False), (Reference(t.id),)), (), ())
+        ViewDesc(
+            n, *PUBLIC, f"v{n}", (), Definition(node("relation", t.id, False), (Reference(t.id),)), (), ()
+        )
         for n in (3000, 4000)
     )
     before = Catalog(1, [w, t, other])
     after = before.with_changes([v], [])
     assert (before.dependents(t.id), after.dependents(t.id)) == ([w], [v, w])
     assert after.with_changes([], [w.id]).dependents(t.id) == [v]
-    assert after.in_schema(*HERE) == after.dependents(t.owner_id) == [t, other, v, w]
+    assert after.in_schema(*PUBLIC) == after.dependents(t.owner_id) == [t, other, v, w]
 
     def conflicts(object_id, put, dropped=()):
         noted = set()
@@ -83,7 +85,7 @@ def test_dependents_follow_changes_and_conflict_only_with_related_ddl() -> None:
     assert not conflicts(other.id, [v])
 
 
-def test_own_ddl_is_the_same_change_of_a_newer_catalog() -> None:
+def test_rebase_applies_uncommitted_ddl_to_a_newer_catalog() -> None:
     before = Catalog(1, [_table(100, "t"), _table(200, "other")])
     own = before.with_changes([_table(300, "mine")], [100])
     after = Catalog(2, [_table(100, "t"), _table(400, "new")])
@@ -95,22 +97,26 @@ def test_own_ddl_is_the_same_change_of_a_newer_catalog() -> None:
 @pytest.mark.parametrize(
     ("sql", "used", "unused"),
     [
-        ("SELECT k FROM t", {(*HERE, "t")}, {LIST, (*HERE, "other")}),
-        ("SELECT 1", set(), {LIST, (*HERE, "t")}),
-        ("SELECT nextval('s_k_seq')", {(*HERE, "s_k_seq")}, {LIST}),
-        ("SELECT to_regclass('nothing')", set(), {LIST, (*HERE, "nothing")}),
-        ("SELECT count(*) FROM pg_class", set(), {LIST}),
-        ("SELECT count(*) FROM pg_class WHERE relname = 'nothing'", set(), {LIST, (*HERE, "nothing")}),
-        ("SELECT count(*) FROM pg_database", set(), {LIST, SHARED_OBJECTS}),
-        ("SHOW TABLES", {LIST}, set()),
-        ("SHOW COLUMNS FROM t", {(*HERE, "t")}, {LIST}),
+        ("SELECT k FROM t", {(*PUBLIC, "t")}, {RELATION_LIST, (*PUBLIC, "other")}),
+        ("SELECT 1", set(), {RELATION_LIST, (*PUBLIC, "t")}),
+        ("SELECT nextval('s_k_seq')", {(*PUBLIC, "s_k_seq")}, {RELATION_LIST}),
+        ("SELECT to_regclass('nothing')", set(), {RELATION_LIST, (*PUBLIC, "nothing")}),
+        ("SELECT count(*) FROM pg_class", set(), {RELATION_LIST}),
+        (
+            "SELECT count(*) FROM pg_class WHERE relname = 'nothing'",
+            set(),
+            {RELATION_LIST, (*PUBLIC, "nothing")},
+        ),
+        ("SELECT count(*) FROM pg_database", set(), {RELATION_LIST, SHARED_OBJECTS}),
+        ("SHOW TABLES", {RELATION_LIST}, set()),
+        ("SHOW COLUMNS FROM t", {(*PUBLIC, "t")}, {RELATION_LIST}),
     ],
 )
 @pytest.mark.parametrize("again", [False, True])
-def test_a_transaction_notes_what_it_looked_up(
+def test_transaction_records_its_catalog_lookups(
     sql: str, used: set[LookupKey], unused: set[LookupKey], again: bool
 ) -> None:
-    """Whether its plan is new or was kept."""
+    """The lookups are recorded both when the plan is new and when it comes from the cache."""
 
     async def run() -> tuple[bool, bool]:
         database = Database()
@@ -135,7 +141,7 @@ def test_a_transaction_notes_what_it_looked_up(
     assert run_async(run()) == (True, False)
 
 
-def test_a_name_that_was_not_there_is_used() -> None:
+def test_lookup_of_a_missing_table_is_in_the_read_set() -> None:
     async def run() -> bool:
         session = await Database().session()
         await session.execute("BEGIN")
@@ -144,12 +150,12 @@ def test_a_name_that_was_not_there_is_used() -> None:
             await session.execute("SELECT * FROM nothing")
         block = session.transactions.current
         assert block is not None and block.lease is not None
-        return block.lease.uses(((*HERE, "nothing"),))
+        return block.lease.uses(((*PUBLIC, "nothing"),))
 
     assert run_async(run())
 
 
-def test_attaching_a_partition_again_with_another_bound_writes_its_parent():
+def test_reattaching_a_partition_with_a_new_bound_puts_its_parent_in_the_write_set():
     async def run():
         database = Database()
         session = await database.session()

@@ -1,4 +1,4 @@
-"""A query gives the same answer as a view, and as a view that is created from what pg_get_viewdef prints."""
+"""A query returns the same result directly, through a view, and through a view recreated from pg_get_viewdef."""
 
 from pathlib import Path
 
@@ -9,7 +9,7 @@ from tests.support.sql.harness import Database, outcome, rows, run_async
 from txndb.errors import TxndbError
 
 CORPUS = Path(__file__).parents[1] / "postgres"
-AWKWARD = """
+EDGE_CASES = """
 CREATE TABLE t (k int, x int, b bit(3))
 INSERT INTO t VALUES (1, 10, '101'), (2, 20, '011')
 SELECT k FROM t ORDER BY '1'::int, k DESC LIMIT 1
@@ -55,17 +55,17 @@ async def compare(statements):
     return compared
 
 
-def test_awkward_queries():
-    assert run_async(compare(AWKWARD.strip().split("\n"))) == AWKWARD.count("\nSELECT")
+def test_edge_case_queries_round_trip_through_view_definitions():
+    assert run_async(compare(EDGE_CASES.strip().split("\n"))) == EDGE_CASES.count("\nSELECT")
 
 
 @pytest.mark.parametrize("name", ["recursion", "groupingsets", "windows"])
-def test_queries_of_the_corpus(name):
+def test_corpus_queries_round_trip_through_view_definitions(name):
     sections = wire.read(CORPUS / f"{name}.txt")
     assert sum(run_async(compare([s.sql for s in section if not s.params])) for _, section in sections) > 8
 
 
-def test_a_record_with_two_fields_of_one_name_is_not_expanded():
+def test_view_that_expands_a_record_with_duplicate_field_names_is_rejected():
     async def run():
         session = await Database().session()
         query = "SELECT (z.q).* FROM (SELECT q FROM (SELECT 1 a, 2 a) q) z"

@@ -1,4 +1,4 @@
-"""COPY's binary format against PostgreSQL 15: the same bytes out, the same rows and errors in, in any pieces."""
+"""Binary COPY gives the same output, rows and errors as PostgreSQL 15, however the input is split into messages."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ DATA = (
 )
 
 
-def test_binary_is_postgresqls(postgres_records: Records) -> None:
+def test_binary_copy_matches_postgres(postgres_records: Records) -> None:
     outputs = recorded_copy_out(
         postgres_records, "binary_out", [(query, "(FORMAT binary)") for query in QUERIES]
     )

@@ -1,4 +1,4 @@
-"""Whole columns are converted to what each field alone would be."""
+"""Parsing a whole column of COPY input gives the same values as parsing each field separately."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ OIDS = {
 
 
 @pytest.mark.parametrize("name", TEXTS)
-def test_like_one_by_one(name: str) -> None:
+def test_column_parser_matches_the_single_value_parser(name: str) -> None:
     oid, typmod = OIDS[name]
     column_type = type_by_oid(oid).with_typmod(typmod)
     parse = text_parser(column_type)

@@ -1,4 +1,4 @@
-"""COPY into a table that its transaction has made or emptied: stored as it arrives, and all or nothing as ever."""
+"""COPY into a table created or truncated in the same transaction stores rows as they arrive, and is still atomic."""
 
 import psycopg
 import pytest
@@ -8,12 +8,12 @@ from txndb.tools.localcluster import LocalCluster
 pytestmark = pytest.mark.process
 ROWS = 6000
 LINES = "".join(f"{n}\t{-n}\n" for n in range(ROWS))
-MAKE = "CREATE TABLE t (k int PRIMARY KEY, v int UNIQUE CHECK (v <= 0))"
+CREATE_TABLE = "CREATE TABLE t (k int PRIMARY KEY, v int UNIQUE CHECK (v <= 0))"
 
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory):
-    """Of a node whose transactions may hold fewer locks than the rows would take."""
+    """The URL of a node whose lock limit is too low to load the rows with ordinary writes."""
     with LocalCluster(tmp_path_factory.mktemp("fresh"), 1, [f"--limit=transaction_locks={ROWS}"]) as cluster:
         yield cluster.nodes[0].url
 
@@ -23,7 +23,7 @@ def client(url):
     with psycopg.connect(url) as connection:
         connection.execute("DROP TABLE IF EXISTS t")
         connection.commit()
-        connection.execute(MAKE)
+        connection.execute(CREATE_TABLE)
         yield connection
         connection.rollback()
 
@@ -34,11 +34,11 @@ def load(connection, lines=LINES):
 
 
 def counts(connection):
-    """By the table, and by its index."""
+    """Count the rows twice: through the table and through its index."""
     return connection.execute("SELECT count(*), (SELECT count(v) FROM t WHERE v <= 0) FROM t").fetchone()
 
 
-def test_its_transaction_goes_on_with_the_rows_and_a_collector_leaves_them(client, url):
+def test_loaded_rows_can_be_deleted_before_commit_and_the_rest_survive_vacuum(client, url):
     load(client)
     client.execute("DELETE FROM t WHERE k < 10")
     with psycopg.connect(url, autocommit=True) as other:
@@ -48,7 +48,7 @@ def test_its_transaction_goes_on_with_the_rows_and_a_collector_leaves_them(clien
         assert counts(other) == (ROWS - 10, ROWS - 10)
 
 
-def test_a_rollback_brings_back_what_was_there(client):
+def test_rollback_of_truncate_and_copy_restores_the_old_rows(client):
     client.execute("INSERT INTO t VALUES (1, -1)")
     client.commit()
     client.execute("TRUNCATE t")
@@ -58,7 +58,7 @@ def test_a_rollback_brings_back_what_was_there(client):
     assert counts(client) == (1, 1)
 
 
-def test_a_savepoint_takes_the_rows_back(client):
+def test_rollback_to_savepoint_removes_the_loaded_rows(client):
     client.execute("SAVEPOINT s")
     load(client, "".join(LINES.splitlines(True)[:2500]))
     client.execute("ROLLBACK TO s")
@@ -66,7 +66,7 @@ def test_a_savepoint_takes_the_rows_back(client):
 
 
 @pytest.mark.parametrize("before", ["7\t-7\n", LINES], ids=["buffered", "stored"])
-def test_rows_that_are_there_already_keep_their_keys(client, before):
+def test_copy_detects_duplicates_of_rows_loaded_earlier(client, before):
     load(client, before)
     with pytest.raises(psycopg.errors.UniqueViolation):
         load(client)
@@ -76,7 +76,7 @@ def test_rows_that_are_there_already_keep_their_keys(client, before):
     ("more", "constraint"),
     [("3\t-9999\n", "t_pkey"), ("9999\t-3\n3\t-9999\n", "t_v_key"), ("9999\t1\n3\t-3\n", "t_v_check")],
 )
-def test_the_first_wrong_line_is_named(client, more, constraint):
+def test_error_reports_the_first_line_that_violates_a_constraint(client, more, constraint):
     with pytest.raises(psycopg.IntegrityError) as caught:
         load(client, LINES + more)
     assert caught.value.diag.constraint_name == constraint
@@ -84,8 +84,8 @@ def test_the_first_wrong_line_is_named(client, more, constraint):
 
 
 @pytest.mark.parametrize(("end", "left"), [("rollback", 10), ("commit", 1500)])
-def test_an_index_that_others_know_is_not_written_in_advance(client, url, end, left):
-    """An index on an expression gives the rows a new id, and leaves the other indexes theirs."""
+def test_copy_does_not_write_to_a_preexisting_index_before_commit(client, url, end, left):
+    """Creating an expression index can give the table's rows a new index id, while the other indexes keep their ids."""
     lines = LINES.splitlines(True)
     load(client, "".join(lines[:10]))
     client.commit()
@@ -98,7 +98,7 @@ def test_an_index_that_others_know_is_not_written_in_advance(client, url, end, l
         assert counts(other) == (left, left)
 
 
-def test_rows_without_a_primary_key_get_row_ids_of_their_own(client):
+def test_rows_without_a_primary_key_get_unique_row_ids(client):
     client.execute("DROP TABLE t; CREATE TABLE t (k int, v int); INSERT INTO t VALUES (0, 0)")
     load(client)
     client.execute("INSERT INTO t VALUES (0, 0)")

@@ -1,7 +1,7 @@
-"""COPY against PostgreSQL 15 on random data and options: the same rows, the same bytes, the same errors.
+"""COPY gives the same rows, output and errors as PostgreSQL 15 for random data and options.
 
-Known to differ: the line an error tells. Ours is that of the file; PostgreSQL does not count a line break in a quoted
-field of the first record, nor an LF in one of a file whose lines end in CRLF.
+Line numbers in errors are known to differ. txndb reports the line of the file. PostgreSQL does not count a line break
+inside a quoted field of the first record, or an LF inside a quoted field of a CRLF file.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ def _text(value: str) -> str:
     return "'" + value.replace("'", "''") + "'"
 
 
-def options_of(random: Random, *, writing: bool) -> str:
-    """Options of one COPY, sometimes some that do not go together."""
+def random_options(random: Random, *, writing: bool) -> str:
+    """Return random COPY options, which are sometimes incompatible with each other."""
     csv = random.random() < 0.6
     chosen = [f"FORMAT {'csv' if csv else 'text'}"]
     if random.random() < 0.3:
@@ -103,7 +103,7 @@ def without_line(outcome: Outcome | bytes | tuple[str, ...]) -> Outcome | bytes 
     return outcome
 
 
-def test_reading(postgres_records: Records) -> None:
+def test_copy_from_matches_postgres_on_random_input(postgres_records: Records) -> None:
     random = Random(5)
     cases = []
     piece_sizes = []
@@ -113,7 +113,7 @@ def test_reading(postgres_records: Records) -> None:
             data = data.replace(b"\0", b"").replace(b"\xe9", b"")
         # If one byte causes two errors, either may be reported.
         data = re.sub(rb"(\\\.|\r)[\0\xe9]+", rb"\1", data)
-        options = options_of(random, writing=False)
+        options = random_options(random, writing=False)
         cases.append((random.choice(("one", "three (a)", "two")), options, data))
         piece_sizes.append(random.choice((1, 2, 5, 1000)))
     outcomes = recorded_copy_in(postgres_records, "text_in", cases)
@@ -126,7 +126,7 @@ def test_reading(postgres_records: Records) -> None:
     run_async(run())
 
 
-def test_writing(postgres_records: Records) -> None:
+def test_copy_to_matches_postgres_on_random_rows(postgres_records: Records) -> None:
     random = Random(6)
     cases = []
     for _ in range(WRITES):
@@ -135,7 +135,7 @@ def test_writing(postgres_records: Records) -> None:
         pairs = ", ".join(f"({a}, {b})" for a, b in zip(cells[::2], cells[1::2], strict=True))
         columns = random.choice(("a, b", "a"))
         cases.append(
-            (f"SELECT {columns} FROM (VALUES {pairs}) AS v (a, b)", options_of(random, writing=True))
+            (f"SELECT {columns} FROM (VALUES {pairs}) AS v (a, b)", random_options(random, writing=True))
         )
     outputs = recorded_copy_out(postgres_records, "text_out", cases)
 

@@ -1,5 +1,7 @@
-"""What COPY FROM makes of data: PostgreSQL's answers, kept for where it is not installed. Only the lines in errors are
-ours where PostgreSQL does not count a line break in quotes."""
+"""Parsing of COPY FROM input.
+
+The expected results come from PostgreSQL, except that line numbers in errors count every line break inside quotes.
+"""
 
 from __future__ import annotations
 
@@ -447,8 +449,8 @@ CASES: list[tuple[str, str, bytes, Outcome]] = [
 ]
 
 
-def test_cases() -> None:
-    """In pieces of every size, so that each position is a cut once."""
+def test_copy_from_gives_the_expected_rows_or_error() -> None:
+    """Each input is sent in pieces of every size, so that it is split at every position."""
 
     async def run() -> list[object]:
         ours = await Ours.open()
@@ -473,7 +475,7 @@ def test_lines_may_end_in_cr(options: str) -> None:
 
 
 def test_a_quoted_field_of_many_lines_takes_linear_time() -> None:
-    """Two megabytes: if every line or piece had all before it looked at again, this would not end within an hour."""
+    """The field has 2 MB. Rescanning it from the start for each line or piece would take more than an hour."""
     line = b"line of a report that nobody will read to its end\n"
     body = line * 40_000
 
@@ -484,7 +486,7 @@ def test_a_quoted_field_of_many_lines_takes_linear_time() -> None:
     assert row == (body.decode(),)
 
 
-def test_an_error_names_the_row_of_a_later_batch() -> None:
+def test_error_in_a_later_batch_reports_the_correct_line() -> None:
     rows = [b"%d\tx\ty\n" % number for number in range(2500)]
     rows[2100] = b"2100\t\\N\ty\n"
 

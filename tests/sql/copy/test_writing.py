@@ -1,4 +1,4 @@
-"""What COPY TO writes: PostgreSQL's bytes, kept for where it is not installed."""
+"""The output of COPY TO. The expected bytes come from PostgreSQL."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ CASES = [
 ]
 
 
-def test_cases() -> None:
+def test_copy_to_gives_the_expected_bytes_or_error() -> None:
     async def run() -> list[object]:
         ours = await Ours.open()
         return [(query, options, await ours.copy_out(query, options)) for query, options, _ in CASES]

@@ -1,4 +1,4 @@
-"""Filling indexes from rows: the bounds on what is written hold for it as for INSERT."""
+"""Index backfills obey the same size limits and uniqueness rules as INSERT."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ TRANSACTION_BYTES = 1_000_000
 
 
 @pytest.mark.parametrize("statement", ["ALTER TABLE t ADD PRIMARY KEY (id)", "CREATE INDEX ON t (v)"])
-def test_wide_rows_are_written_by_several_transactions(statement: str) -> None:
-    """1.5 MB and more, where a transaction may write 1 MB."""
+def test_backfill_of_wide_rows_is_split_across_transactions(statement: str) -> None:
+    """The backfill writes at least 1.5 MB, but one transaction may write only 1 MB."""
     world = LeaseWorld()
     try:
         node = world.node(1)
@@ -59,7 +59,7 @@ def _random_rows(random: Random, count: int) -> list[tuple[object, ...]]:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_entries_of_many_rows_are_those_of_each(seed: int) -> None:
+def test_batch_encoding_of_index_entries_matches_row_by_row_encoding(seed: int) -> None:
     random = Random(seed)
     columns = [
         ColumnDesc(position=at, name=f"c{at}", type_oid=oid, typmod=typmod)
@@ -82,7 +82,7 @@ def test_entries_of_many_rows_are_those_of_each(seed: int) -> None:
         assert codec.entries(codec.secondary[0], given) == wanted
 
 
-def test_a_duplicate_among_many_rows_is_told() -> None:
+def test_unique_index_backfill_reports_a_duplicate_key() -> None:
     async def run() -> None:
         session = await Database().session()
         await session.execute("CREATE TABLE t (id int PRIMARY KEY, v int)")
@@ -90,7 +90,7 @@ def test_a_duplicate_among_many_rows_is_told() -> None:
         error = await error_of(session, "CREATE UNIQUE INDEX ON t (v)")
         assert (error.code, error.detail) == ("23505", "Key (v)=(1) is duplicated.")
         await session.execute("DELETE FROM t WHERE id <= 4")
-        await session.execute("CREATE UNIQUE INDEX ON t (v)")  # NULLs are no duplicates
+        await session.execute("CREATE UNIQUE INDEX ON t (v)")  # NULLs are not duplicates.
         assert await rows(session, "SELECT id FROM t WHERE v = 3") == [(3703,)]
 
     run_async(run())

@@ -1,4 +1,4 @@
-"""What PostgreSQL cannot show about collations: a database's default, and a missing or upgraded ICU library."""
+"""Collation behavior that is not compared with PostgreSQL: database defaults, and a missing or upgraded ICU."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from txndb.versions import Since
 
 
 @pytest.mark.parametrize("locale", ["LOCALE 'en_US.UTF-8'", "LOCALE_PROVIDER icu ICU_LOCALE 'en'"])
-def test_a_database_has_a_default_collation(locale):
+def test_text_comparisons_use_the_default_collation_of_the_database(locale):
     async def run():
         db = Database()
         await (await db.session()).execute(f"CREATE DATABASE x {locale}")
@@ -37,7 +37,7 @@ def test_a_database_has_a_default_collation(locale):
 
 
 @pytest.mark.parametrize("key", ["s", "k"])
-def test_an_index_of_another_version_is_refused_until_it_is_rebuilt(monkeypatch, key):
+def test_index_built_with_another_icu_version_blocks_writes_until_reindex(monkeypatch, key):
     async def run():
         session = await Database().session()
         await session.execute(
@@ -61,7 +61,7 @@ def test_an_index_of_another_version_is_refused_until_it_is_rebuilt(monkeypatch,
     run_async(run())
 
 
-def test_the_owner_of_a_database_repairs_all_its_tables(monkeypatch):
+def test_database_owner_can_reindex_all_tables_after_an_icu_upgrade(monkeypatch):
     async def run():
         db = Database()
         session = await db.session()
@@ -92,7 +92,7 @@ def test_the_owner_of_a_database_repairs_all_its_tables(monkeypatch):
     run_async(run())
 
 
-def test_a_missing_library_is_named(monkeypatch):
+def test_error_mentions_the_missing_icu_library(monkeypatch):
     async def run():
         session = await Database().session()
         error = await error_of(session, """SELECT 'a' COLLATE "en-x-icu" """)
@@ -128,7 +128,7 @@ def test_a_conflict_on_a_collated_key_names_the_table():
         "CREATE TABLE u AS SELECT ctid AS place FROM t",
     ],
 )
-def test_nothing_is_stored_that_older_members_would_misread(statement):
+def test_collations_and_tid_columns_are_rejected_before_the_cluster_upgrade(statement):
     async def run():
         db = Database(version=Since.COLLATIONS - 1)
         session = await db.session()

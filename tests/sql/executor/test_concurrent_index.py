@@ -1,4 +1,4 @@
-"""CREATE INDEX CONCURRENTLY on three simulated nodes: beside writers, and after its node has died."""
+"""CREATE INDEX CONCURRENTLY on three simulated nodes, with concurrent writers and node restarts."""
 
 import pytest
 
@@ -21,8 +21,8 @@ def world(monkeypatch):
     return made
 
 
-def halfway(world, statement):
-    """Begin it at node 2, until it waits for a writer of row 200."""
+def start_blocked_build(world, statement):
+    """Start an index build on node 2, and run it until it blocks on a transaction that has updated row 200."""
     writer, watcher = world.connect(3), world.connect(1)
     task = world.start(world.connect(2).execute(statement))
     progress = "SELECT tuples_done FROM pg_stat_progress_create_index"
@@ -34,8 +34,8 @@ def halfway(world, statement):
     return task, writer
 
 
-def test_writers_go_on_before_it_and_behind_it(world):
-    task, writer = halfway(world, "CREATE UNIQUE INDEX CONCURRENTLY i ON t (abs(v)) WHERE k <> 7")
+def test_index_includes_concurrent_writes_on_both_sides_of_the_backfill_position(world):
+    task, writer = start_blocked_build(world, "CREATE UNIQUE INDEX CONCURRENTLY i ON t (abs(v)) WHERE k <> 7")
     query = "SELECT k FROM t WHERE k <> 7 AND abs(v) BETWEEN 0 AND 9999 ORDER BY abs(v)"
     world.at(1, "UPDATE t SET v = v + 500 WHERE k IN (1, 290)", "DELETE FROM t WHERE k IN (2, 291)")
     world.at(1, "UPDATE t SET k = -k WHERE k = 292", "INSERT INTO t VALUES (0, 0)")
@@ -46,21 +46,22 @@ def test_writers_go_on_before_it_and_behind_it(world):
     assert world.at(1, query) == expected
 
 
-def test_a_duplicate_that_goes_does_not_take_the_entry_of_its_twin(world):
+def test_deleting_an_unindexed_duplicate_keeps_the_index_entry_of_the_other_row(world):
     world.at(1, "UPDATE t SET v = 5 WHERE k = 250")
-    task, writer = halfway(world, "CREATE UNIQUE INDEX CONCURRENTLY i ON t (v)")
+    task, writer = start_blocked_build(world, "CREATE UNIQUE INDEX CONCURRENTLY i ON t (v)")
     world.execute(writer, "DELETE FROM t WHERE k = 250", "COMMIT")
     world.finish(task)
     assert world.at(1, "SELECT k FROM t WHERE v = 5") == [(5,)]
 
 
 @pytest.mark.parametrize("again", ["CREATE INDEX CONCURRENTLY i ON t (v)", "REINDEX INDEX CONCURRENTLY i"])
-def test_another_node_goes_on_where_it_was(world, again):
-    task, writer = halfway(world, "CREATE INDEX CONCURRENTLY i ON t (v)")
+def test_another_node_resumes_the_build_from_its_checkpoint(world, again):
+    task, writer = start_blocked_build(world, "CREATE INDEX CONCURRENTLY i ON t (v)")
     task.cancel()
     world.restart(2)
     assert world.execute(writer, "COMMIT", VALID) == [(False,)]
-    world.execute(writer, "BEGIN", "DELETE FROM t WHERE k = 1")  # which it need not read again
+    # This lock does not block the backfill, which resumes after row 1.
+    world.execute(writer, "BEGIN", "DELETE FROM t WHERE k = 1")
     task = world.start(world.connect(1).execute(again))
     world.wait(10)
     # The adopted job and the new statement share the checkpoint.
@@ -71,7 +72,7 @@ def test_another_node_goes_on_where_it_was(world, again):
     assert world.at(3, "SELECT count(*) FROM t WHERE v > 0") == [(299,)]
 
 
-def test_duplicates_leave_it_invalid_until_they_are_gone(world):
+def test_duplicates_leave_the_index_invalid_until_they_are_deleted_and_it_is_rebuilt(world):
     world.at(1, "UPDATE t SET v = 5 WHERE k = 30")
     with pytest.raises(TxndbError, match="could not create unique index"):
         world.at(1, "CREATE UNIQUE INDEX CONCURRENTLY i ON t (abs(v))")
@@ -81,8 +82,8 @@ def test_duplicates_leave_it_invalid_until_they_are_gone(world):
     assert world.at(1, "SELECT k FROM t WHERE abs(v) IN (5, 299)") == [(5,), (299,)]
 
 
-def test_a_table_is_rewritten_while_its_index_is_unfinished(world):
-    task, writer = halfway(world, "CREATE INDEX CONCURRENTLY i ON t (v, abs(v))")
+def test_table_with_an_unfinished_index_can_be_rewritten(world):
+    task, writer = start_blocked_build(world, "CREATE INDEX CONCURRENTLY i ON t (v, abs(v))")
     world.execute(writer, "SELECT pg_cancel_backend(pid) FROM pg_stat_progress_create_index", "COMMIT")
     with pytest.raises(TxndbError, match="canceling"):
         world.finish(task)

@@ -1,4 +1,4 @@
-"""Sessions whose database is dropped by another."""
+"""Sessions in a dropped database, and database templates."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ async def _objects(db: Database) -> list[int]:
     return list((await db.catalog()).descriptors)
 
 
-def test_nothing_is_created_in_a_dropped_database() -> None:
-    """PostgreSQL refuses the DROP (55006); here no node knows of all sessions."""
+def test_create_table_fails_in_a_dropped_database() -> None:
+    """PostgreSQL rejects the DROP (55006). txndb allows it, because no node knows all sessions."""
 
     async def run() -> None:
         db = Database()
@@ -29,7 +29,7 @@ def test_nothing_is_created_in_a_dropped_database() -> None:
     run_async(run())
 
 
-def test_a_template_is_not_left_out_silently() -> None:
+def test_create_database_rejects_a_nonempty_template() -> None:
     async def run() -> None:
         session = await Database().session()
         await session.execute("CREATE TABLE t (k int)")

@@ -1,4 +1,4 @@
-"""A filter that fails where the rows are, and locks that must outlive a savepoint."""
+"""Errors in pushed-down filters, and locks that must survive a rollback to a savepoint."""
 
 import pytest
 
@@ -14,7 +14,7 @@ def is_locked(world, statement):
 
 
 @pytest.mark.parametrize("query", ["SELECT k", "SELECT count(*)", "DELETE"])
-def test_an_error_is_something_that_was_read(query):
+def test_row_that_caused_a_filter_error_stays_locked_after_rollback_to_savepoint(query):
     world = leased()
     one = world.connect(2)
     with pytest.raises(TxndbError, match="division by zero"):
@@ -24,7 +24,7 @@ def test_an_error_is_something_that_was_read(query):
 
 
 @pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
-def test_a_value_that_the_transaction_has_replaced_fails_no_filter(level):
+def test_filter_does_not_fail_on_a_value_that_the_transaction_has_overwritten(level):
     world = leased()
     world.at(1, "INSERT INTO t VALUES (2, 12), (3, 0)")
     one, rest = world.connect(2), "FROM t WHERE 9 / (v - 10) > 0"
@@ -33,7 +33,7 @@ def test_a_value_that_the_transaction_has_replaced_fails_no_filter(level):
     assert world.execute(one, f"DELETE {rest} RETURNING k") == [(1,), (2,)]
 
 
-def test_the_rows_of_a_cursor_stay_locked_while_it_lives():
+def test_rows_of_an_open_cursor_stay_locked_after_rollback_to_savepoint():
     world = leased()
     world.at(1, "INSERT INTO t VALUES (2, 20)")
     declare = "BEGIN ISOLATION LEVEL READ COMMITTED", "DECLARE c CURSOR FOR SELECT * FROM t FOR UPDATE"
@@ -41,7 +41,7 @@ def test_the_rows_of_a_cursor_stay_locked_while_it_lives():
     assert is_locked(world, "UPDATE t SET v = 0 WHERE k = 2")
 
 
-def test_rows_that_are_chosen_again_ask_the_subquery_of_their_view_again():
+def test_read_committed_retry_reevaluates_the_subquery_of_a_view():
     world = leased(tables=("t", "u"))
     world.at(1, "CREATE VIEW w AS SELECT * FROM t WHERE v = (SELECT v FROM u)")
     one, other = world.connect(2), world.connect(3)

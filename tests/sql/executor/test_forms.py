@@ -1,4 +1,4 @@
-"""Equal values that differ in form (1.0 and 1.000, 0 and -0): an answer remembered for one is not given for another."""
+"""Caches distinguish values that are equal but print differently, such as 1.0 and 1.000, or 0 and -0."""
 
 from __future__ import annotations
 
@@ -27,14 +27,16 @@ async def _session() -> Session:
         ("SELECT id FROM n WHERE EXISTS (SELECT WHERE n.x::text || n.f::text = '1.000-0')", [(2,)]),
     ],
 )
-def test_a_subquery_is_remembered_for_the_very_value(sql: str, wanted: list[tuple[Any, ...]]) -> None:
+def test_subquery_cache_distinguishes_equal_values_that_print_differently(
+    sql: str, wanted: list[tuple[Any, ...]]
+) -> None:
     async def run() -> None:
         assert await rows(await _session(), sql) == wanted
 
     run_async(run())
 
 
-def test_a_filter_at_the_leaseholder_is_remembered_for_the_very_value() -> None:
+def test_pushdown_filter_cache_distinguishes_equal_parameters_that_print_differently() -> None:
     async def run() -> None:
         session = await _session()
         added = "SELECT id FROM n WHERE (x + $1::numeric)::text = '2.000' ORDER BY id"

@@ -1,4 +1,4 @@
-"""Collecting dropped tables without range deletions: in chunks, without reading again what is deleted already."""
+"""Without range deletions, garbage collection deletes the rows of a dropped table in chunks."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ ROWS = 95
 CHUNK = 10
 
 
-def test_each_chunk_goes_on_behind_the_keys_that_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """From the beginning it would read every tombstone so far, with every chunk: the work would grow as the square."""
+def test_each_chunk_starts_after_the_keys_already_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Starting each chunk at the beginning would reread all earlier tombstones, which takes quadratic time."""
     monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", CHUNK)
     scan_starts: list[bytes] = []
     deleted: list[bytes] = []
@@ -32,7 +32,7 @@ def test_each_chunk_goes_on_behind_the_keys_that_are_deleted(monkeypatch: pytest
         deleted.append(key)
         real_delete(txn, key)
 
-    async def story() -> None:
+    async def run() -> None:
         db = Database(version=Since.RANGE_DELETIONS - 1)
         session = await db.session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY)")
@@ -42,15 +42,17 @@ def test_each_chunk_goes_on_behind_the_keys_that_are_deleted(monkeypatch: pytest
         monkeypatch.setattr(Transaction, "delete", delete)
         assert await garbage.collect_garbage(db.kv) == ROWS
 
-    run_async(story())
+    run_async(run())
     assert len(deleted) >= ROWS
     assert ROWS // CHUNK < len(scan_starts) <= 2 * (ROWS // CHUNK + 1)
 
 
-def test_a_bounded_collection_is_gone_on_with_by_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_garbage_collection_resumes_where_the_previous_run_hit_its_limit(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", CHUNK)
 
-    async def story() -> list[int]:
+    async def run() -> list[int]:
         db = Database(version=Since.RANGE_DELETIONS - 1)
         session = await db.session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY)")
@@ -58,4 +60,4 @@ def test_a_bounded_collection_is_gone_on_with_by_the_next(monkeypatch: pytest.Mo
         await session.execute("DROP TABLE t")
         return [await garbage.collect_garbage(db.kv, 6) for _ in range(3)]
 
-    assert run_async(story()) == [6 * CHUNK, ROWS - 6 * CHUNK, 0]
+    assert run_async(run()) == [6 * CHUNK, ROWS - 6 * CHUNK, 0]

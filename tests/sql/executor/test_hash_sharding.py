@@ -1,4 +1,7 @@
-"""Hash-sharded indexes give the answers of plain ones. `tests/cluster/test_hash_sharding.py` has their ranges."""
+"""Hash-sharded indexes give the same results as plain ones.
+
+Their distribution over ranges is tested in `tests/cluster/test_hash_sharding.py`.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +61,7 @@ STATEMENTS = """
 OPTIONS = "SELECT relname, reloptions FROM pg_class WHERE relkind = 'i' AND relnamespace = 2200 ORDER BY 1"
 
 
-async def prepared(script: str):
+async def session_after(script: str):
     database = Database()
     session = await database.session()
     done = await outcome(session, script)
@@ -66,22 +69,22 @@ async def prepared(script: str):
     return session
 
 
-def test_the_hash_is_a_stored_format():
+def test_bucket_hash_is_stable():
     assert [bucket_of(encode_int(n), 8) for n in range(12)] == [5, 3, 1, 2, 2, 2, 0, 6, 3, 6, 2, 1]
     assert [bucket_of(encode_str(text), 256) for text in ("", "txndb")] == [238, 61]
 
 
 @pytest.mark.parametrize("step", [1, 8, 256, 65_536, 1_000_000, 86_400_000_000])
-def test_values_in_regular_steps_spread_evenly(step):
+def test_evenly_spaced_values_spread_evenly_across_buckets(step):
     counts = Counter(bucket_of(encode_int(n * step), 8) for n in range(2000))
     assert len(counts) == 8 and max(counts.values()) < 300
 
 
 @pytest.mark.parametrize("clause", ["USING HASH", "WITH (bucket_count = 3)"])
-def test_the_answers_are_those_of_plain_indexes(clause, monkeypatch):
+def test_sharded_indexes_give_the_same_results_as_plain_indexes(clause, monkeypatch):
 
     async def compare():
-        plain, sharded = await prepared(SCHEMA.format("")), await prepared(SCHEMA.format(clause))
+        plain, sharded = await session_after(SCHEMA.format("")), await session_after(SCHEMA.format(clause))
         errors = []
         for statement in STATEMENTS.strip().splitlines():
             expected = await outcome(plain, statement)
@@ -99,7 +102,7 @@ def test_a_limit_reads_few_entries_in_one_round(monkeypatch):
     )
 
     async def read():
-        session = await prepared(SCHEMA.format("USING HASH") + "; RESET ALL")
+        session = await session_after(SCHEMA.format("USING HASH") + "; RESET ALL")
         query = "SELECT id FROM t ORDER BY id DESC LIMIT 10"
         assert await rows(session, query) == [(n,) for n in range(400, 390, -1)]
         assert await rows(session, "SELECT min(id) FROM t") == [(1,)]
@@ -109,9 +112,9 @@ def test_a_limit_reads_few_entries_in_one_round(monkeypatch):
     assert asked == [5, 1]
 
 
-def test_copies_of_a_definition_have_its_buckets_and_rows_survive_a_change():
+def test_bucket_count_is_inherited_and_can_be_changed_without_losing_rows():
     async def define():
-        session = await prepared("""
+        session = await session_after("""
             CREATE TABLE p (id int, v int, PRIMARY KEY (id) USING HASH WITH (bucket_count = 2)) PARTITION BY LIST (id);
             CREATE INDEX ON p (v) USING HASH;
             CREATE TABLE a (id int NOT NULL, v int); INSERT INTO a VALUES (1, 5), (2, 6), (3, 7);
@@ -147,18 +150,20 @@ def test_copies_of_a_definition_have_its_buckets_and_rows_survive_a_change():
         ("ALTER INDEX t_b_idx SET (bucket_count = 4)", "0A000"),
     ],
 )
-def test_refusals(statement, code):
+def test_invalid_or_unsupported_sharding_options_are_rejected(statement, code):
     async def refuse():
-        session = await prepared("CREATE TABLE t (a int, b int[], hash int); CREATE INDEX ON t USING gin (b)")
+        session = await session_after(
+            "CREATE TABLE t (a int, b int[], hash int); CREATE INDEX ON t USING gin (b)"
+        )
         assert (await error_of(session, statement)).code == code
 
     run_async(refuse())
 
 
 @pytest.mark.parametrize(("direction", "step"), [("ASC", 0), ("DESC", 2)])
-def test_a_subquery_takes_the_first_of_a_list_of_keys_in_index_order(direction, step):
+def test_subquery_with_in_list_and_limit_returns_the_first_key_in_index_order(direction, step):
     async def read():
-        session = await prepared("""
+        session = await session_after("""
             CREATE TABLE t (a int PRIMARY KEY USING HASH); INSERT INTO t SELECT generate_series(1, 40);
             SET enable_sort = off; SET enable_seqscan = off""")
         first = f"(SELECT a FROM t WHERE a IN (g, g + 1, g + 2) ORDER BY a {direction} LIMIT 1)"
@@ -173,10 +178,10 @@ def test_a_subquery_takes_the_first_of_a_list_of_keys_in_index_order(direction, 
 
 def test_a_lookup_join_sends_the_spans_of_all_buckets_together(monkeypatch):
     async def join():
-        session = await prepared("""
+        session = await session_after("""
             CREATE TABLE t (a int, b int, PRIMARY KEY (a, b) USING HASH); INSERT INTO t VALUES (7, 1), (599, 2);
             SET enable_hashjoin = off; SET enable_mergejoin = off; SET enable_seqscan = off""")
-        monkeypatch.delattr(SpanScan, "read")  # the scan for a single outer row
+        monkeypatch.delattr(SpanScan, "read")  # Fail if the join falls back to one scan per outer row.
         query = "SELECT sum(b) FROM generate_series(1, 600) g LEFT JOIN t ON a = g"
         assert await rows(session, query) == [(3,)]
 

@@ -1,4 +1,4 @@
-"""Inverted indexes find what a scan finds, under any changes."""
+"""Inverted indexes return the same rows as a full scan after random writes."""
 
 import json
 from random import Random
@@ -19,7 +19,7 @@ def document(rng, depth=2):
 
 
 def values(rng):
-    """Literals of a document, an array and a text."""
+    """Return random SQL literals for a JSON document, an array and a string."""
     array = ",".join(rng.choices(("1", "1.0", "2", "3", "NULL"), k=rng.randrange(3)))
     text = "".join(rng.choices(("ab", "AB", "ä", "Ä", "%", "_", "\\%"), k=rng.randrange(5)))
     return [
@@ -41,7 +41,7 @@ CHANGES = (
 
 
 @pytest.mark.parametrize("how", ["", "CONCURRENTLY"])
-def test_as_a_scan(how):
+def test_gin_index_matches_a_full_scan_after_random_writes(how):
     async def run():
         rng, session = Random(how), await Database().session()
         for table in ("plain", "indexed"):
@@ -53,7 +53,8 @@ def test_as_a_scan(how):
             if turn == 80:
                 await session.execute(f"CREATE INDEX {how} ON indexed USING gin (j, a, s gin_trgm_ops)")
             if turn == 120:
-                await session.execute("CREATE INDEX ON indexed (lower(s))")  # the rows move, the entries stay
+                # The GIN entries must stay valid if this rewrites the table.
+                await session.execute("CREATE INDEX ON indexed (lower(s))")
         for condition in CONDITIONS:
             plan = "EXPLAIN SELECT k FROM indexed WHERE " + condition.format("'1'", "'{1}'", "'abc'")
             assert "Bitmap Index Scan" in str(await rows(session, plan))
@@ -65,7 +66,7 @@ def test_as_a_scan(how):
     run_async(run())
 
 
-def test_stored_keys_stay_what_they_are():
+def test_gin_key_encoding_is_stable():
     columns = tuple(ColumnDesc(at, f"c{at}", oid) for at, oid in enumerate((23, 3802, 1007, 25)))
     index = IndexDesc(
         2, "i", (1, 2, 3), (False,) * 3, method="gin", opclasses=("jsonb_ops", "array_ops", "gin_trgm_ops")
@@ -80,7 +81,7 @@ def test_stored_keys_stay_what_they_are():
     ]
 
 
-def test_ranges_and_scalars_as_a_scan():
+def test_gist_index_on_ranges_and_scalars_matches_a_full_scan():
     bounds = ("'-Infinity'", "-1e30", "-70", "0", "0.25", "1", "8", "9", "4000", "1e400", "'NaN'")
 
     def some_range(rng):

@@ -1,4 +1,4 @@
-"""A join whose rows are only counted gives as many as one whose rows are read."""
+"""count(*) over a join equals the number of rows that the join returns."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from tests.support.sql.harness import Database, rows, run_async
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_counted_as_read(seed: int) -> None:
+def test_count_of_a_join_equals_the_number_of_its_rows(seed: int) -> None:
     random = Random(seed)
 
     def values(different: int) -> str:
-        """Keys that are NULL, or several times there; or neither."""
+        """Return a VALUES list whose keys may include NULLs and duplicates, depending on the seed."""
         keys: list[object] = ["NULL", *range(different)] if seed % 2 else list(range(different))
         chosen = random.choices(keys, k=20) if seed % 3 else random.sample(keys, len(keys))
         return ", ".join(f"({key}::int, {at})" for at, key in enumerate(chosen))

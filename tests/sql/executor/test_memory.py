@@ -1,4 +1,4 @@
-"""Statements that hold more than their budget go on in scratch files, and answer as those that do not."""
+"""Statements that exceed their memory budget spill to scratch files and return the same results."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def _answers(budget: Budget) -> list[list[object]]:
     return answers  # type: ignore[return-value]
 
 
-def test_answers_do_not_depend_on_the_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_results_do_not_depend_on_the_memory_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     opened: list[MemoryScratch] = []
 
     def open_scratch() -> Scratch:
@@ -59,13 +59,13 @@ def test_answers_do_not_depend_on_the_budget(monkeypatch: pytest.MonkeyPatch) ->
         little = await _answers(Budget(NodeLimits(statement_memory_bytes=100_000), open_scratch))
         for sql, one, other in zip(QUERIES, roomy, little, strict=True):
             assert one == other, sql
-        assert len(opened) >= len(QUERIES) - 1  # the first rows of a sort may fit
+        assert len(opened) >= len(QUERIES) - 1  # A sort with LIMIT may fit in memory.
         assert not any(scratch._parts for scratch in opened)
 
     run_async(run())
 
 
-def test_a_node_full_of_others_rows_leaves_small_statements_alone() -> None:
+def test_small_statement_does_not_spill_when_the_node_budget_is_exhausted() -> None:
     budget = Budget(NodeLimits(query_memory_bytes=1000))
     with (
         memory.MemoryAccount(memory.Usage(budget)) as large,
@@ -76,8 +76,8 @@ def test_a_node_full_of_others_rows_leaves_small_statements_alone() -> None:
     assert budget.bytes == 0
 
 
-def test_what_a_statement_read_through_goes_with_it() -> None:
-    """Its transaction may hold a million rows: they must not wait for a collection of cycles."""
+def test_execution_context_frees_its_transaction_without_the_cycle_collector() -> None:
+    """A transaction may buffer a million rows, so reference counting must free it at once."""
 
     class View:
         pass

@@ -1,4 +1,4 @@
-"""Compiled code leaves out a NULL test only for operators that declare `never_null`, and these keep the promise."""
+"""Compiled code omits the NULL check only for operators that declare `never_null`, and those never return NULL."""
 
 from collections.abc import Iterator
 from itertools import product

@@ -1,4 +1,4 @@
-"""What older members of a cluster do not know, or would not obey, is not made beside them."""
+"""Schema features that older nodes would not understand or enforce are rejected until the cluster is upgraded."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.sql.harness import Database, outcome, run_async
 
-UNKNOWN = (
+VERSION_3_STATEMENTS = (
     "CREATE TABLE c (a int REFERENCES p)",
     "ALTER TABLE p ADD FOREIGN KEY (v) REFERENCES p",
     "CREATE TABLE c (a int, b int GENERATED ALWAYS AS (a) STORED)",
@@ -20,8 +20,8 @@ UNKNOWN = (
 )
 
 
-@pytest.mark.parametrize("sql", UNKNOWN)
-def test_new_kinds_of_objects_wait_for_all_members(sql: str) -> None:
+@pytest.mark.parametrize("sql", VERSION_3_STATEMENTS)
+def test_new_schema_features_are_rejected_until_the_cluster_is_upgraded(sql: str) -> None:
     async def run() -> None:
         database = Database(version=2)
         session = await database.session()

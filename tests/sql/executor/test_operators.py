@@ -108,7 +108,7 @@ def _order(*values):
 
 
 def _naive(kind, lefts, matches):
-    """The join, for a function that gives the matching right rows of a left row."""
+    """Compute the expected join result. `matches` returns the right rows that match a left row."""
     rows, hit = [], set()
     for left in lefts:
         found = matches(left)
@@ -132,7 +132,7 @@ def _matches(conditions, rights=TABLE):
 
 @pytest.mark.parametrize("conditions", [(), (_less(OTHER, C),)], ids=["keys", "conditions"])
 @pytest.mark.parametrize("kind", [*KINDS, "RIGHT", "FULL", "RIGHT SEMI", "RIGHT ANTI"])
-def test_joins_by_keys(run, kind, conditions):
+def test_hash_batched_and_merge_joins_match_a_naive_join(run, kind, conditions):
     shared = {"layout": {}, "width": 0, "kind": JoinKind(kind), "conditions": conditions}
     shared |= {"left_keys": (KEY,), "right_keys": (A,)}
     expected = _naive(kind, LEFT, _matches(conditions))
@@ -149,7 +149,7 @@ def test_joins_by_keys(run, kind, conditions):
 
 
 @pytest.mark.parametrize("kind", [*KINDS, "FULL"])
-def test_loop_joins(run, kind):
+def test_nested_loop_join_matches_a_naive_join(run, kind):
     conditions = (_less(A, KEY), _less(C, OTHER), _less(B, KEY))
     node = ph.LoopJoin(
         layout={}, width=0, kind=JoinKind(kind), left=_left(LEFT[:9]), right=_scan(), conditions=conditions
@@ -162,7 +162,7 @@ def test_loop_joins(run, kind):
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_lookup_joins(run, kind):
+def test_lookup_join_matches_a_naive_join(run, kind):
     rng = random.Random(kind)
     for _ in range(8):
         limit, reverse, most = rng.choice([0, 2]), rng.random() < 0.5, rng.choice([1, 9])
@@ -206,7 +206,7 @@ BOUNDS = [
 
 @pytest.mark.parametrize("index", ["up", "down"])
 @pytest.mark.parametrize(("bounds", "holds"), BOUNDS)
-def test_bounds(run, index, bounds, holds):
+def test_index_scan_returns_the_rows_within_its_bounds(run, index, bounds, holds):
     rows = [row for row in TABLE if holds(*row[1:3])]
     rows.sort(key=lambda row: _order(*row[1:3]), reverse=index == "down")
     assert run(_scan(index, bounds)) == run(_scan(index, bounds, stops_early=True)) == rows
@@ -216,18 +216,18 @@ def test_bounds(run, index, bounds, holds):
 
 
 @pytest.mark.parametrize(("a", "b"), [(3, 2), (0, 2), (None, 2), (0, 99)])
-def test_a_scan_that_is_expected_to_be_short_finds_all_rows(run, a, b):
+def test_scan_with_a_low_row_estimate_returns_all_rows(run, a, b):
     node = _scan("up", ph.Bounds(tuple(ph.KeyPart("equal", _consts(value)) for value in (a, b))), rows=1)
     rows = [row for row in TABLE if a is not None and row[1:3] == (a, b)]
     assert run(node) == rows
     assert run(replace(node, limit=_consts(3), reverse=True)) == rows[::-1][:3]
 
 
-def test_a_unique_index_has_many_nulls(run):
+def test_unique_index_scan_returns_all_rows_with_a_null_key(run):
     assert run(_scan("one", ph.Bounds((NULL,)))) == [row for row in TABLE if row[2] is None]
 
 
-def test_combinations_find_at_least_the_matching_rows(run):
+def test_and_or_of_index_scans_returns_at_least_the_matching_rows(run):
     a, b = (ph.IndexRange(_index(name), ph.Bounds((SOME,))) for name in ("down", "one"))
     few = ph.IndexRange(_index(""), ph.Bounds(high=_consts(9)))
     node = _scan(combination=ph.IndexCombination("OR", (few, ph.IndexCombination("AND", (a, b)))))
@@ -236,7 +236,7 @@ def test_combinations_find_at_least_the_matching_rows(run):
 
 
 @pytest.mark.parametrize("limit", [0, 5, 400])
-def test_incremental_sort(run, limit):
+def test_incremental_sort_matches_a_full_sort(run, limit):
     below = _scan("up", stops_early=True)
     items = (SortItem(A), SortItem(C, True), SortItem(ID))
     node = ph.SortRows(

@@ -1,4 +1,4 @@
-"""The options and settings whose effects, warnings or version gates a comparison with PostgreSQL does not show."""
+"""Effects, warnings and version gates of options and settings that comparisons with PostgreSQL do not cover."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ async def warnings_of(session, sql):
     return [notice.message for notice in session.notices if notice.severity == "WARNING"]
 
 
-async def refusal(db, name, user):
+async def connect_error_code(db, name, user):
     with pytest.raises(SqlError) as caught:
         await db.session(name, user)
     return caught.value.code
 
 
-def test_a_database_limits_its_connections():
+def test_database_connection_limits_are_enforced():
     async def run():
         db = database()
         root = await db.session()
         await root.execute("CREATE USER ann")
         await root.execute("CREATE DATABASE x ALLOW_CONNECTIONS false CONNECTION LIMIT 1")
-        assert await refusal(db, "x", "root") == "55000"
+        assert await connect_error_code(db, "x", "root") == "55000"
         ann = await db.session("defaultdb", "ann")
         assert (await error_of(ann, "ALTER DATABASE x ALLOW_CONNECTIONS true")).code == "42501"
         await root.execute("ALTER DATABASE x ALLOW_CONNECTIONS true")
         first = await db.session("x", "ann")
-        assert await refusal(db, "x", "ann") == "53300"
+        assert await connect_error_code(db, "x", "ann") == "53300"
         await (await db.session("x", "root")).close()
         await first.close()
         await db.session("x", "ann")
@@ -46,7 +46,7 @@ def test_a_database_limits_its_connections():
     run_async(run())
 
 
-def test_an_older_cluster_accepts_options_and_records_none():
+def test_older_cluster_accepts_options_without_storing_them():
     async def run():
         db = database(Since.RECORDED_OPTIONS - 1)
         session = await db.session()
@@ -76,7 +76,7 @@ def test_an_older_cluster_accepts_options_and_records_none():
         ("SET lc_monetary = 'C'", ""),
     ],
 )
-def test_a_misleading_option_warns(sql, reason):
+def test_option_without_effect_gives_a_warning(sql, reason):
     async def run():
         found = await warnings_of(await database().session(), sql)
         assert [f"has no effect: {reason}" in message for message in found] == [True] * bool(reason)
@@ -84,7 +84,7 @@ def test_a_misleading_option_warns(sql, reason):
     run_async(run())
 
 
-def test_settings_show_what_is_in_effect():
+def test_show_returns_the_effective_value_of_a_setting():
     async def run():
         db = database()
         session = await db.session()
@@ -95,7 +95,7 @@ def test_settings_show_what_is_in_effect():
     run_async(run())
 
 
-def test_the_defaults_of_a_role_switch_checks_off():
+def test_role_settings_can_disable_function_body_checks_and_asserts():
     async def run():
         db = database()
         root = await db.session()

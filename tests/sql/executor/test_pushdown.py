@@ -1,4 +1,4 @@
-"""Pages of rows and groups that leaseholders make: what they answer is what the rows themselves would give."""
+"""Pushing filters, projections and aggregates down to leaseholders does not change query results."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from txndb.sql.session.session import Session
 from txndb.txn.snapshots import SnapshotReads
 
 COUNT = 700
-"""Several pages."""
+"""Enough rows to fill several scan pages."""
 QUERIES = (
     "SELECT count(*), count(b), sum(b), avg(b), min(b), max(b) FROM t",
     "SELECT count(*), sum(b) FROM t WHERE b > 5 AND note LIKE '%7%'",
@@ -41,7 +41,7 @@ QUERIES = (
 
 
 async def _session() -> Session:
-    """A table with rows of two lengths, NULLs, a dropped column and an index that covers queries."""
+    """Create a table with NULLs, a dropped column, a covering index, and rows from before and after an ADD COLUMN."""
     session = await Database().session()
     for sql in (
         "CREATE TABLE t (a int PRIMARY KEY, gone int, g int, b int, n numeric(9, 2), f float, wide bigint, note text)",
@@ -60,19 +60,19 @@ async def _rows(session: Session, sql: str) -> list[str]:
     return sorted(map(repr, (await session.execute(sql)).rows))
 
 
-def test_pushed_down_scans_give_what_single_rows_give(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_results_are_the_same_with_and_without_pushdown(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         session = await _session()
-        digested = [await _rows(session, sql) for sql in QUERIES]
+        pushed_down = [await _rows(session, sql) for sql in QUERIES]
         for version in (5, 1):
             monkeypatch.setattr(SnapshotReads, "can_push_down", lambda *args, v=version: args[3] <= v)
-            assert digested == [await _rows(session, sql) for sql in QUERIES]
+            assert pushed_down == [await _rows(session, sql) for sql in QUERIES]
 
     run_async(run())
 
 
 @pytest.mark.parametrize("sql", QUERIES[:4])
-def test_own_writes_are_seen(sql: str) -> None:
+def test_aggregates_see_the_uncommitted_writes_of_their_transaction(sql: str) -> None:
     async def run() -> None:
         session = await _session()
         await session.execute("BEGIN")
@@ -86,7 +86,7 @@ def test_own_writes_are_seen(sql: str) -> None:
     run_async(run())
 
 
-def test_an_error_where_the_rows_are_is_the_statements() -> None:
+def test_pushdown_error_fails_the_statement() -> None:
     async def run() -> Any:
         session = await _session()
         with pytest.raises(Exception, match="division by zero"):

@@ -1,4 +1,4 @@
-"""The first duplicate among the keys of a new index is found in whatever order they come."""
+"""`SeenKeys` finds the first duplicate among the keys of a new index, in any input order."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,7 +9,7 @@ BATCHES = st.lists(st.lists(st.integers(0, 40), max_size=4), max_size=4)
 
 
 @given(st.sets(st.integers(0, 30), max_size=9), BATCHES)
-def test_like_a_set(ascending: set[int], later: list[list[int]]) -> None:
+def test_seen_keys_reports_the_first_duplicate(ascending: set[int], later: list[list[int]]) -> None:
     seen, model = SeenKeys(), []
     for batch in (sorted(ascending)[:4], sorted(ascending)[4:], *later):
         first = next((at for at, key in enumerate(batch) if key in model + batch[:at]), None)

@@ -1,7 +1,7 @@
-"""nextval() wherever an expression may stand, with no numbers at hand: each row draws one, and only one.
+"""nextval() draws exactly one value per row in every clause, even if the node's sequence cache runs empty.
 
-The sequence is a serial column's. A fresh one has no block of numbers on the node, and a block holds fewer than these
-tables have rows.
+The tests use the sequence of a serial column. Its cache starts empty, and holds fewer values than the tables have
+rows.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ async def _session() -> Session:
 
 
 async def _value(session: Session, sql: str) -> str | None:
-    """The only value of a statement's only row."""
+    """Run a statement that returns a single value, and return it."""
     found = await outcome(session, sql)
     assert not found.error, found
     assert found.rows is not None
@@ -86,8 +86,8 @@ async def _value(session: Session, sql: str) -> str | None:
 
 
 @pytest.mark.parametrize(("sql", "value", "drawn"), [p[1:] for p in PLACES], ids=[p[0] for p in PLACES])
-def test_numbers_run_out(sql: str, value: int | str, drawn: int | None) -> None:
-    """The answer is as if numbers never ran out, and the next number follows the last one used."""
+def test_sequence_cache_is_refilled_in_every_clause(sql: str, value: int | str, drawn: int | None) -> None:
+    """A refill neither changes the result nor skips sequence values."""
 
     async def run() -> None:
         session = await _session()
@@ -100,7 +100,7 @@ def test_numbers_run_out(sql: str, value: int | str, drawn: int | None) -> None:
     run_async(run())
 
 
-def test_numbers_run_out_in_checks() -> None:
+def test_sequence_cache_is_refilled_in_check_constraints_and_defaults() -> None:
     async def run() -> None:
         session = await _session()
         for text in (
@@ -119,7 +119,7 @@ def test_numbers_run_out_in_checks() -> None:
     run_async(run())
 
 
-def test_numbers_run_out_in_a_cursor() -> None:
+def test_sequence_cache_is_refilled_during_a_cursor_fetch() -> None:
     async def run() -> None:
         session = await _session()
         assert not (await outcome(session, "BEGIN")).error
@@ -131,7 +131,9 @@ def test_numbers_run_out_in_a_cursor() -> None:
     run_async(run())
 
 
-def test_where_nobody_can_wait_for_numbers_only_the_statement_fails() -> None:
+def test_nextval_in_split_at_fails_only_the_statement() -> None:
+    """SPLIT AT evaluates its values where it cannot wait for a refill."""
+
     async def run() -> None:
         session = await _session()
         assert (await outcome(session, f"ALTER TABLE g SPLIT AT VALUES ({N})")).error == "0A000"

@@ -1,4 +1,4 @@
-"""Sorts in shares and through scratch files give what one plain sort gives."""
+"""Chunked sorts and sorts that spill to scratch files give the same order as a simple in-memory sort."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.operators import sort
 from txndb.sql.executor.operators.base import Operator, Rows
 
-WAYS = [(descending, nulls_first) for descending in (False, True) for nulls_first in (False, True)]
+SORT_ORDERS = [(descending, nulls_first) for descending in (False, True) for nulls_first in (False, True)]
 
 
-class Given(Operator):
-    """Rows in batches of so many."""
+class FixedRows(Operator):
+    """An operator that emits fixed rows in batches of `size`."""
 
     rows: Rows
     size: int
@@ -32,8 +32,8 @@ class Given(Operator):
             yield self.rows[at : at + self.size]
 
 
-def plain(rows: Rows, passes: list[tuple[bool, bool]]) -> Rows:
-    """The rows compared pair by pair."""
+def reference_sort(rows: Rows, passes: list[tuple[bool, bool]]) -> Rows:
+    """Sort the rows with a simple comparison function."""
 
     def compare(one: Row, other: Row) -> int:
         for a, b, (descending, nulls_first) in zip(one, other, passes, strict=False):
@@ -52,7 +52,7 @@ def key(column: int) -> Batch:
 
 
 def column(random: Random, count: int) -> list[Any]:
-    """Many or few values, texts or numbers, in order or not, with NULLs or without."""
+    """Return a random column. Its cardinality, type, sortedness and share of NULLs all vary."""
     different = random.choice((1, 2, 10, 10_000))
     values: list[Any] = [random.randrange(different) for _ in range(count)]
     if random.random() < 0.3:
@@ -64,23 +64,25 @@ def column(random: Random, count: int) -> list[Any]:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_as_one_plain_sort(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sort_matches_the_reference_with_and_without_spilling(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     random = Random(seed)
     monkeypatch.setattr(sort, "SHARE_ROWS", 16)
     monkeypatch.setattr(memory, "SPILL_BYTES_MIN", 1)
     count = random.choice((0, 5, 40, 700))
-    passes = random.choices(WAYS, k=random.randrange(1, 4))
+    passes = random.choices(SORT_ORDERS, k=random.randrange(1, 4))
     rows: Rows = list(zip(*[column(random, count) for _ in passes], range(count), strict=True))
     skip = random.choice((0, 3, count // 2, count, count + 1))
     limit = random.choice((None, 0, 7, 30, count))
     wanted = None if limit is None else (lambda r, p, ctx: (limit, skip))
     operator = sort.Sort(
-        Given(rows, random.choice((1, 25, 1000))),
+        FixedRows(rows, random.choice((1, 25, 1000))),
         [key(at) for at in range(len(passes))],
         sort.Order(passes),
         wanted,
     )
-    expected = plain(rows, passes)[skip : None if limit is None else skip + limit]
+    expected = reference_sort(rows, passes)[skip : None if limit is None else skip + limit]
 
     async def run(budget: Budget) -> Rows:
         x = ExecContext(cast(Any, None), (), cast(Any, None), cast(Any, None), budget=budget)

@@ -1,4 +1,4 @@
-"""Subqueries answer alike whether they run for each outer row or once for all."""
+"""Subqueries give the same results whether they run once per outer row or once for all rows."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ async def _session() -> Session:
     return session
 
 
-def test_by_key_and_by_row_are_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hashed_and_per_row_subqueries_give_the_same_results(monkeypatch: pytest.MonkeyPatch) -> None:
     async def answers() -> list[list[tuple[object, ...]]]:
         session = await _session()
         return [sorted((await session.execute(sql)).rows, key=repr) for sql in QUERIES]
@@ -56,7 +56,7 @@ def test_by_key_and_by_row_are_one(monkeypatch: pytest.MonkeyPatch) -> None:
         assert len(found[0]) > 0 or "HAVING" in sql, sql
 
 
-def test_a_subquerys_value_bounds_an_index() -> None:
+def test_scalar_subquery_is_used_as_an_index_bound() -> None:
     async def run() -> None:
         session = await _session()
         (plan,) = [

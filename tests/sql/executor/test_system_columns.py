@@ -1,4 +1,4 @@
-"""What `ctid` and `xmin` promise beyond PostgreSQL's answers."""
+"""Behavior of `ctid` and `xmin` that comparisons with PostgreSQL do not cover."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.sql.types import tid
 
 
-def test_colliding_hashes_name_different_rows(monkeypatch):
+def test_rows_with_colliding_key_hashes_get_distinct_ctids(monkeypatch):
     real = tid._hash
     monkeypatch.setattr(tid, "_hash", lambda seed, key: real(seed, key) if seed > 2**40 else 7)
 
@@ -41,7 +41,7 @@ def test_conditions_on_ctid_are_lookups_by_key():
     run_async(run())
 
 
-def test_they_reveal_nothing_of_columns_that_may_not_be_read():
+def test_column_privileges_do_not_grant_access_to_ctid_or_xmin():
     async def run():
         db = Database()
         owner = await db.session()
@@ -58,7 +58,7 @@ def test_they_reveal_nothing_of_columns_that_may_not_be_read():
     run_async(run())
 
 
-def test_related_tables_with_the_same_keys_share_no_ctid():
+def test_ctids_are_distinct_across_an_inheritance_hierarchy():
     async def run():
         session = await Database().session()
         await session.execute("CREATE TABLE parent (k int PRIMARY KEY)")
@@ -71,7 +71,7 @@ def test_related_tables_with_the_same_keys_share_no_ctid():
     run_async(run())
 
 
-def test_a_cached_plan_follows_a_primary_key_that_an_ancestor_gains():
+def test_cached_ctid_plan_stays_correct_when_an_ancestor_gains_a_primary_key():
     async def run():
         session = await Database().session()
         await session.execute("CREATE TABLE root (k int NOT NULL) PARTITION BY LIST (k)")
@@ -88,7 +88,7 @@ def test_a_cached_plan_follows_a_primary_key_that_an_ancestor_gains():
     run_async(run())
 
 
-def test_the_policy_of_a_partitioned_table_may_read_them():
+def test_policy_of_a_partitioned_table_can_read_ctid_and_xmin():
     async def run():
         db = Database()
         owner = await db.session()

@@ -1,4 +1,4 @@
-"""Indexes stay in step with their tables, and filters at the leaseholder answer as filters at the gateway do."""
+"""Indexes stay consistent with their tables, and pushed-down filters match filters evaluated at the gateway."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def _entries(db: Database, start: bytes, end: bytes) -> dict[bytes, bytes]
 
 
 async def _check_indexes(db: Database) -> int:
-    """Every index holds exactly the entries of the table's rows; returns the number of rows."""
+    """Assert that every index has exactly the entries for the table's rows, and return the row count."""
     catalog = await db.catalog()
     table = catalog.tables(100)[0]
     codec = TableCodec(table)
@@ -78,7 +78,7 @@ LATER_CHANGES = (
 
 
 @pytest.mark.parametrize("seed", range(16))
-def test_indexes_follow_random_changes(seed: int) -> None:
+def test_indexes_stay_consistent_under_random_writes_and_ddl(seed: int) -> None:
     async def run() -> None:
         db = Database()
         session = await db.session()
@@ -103,7 +103,7 @@ def test_indexes_follow_random_changes(seed: int) -> None:
 
 
 async def _compare_paths(session: Session, draw: random.Random) -> None:
-    """A query gives the same through an index as over all rows (no index serves `b + 0`)."""
+    """Assert that index scans and full scans return the same rows. Writing `b + 0` prevents the use of an index."""
     for _ in range(30):
         a, b, c = draw.randrange(12), draw.randrange(12), draw.choice("pqr")
         for fast, slow in (
@@ -132,8 +132,8 @@ EQUAL_BUT_DIFFERENT = (
 
 
 @pytest.mark.parametrize("change", EQUAL_BUT_DIFFERENT)
-def test_an_equal_value_of_another_form_is_an_index_change(change: str) -> None:
-    """1.0 = 1.000 and 0 = -0, and both are shown as they were written, by every index that holds them."""
+def test_update_to_an_equal_value_that_prints_differently_rewrites_index_entries(change: str) -> None:
+    """Although 1.0 = 1.000 and 0 = -0, every index must return the value as it was last written."""
 
     async def run() -> None:
         db = Database()
@@ -150,7 +150,7 @@ def test_an_equal_value_of_another_form_is_an_index_change(change: str) -> None:
     run_async(run())
 
 
-def test_an_equal_value_of_another_form_is_no_other_key() -> None:
+def test_equal_values_that_print_differently_are_duplicate_keys() -> None:
     async def run() -> None:
         db = Database()
         session = await db.session()
@@ -164,7 +164,7 @@ def test_an_equal_value_of_another_form_is_no_other_key() -> None:
     run_async(run())
 
 
-def test_index_made_later_equals_index_made_first() -> None:
+def test_backfilled_indexes_match_the_table() -> None:
     async def run() -> int:
         db = Database()
         session = await db.session()
@@ -230,8 +230,8 @@ CONDITIONS = (
 
 
 @pytest.mark.parametrize("condition", CONDITIONS)
-def test_filter_at_the_leaseholder_equals_filter_at_the_gateway(condition: str) -> None:
-    """`random() < 2` keeps the second query's condition out of the scan."""
+def test_pushed_down_filter_matches_the_same_filter_at_the_gateway(condition: str) -> None:
+    """The subquery with random() prevents pushdown in the second query."""
 
     async def run() -> tuple[list[Any], list[Any], bool]:
         session = await Database().session()
@@ -242,21 +242,21 @@ def test_filter_at_the_leaseholder_equals_filter_at_the_gateway(condition: str) 
             "INSERT INTO x SELECT g, nullif(g % 7, 5), chr(96 + g % 3) || chr(97 + g % 2), g / 4.0, g / 3.0 - 2, "
             "date '2024-01-01' + g, g % 3 = 0 FROM generate_series(1, 40) g"
         )
-        near = await rows(session, f"SELECT k FROM x WHERE {condition} ORDER BY k")
-        far = await rows(
+        pushed_down = await rows(session, f"SELECT k FROM x WHERE {condition} ORDER BY k")
+        at_gateway = await rows(
             session,
             f"SELECT k FROM (SELECT *, random() AS r FROM x) y WHERE ({condition}) AND r < 2 ORDER BY k",
         )
         limited = await rows(session, f"SELECT k FROM x WHERE {condition} ORDER BY k LIMIT 3")
-        return near, far, limited == near[:3]
+        return pushed_down, at_gateway, limited == pushed_down[:3]
 
-    near, far, limited = run_async(run())
-    assert near == far
-    assert near
+    pushed_down, at_gateway, limited = run_async(run())
+    assert pushed_down == at_gateway
+    assert pushed_down
     assert limited
 
 
-def test_error_in_a_filter_is_the_statement_error() -> None:
+def test_error_in_a_filter_fails_the_statement_with_its_sqlstate() -> None:
     async def run() -> str:
         session = await Database().session()
         await session.execute("CREATE TABLE x (k int PRIMARY KEY, i int)")
@@ -273,8 +273,8 @@ def _count_exclusive_locks(db: Database, txn: Transaction) -> int:
     return sum(mode == EXCLUSIVE for mode in entry.points.values())
 
 
-def test_k2_locks_of_data_changes() -> None:
-    """INSERT locks the keys it checks, UPDATE by key the row, all exclusively, before commit."""
+def test_writes_take_exclusive_locks_before_commit() -> None:
+    """INSERT locks the unique keys that it checks, and an UPDATE by key locks its row (rule K2)."""
 
     async def run() -> list[int]:
         db = Database()
@@ -300,7 +300,7 @@ def test_k2_locks_of_data_changes() -> None:
     assert run_async(run()) == [4, 1, 3]  # FOR UPDATE also takes the existence lock of the row.
 
 
-def test_an_expression_index_neither_rewrites_rows_nor_trusts_its_function() -> None:
+def test_expression_index_needs_no_table_rewrite_and_survives_a_change_of_its_function() -> None:
     async def run() -> None:
         db = Database()
         session = await db.session()

@@ -74,7 +74,7 @@ ERRORS = {
 }
 
 
-def test_expressions():
+def test_extension_expressions_give_the_expected_values_and_errors():
     async def run():
         session = await Database().session()
         for sql, expected in ANSWERS.items():
@@ -86,7 +86,7 @@ def test_expressions():
     run_async(run())
 
 
-def test_binary_forms():
+def test_vector_halfvec_and_hstore_round_trip_in_binary_format():
     for name, elements in (("vector", "3f800000 c0200000"), ("halfvec", "3c00 c100")):
         values, sent = embeddings.values_of(name), bytes.fromhex(f"0002 0000 {elements}")
         assert embeddings.to_array(value := values.decode(sent)) == [1, -2.5]
@@ -96,7 +96,7 @@ def test_binary_forms():
     assert hstore.VALUES.encode(value) == sent
 
 
-def test_elements_are_written_as_reals_are():
+def test_vector_elements_are_formatted_like_float4():
     rng = np.random.default_rng(1)
     value = embeddings.make(rng.normal(size=3000).round(7) * 10.0 ** rng.integers(-6, 8, size=3000))
     assert (
@@ -110,7 +110,7 @@ def point(rng):
     return f"'{[round(rng.gauss(10 * (center >> at & 1) - 5, 1), 3) for at in range(4)]}'"
 
 
-async def filled(rng, *definitions):
+async def session_with_vectors(rng, *definitions):
     session = await Database().session()
     for sql in definitions or ("CREATE TABLE t (k int PRIMARY KEY, v vector(4))",):
         await session.execute(sql)
@@ -120,7 +120,7 @@ async def filled(rng, *definitions):
 
 
 async def check_searches(session, rng, operator, expected_in_plan):
-    """Adding zero hides the distance from the planner and from the sort."""
+    """Compare nearest-neighbor searches with plain sorts. Adding zero to the distance disables the optimized search."""
     for where, limit in (("true", "5"), ("k % 2 = 0", "3 OFFSET 2"), ("k % 97 = 0", "7"), ("true", "NULL")):
         for query in (point(rng), "NULL", "(SELECT v FROM t WHERE k = 7)"):
             sql = f"SELECT k, v {operator} {query} FROM t WHERE {where} ORDER BY {{}}, k LIMIT {limit}"
@@ -134,11 +134,13 @@ async def check_searches(session, rng, operator, expected_in_plan):
 @pytest.mark.parametrize(
     ("type_", "operator"), [*(("vector", one) for one in embeddings.DISTANCES), ("halfvec", "<=>")]
 )
-def test_searches_find_what_a_sort_finds(type_, operator, monkeypatch):
+def test_nearest_neighbor_search_matches_a_full_sort(type_, operator, monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
 
     async def run():
-        session = await filled(rng := Random(operator), f"CREATE TABLE t (k int PRIMARY KEY, v {type_}(4))")
+        session = await session_with_vectors(
+            rng := Random(operator), f"CREATE TABLE t (k int PRIMARY KEY, v {type_}(4))"
+        )
         await check_searches(session, rng, operator, "Nearest: ")
         await session.execute(
             f"CREATE INDEX i ON t USING hnsw (v {type_}_{embeddings.DISTANCES[operator]}_ops)"
@@ -155,9 +157,9 @@ def test_searches_find_what_a_sort_finds(type_, operator, monkeypatch):
     run_async(run())
 
 
-def test_an_index_on_an_empty_partitioned_table():
+def test_vector_index_created_on_an_empty_partitioned_table_finds_later_rows():
     async def run():
-        session = await filled(
+        session = await session_with_vectors(
             rng := Random(1),
             "CREATE TABLE t (k int PRIMARY KEY, v vector(4)) PARTITION BY RANGE (k)",
             "CREATE TABLE a PARTITION OF t FOR VALUES FROM (0) TO (300)",
@@ -173,7 +175,7 @@ def test_only_the_probed_lists_are_read(monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
 
     async def run():
-        session = await filled(Random(2))
+        session = await session_with_vectors(Random(2))
         await session.execute("CREATE INDEX CONCURRENTLY ON t USING ivfflat (v) WITH (lists = 9)")
         search = "SELECT k FROM t ORDER BY v <-> '[0,0,0,0]' LIMIT 60"
         exact = await rows(session, "SELECT k FROM t ORDER BY vector_norm(v) LIMIT 60")
@@ -185,7 +187,7 @@ def test_only_the_probed_lists_are_read(monkeypatch):
     run_async(run())
 
 
-def test_vectors_that_codes_cannot_tell_apart():
+def test_search_distinguishes_vectors_with_the_same_quantized_code():
     async def run():
         session = await Database().session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY, v vector(2))")
@@ -198,7 +200,7 @@ def test_vectors_that_codes_cannot_tell_apart():
     run_async(run())
 
 
-def test_a_filter_guards_vectors_of_other_dimensions():
+def test_search_ignores_dimension_mismatches_in_rows_that_the_filter_excludes():
     async def run():
         session = await Database().session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY, model int, v vector)")
@@ -214,7 +216,7 @@ def test_a_filter_guards_vectors_of_other_dimensions():
     run_async(run())
 
 
-def test_older_clusters_store_nothing_new():
+def test_new_extension_types_and_indexes_are_rejected_before_the_cluster_upgrade():
     async def run():
         database = Database(version=7)
         session = await database.session()
@@ -240,7 +242,7 @@ def test_older_clusters_store_nothing_new():
     run_async(run())
 
 
-def test_stored_entries_stay_what_they_are():
+def test_vector_index_entry_encoding_is_stable():
     columns = (ColumnDesc(0, "k", 23), ColumnDesc(1, "v", VECTOR.oid, 2))
     lists = tuple(quantize(np.array(one), 63) for one in ([0, 1], [5, -2]))
     index = IndexDesc(2, "i", (1,), (False,), method="hnsw", opclasses=("vector_l2_ops",), centroids=lists)
@@ -253,7 +255,7 @@ def test_stored_entries_stay_what_they_are():
     ("operator", "operator_class"), [("<->", "l2"), ("<=>", "cosine"), ("<#>", "ip"), ("<+>", "l1")]
 )
 @pytest.mark.parametrize("dimensions", [2, 67])
-def test_further_sort_keys_decide_among_equal_vectors(operator, operator_class, dimensions):
+def test_secondary_sort_keys_break_ties_between_equal_vectors(operator, operator_class, dimensions):
     random = Random(dimensions)
     vectors = [str([random.uniform(-1, 1) for _ in range(dimensions)]) for _ in range(4)]
 

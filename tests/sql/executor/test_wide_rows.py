@@ -1,4 +1,4 @@
-"""Operators that make wide rows hold only a few of them at a time."""
+"""Operators keep only a few wide rows in memory at a time."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ async def _check(database: Database, sql: str) -> None:
 
 
 @pytest.mark.parametrize("name", QUERIES)
-def test_wide_rows_are_not_all_held_at_once(name: str, tmp_path: Path) -> None:
+def test_wide_rows_are_not_all_in_memory_at_once(name: str, tmp_path: Path) -> None:
     async def run() -> None:
         database = Database()
         limits = NodeLimits(statement_memory_bytes=8_000_000)
@@ -98,7 +98,7 @@ _RIGHT = "SELECT g % 601 + 500 AS k, repeat('x', 2000) || g % 2 AS x FROM genera
         f"SELECT * FROM (VALUES (0), (501), (503)) a (h) FULL JOIN ({_RIGHT}) r ON k < h",
     ],
 )
-def test_rows_in_a_scratch_file_give_the_same_result_in_the_same_order(sql: str) -> None:
+def test_spilling_preserves_rows_and_their_order(sql: str) -> None:
     async def run(memory: int) -> object:
         database = Database()
         database.services.budget = Budget(NodeLimits(statement_memory_bytes=memory))
@@ -112,7 +112,9 @@ def test_rows_in_a_scratch_file_give_the_same_result_in_the_same_order(sql: str)
     [("1 / (500 - g)", "1", "22012"), ("1", "1 / (500 - g)", "22012"), ("nextval('q')", "1", "53200")],
 )
 @pytest.mark.parametrize("form", ["SELECT {} FROM c", "SELECT sum({}) FROM c"])
-def test_a_statement_that_fails_releases_its_cte_at_once(made: str, read: str, code: str, form: str) -> None:
+def test_failed_statement_promptly_frees_the_memory_of_its_cte(
+    made: str, read: str, code: str, form: str
+) -> None:
     async def run() -> None:
         database = Database()
         budget = database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
@@ -127,7 +129,7 @@ def test_a_statement_that_fails_releases_its_cte_at_once(made: str, read: str, c
     run_async(run())
 
 
-def test_a_window_fails_only_if_it_really_holds_too_much() -> None:
+def test_window_memory_limit_counts_shared_values_only_once() -> None:
     async def run() -> None:
         database = Database()
         database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
@@ -159,7 +161,8 @@ def test_wide_stored_rows_are_fetched_a_few_at_a_time(source: str) -> None:
         session = await database.session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY, v int, x text)")
         await session.execute("CREATE INDEX ON t (v)")
-        # One large commit would leave a large log segment in memory, whose next growth would count as the query's.
+        # One large commit would leave a large log segment in memory, and its next reallocation would be counted as
+        # the query's memory.
         for part in range(20):
             await session.execute(f"INSERT INTO t SELECT g, 1, {WIDE} FROM {SERIES} WHERE g % 20 = {part}")
         await _check(database, f"SELECT sum(length(x)) FROM {source}")
@@ -167,7 +170,7 @@ def test_wide_stored_rows_are_fetched_a_few_at_a_time(source: str) -> None:
     run_async(run())
 
 
-def test_the_wide_argument_of_an_aggregate_is_not_computed_for_rows_that_its_filter_drops() -> None:
+def test_aggregate_argument_is_not_evaluated_for_rows_that_its_filter_excludes() -> None:
     async def run() -> None:
         session = await Database().session()
         sql = (

@@ -1,4 +1,4 @@
-"""Statements that work on many rows let others run in between, whatever they do with them."""
+"""Statements that process many rows regularly yield to the event loop."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ROWS = 12 * PAUSE_ROWS
 
 
 async def turns_during(sql: str, *setup: str) -> tuple[int, list[tuple[object, ...]]]:
-    """How often the loop came round while a statement ran, and its rows."""
+    """Run a statement, and return the number of event loop iterations that it took, and its rows."""
     session = await Database().session()
     for statement in setup:
         await session.execute(statement)
@@ -44,12 +44,12 @@ async def turns_during(sql: str, *setup: str) -> tuple[int, list[tuple[object, .
     ],
     ids=["sort", "top", "correlated subquery"],
 )
-def test_others_run_in_between(sql: str, work: int) -> None:
+def test_long_statement_yields_to_the_event_loop(sql: str, work: int) -> None:
     turns, _ = run_async(turns_during(sql))
     assert turns >= work // PAUSE_ROWS
 
 
-def test_a_sort_in_pieces_is_the_sort() -> None:
+def test_sort_that_yields_is_correct_and_stable() -> None:
     sql = f"SELECT g % 5, g % 3, g FROM generate_series(1, {ROWS}) g ORDER BY 1 DESC, 2"
     _, rows = run_async(turns_during(sql))
     expected = [(g % 5, g % 3, g) for g in range(1, ROWS + 1)]
@@ -57,7 +57,7 @@ def test_a_sort_in_pieces_is_the_sort() -> None:
     assert rows == expected
 
 
-def test_others_run_between_scans_that_find_nothing() -> None:
+def test_repeated_empty_scans_yield_to_the_event_loop() -> None:
     async def run() -> int:
         sql = "SELECT count(*) FROM generate_series(1, 320) g, LATERAL (SELECT FROM empty WHERE a = g OFFSET 0) e"
         return (await turns_during(sql, "CREATE TABLE empty (a int)"))[0]

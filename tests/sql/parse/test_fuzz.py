@@ -1,4 +1,4 @@
-"""Whatever the text, the parser answers with trees or with a SQL error, and quickly."""
+"""For any input, the parser returns syntax trees or raises a SQL error."""
 
 from __future__ import annotations
 
@@ -41,19 +41,19 @@ def check(sql: str) -> None:
 
 @budget(100)
 @given(st.lists(st.sampled_from([*_WORDS, *_SYMBOLS]), max_size=25).map(" ".join))
-def test_word_soup(sql: str) -> None:
+def test_random_tokens_parse_or_raise_a_sql_error(sql: str) -> None:
     check(sql)
 
 
 @budget(100)
 @given(st.text(max_size=40))
-def test_any_text(sql: str) -> None:
+def test_random_text_parses_or_raises_a_sql_error(sql: str) -> None:
     check(sql)
 
 
 @budget(100)
 @given(st.sampled_from(_STATEMENTS), st.data())
-def test_damaged_statements(sql: str, data: st.DataObject) -> None:
+def test_mutated_statements_parse_or_raise_a_sql_error(sql: str, data: st.DataObject) -> None:
     parts = sql.split(" ")
     for _ in range(data.draw(st.integers(1, 3))):
         at = data.draw(st.integers(0, len(parts) - 1))

@@ -1,7 +1,7 @@
-"""Golden syntax trees: each block of `tests/golden/parse/<topic>.txt` is a string of statements, its output the trees.
+"""Golden syntax trees. Each block of `tests/golden/parse/<topic>.txt` has SQL statements and their expected trees.
 
-A node prints as its class and its fields that are not at their default; `@n` is its position (statements: from
-1 to the end offset). Errors print with SQLSTATE and position.
+A node is printed as its class name and its non-default fields. `@n` is its position, and `@n-m` is a statement's
+span. An error is printed with its SQLSTATE and position.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from txndb.sql.parse import ast, parse
 
 
 def show(value: object, indent: str = "") -> str:
-    """A stable, compact print of a tree: what fits on a line is on one line."""
+    """Format a syntax tree deterministically. A subtree that fits on one line is not broken up."""
     if isinstance(value, tuple):
         parts = [show(item, indent + "  ") for item in value]
         flat = f"[{', '.join(parts)}]"
@@ -62,5 +62,5 @@ def outcome(sql: str) -> str:
 
 @pytest.mark.golden
 @pytest.mark.parametrize("path", golden_paths("parse"), ids=lambda path: path.stem)
-def test_golden(path: Path) -> None:
+def test_syntax_trees_match_the_golden_files(path: Path) -> None:
     run_golden_text(path, outcome)

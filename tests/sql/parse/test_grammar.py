@@ -1,4 +1,4 @@
-"""The stored tables are the grammar's, and the grammar relies on no accident."""
+"""The stored parser tables match the grammar, and the grammar has no unexpected conflicts."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from txndb.sql.parse.keywords import KEYWORDS
 from txndb.sql.parse.tokens import tokenize
 
 _SHIFTS_RELIED_ON = [
-    # a column's DEFAULT takes the COLLATE after it
+    # A COLLATE after a column's DEFAULT belongs to the default expression.
     ("COLLATE", "<expr : chain>"),
     # DISTINCT ON, not an empty target list before a join's ON
     ("ON", "<distinct : DISTINCT>"),
-    # ((SELECT 1)): the inner parentheses are the query's
+    # In ((SELECT 1)), the parentheses belong to the query, not to an expression.
     ("RPAR", "<primary : query_parens>"),
 ]
 
 
-def test_stored_tables_are_of_this_grammar() -> None:
+def test_stored_parser_tables_are_up_to_date() -> None:
     stored = json.loads(zlib.decompress(stored_tables.TABLES.read_bytes()))
     assert stored["digest"] == stored_tables.grammar_hash(
         stored_tables.GRAMMAR.read_text(encoding="utf-8")
@@ -51,7 +51,7 @@ def test_shift_reduce_conflicts_are_the_known_ones(caplog: pytest.LogCaptureFixt
     assert set(tables.rules) == set(stored.rules)
 
 
-def test_every_rule_has_its_action_and_every_word_its_category() -> None:
+def test_every_rule_action_exists_and_every_keyword_is_declared() -> None:
     tables = lalr.load()
     assert [r.action for r in tables.rules if r.action and r.action not in ACTIONS] == []
     punctuation = {
@@ -73,7 +73,7 @@ def test_every_rule_has_its_action_and_every_word_its_category() -> None:
     assert {t for t in terminals if not t.endswith("_LA")} - punctuation - KEYWORDS == set()
 
 
-def test_the_shortcut_for_constants_changes_no_tree(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fast_path_for_constants_builds_the_same_trees(monkeypatch: pytest.MonkeyPatch) -> None:
     sql = (
         "INSERT INTO t VALUES (1, 'a', 2.5, NULL, $1, TRUE), (-1, 'b' || 'c', 1 + 2, (3), DEFAULT, FALSE);"
         "SELECT f(1, 'x'), a IN (1, 2), (1, 2), varchar '3', a::numeric(10, 2), extract('year' FROM b), a[1],"

@@ -14,7 +14,7 @@ from txndb.sql.parse import normalize, scan, tokenize
 from txndb.sql.session.redaction import fingerprint, for_log
 
 
-def test_the_classes_hold_what_they_say():
+def test_character_classes_match_the_expected_characters():
     beyond = "\x80ä€\u0941\uffff\U0010ffff"
     everything = "".join(map(chr, range(128))) + beyond
     letters = {*string.ascii_letters, "_", *beyond}
@@ -83,7 +83,7 @@ def _tokens(sql: str) -> list[tuple[str, str]]:
 
 @pytest.mark.fuzz
 @pytest.mark.parametrize("statement", STATEMENTS)
-def test_comments_and_white_space_between_tokens_change_nothing(statement):
+def test_comments_and_whitespace_between_tokens_have_no_effect(statement):
     for seed in seeds(40):
         random = Random(seed)
         words = [random.choice(CHOICES.get(word, [word])) for word in statement.split()]

@@ -1,4 +1,4 @@
-"""Lifting constants keeps a statement's meaning: the lifted tree with the constants put back is the tree."""
+"""Normalization lifts constants into parameters. Substituting them back must give the original syntax tree."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from txndb.sql.parse.normalize import _normalize
 from txndb.sql.parse.precedence import number
 
 
-def put_back(node: Any, normalized: Normalized) -> Any:
+def restore_constants(node: Any, normalized: Normalized) -> Any:
     """The tree with the lifted parameters replaced by their constants."""
     if isinstance(node, tuple):
-        return tuple(put_back(item, normalized) for item in node)
+        return tuple(restore_constants(item, normalized) for item in node)
     if isinstance(node, ast.Param) and normalized.literals and node.index >= normalized.first:
         literal = normalized.literals[node.index - normalized.first]
         if literal.kind == "unknown":
@@ -28,7 +28,9 @@ def put_back(node: Any, normalized: Normalized) -> Any:
     if not isinstance(node, ast.Node):
         return node
     changes = {
-        f: put_back(getattr(node, f), normalized) for f in node.__struct_fields__ if f not in ("pos", "end")
+        f: restore_constants(getattr(node, f), normalized)
+        for f in node.__struct_fields__
+        if f not in ("pos", "end")
     }
     changed = msgspec.structs.replace(node, **changes)
     if isinstance(changed, ast.Unary) and changed.op == "-" and isinstance(changed.arg, ast.Literal):
@@ -38,9 +40,9 @@ def put_back(node: Any, normalized: Normalized) -> Any:
     return changed
 
 
-def same_meaning(sql: str) -> Normalized:
+def assert_round_trips(sql: str) -> Normalized:
     normalized = normalize(sql)
-    assert [put_back(s, normalized) for s in parse(normalized.text)] == parse(sql), normalized.text
+    assert [restore_constants(s, normalized) for s in parse(normalized.text)] == parse(sql), normalized.text
     return normalized
 
 
@@ -103,7 +105,9 @@ def same_meaning(sql: str) -> Normalized:
         ("SELECT 'unfinished", None, ()),
     ],
 )
-def test_what_is_lifted(sql: str, text: str | None, values: tuple[object, ...]) -> None:
+def test_normalize_replaces_only_the_constants_that_can_be_parameters(
+    sql: str, text: str | None, values: tuple[object, ...]
+) -> None:
     normalized = normalize(sql)
     assert normalized.values == values
     if text is not None:
@@ -112,12 +116,12 @@ def test_what_is_lifted(sql: str, text: str | None, values: tuple[object, ...]) 
         assert normalized.text == sql
 
 
-def test_kinds_follow_the_size_of_numbers() -> None:
+def test_type_of_a_numeric_constant_depends_on_its_magnitude() -> None:
     normalized = normalize("SELECT 1, 2147483647, 2147483649, 9223372036854775809, 1.5, 1e3, 'x', true, null")
     assert normalized.kinds == ("int4", "int4", "int8", "numeric", "numeric", "numeric", "unknown")
 
 
-def test_positions_map_back() -> None:
+def test_normalized_positions_map_back_to_the_original_text() -> None:
     sql = "SELECT 'abcdef', x FROM t WHERE b = 12345 AND y"
     normalized = normalize(sql)
     assert normalized.text == "SELECT $1, x FROM t WHERE b = $2 AND y"
@@ -129,11 +133,11 @@ def test_positions_map_back() -> None:
     assert normalized.original_position(0) == 0
 
 
-def test_the_corpus_means_the_same(postgres_records) -> None:
+def test_normalization_preserves_psql_and_pgbench_statements(postgres_records) -> None:
     lifted = 0
     for sql in [*catalog_queries(postgres_records), *captured_statements(postgres_records)]:
         if "partition " not in sql:
-            lifted += len(same_meaning(sql).literals)
+            lifted += len(assert_round_trips(sql).literals)
     assert lifted > 100
 
 
@@ -150,11 +154,11 @@ def test_the_corpus_means_the_same(postgres_records) -> None:
         "SELECT overlay('abc' placing 'x' from 1), position('a' in b), coalesce(a, 1) + - 1",
     ],
 )
-def test_statements_mean_the_same(sql: str) -> None:
-    same_meaning(sql)
+def test_normalization_preserves_the_syntax_tree(sql: str) -> None:
+    assert_round_trips(sql)
 
 
-def test_a_statement_with_other_constants_is_normalized_as_if_it_were_new() -> None:
+def test_cached_normalization_matches_uncached_normalization() -> None:
     rng = random.Random(1)
     others = ("1", "7", "2147483648", "3000000000", "1.50", "''", "'it''s'", "' into '", "'*/ 2'", "'\n'")
     forms = (

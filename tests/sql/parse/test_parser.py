@@ -1,4 +1,4 @@
-"""Precedence, positions, spans, errors and bounds of the parser."""
+"""Operator precedence, source positions, errors and depth limits of the parser."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def expression(text: str) -> ast.Expr:
         ("a ESCAPE b", None),
     ],
 )
-def test_precedence(chain: str, grouped: str | None) -> None:
+def test_operators_group_by_precedence_and_associativity(chain: str, grouped: str | None) -> None:
     if grouped is None:
         with pytest.raises(SqlError, match=r"^syntax error at ") as error:
             expression(chain)
@@ -76,7 +76,7 @@ def test_chains_of_and_are_one_node_and_parentheses_are_kept() -> None:
     assert expression("a AND (b AND c)") != expression("a AND b AND c")
 
 
-def test_constants() -> None:
+def test_numeric_literals_get_the_correct_type_and_value() -> None:
     assert expression("-9223372036854775808") == ast.Literal("integer", -(2**63))
     assert expression("9223372036854775808").kind == "numeric"  # type: ignore[attr-defined]
     assert str(expression("1.50").value) == "1.50"  # type: ignore[attr-defined]
@@ -110,7 +110,7 @@ def test_constants() -> None:
         ("BEGIN ISOLATION LEVEL SNAPSHOT", 'syntax error at or near "SNAPSHOT"', 23),
     ],
 )
-def test_syntax_errors(sql: str, message: str, position: int) -> None:
+def test_syntax_errors_report_a_message_and_position(sql: str, message: str, position: int) -> None:
     with pytest.raises(SqlError) as error:
         parse(sql)
     assert (error.value.code, error.value.message, error.value.position) == ("42601", message, position)
@@ -126,13 +126,13 @@ def test_syntax_errors(sql: str, message: str, position: int) -> None:
         ("COPY t FROM '/etc/passwd'", "COPY with a file or a program on the server is not supported yet", 13),
     ],
 )
-def test_refusals_name_the_construct(sql: str, message: str, position: int) -> None:
+def test_unsupported_feature_errors_name_the_construct(sql: str, message: str, position: int) -> None:
     with pytest.raises(FeatureNotSupportedError) as error:
         parse(sql)
     assert (error.value.code, error.value.message, error.value.position) == ("0A000", message, position)
 
 
-def test_key_words_are_identifiers_where_the_grammar_has_no_use_for_them() -> None:
+def test_keywords_are_accepted_as_identifiers_where_unambiguous() -> None:
     query = parse_one(
         "SELECT t.order, year, values, row, position, date, timestamp AS select, left(name, 1) user_, a filter "
         "FROM public.time AS double(at, set) JOIN if ON exists = over"
@@ -143,7 +143,7 @@ def test_key_words_are_identifiers_where_the_grammar_has_no_use_for_them() -> No
     assert [t.alias for t in query.body.targets[6:]] == ["select", "user_", "filter"]
 
 
-def test_spans_and_positions() -> None:
+def test_nodes_record_their_source_positions() -> None:
     sql = "select 'é' || a ; /* x */ (select 2) -- y\n;"
     first, second = parse(sql)
     assert sql[first.pos - 1 : first.end] == "select 'é' || a"
@@ -153,7 +153,7 @@ def test_spans_and_positions() -> None:
     assert isinstance(concat, ast.Binary) and (concat.pos, concat.left.pos, concat.right.pos) == (12, 8, 15)
 
 
-def test_parse_one_wants_exactly_one() -> None:
+def test_parse_one_requires_exactly_one_statement() -> None:
     for sql in ("", "select 1; select 2"):
         with pytest.raises(SqlError) as error:
             parse_one(sql)
@@ -177,16 +177,16 @@ def test_parse_one_wants_exactly_one() -> None:
     ],
     ids=lambda sql: sql[:20],
 )
-def test_nesting_is_bounded_without_recursion(sql: str) -> None:
+def test_deep_nesting_hits_the_depth_limit_instead_of_overflowing_the_stack(sql: str) -> None:
     if sql.startswith("SELECT (((("):
-        assert parse_one(sql) == parse_one("SELECT 1")  # parentheses make no nodes
+        assert parse_one(sql) == parse_one("SELECT 1")  # Parentheses add no tree nodes.
         return
     with pytest.raises(SqlError) as error:
         parse(sql)
     assert error.value.code == "54001"
 
 
-def test_the_bound_is_the_stated_one() -> None:
+def test_statements_within_the_depth_limit_parse() -> None:
     inside = limits.STATEMENT_DEPTH_MAX - 10
     parse("SELECT " + "f(" * inside + "1" + ")" * inside)
     assert len(expression(" AND ".join(["a"] * 3000)).args) == 3000  # type: ignore[attr-defined]
@@ -199,7 +199,7 @@ def test_psql_catalog_queries_parse(postgres_records) -> None:
         parse(sql)
 
 
-def test_captured_statements_parse(postgres_records) -> None:
+def test_pgbench_statements_parse(postgres_records) -> None:
     for sql in captured_statements(postgres_records):
         try:
             parse(sql)

@@ -32,7 +32,7 @@ def values(sql: str) -> list[tuple[str, str]]:
         ("''", ""),
     ],
 )
-def test_strings(sql: str, value: str) -> None:
+def test_string_literals_are_unescaped(sql: str, value: str) -> None:
     assert values(sql) == [("STRING", value)]
 
 
@@ -59,7 +59,7 @@ def test_strings(sql: str, value: str) -> None:
         ("::", "TYPECAST", "::"),
     ],
 )
-def test_one_token(sql: str, kind: str, value: str) -> None:
+def test_single_token_has_the_expected_kind_and_value(sql: str, kind: str, value: str) -> None:
     assert values(sql) == [(kind, value)]
 
 
@@ -80,7 +80,7 @@ def test_one_token(sql: str, kind: str, value: str) -> None:
         ("f(a=>1)", ["f", "(", "a", "=>", "1", ")"]),
     ],
 )
-def test_boundaries(sql: str, parts: list[str]) -> None:
+def test_adjacent_tokens_are_split_correctly(sql: str, parts: list[str]) -> None:
     assert [value for _kind, value in values(sql)] == parts
 
 
@@ -97,13 +97,13 @@ def test_boundaries(sql: str, parts: list[str]) -> None:
         ("select 'ä', $", 'syntax error at or near "$"', 13),
     ],
 )
-def test_errors(sql: str, message: str, position: int) -> None:
+def test_lexical_errors_report_a_message_and_position(sql: str, message: str, position: int) -> None:
     with pytest.raises(SqlError) as error:
         tokenize(sql)
     assert (error.value.code, error.value.message, error.value.position) == ("42601", message, position)
 
 
-def test_identifiers_are_cut_at_63_bytes_never_inside_a_character() -> None:
+def test_identifiers_are_truncated_to_63_bytes_at_a_character_boundary() -> None:
     assert fold("a" * 70) == "a" * 63
     assert fold("a" * 62 + "é") == "a" * 62
     assert fold("é" * 40) == "é" * 31
@@ -161,11 +161,11 @@ def test_scan_covers_the_text_and_agrees_with_tokenize(sql: str) -> None:
         ("select 1; select", False),
     ],
 )
-def test_is_complete(sql: str, complete: bool) -> None:
+def test_is_complete_detects_unterminated_statements(sql: str, complete: bool) -> None:
     assert is_complete(sql) is complete
 
 
-def test_split_statements() -> None:
+def test_split_statements_ignores_semicolons_in_strings_and_comments() -> None:
     sql = " select ';' ;; -- ;\n select $$;$$ ; /* ; */ "
     assert [sql[a:b] for a, b in split_statements(sql)] == ["select ';'", "select $$;$$"]
 

@@ -1,4 +1,4 @@
-"""The plan cache keeps one plan where values do not matter, and otherwise one for each class of values."""
+"""The plan cache has one plan per class of selectivity, or a generic plan if parameter values do not matter."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _indexes(node):
 
 @pytest.fixture
 def planned(monkeypatch):
-    """The indexes that the custom plans read, in the order in which those were made."""
+    """Record the names of the indexes that custom plans scan, in planning order."""
     names = []
     custom = PlanChoices.custom
 
@@ -42,7 +42,7 @@ def planned(monkeypatch):
 
 
 def run(*statements):
-    """Run statements, each a text or a text with its parameters, and return the rows of the last."""
+    """Run statements, given as SQL or as tuples of SQL and parameters, and return the last one's rows."""
 
     async def work():
         session = await Database().session()
@@ -54,7 +54,7 @@ def run(*statements):
 
 
 @pytest.mark.parametrize("form", ["literal", "parameter", "function"])
-def test_a_rare_and_a_common_value_get_their_own_plans_once(planned, form):
+def test_rare_and_common_values_each_get_one_cached_plan(planned, form):
     query = "SELECT count(note) FROM t WHERE status = $1"
     values = ["rare1000", "done", "rare2000", "done", "absent"]
     calls = {
@@ -69,7 +69,7 @@ def test_a_rare_and_a_common_value_get_their_own_plans_once(planned, form):
     assert planned == ["t_status", "t_pkey"]
 
 
-def test_values_that_do_not_matter_share_the_generic_plan(planned):
+def test_values_with_equal_selectivity_share_the_generic_plan(planned):
     run(
         *(
             f"SELECT note FROM t WHERE {column} = {value}"
@@ -80,7 +80,7 @@ def test_values_that_do_not_matter_share_the_generic_plan(planned):
     assert planned == []
 
 
-def test_a_range_is_planned_by_its_width(planned):
+def test_narrow_and_wide_ranges_get_different_plans(planned):
     run(
         *(
             f"SELECT count(note) FROM t WHERE k BETWEEN {low} AND {high}"
@@ -90,14 +90,14 @@ def test_a_range_is_planned_by_its_width(planned):
     assert planned == ["t_k", "t_pkey"]
 
 
-def test_new_statistics_replace_the_plans(planned):
+def test_analyze_invalidates_custom_plans(planned):
     query = "SELECT count(note) FROM t WHERE status = 'rare1000'"
     run(query, "UPDATE t SET status = 'rare1000'", "ANALYZE t", query, query)
     assert planned[0] == "t_status"
     assert planned[-1] == "t_pkey"
 
 
-def test_plan_cache_mode(planned):
+def test_plan_cache_mode_forces_generic_or_custom_plans(planned):
     queries = ["SELECT count(note) FROM t WHERE status = 'done'"] * 3
     run("SET plan_cache_mode = force_generic_plan", *queries)
     assert planned == []
@@ -113,13 +113,13 @@ def test_a_statement_has_a_bounded_number_of_plans(planned):
     assert len(planned) == VARIANTS_MAX
 
 
-def test_an_estimate_does_not_raise_the_error_of_a_value():
+def test_selectivity_estimation_does_not_raise_evaluation_errors():
     assert run("SELECT count(*) FROM t WHERE id < 0 AND status = 'x' AND (k = 1 OR k > 1 / 0) AND false") == [
         (0,)
     ]
 
 
-def test_an_unknown_rule_is_refused():
+def test_disabling_an_unknown_optimizer_rule_is_rejected():
     async def work():
         return await error_of(await Database().session(), "SET txndb.disabled_rules = 'semi_joins, nonsense'")
 
@@ -142,6 +142,6 @@ def test_planning_a_large_join_lets_other_tasks_run():
     assert turns > 5
 
 
-def test_a_lookup_join_does_not_compute_a_bound_before_its_guard():
+def test_lookup_join_checks_outer_conditions_before_evaluating_an_index_bound():
     query = "SELECT count(*) FROM (VALUES (0), (1)) v (d) LEFT JOIN t ON v.d <> 0 AND t.id > 2998 / v.d"
     assert run("SET enable_seqscan = off", query) == [(3,)]

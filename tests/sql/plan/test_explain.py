@@ -1,4 +1,4 @@
-"""EXPLAIN ANALYZE, parameters and the structured formats. `postgres/explain.txt` has the layout."""
+"""EXPLAIN ANALYZE, parameters and structured formats. `postgres/explain.txt` tests the text layout."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def text(conn, sql, params=None):
 
 
 def nodes(conn, sql):
-    """Run a statement, and return its nodes, parents first."""
+    """Run EXPLAIN ANALYZE, and return the plan nodes in preorder."""
 
     def walk(node):
         return [node, *(one for child in node.get("Plans", ()) for one in walk(child))]
@@ -77,13 +77,13 @@ def nodes(conn, sql):
         ),
     ],
 )
-def test_rows_and_loops(conn, sql, expected):
+def test_explain_analyze_reports_actual_rows_and_loops(conn, sql, expected):
     found = nodes(conn, sql)
     assert ", ".join(f"{n['Node Type']} {n['Actual Rows']}x{n['Actual Loops']}" for n in found) == expected
     assert all(0 <= node["Actual Startup Time"] <= node["Actual Total Time"] for node in found)
 
 
-def test_aggregation_is_still_pushed_down_and_its_scan_is_counted(conn, monkeypatch):
+def test_explain_analyze_keeps_aggregate_pushdown_and_counts_the_scanned_rows(conn, monkeypatch):
     combined, calls = FinalAggregate._combined, []
     monkeypatch.setattr(FinalAggregate, "_combined", lambda *args: calls.append(1) or combined(*args))
     groups, scan = nodes(conn, "SELECT a % 5, sum(b) FROM t WHERE a + b > 10 GROUP BY 1 HAVING min(a) > 7")
@@ -93,18 +93,18 @@ def test_aggregation_is_still_pushed_down_and_its_scan_is_counted(conn, monkeypa
 
 
 @pytest.mark.parametrize(("where", "count"), [("a = 5", 1), ("a BETWEEN 390 AND 410", 2), ("a + b > 0", 3)])
-def test_ranges_touched(conn, where, count):
+def test_explain_analyze_reports_the_ranges_touched(conn, where, count):
     assert nodes(conn, f"SELECT * FROM t WHERE {where}")[0]["Ranges Touched"] == count
 
 
-def test_only_analyze_runs_the_statement_and_only_once(conn):
+def test_explain_analyze_executes_once_and_plain_explain_not_at_all(conn):
     conn.execute("CREATE TABLE log (n serial)")
     text(conn, "INSERT INTO log DEFAULT VALUES")
     text(conn, "ANALYZE INSERT INTO log DEFAULT VALUES")
     assert conn.execute("TABLE log").fetchall() == [(1,)]
 
 
-def test_the_plan_is_the_one_for_the_values(conn):
+def test_explain_shows_the_plan_for_the_given_parameter_values(conn):
     sql = "(COSTS OFF) SELECT * FROM t WHERE b = %s"
     assert text(conn, sql, (5,)) == "Index Scan using t_b_idx on t\n  Index Cond: (b = 5)"
     assert text(conn, sql, (300,)) == "Seq Scan on t\n  Filter: (b = 300)"
@@ -122,18 +122,18 @@ def test_the_plan_is_the_one_for_the_values(conn):
         ("SELECT * FROM pair WHERE b = 5", "Skip Scan Key: a"),
     ],
 )
-def test_bounds(conn, sql, line):
+def test_explain_shows_index_conditions(conn, sql, line):
     assert line in text(conn, sql)
 
 
-def test_nested_definitions_stay_short(conn):
+def test_explain_verbose_of_nested_expressions_does_not_grow_exponentially(conn):
     sql = "SELECT random() AS n"
     for _ in range(30):
         sql = f"SELECT n + n + random() AS n FROM ({sql}) s"
     assert len(text(conn, f"VERBOSE {sql}")) < 10_000
 
 
-def test_summary_and_timing(conn):
+def test_explain_reports_planning_and_execution_time(conn):
     number = r"\d+\.\d{3}"
     assert re.fullmatch(
         rf"Result  \(cost=0.00..0.\d\d rows=1 width=4\) \(actual time={number}\.\.{number} rows=1 loops=1\)\n"
@@ -143,13 +143,13 @@ def test_summary_and_timing(conn):
     assert re.fullmatch(rf"Result\nPlanning Time: {number} ms", text(conn, "(SUMMARY, COSTS OFF) SELECT 1"))
 
 
-def test_xml(conn):
+def test_xml_format_includes_sort_keys_and_filters(conn):
     plan = ElementTree.fromstring(text(conn, "(FORMAT XML) SELECT * FROM u WHERE b < 2 ORDER BY b"))
     assert plan.findtext("{*}Query/{*}Plan/{*}Sort-Key/{*}Item") == "b"
     assert plan.findtext(".//{*}Plans/{*}Plan/{*}Filter") == "(b < 2)"
 
 
-def test_analyze_of_create_table_as_is_refused(conn):
+def test_explain_analyze_of_create_table_as_is_rejected(conn):
     with pytest.raises(txndb.NotSupportedError):
         text(conn, "ANALYZE CREATE TABLE v AS TABLE u")
 

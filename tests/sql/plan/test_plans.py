@@ -1,4 +1,4 @@
-"""Golden plans: `tests/golden/plan/*.txt` hold statements and what EXPLAIN prints of them."""
+"""Golden plans: `tests/golden/plan/*.txt` contain statements and their expected EXPLAIN output."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ async def _explain(session: Session, text: str) -> str:
 
 
 @pytest.mark.golden
-def test_golden() -> None:
+def test_plans_match_the_golden_files() -> None:
     with asyncio.Runner() as runner:
         session = runner.run(new_session())
         for statement in SCHEMA.strip().split(";\n"):
@@ -65,7 +65,7 @@ def test_every_rule_has_golden_plans() -> None:
     assert {rule.__name__ for rule, _ in RULES} <= {path.stem for path in golden_paths("plan")}
 
 
-def test_the_workload_of_paths_reaches_each_of_them() -> None:
+def test_access_path_workload_queries_use_their_intended_plans() -> None:
     marks = {
         "keys": "t_pkey",
         "ctid": "ctid_key",
@@ -99,7 +99,7 @@ def test_the_workload_of_paths_reaches_each_of_them() -> None:
     run_async(run())
 
 
-def test_a_sort_key_does_not_grow_with_each_subquery_that_a_limit_passes() -> None:
+def test_pushing_a_limit_through_subqueries_does_not_blow_up_the_sort_key() -> None:
     query = "SELECT k FROM generate_series(1, 3) k"
     for _ in range(16):
         query = f"SELECT k + k - k AS k FROM ({query}) s"

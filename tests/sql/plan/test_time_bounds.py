@@ -1,4 +1,4 @@
-"""An index serves a comparison between different types of time, also where the zone's offset changes."""
+"""Indexes support comparisons among date, timestamp and timestamptz, even across changes of the UTC offset."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SET_UP = (
 
 
 @pytest.mark.parametrize(("column", "value"), list(permutations("dtz", 2)))
-def test_the_index_finds_what_a_filter_does(column, value):
+def test_index_scan_matches_a_filter_when_comparing_different_datetime_types(column, value):
     async def run():
         session = await Database().session()
         for text in SET_UP:

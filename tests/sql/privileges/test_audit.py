@@ -1,4 +1,4 @@
-"""What the log and the statistics say of statements."""
+"""The audit log and statement statistics, including the redaction of passwords."""
 
 import pytest
 
@@ -23,13 +23,13 @@ from txndb.sql.session.statement_stats import KINDS_MAX, Statements
         "PASSWORD 'unescaped'secret'",
     ],
 )
-def test_no_spelling_shows_a_password(rest):
+def test_password_is_redacted_however_it_is_quoted(rest):
     line = for_log(f"CREATE USER u {rest}")
     assert "secret" not in line
     assert line.startswith("CREATE USER u") and line.endswith("PASSWORD ?")
 
 
-def test_texts_that_differ_by_constants_are_counted_together():
+def test_statements_that_differ_only_in_constants_share_statistics():
     statements = Statements(slow_us=9)
     for number in range(2 * KINDS_MAX):
         statements.count(10, 100, f"SET my.tenant = {number}", None, 1, failed=False)
@@ -38,7 +38,7 @@ def test_texts_that_differ_by_constants_are_counted_together():
     }
 
 
-def test_changes_are_logged_when_they_commit():
+def test_ddl_is_written_to_the_audit_log_only_on_commit():
     async def work():
         db, lines = Database(), []
         db.services.statements.log = lines.append
@@ -61,7 +61,7 @@ def test_changes_are_logged_when_they_commit():
     run_async(work())
 
 
-def test_system_tables_of_txndb_itself_are_for_superusers():
+def test_txndb_system_tables_require_a_superuser():
     async def work():
         db = Database()
         db.services.virtual.register(VirtualTable("any", "own", (), lambda *_: [()]))

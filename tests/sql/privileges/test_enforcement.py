@@ -1,4 +1,6 @@
-"""Rights beside other sessions, in the past, in txndb's own statements, and in what errors and logs tell."""
+"""Privileges are enforced across sessions, in historical reads and in txndb-specific statements, and errors do not
+leak hidden data.
+"""
 
 from contextlib import ExitStack
 
@@ -48,7 +50,7 @@ def ann(keeper, connect):
 
 
 pytestmark = pytest.mark.process
-HIDE = "ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING ({})"
+ENABLE_POLICY = "ALTER TABLE t ENABLE ROW LEVEL SECURITY; CREATE POLICY p ON t USING ({})"
 
 
 def rows(conn, sql):
@@ -65,7 +67,7 @@ def is_denied(conn, sql):
     return error(conn, sql).sqlstate == "42501"
 
 
-def test_what_was_prepared_loses_its_right(keeper, ann):
+def test_revoke_applies_to_already_prepared_statements(keeper, ann):
     keeper.execute("CREATE SEQUENCE s; GRANT USAGE ON s TO ann")
     ann.execute("CREATE FUNCTION f() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN max(k) FROM t; END'")
     ann.execute("PREPARE q (int) AS SELECT $1")
@@ -81,12 +83,12 @@ def test_what_was_prepared_loses_its_right(keeper, ann):
     assert all(is_denied(ann, sql) for sql in statements)
 
 
-def test_the_past_is_read_by_the_privileges_of_today(root, keeper, ann):
+def test_historical_reads_use_current_privileges_and_policies(root, keeper, ann):
     keeper.execute("CREATE VIEW w AS TABLE t; CREATE TABLE gone (k int); GRANT SELECT ON w, gone TO ann")
     then = f"AS OF SYSTEM TIME '{rows(root, 'SELECT now()')[0][0]}'"
     assert rows(ann, f"SELECT k FROM t {then}") == [(1,), (2,)]
     keeper.execute("DROP TABLE gone; CREATE OR REPLACE VIEW w AS SELECT * FROM t WHERE k = 1")
-    keeper.execute(HIDE.format("who = current_user"))
+    keeper.execute(ENABLE_POLICY.format("who = current_user"))
     assert rows(ann, f"SELECT k FROM t {then}") == [(1,)]
     for name in ("w", "gone"):
         assert is_denied(ann, f"SELECT k FROM {name} {then}")
@@ -95,7 +97,7 @@ def test_the_past_is_read_by_the_privileges_of_today(root, keeper, ann):
     assert "cannot be applied to a historical read" in error(ann, f"SELECT k FROM t {then}").message_primary
 
 
-def test_a_superusers_view_or_function_lends_no_past_definition(root, keeper, ann):
+def test_superuser_view_or_function_does_not_expose_a_replaced_view_to_historical_reads(root, keeper, ann):
     keeper.execute("CREATE VIEW w AS TABLE t")
     root.execute(
         "CREATE VIEW ann.above AS TABLE w; CREATE VIEW ann.beside AS TABLE t;"
@@ -111,7 +113,7 @@ def test_a_superusers_view_or_function_lends_no_past_definition(root, keeper, an
         assert is_denied(ann, f"SELECT v FROM {name} {then}")
 
 
-def test_no_past_power_comes_back(root, ann):
+def test_historical_transaction_does_not_restore_revoked_superuser_status(root, ann):
     root.execute("ALTER USER ann SUPERUSER")
     ((then,),) = rows(root, "SELECT now()")
     root.execute("ALTER USER ann NOSUPERUSER; REVOKE ALL ON t FROM ann")
@@ -126,8 +128,8 @@ def test_no_past_power_comes_back(root, ann):
     "policy",
     ["NULLIF(who, 'bob') = current_user", "who = current_setting('my.name')", "who IN (SELECT current_user)"],
 )
-def test_no_expression_meets_a_hidden_row(keeper, ann, policy, family):
-    keeper.execute(HIDE.format(policy) + "; CREATE TABLE c (PRIMARY KEY (k)) INHERITS (t)" * family)
+def test_user_expressions_are_never_evaluated_on_hidden_rows(keeper, ann, policy, family):
+    keeper.execute(ENABLE_POLICY.format(policy) + "; CREATE TABLE c (PRIMARY KEY (k)) INHERITS (t)" * family)
     keeper.execute(
         f"CREATE VIEW w WITH (security_barrier) AS SELECT * FROM t WHERE {policy}; GRANT ALL ON w TO ann"
     )
@@ -150,8 +152,8 @@ def test_no_expression_meets_a_hidden_row(keeper, ann, policy, family):
     )
 
 
-def test_keys_bound_an_index_under_policies(keeper, ann):
-    keeper.execute(HIDE.format("who = current_user") + "; CREATE INDEX ON t (v); ANALYZE t")
+def test_index_conditions_are_still_used_under_row_level_security(keeper, ann):
+    keeper.execute(ENABLE_POLICY.format("who = current_user") + "; CREATE INDEX ON t (v); ANALYZE t")
     for one in (keeper, ann):
         one.execute("SET enable_seqscan = off")  # With statistics, two rows are cheaper to scan.
     for where in (
@@ -170,7 +172,7 @@ def test_keys_bound_an_index_under_policies(keeper, ann):
         assert bounds[0] == bounds[1] != [], where
 
 
-def test_details_show_only_what_may_be_read(root, keeper, ann):
+def test_error_details_omit_values_that_the_user_cannot_read(root, keeper, ann):
     keeper.execute("ALTER TABLE t ALTER who SET NOT NULL")
     change = "UPDATE t SET who = NULL WHERE k = 2"
     assert "secret" in error(ann, change).message_detail
@@ -181,14 +183,14 @@ def test_details_show_only_what_may_be_read(root, keeper, ann):
         EXCEPTION WHEN OTHERS THEN GET STACKED DIAGNOSTICS d = PG_EXCEPTION_DETAIL; RAISE '<%>', d; END $$"""
     assert error(ann, caught).message_primary == "<>"
     assert error(ann, "UPDATE t SET k = 2").message_detail == "Key (k)=(2) already exists."
-    keeper.execute(HIDE.format("true"))
+    keeper.execute(ENABLE_POLICY.format("true"))
     assert error(ann, "UPDATE t SET k = 2").message_detail is None
 
 
 @pytest.mark.parametrize("hidden", [False, True])
-def test_a_conflict_names_no_hidden_key(keeper, ann, hidden):
+def test_serialization_failure_omits_the_key_under_row_level_security(keeper, ann, hidden):
     if hidden:
-        keeper.execute(HIDE.format("true"))
+        keeper.execute(ENABLE_POLICY.format("true"))
     keeper.execute("BEGIN; SELECT FROM t WHERE k = 1")
     ann.execute("BEGIN; UPDATE t SET v = '' WHERE k = 2")
     keeper.execute("UPDATE t SET v = '' WHERE k = 2; COMMIT")
@@ -196,13 +198,13 @@ def test_a_conflict_names_no_hidden_key(keeper, ann, hidden):
     assert (lost.sqlstate, "(k)=(2)" in lost.message_detail) == ("40001", not hidden)
 
 
-def test_a_namesake_of_ones_own_gives_no_right(keeper, ann):
+def test_creating_an_object_of_the_same_name_cannot_hijack_another_users_object(keeper, ann):
     keeper.execute(
         "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN new; END';"
         "CREATE TRIGGER g AFTER DELETE ON t EXECUTE FUNCTION f(); CREATE TABLE n (k serial);"
         "CREATE FUNCTION size() RETURNS bigint SECURITY DEFINER RETURN (SELECT count(*) FROM t)"
     )
-    ann.execute("CREATE TABLE t (); DROP TABLE t, t")  # both names mean her own table, as in PostgreSQL
+    ann.execute("CREATE TABLE t (); DROP TABLE t, t")  # Both names resolve to ann.t, as in PostgreSQL.
     assert rows(keeper, "SELECT count(*) FROM t") == [(2,)]
     assert is_denied(ann, "CREATE TABLE u (k int); CREATE INDEX t ON u (k); DROP TRIGGER g ON t")
     ann.execute("CREATE SEQUENCE n_k_seq; ALTER SEQUENCE n_k_seq RENAME TO other")
@@ -219,7 +221,7 @@ def test_a_namesake_of_ones_own_gives_no_right(keeper, ann):
     assert rows(keeper, "TABLE w") == [(1,), (2,)]
 
 
-def test_a_stored_definition_does_not_open_a_schema(keeper, ann):
+def test_stored_definition_requires_usage_on_the_schemas_it_references(keeper, ann):
     ann.execute("CREATE FUNCTION f(int = 1) RETURNS int IMMUTABLE RETURN 1")
     for sql in (
         "ALTER TABLE t ALTER k SET DEFAULT ann.f()",
@@ -246,7 +248,7 @@ def test_maintenance_runs_functions_as_the_owner(root, ann):
     assert rows(root, "SELECT current_user") == [("root",)]
 
 
-def test_the_cluster_is_for_superusers(keeper, tmp_path):
+def test_cluster_administration_requires_a_superuser(keeper, tmp_path):
     for sql in (
         f"BACKUP TABLE t INTO '{tmp_path}'",
         f"RESTORE FROM '{tmp_path}'",
@@ -259,7 +261,7 @@ def test_the_cluster_is_for_superusers(keeper, tmp_path):
         assert is_denied(keeper, sql), sql
 
 
-def test_sessions_of_others(root, keeper, ann, connect):
+def test_viewing_or_signaling_another_users_session_requires_privileges(root, keeper, ann, connect):
     pid = keeper.info.backend_pid
     keeper.execute("ALTER ROLE keeper PASSWORD 'secret'")
     watch = f"SELECT state, query FROM pg_stat_activity WHERE pid = {pid}"
@@ -272,7 +274,7 @@ def test_sessions_of_others(root, keeper, ann, connect):
     assert is_denied(ann, f"SELECT pg_cancel_backend({root.info.backend_pid})")
 
 
-def test_who_gets_a_session(root, ann, connect):
+def test_login_enforces_connection_limits_and_privileges(root, ann, connect):
     root.execute("ALTER USER ann CONNECTION LIMIT 1; REVOKE CONNECT ON DATABASE postgres FROM PUBLIC")
     for user, more, said in (
         ("ann", {}, "too many connections"),
@@ -289,13 +291,13 @@ def test_who_gets_a_session(root, ann, connect):
     assert rows(connect("keeper"), "SELECT current_user") == [("ann",)]
 
 
-def test_a_session_does_not_pass_to_a_new_role_of_its_name(root, ann):
+def test_session_of_a_dropped_role_does_not_become_a_new_role_of_the_same_name(root, ann):
     root.execute("DROP OWNED BY ann; DROP USER ann; CREATE USER ann SUPERUSER; GRANT ALL ON t TO PUBLIC")
     assert is_denied(ann, "TABLE public.t")
     assert is_denied(ann, "SET ROLE ann")
 
 
-def test_an_oid_leads_into_no_other_database(root, ann, connect):
+def test_objects_of_another_database_are_not_accessible_by_oid(root, ann, connect):
     root.execute("CREATE DATABASE other")
     with connect("root", dbname="other") as other:
         other.execute(

@@ -1,4 +1,4 @@
-"""What is kept of passwords, and what the front door learns of a role."""
+"""Stored password verifiers, and the role attributes that authentication looks up."""
 
 from base64 import b64decode, b64encode
 from hmac import digest
@@ -12,7 +12,7 @@ from txndb.sql.catalog.descriptors import decode_descriptor
 from txndb.sql.session.logins import find_login
 
 
-def test_the_verifier_signs_the_exchange_of_rfc_7677():
+def test_scram_server_signature_matches_the_rfc_7677_example():
     salt, nonce = "W22ZaJ0SNY7soEsUEjb6gQ==", "rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0"
     said = f"n=user,r={nonce[:20]},r={nonce},s={salt},i=4096,c=biws,r={nonce}"
     signed = digest(Verifier.of("pencil", b64decode(salt)).server_key, said.encode(), "sha256")
@@ -29,16 +29,16 @@ def test_the_verifier_signs_the_exchange_of_rfc_7677():
         ("\u0627\xb2", "\u0627\xb2"),
     ],
 )
-def test_saslprep(given, normal):
+def test_saslprep_normalizes_valid_passwords_and_leaves_invalid_ones_unchanged(given, normal):
     assert saslprep(given) == normal
 
 
-def test_roles_of_released_stores_keep_all_privileges():
+def test_roles_stored_by_older_releases_remain_superusers():
     role = decode_descriptor(msgspec.msgpack.encode({"type": "role", "id": 102, "name": "postgres"}))
     assert (role.superuser, role.login, role.verifier) == (True, True, "")
 
 
-def test_older_members_meet_no_roles_privileges_or_policies():
+def test_roles_privileges_and_policies_are_rejected_before_the_cluster_upgrade():
     async def work():
         db = Database(version=2)
         root = await db.session()
@@ -54,7 +54,7 @@ def test_older_members_meet_no_roles_privileges_or_policies():
     run_async(work())
 
 
-def test_a_login_follows_its_role():
+def test_find_login_reflects_changes_to_the_role():
     async def work():
         db = Database()
         root = await db.session()

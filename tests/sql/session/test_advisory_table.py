@@ -1,4 +1,4 @@
-"""The rows of advisory locks under what is late: debts, renewals, clocks."""
+"""The advisory lock table with delayed releases, late lease renewals and lagging clocks."""
 
 from __future__ import annotations
 
@@ -25,15 +25,17 @@ def holder(lease, number, node=1, process=1):
     return Holder(SessionId(node, lease.number, process), shared=False, number=number, incarnation=1)
 
 
-def test_what_is_given_back_late_takes_no_newer_lock_away() -> None:
+def test_delayed_release_does_not_remove_a_newer_lock() -> None:
     async def run():
         db = await Database().start()
         locks, other = table(db, 1), table(db, 2)
         lease, theirs = await locks.join(), await other.join()
         assert await locks.take(b"a", holder(lease, 1), waits=False) == []
         assert await locks.take(b"a", holder(lease, 2), waits=False) == []
-        paid = locks.release_locks([(b"a", 1)])
-        await asyncio.gather(paid, locks.keep_up(), locks.keep_up())  # the keeper pays the same debt
+        release = locks.release_locks([(b"a", 1)])
+        await asyncio.gather(
+            release, locks.keep_up(), locks.keep_up()
+        )  # `keep_up` repeats the pending release.
         asked = holder(theirs, 1, node=2)
         assert await other.take(b"a", asked, waits=False) == [SessionId(1, lease.number, 1)]
         await locks.release_locks([(b"a", 2)])
@@ -42,7 +44,7 @@ def test_what_is_given_back_late_takes_no_newer_lock_away() -> None:
     run_async(run())
 
 
-def test_a_lease_found_over_is_not_renewed_by_a_clock_that_is_behind() -> None:
+def test_expired_lease_is_not_renewed_by_a_node_whose_clock_lags() -> None:
     async def run():
         db = await Database().start()
         locks, other = table(db, 1), table(db, 2)
@@ -51,7 +53,7 @@ def test_a_lease_found_over_is_not_renewed_by_a_clock_that_is_behind() -> None:
         db.kv.time_source.offset_us += LEASE_US + 1
         theirs = await other.join()
         assert await other.take(b"a", holder(theirs, 1, node=2), waits=False) == []
-        lease.not_after = far = Timestamp(lease.not_after * 2)  # as if this node's clock had not got there
+        lease.not_after = far = Timestamp(lease.not_after * 2)  # Simulate a lagging clock.
         await locks.keep_up()
         assert lease.not_after == far
         assert (await locks.join()).number != lease.number
@@ -59,7 +61,7 @@ def test_a_lease_found_over_is_not_renewed_by_a_clock_that_is_behind() -> None:
     run_async(run())
 
 
-def test_what_fails_before_a_commit_leaves_no_transaction() -> None:
+def test_error_in_the_before_commit_hook_ends_the_transaction() -> None:
     async def run():
         db = Database()
         session = await db.session()
@@ -76,6 +78,6 @@ def test_what_fails_before_a_commit_leaves_no_transaction() -> None:
         except RetryError:
             assert block.txn.attempt.state.has_ended and session.status == "I"
         else:
-            raise AssertionError("it committed")
+            raise AssertionError("COMMIT succeeded although the hook failed")
 
     run_async(run())

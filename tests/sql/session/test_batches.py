@@ -1,4 +1,4 @@
-"""Extended batches: what is one transaction, and what ends it."""
+"""The implicit transaction of a batch, which is a series of extended-protocol messages up to a Sync."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ async def _with_table() -> tuple[Database, Session]:
     return db, session
 
 
-async def _put(session: Session, sql: str, *, max_rows: int = 0, final: bool = False) -> Result:
-    """Parse, Bind and Execute; no Sync."""
+async def _send(session: Session, sql: str, *, max_rows: int = 0, final: bool = False) -> Result:
+    """Run a statement with Parse, Bind and Execute, but without Sync."""
     await session.prepare("", sql)
     session.close_portal("")
     session.bind("", "")
@@ -29,47 +29,47 @@ async def _put(session: Session, sql: str, *, max_rows: int = 0, final: bool = F
 
 
 async def _query(session: Session, sql: str) -> list[str]:
-    """The tags that a Query is answered with."""
+    """Run a simple query, and return its command tags."""
     return [result.tag async for result in session.simple(sql)]
 
 
-async def _seen(db: Database) -> list[Any]:
-    """What another session finds."""
+async def _committed_keys(db: Database) -> list[Any]:
+    """Return the table's keys as another session sees them."""
     return await rows(await db.session(), "SELECT a FROM t ORDER BY a")
 
 
 @pytest.mark.parametrize("text", ["INSERT INTO t VALUES (2, 2)", "SELECT 1; INSERT INTO t VALUES (2, 2)"])
-def test_a_query_ends_the_transaction_of_messages_without_a_sync(text: str) -> None:
+def test_simple_query_commits_an_unsynced_batch(text: str) -> None:
     async def run() -> None:
         db, session = await _with_table()
-        await _put(session, "INSERT INTO t VALUES (1, 1)")
+        await _send(session, "INSERT INTO t VALUES (1, 1)")
         assert (await _query(session, text))[-1] == "INSERT 0 1"
         assert (session.status, session.transactions.current, session.queries.portals) == ("I", None, {})
         await error_of(session, "SELECT 1 / 0")
-        assert await _seen(db) == [(1,), (2,)]
+        assert await _committed_keys(db) == [(1,), (2,)]
 
     run_async(run())
 
 
-def test_an_empty_query_ends_it_too() -> None:
+def test_empty_simple_query_commits_an_unsynced_batch() -> None:
     async def run() -> None:
         db, session = await _with_table()
-        await _put(session, "INSERT INTO t VALUES (1, 1)")
+        await _send(session, "INSERT INTO t VALUES (1, 1)")
         assert await _query(session, " ;") == []
-        assert await _seen(db) == [(1,)]
+        assert await _committed_keys(db) == [(1,)]
 
     run_async(run())
 
 
 @pytest.mark.parametrize("text", ["SELECT 1 / 0", "SELEC", "SELECT 1; SELECT 1 / 0"])
-def test_a_query_that_fails_takes_it_back(text: str) -> None:
+def test_failed_simple_query_rolls_back_an_unsynced_batch(text: str) -> None:
     async def run() -> None:
         db, session = await _with_table()
-        await _put(session, "INSERT INTO t VALUES (1, 1)")
+        await _send(session, "INSERT INTO t VALUES (1, 1)")
         await error_of(session, text)
         assert session.transactions.current is None
         await _query(session, "INSERT INTO t VALUES (2, 2)")
-        assert await _seen(db) == [(2,)]
+        assert await _committed_keys(db) == [(2,)]
 
     run_async(run())
 
@@ -77,20 +77,20 @@ def test_a_query_that_fails_takes_it_back(text: str) -> None:
 def test_a_query_whose_commit_fails_gives_no_result() -> None:
     async def run() -> None:
         db, session = await _with_table()
-        await _put(session, "INSERT INTO t VALUES (1, 1)")
+        await _send(session, "INSERT INTO t VALUES (1, 1)")
         db.kv.commits_to_fail = 1
         given: list[str] = []
         with pytest.raises(RetryError):
             async for result in session.simple("INSERT INTO t VALUES (2, 2)"):
                 given.append(result.tag)
-        assert (given, await _seen(db)) == ([], [])
+        assert (given, await _committed_keys(db)) == ([], [])
 
     run_async(run())
 
 
 @pytest.mark.parametrize("text", ["COPY t FROM STDIN", "SELECT 1; COPY t FROM STDIN"])
-def test_the_end_of_a_copy_is_its_commit(text: str) -> None:
-    """A failure to commit is the failure of the COPY: its completion must not have been said."""
+def test_copy_from_commits_before_reporting_completion(text: str) -> None:
+    """If the commit fails, the COPY must fail instead of returning its command tag."""
 
     async def copied(session: Session) -> str:
         tag = ""
@@ -104,34 +104,34 @@ def test_the_end_of_a_copy_is_its_commit(text: str) -> None:
 
     async def run() -> None:
         db, session = await _with_table()
-        await _put(session, "INSERT INTO t VALUES (1, 1)")
+        await _send(session, "INSERT INTO t VALUES (1, 1)")
         db.kv.commits_to_fail = 1
         with pytest.raises(RetryError):
             await copied(session)
-        assert (session.transactions.current, await _seen(db)) == (None, [])
-        await _put(session, "INSERT INTO t VALUES (1, 1)")
+        assert (session.transactions.current, await _committed_keys(db)) == (None, [])
+        await _send(session, "INSERT INTO t VALUES (1, 1)")
         assert await copied(session) == "COPY 1"
-        assert await _seen(db) == [(1,), (2,)]
+        assert await _committed_keys(db) == [(1,), (2,)]
 
     run_async(run())
 
 
-def test_a_copy_out_commits_before_its_end_is_told() -> None:
+def test_copy_to_commits_before_reporting_completion() -> None:
     async def run() -> None:
         db, session = await _with_table()
-        await _put(session, "INSERT INTO t VALUES (1, 1)")
+        await _send(session, "INSERT INTO t VALUES (1, 1)")
         async for result in session.simple("COPY t TO STDOUT"):
             copy: Any = result.copy
             assert [lines async for lines in copy] == [[b"1\t1\n"]]
-            assert (copy.tag, await _seen(db)) == ("COPY 1", [(1,)])
+            assert (copy.tag, await _committed_keys(db)) == ("COPY 1", [(1,)])
 
     run_async(run())
 
 
-def test_a_begin_makes_a_block_of_it() -> None:
+def test_begin_turns_an_unsynced_batch_into_a_transaction_block() -> None:
     async def run() -> None:
         _db, session = await _with_table()
-        await _put(session, "INSERT INTO t VALUES (1, 1)")
+        await _send(session, "INSERT INTO t VALUES (1, 1)")
         await _query(session, "BEGIN")
         assert session.status == "T"
         with pytest.raises(SqlError, match="division by zero"):
@@ -143,12 +143,12 @@ def test_a_begin_makes_a_block_of_it() -> None:
     run_async(run())
 
 
-async def _failing(session: Session, *texts: str) -> str:
-    """A batch of them up to its Sync; the SQLSTATE of the last, which must fail."""
+async def _batch_error(session: Session, *texts: str) -> str:
+    """Run the statements as one batch, and return the SQLSTATE of the last one, which must fail."""
     for sql in texts[:-1]:
-        await _put(session, sql)
+        await _send(session, sql)
     with pytest.raises(TxndbError) as caught:
-        await _put(session, texts[-1])
+        await _send(session, texts[-1])
     await session.fail(caught.value)
     await session.sync()
     assert (session.status, session.transactions.current) == ("I", None)
@@ -171,36 +171,36 @@ async def _tables(session: Session) -> list[Any]:
         (["INSERT INTO t VALUES (5, 5)", "VACUUM"], "25001"),
     ],
 )
-def test_nothing_stays_of_a_batch_that_fails(texts: list[str], code: str) -> None:
+def test_failed_batch_is_rolled_back_completely(texts: list[str], code: str) -> None:
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("INSERT INTO t VALUES (1, 1)")
         await session.execute("PREPARE ins AS INSERT INTO t VALUES ($1, 0)")
-        assert await _failing(session, *texts) == code
+        assert await _batch_error(session, *texts) == code
         assert await _tables(session) == ["t"]
-        assert await _seen(db) == [(1,)]
+        assert await _committed_keys(db) == [(1,)]
 
     run_async(run())
 
 
-def test_a_copy_in_a_batch_goes_with_it() -> None:
+def test_copy_in_a_failed_batch_is_rolled_back() -> None:
     async def run() -> None:
         db, session = await _with_table()
-        copy: Any = (await _put(session, "COPY t FROM STDIN")).copy
+        copy: Any = (await _send(session, "COPY t FROM STDIN")).copy
         await copy.write(b"1\t1\n")
         await copy.finish()
-        assert await _failing(session, "SELECT 1 / 0") == "22012"
-        assert await _seen(db) == []
+        assert await _batch_error(session, "SELECT 1 / 0") == "22012"
+        assert await _committed_keys(db) == []
 
     run_async(run())
 
 
-def test_a_setting_of_a_batch_that_fails_is_taken_back() -> None:
+def test_set_in_a_failed_batch_is_rolled_back() -> None:
     async def run() -> None:
         _db, session = await _with_table()
-        await _failing(session, "SET application_name = 'x'", "SELECT 1 / 0")
+        await _batch_error(session, "SET application_name = 'x'", "SELECT 1 / 0")
         assert await rows(session, "SHOW application_name") == [("",)]
-        await _put(session, "SET application_name = 'x'")
+        await _send(session, "SET application_name = 'x'")
         await session.sync()
         assert await rows(session, "SHOW application_name") == [("x",)]
 
@@ -208,52 +208,52 @@ def test_a_setting_of_a_batch_that_fails_is_taken_back() -> None:
 
 
 @pytest.mark.parametrize("max_rows", [0, 5])
-def test_what_a_batch_read_first_holds_when_it_writes(max_rows: int) -> None:
-    """Its SELECT may have been answered, at a Flush: a write that came in between must not be lost."""
+def test_batch_that_reads_and_then_writes_cannot_lose_a_concurrent_update(max_rows: int) -> None:
+    """The client may already have seen the SELECT's result after a Flush, so the batch must fail."""
 
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("INSERT INTO t VALUES (1, 0)")
         older = await db.older_transaction()
-        assert (await _put(session, "SELECT b FROM t WHERE a = 1", max_rows=max_rows)).rows == [(0,)]
+        assert (await _send(session, "SELECT b FROM t WHERE a = 1", max_rows=max_rows)).rows == [(0,)]
         await older.execute("UPDATE t SET b = b + 1")
         await older.execute("COMMIT")
         with pytest.raises(RetryError):
-            await _put(session, "UPDATE t SET b = 1 WHERE a = 1")
+            await _send(session, "UPDATE t SET b = 1 WHERE a = 1")
         await session.sync()
 
     run_async(run())
 
 
-def test_what_controls_transactions_or_runs_alone_opens_none() -> None:
+def test_transaction_control_and_nontransactional_statements_open_no_implicit_transaction() -> None:
     async def run() -> None:
         _db, session = await _with_table()
         for sql in ("VACUUM", "COMMIT", "DISCARD ALL"):
-            await _put(session, sql)
+            await _send(session, sql)
             assert session.transactions.current is None, sql
         for sql in ("SAVEPOINT s", "DECLARE c CURSOR FOR SELECT 1"):
-            assert await _failing(session, sql) == "25P01"
-        await _put(session, "BEGIN READ ONLY")
+            assert await _batch_error(session, sql) == "25P01"
+        await _send(session, "BEGIN READ ONLY")
         await session.sync()
         assert (await rows(session, "SHOW transaction_read_only"), session.status) == ([("on",)], "T")
 
     run_async(run())
 
 
-def test_a_statement_before_its_sync_runs_alone() -> None:
+def test_single_statement_followed_by_sync_autocommits() -> None:
     async def run() -> None:
         db, session = await _with_table()
         for sql in ("SELECT a FROM t", "CREATE TABLE u (a int)", "INSERT INTO t VALUES (1, 1)"):
-            await _put(session, sql, final=True)
+            await _send(session, sql, final=True)
             assert session.transactions.current is None
-        await _put(session, "SELECT a FROM t", max_rows=1, final=True)
+        await _send(session, "SELECT a FROM t", max_rows=1, final=True)
         assert session.transactions.current is None
-        assert await _seen(db) == [(1,)]
+        assert await _committed_keys(db) == [(1,)]
 
     run_async(run())
 
 
-def test_a_read_only_default_holds_for_batches_and_strings_of_statements() -> None:
+def test_default_read_only_applies_to_batches_and_multi_statement_queries() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("INSERT INTO t VALUES (1, 1)")
@@ -265,21 +265,21 @@ def test_a_read_only_default_holds_for_batches_and_strings_of_statements() -> No
             "TRUNCATE t",
             "SELECT a FROM t FOR UPDATE",
         ):
-            assert await _failing(session, "SELECT a FROM t", sql) == "25006", sql
+            assert await _batch_error(session, "SELECT a FROM t", sql) == "25006", sql
             assert (await error_of(session, f"SELECT 1; {sql}")).code == "25006", sql
             assert (await error_of(session, sql)).code == "25006", sql
-        assert (await _put(session, "SELECT a FROM t")).rows == [(1,)]
+        assert (await _send(session, "SELECT a FROM t")).rows == [(1,)]
         await session.sync()
         await session.execute("SET default_transaction_read_only = off")
-        await _put(session, "SELECT 1")
-        await _put(session, "INSERT INTO t VALUES (2, 2)")
+        await _send(session, "SELECT 1")
+        await _send(session, "INSERT INTO t VALUES (2, 2)")
         await session.sync()
-        assert await _seen(db) == [(1,), (2,)]
+        assert await _committed_keys(db) == [(1,), (2,)]
 
     run_async(run())
 
 
-_GONE = "cached plan must not change result type"
+_RESULT_TYPE_CHANGED = "cached plan must not change result type"
 
 
 @pytest.mark.parametrize("max_rows", [0, 10])
@@ -289,7 +289,7 @@ _GONE = "cached plan must not change result type"
     "sql",
     ["SELECT * FROM t", "INSERT INTO t VALUES (5) RETURNING *", "SELECT * FROM t AS OF SYSTEM TIME '-1us'"],
 )
-def test_what_would_give_other_columns_than_told_does_not_run(
+def test_prepared_statement_fails_if_its_result_columns_changed(
     sql: str, change: str, final: bool, max_rows: int
 ) -> None:
     async def run() -> None:
@@ -299,12 +299,12 @@ def test_what_would_give_other_columns_than_told_does_not_run(
         other = await db.session()
         await other.execute(f"ALTER TABLE t {change}")
         session.bind("", "p")
-        with pytest.raises(SqlError, match=_GONE) as caught:
+        with pytest.raises(SqlError, match=_RESULT_TYPE_CHANGED) as caught:
             await session.run_portal("", max_rows, final=final)
         assert caught.value.code == "0A000"
         await session.fail(caught.value)
         await session.sync()
-        assert await _seen(db) == [(1,)]
+        assert await _committed_keys(db) == [(1,)]
         session.close_prepared("p")
         await session.prepare("p", sql)
         session.bind("", "p")
@@ -315,7 +315,7 @@ def test_what_would_give_other_columns_than_told_does_not_run(
     run_async(run())
 
 
-def test_what_gives_the_columns_told_of_runs_whatever_else_changed() -> None:
+def test_prepared_statement_survives_ddl_that_keeps_its_result_columns() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await session.prepare("p", "SELECT * FROM t")
@@ -332,7 +332,7 @@ def test_what_gives_the_columns_told_of_runs_whatever_else_changed() -> None:
     run_async(run())
 
 
-def test_execute_of_a_name_that_means_another_statement_does_not_run() -> None:
+def test_prepared_execute_fails_if_its_target_was_redefined_with_other_columns() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("PREPARE ins AS INSERT INTO t VALUES ($1) RETURNING a")
@@ -340,19 +340,19 @@ def test_execute_of_a_name_that_means_another_statement_does_not_run() -> None:
         await session.execute("DEALLOCATE ins")
         await session.execute("PREPARE ins AS INSERT INTO t VALUES ($1) RETURNING a, b")
         session.bind("", "p")
-        with pytest.raises(SqlError, match=_GONE):
+        with pytest.raises(SqlError, match=_RESULT_TYPE_CHANGED):
             await session.run_portal("", final=True)
-        assert await _seen(db) == []
+        assert await _committed_keys(db) == []
 
     run_async(run())
 
 
-def test_execute_is_refused_where_its_table_has_changed() -> None:
+def test_sql_execute_fails_if_ddl_changed_its_result_columns() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("PREPARE ins AS INSERT INTO t VALUES ($1) RETURNING *")
         await (await db.session()).execute("ALTER TABLE t ADD COLUMN z int")
         assert (await error_of(session, "EXECUTE ins(1)")).code == "0A000"
-        assert await _seen(db) == []
+        assert await _committed_keys(db) == []
 
     run_async(run())

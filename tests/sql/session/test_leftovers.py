@@ -1,4 +1,4 @@
-"""What is left of a session's transaction whose commit failed, or of a COPY that was cancelled: nothing."""
+"""A failed commit or a canceled statement leaves no settings, portals or rows behind."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ async def _string(session: Session) -> None:
 
 
 @pytest.mark.parametrize("transaction", [_block, _batch, _string])
-def test_a_setting_does_not_outlive_a_commit_that_failed(
+def test_failed_commit_reverts_settings(
     transaction: Callable[[Session], Awaitable[None]],
 ) -> None:
     async def run() -> None:
@@ -59,8 +59,8 @@ def test_a_setting_does_not_outlive_a_commit_that_failed(
     run_async(run())
 
 
-def test_a_portal_does_not_outlive_a_commit_that_failed_at_sync() -> None:
-    """Its name was taken for the rest of the session."""
+def test_failed_commit_at_sync_closes_portals() -> None:
+    """A leaked portal would make its name unusable for the rest of the session."""
 
     async def run() -> None:
         db, session = await _with_table()
@@ -79,12 +79,12 @@ def test_a_portal_does_not_outlive_a_commit_that_failed_at_sync() -> None:
 @pytest.mark.parametrize(
     "go_on", [lambda copy: copy.write(b"2\t2\n"), lambda copy: copy.finish()], ids=["write", "finish"]
 )
-def test_a_cancel_between_two_pieces_of_copy_from_ends_it(go_on: Callable[[Any], Awaitable[None]]) -> None:
-    """It found no statement running and was lost: the COPY committed."""
+def test_cancel_between_data_messages_aborts_copy_from(go_on: Callable[[Any], Awaitable[None]]) -> None:
+    """The cancel request must take effect although the session is only waiting for more data."""
 
     async def run() -> None:
         _db, session = await _with_table()
-        session.cancel()  # this one came too late for what ran before, and is not the COPY's
+        session.cancel()  # A cancel request that arrives before the COPY must not affect it.
         copy: Any = (await session.execute("COPY t FROM STDIN")).copy
         await copy.write(b"1\t1\n")
         session.cancel()
@@ -95,7 +95,7 @@ def test_a_cancel_between_two_pieces_of_copy_from_ends_it(go_on: Callable[[Any],
     run_async(run())
 
 
-def test_a_cancel_between_two_pieces_of_copy_to_ends_it() -> None:
+def test_cancel_between_batches_aborts_copy_to() -> None:
     async def run() -> None:
         _db, session = await _with_table()
         await session.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 2000) g")
@@ -110,13 +110,13 @@ def test_a_cancel_between_two_pieces_of_copy_to_ends_it() -> None:
     run_async(run())
 
 
-def test_a_cancel_between_two_statements_of_a_string_ends_it() -> None:
-    """It comes while the client reads the first one's answer, slowly."""
+def test_cancel_between_statements_aborts_a_multi_statement_query() -> None:
+    """The cancel request arrives while a slow client is reading the first result."""
 
     async def run() -> None:
         _db, session = await _with_table()
         answered = []
-        session.cancel()  # too late for what ran before
+        session.cancel()  # A cancel request that arrives before the query must not affect it.
         with pytest.raises(QueryCanceledError):
             async for result in session.simple("INSERT INTO t VALUES (1, 1); SELECT 1; SELECT 2"):
                 answered.append(result.tag)

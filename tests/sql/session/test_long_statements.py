@@ -1,4 +1,4 @@
-"""Statements of tens of thousands of parameters: planned once, in turns, and within bounds that are told."""
+"""Very long statements are planned once, yield to the event loop, and fail clearly when they exceed a limit."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from txndb.sql.session.session import Session
 T = TypeVar("T")
 
 
-async def _opened() -> Session:
+async def _session() -> Session:
     session = await Database().session()
     await session.execute("CREATE TABLE t (k INT PRIMARY KEY, v INT, w TEXT)")
     return session
 
 
-async def _turns(work: Awaitable[T]) -> tuple[T, int]:
-    """What the work gives, and how often others ran meanwhile."""
+async def _count_yields(work: Awaitable[T]) -> tuple[T, int]:
+    """Await `work`, and return its result and the number of times that it yielded to the event loop."""
     count = 0
 
     async def others() -> None:
@@ -55,17 +55,15 @@ def _parameters(first: int, count: int) -> str:
 
 
 @pytest.mark.parametrize("first", ["", "BEGIN; "])
-def test_a_script_of_many_statements(first: str) -> None:
-    """Others run in between, and a cancel that comes then ends it."""
-
+def test_long_multi_statement_query_yields_and_can_be_canceled(first: str) -> None:
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         text = first + "INSERT INTO t VALUES (1, 1, 'x'); DELETE FROM t;" * 100
 
         async def whole() -> int:
             return len([result async for result in session.simple(text)])
 
-        made, turns = await _turns(whole())
+        made, turns = await _count_yields(whole())
         assert made >= 200
         assert turns >= 200
         await session.execute("ROLLBACK")
@@ -76,7 +74,9 @@ def test_a_script_of_many_statements(first: str) -> None:
     run_async(run())
 
 
-def test_in_with_ten_thousand_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_in_list_with_ten_thousand_parameters_yields_and_is_planned_once(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     planned: list[ast.Statement] = []
 
     def counted(statement: BindContext, node: ast.Statement, **how: bool) -> Plan:
@@ -86,22 +86,24 @@ def test_in_with_ten_thousand_parameters(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr("txndb.sql.session.planning.planner.plan_statement", counted)
 
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         await session.execute("INSERT INTO t SELECT i, i, 'x' FROM generate_series(1, 100) AS i")
         planned.clear()
         for name, column in (("by key", "k"), ("by value", "v")):
             sql = f"SELECT k FROM t WHERE {column} IN ({_parameters(1, 10_000)}) ORDER BY k"
-            made, turns = await _turns(session.prepare(name, sql))
+            made, turns = await _count_yields(session.prepare(name, sql))
             assert len(made.param_oids) == 10_000
-            assert turns > 2 * 20_000 // limits.STATEMENT_TURN_STEPS, "scanner and parser pause"
+            assert turns > 2 * 20_000 // limits.STATEMENT_TURN_STEPS, (
+                "both the lexer and the parser must yield"
+            )
             session.bind("", name, [*range(50, 10_050)])
             assert (await session.run_portal("", final=True)).rows == [(i,) for i in range(50, 101)]
-        assert len(planned) == 2, "a described statement's plan is the one that runs"
+        assert len(planned) == 2, "execution must reuse the plan from prepare"
 
     run_async(run())
 
 
-def test_insert_with_sixty_five_thousand_parameters(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_insert_with_65001_parameters_yields_and_generates_no_code(monkeypatch: pytest.MonkeyPatch) -> None:
     compiled: list[str] = []
     function = Codegen.function
 
@@ -110,14 +112,14 @@ def test_insert_with_sixty_five_thousand_parameters(monkeypatch: pytest.MonkeyPa
         return function(gen, arguments, body)
 
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         count = 65_001 // 3
         sql = "INSERT INTO t VALUES " + ", ".join(f"({_parameters(3 * i + 1, 3)})" for i in range(count))
         monkeypatch.setattr(Codegen, "function", counted)
-        made, turns = await _turns(session.prepare("", sql))
+        made, turns = await _count_yields(session.prepare("", sql))
         assert len(made.param_oids) == 65_001
         assert turns > 2 * 130_000 // limits.STATEMENT_TURN_STEPS
-        assert not compiled, "what is only picked needs no code"
+        assert not compiled, "rows of plain parameters must not need generated code"
         monkeypatch.undo()
         session.bind("", "", [value for i in range(count) for value in (i, -i, str(i))])
         assert (await session.run_portal("", final=True)).tag == f"INSERT 0 {count}"
@@ -127,8 +129,8 @@ def test_insert_with_sixty_five_thousand_parameters(monkeypatch: pytest.MonkeyPa
     run_async(run())
 
 
-def test_long_lists_of_other_cells_are_compiled_in_chunks() -> None:
-    """Casts, defaults, sequences and constants beside parameters; each row is its own, no number is used twice."""
+def test_long_values_list_with_expressions_is_compiled_in_chunks() -> None:
+    """The rows mix parameters, casts, defaults and constants. Each must get its own values and serial number."""
 
     async def run() -> None:
         session = await Database().session()
@@ -137,7 +139,7 @@ def test_long_lists_of_other_cells_are_compiled_in_chunks() -> None:
         )
         count = 4 * 256 + 3
         values = ", ".join(f"(${i + 1}, {i}.125 + 0, DEFAULT)" for i in range(count))
-        made, turns = await _turns(session.prepare("", f"INSERT INTO u (c, n, v) VALUES {values}"))
+        made, turns = await _count_yields(session.prepare("", f"INSERT INTO u (c, n, v) VALUES {values}"))
         assert len(made.param_oids) == count
         assert turns >= count // 256
         session.bind("", "", [f"c{i}" for i in range(count)])
@@ -153,16 +155,16 @@ def test_long_lists_of_other_cells_are_compiled_in_chunks() -> None:
     run_async(run())
 
 
-def test_a_long_simple_query_pauses_and_names_the_place_of_its_errors() -> None:
+def test_long_simple_query_yields_and_reports_error_positions() -> None:
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         values = ", ".join(f"({i}, {i}, 'x')" for i in range(5_000))
 
         async def simple(sql: str) -> str:
             tags = [result.tag async for result in session.simple(sql)]
             return " ".join(tags)
 
-        tag, turns = await _turns(simple(f"INSERT INTO t VALUES {values}"))
+        tag, turns = await _count_yields(simple(f"INSERT INTO t VALUES {values}"))
         assert tag == "INSERT 0 5000"
         assert turns > 35_000 // limits.STATEMENT_TURN_STEPS
         assert await simple(f"DELETE FROM t; INSERT INTO t VALUES {values}") == "DELETE 5000 INSERT 0 5000"
@@ -176,11 +178,11 @@ def test_a_long_simple_query_pauses_and_names_the_place_of_its_errors() -> None:
     run_async(run())
 
 
-def test_a_statement_of_too_many_words_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_statement_with_too_many_tokens_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STATEMENT_TOKENS_MAX", 20_000)
 
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         sql = f"SELECT k FROM t WHERE k IN ({'1, ' * (limits.STATEMENT_TOKENS_MAX // 2)}1)"
         for error in (await error_of(session, sql), await error_of(session, f"SELECT 1; {sql}")):
             assert error.code == "54000"
@@ -191,9 +193,9 @@ def test_a_statement_of_too_many_words_is_refused(monkeypatch: pytest.MonkeyPatc
     run_async(run())
 
 
-def test_a_result_has_as_many_columns_as_postgresql_allows() -> None:
+def test_select_list_has_the_same_column_limit_as_postgres() -> None:
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         most = ", ".join(["1"] * limits.TARGETS_MAX)
         assert len((await rows(session, f"SELECT {most}"))[0]) == limits.TARGETS_MAX
         error = await error_of(session, f"SELECT {most}, 1")
@@ -244,7 +246,7 @@ _LONG: dict[str, tuple[str, list[tuple[object, ...]]]] = {
 
 
 @pytest.mark.parametrize("name", _LONG)
-def test_a_long_statement_is_answered_and_compiled_in_short_functions(
+def test_long_statement_compiles_to_short_functions_and_returns_correct_rows(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Python's compiler cannot be interrupted, and takes more than linear time."""
@@ -256,10 +258,10 @@ def test_a_long_statement_is_answered_and_compiled_in_short_functions(
         return compile(source, "<generated>", "exec")
 
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         await session.execute("INSERT INTO t VALUES (1, 500, 'x'), (2, 5000, 'y'), (3, NULL, NULL)")
         monkeypatch.setattr(generated, "_compile", measured)
-        found, turns = await _turns(_simple(session, sql))
+        found, turns = await _count_yields(_simple(session, sql))
         assert found == expected
         assert turns >= sql.count(" ") // limits.STATEMENT_TURN_STEPS
         assert max(lengths) < 40_000
@@ -273,7 +275,7 @@ async def _simple(session: Session, sql: str) -> list[tuple[Any, ...]]:
 
 def test_a_chain_of_set_operations_resolves_its_types_from_left_to_right() -> None:
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         found = await rows(
             session, "SELECT 1 UNION SELECT NULL UNION SELECT NULL UNION SELECT '2' UNION SELECT 2.5"
         )
@@ -286,11 +288,11 @@ def test_a_chain_of_set_operations_resolves_its_types_from_left_to_right() -> No
 
 
 @pytest.mark.parametrize("step", [(ExprBinder, "operator"), (Codegen, "function"), (precedence, "_binary")])
-def test_a_cancel_ends_a_long_statement_in_the_midst_of_any_step(
+def test_cancel_interrupts_parsing_binding_and_code_generation(
     step: tuple[object, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         original, calls = getattr(*step), []
 
         def cancelling(*args: Any) -> Any:
@@ -308,20 +310,20 @@ def test_a_cancel_ends_a_long_statement_in_the_midst_of_any_step(
 
 def test_statement_timeout_covers_parsing() -> None:
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         await session.execute("SET statement_timeout = 1")
         assert (await error_of(session, _COUNT + _joined(" OR ", "v < {}", 20_000) + " oops")).code == "57014"
 
     run_async(run())
 
 
-def test_others_run_while_a_long_filter_is_evaluated() -> None:
+def test_evaluating_a_long_filter_yields_to_the_event_loop() -> None:
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         await session.execute("INSERT INTO t SELECT i, 0 FROM generate_series(1, 1000) i")
         sql = _COUNT + _joined(" OR ", "v > {}", 1000)
         await _simple(session, sql)
-        found, turns = await _turns(_simple(session, sql))
+        found, turns = await _count_yields(_simple(session, sql))
         assert found == [(0,)]
         assert turns >= 20
 
@@ -335,7 +337,7 @@ def test_a_text_with_far_too_many_tokens_is_refused_before_it_is_scanned() -> No
         check_length("1e+5 = 'a''b' OR " * terms)
 
 
-def test_plans_are_kept_by_number_and_by_weight() -> None:
+def test_plan_cache_is_limited_by_entry_count_and_total_size() -> None:
     cache = Cache(3, 100)
     for i in range(5):
         cache.put(i, i)
@@ -349,10 +351,10 @@ def test_plans_are_kept_by_number_and_by_weight() -> None:
     assert (cache.get("too heavy"), cache.get("light")) == (None, 4)
 
     async def run() -> None:
-        session = await _opened()
+        session = await _session()
         for i in range(12):
             text = "x" * (PLANS_TEXT_MAX // 8)
             await session.prepare("", f"SELECT {i} AS a, '{text}'")
-        assert len(session.services.plans) < 24, "each is kept twice, and eight at most fit"
+        assert len(session.services.plans) < 24, "12 statements add 24 entries, so some must be evicted"
 
     run_async(run())

@@ -1,4 +1,4 @@
-"""A select list may have as many subqueries as columns."""
+"""Select lists with hundreds of subqueries."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ def _select(sql: str) -> list[tuple[object, ...]]:
 
 
 @pytest.mark.parametrize("rest", ["ORDER BY k", "GROUP BY k ORDER BY k"])
-def test_correlated_and_uncorrelated_subqueries_in_one_select_list(rest: str) -> None:
+def test_select_list_supports_a_thousand_correlated_and_uncorrelated_subqueries(rest: str) -> None:
     items = ", ".join(f"(SELECT {i} + {'k' if i % 2 else 0})" for i in range(COUNT))
     assert _select(f"SELECT {items} FROM {TABLE} {rest}") == [
         tuple(i + k * (i % 2) for i in range(COUNT)) for k in (1, 2)
     ]
 
 
-def test_late_subqueries_run_as_often_as_early_ones() -> None:
+def test_subqueries_at_the_end_of_a_long_select_list_run_the_correct_number_of_times() -> None:
     items = ", ".join(f"(SELECT k + {i}) AS c{i}" for i in range(400))
     inner = f"""SELECT {items}, (SELECT nextval('s')) AS once, (SELECT nextval('s') + 0 * k) AS each,
         (SELECT 1 / (k - k)) AS unread, CASE WHEN k = 0 THEN (SELECT 1 / (k - k)) END AS untaken

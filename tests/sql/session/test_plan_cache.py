@@ -1,4 +1,4 @@
-"""A DDL invalidates the cached plans, codecs and routines that have read what it changes, and no others."""
+"""DDL invalidates exactly the cached plans, codecs and routines that depend on the changed objects."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ INSERT = "INSERT INTO t (k, s) VALUES (2, 5) RETURNING v"
 LOG = "INSERT INTO log (k) VALUES (1) RETURNING note"
 REBOUND = "ALTER TABLE p DETACH PARTITION p1; ALTER TABLE p ATTACH PARTITION p1 FOR VALUES IN (2)"
 
-# A statement of Ann's, a change, and the statement's rows or error code after the change.
+# Each case has a statement that the user ann runs, a schema change, and the statement's rows or SQLSTATE afterwards.
 CHANGES = [
     ("SELECT * FROM lib.u", "REVOKE SELECT ON lib.u FROM staff", "42501"),
     ("SELECT * FROM lib.u", "REVOKE staff FROM ann", "42501"),
@@ -89,24 +89,24 @@ CHANGES = [
 async def _sessions():
     database = Database()
     root = await database.session()
-    await _must(
+    await _execute(
         root, SCHEMA + "CREATE VIEW log_view AS SELECT k, note FROM log; GRANT ALL ON log_view TO ann"
     )
     ann = await database.session(user="ann")
-    await _must(ann, "SET search_path = early, public")
+    await _execute(ann, "SET search_path = early, public")
     return root, ann
 
 
-async def _must(session, sql):
+async def _execute(session, sql):
     found = await outcome(session, sql)
     assert not found.error, found.message
 
 
-async def _tried(session, sql):
+async def _dry_run(session, sql):
     """Return the first column or the error code of a statement, and undo what it did."""
-    await _must(session, "BEGIN")
+    await _execute(session, "BEGIN")
     found = await outcome(session, sql)
-    await _must(session, "ROLLBACK")
+    await _execute(session, "ROLLBACK")
     return found.error or [row[0] for row in found.rows]
 
 
@@ -121,12 +121,12 @@ def _count_calls(monkeypatch, module, name, calls):
 
 
 @pytest.mark.parametrize(("sql", "change", "expected"), CHANGES)
-def test_a_cached_plan_does_not_outlive_what_it_read(sql, change, expected):
+def test_ddl_invalidates_the_cached_plans_that_depend_on_it(sql, change, expected):
     async def run():
         root, ann = await _sessions()
-        assert isinstance(await _tried(ann, sql), list)
-        await _must(root, change)
-        return await _tried(ann, sql)
+        assert isinstance(await _dry_run(ann, sql), list)
+        await _execute(root, change)
+        return await _dry_run(ann, sql)
 
     as_text = expected if isinstance(expected, str) else [None if v is None else str(v) for v in expected]
     assert run_async(run()) == as_text
@@ -138,60 +138,60 @@ def test_unrelated_ddl_leaves_plans_codecs_and_routines_cached(monkeypatch):
 
     async def run():
         root, ann = await _sessions()
-        before = [await _tried(ann, sql) for sql in statements]
-        await _must(
+        before = [await _dry_run(ann, sql) for sql in statements]
+        await _execute(
             root, "CREATE TABLE other (k int PRIMARY KEY); CREATE ROLE bob; CREATE TEMP TABLE t (k int)"
         )
-        await _must(root, "CREATE VIEW above AS SELECT * FROM public.t; DROP TABLE other")
+        await _execute(root, "CREATE VIEW above AS SELECT * FROM public.t; DROP TABLE other")
         _count_calls(monkeypatch, planner, "plan_statement", calls)
         _count_calls(monkeypatch, runtime, "bind_body", calls)
         _count_calls(monkeypatch, table.TableCodec, "__init__", calls)
-        assert [await _tried(ann, sql) for sql in statements] == before
+        assert [await _dry_run(ann, sql) for sql in statements] == before
         assert calls == []
-        await _must(root, "ALTER TABLE public.t ADD COLUMN more int")
-        await _tried(ann, "SELECT typed(), f(1)")
+        await _execute(root, "ALTER TABLE public.t ADD COLUMN more int")
+        await _dry_run(ann, "SELECT typed(), f(1)")
         assert set(calls) == {"plan_statement", "bind_body", "__init__"}
 
     run_async(run())
 
 
-def test_a_plan_made_under_uncommitted_ddl_ends_with_it():
+def test_plan_based_on_uncommitted_ddl_is_discarded_on_rollback():
     async def run():
         root, _ = await _sessions()
         query = "SELECT * FROM lib.u UNION ALL SELECT 0"
         assert await rows(root, query) == [(0,)]
-        await _must(root, "BEGIN; SAVEPOINT s; ALTER TABLE lib.u ADD COLUMN more int")
+        await _execute(root, "BEGIN; SAVEPOINT s; ALTER TABLE lib.u ADD COLUMN more int")
         assert (await outcome(root, query)).error == "42601"
-        await _must(root, "ROLLBACK TO s; DROP TABLE lib.u; CREATE VIEW lib.u AS SELECT 5")
+        await _execute(root, "ROLLBACK TO s; DROP TABLE lib.u; CREATE VIEW lib.u AS SELECT 5")
         assert await rows(root, query) == [(5,), (0,)]
-        await _must(root, "ROLLBACK")
+        await _execute(root, "ROLLBACK")
         assert await rows(root, query) == [(0,)]
 
     run_async(run())
 
 
-def test_a_locking_plan_follows_the_foreign_keys_of_other_tables(monkeypatch):
-    """The plan locks the keys that children refer to, and reads those children outside its read set."""
+def test_new_foreign_key_invalidates_a_for_update_plan_on_the_referenced_table(monkeypatch):
+    """The plan locks the referenced keys, although the referencing tables are not in its catalog read set."""
     calls = []
 
     async def run():
         root = await Database().session()
-        await _must(root, "CREATE TABLE parent (k int PRIMARY KEY, u int UNIQUE)")
-        await _must(root, "CREATE TABLE child (k int REFERENCES parent, u int)")
-        await _must(root, "SELECT k FROM parent FOR UPDATE")
-        await _must(root, "ALTER TABLE child ADD FOREIGN KEY (u) REFERENCES parent (u)")
+        await _execute(root, "CREATE TABLE parent (k int PRIMARY KEY, u int UNIQUE)")
+        await _execute(root, "CREATE TABLE child (k int REFERENCES parent, u int)")
+        await _execute(root, "SELECT k FROM parent FOR UPDATE")
+        await _execute(root, "ALTER TABLE child ADD FOREIGN KEY (u) REFERENCES parent (u)")
         _count_calls(monkeypatch, locking_scan, "referenced_existence_keys", calls)
-        await _must(root, "SELECT k FROM parent FOR UPDATE")
+        await _execute(root, "SELECT k FROM parent FOR UPDATE")
 
     run_async(run())
     assert calls == ["referenced_existence_keys"]
 
 
-def test_codecs_of_dropped_tables_do_not_pile_up():
+def test_codecs_of_dropped_tables_are_evicted():
     async def run():
         root = await Database().session()
         for _ in range(MEMO_SWEEP_MIN + 20):
-            await _must(root, "CREATE TABLE t (k int); SELECT k FROM t; DROP TABLE t")
+            await _execute(root, "CREATE TABLE t (k int); SELECT k FROM t; DROP TABLE t")
         return len(root.context.functions.catalog.memo)
 
     assert 0 < run_async(run()) < MEMO_SWEEP_MIN
@@ -207,13 +207,13 @@ def test_codecs_of_dropped_tables_do_not_pile_up():
         ("SELECT current_schema()", True),
     ],
 )
-def test_the_plan_says_whether_it_needs_the_newest_catalog(sql, reads_catalog):
+def test_plan_records_whether_it_reads_the_catalog_at_run_time(sql, reads_catalog):
     async def run():
         database = Database()
         for function in sequence_functions():
             database.services.virtual.register_function(function)
         root = await database.session()
-        await _must(root, "CREATE TABLE numbered (k serial)")
+        await _execute(root, "CREATE TABLE numbered (k serial)")
         with reading(root.services, None) as block:
             return (await root.planner.planned(Source(sql), block))[1].reads_catalog
 

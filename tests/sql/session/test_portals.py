@@ -1,4 +1,4 @@
-"""Portals with a row limit: what they show of their transaction, and when they end."""
+"""Portals with a row limit: which writes of their transaction they see, and when they are closed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from txndb.ids import TIMESTAMP_MAX
 from txndb.sql.session.session import Session
 
 COUNT = 1000
-"""More rows than the store gives at once."""
+"""More rows than fit in one scan page."""
 ROWS = [(a, a) for a in range(1, COUNT + 1)]
 
 
@@ -25,14 +25,14 @@ async def _session() -> Session:
 
 
 async def _open(session: Session, name: str = "c", sql: str = "SELECT id, a FROM t") -> list[Any]:
-    """A portal of which two rows were asked for."""
+    """Open a portal, and fetch its first two rows."""
     await session.prepare("", sql)
     session.bind(name, "")
     return (await session.run_portal(name, 2)).rows
 
 
 async def _rest(session: Session, name: str = "c") -> list[Any]:
-    """Its other rows, a hundred at a time."""
+    """Fetch a portal's remaining rows, 100 at a time."""
     found: list[Any] = []
     while True:
         result = await session.run_portal(name, 100)
@@ -67,7 +67,7 @@ WRITES = (
 
 
 @pytest.mark.parametrize("write", WRITES)
-def test_a_portal_shows_its_block_as_it_was(write: str) -> None:
+def test_suspended_portal_does_not_see_later_writes_of_its_transaction(write: str) -> None:
     async def run() -> list[Any]:
         session = await _session()
         await session.execute("BEGIN")
@@ -80,7 +80,7 @@ def test_a_portal_shows_its_block_as_it_was(write: str) -> None:
 
 @pytest.mark.parametrize("max_rows", [0, 7])
 @pytest.mark.parametrize("write", WRITES)
-def test_a_portal_shows_its_block_as_it_was_when_it_was_bound(write: str, max_rows: int) -> None:
+def test_portal_does_not_see_writes_made_after_bind(write: str, max_rows: int) -> None:
     async def run() -> list[Any]:
         session = await _session()
         await session.execute("BEGIN")
@@ -94,8 +94,8 @@ def test_a_portal_shows_its_block_as_it_was_when_it_was_bound(write: str, max_ro
     assert run_async(run()) == ROWS
 
 
-def test_portals_bound_before_the_first_is_run_show_nothing_of_it() -> None:
-    """What writes or locks does so when it is run, and shows what is there then."""
+def test_read_only_portal_sees_data_as_of_bind_and_writing_portal_as_of_execute() -> None:
+    """A portal with FOR UPDATE behaves like one that writes."""
 
     async def run() -> list[Any]:
         session = await _session()
@@ -116,7 +116,7 @@ def test_portals_bound_before_the_first_is_run_show_nothing_of_it() -> None:
 
 
 @pytest.mark.parametrize("max_rows", [0, 2])
-def test_a_query_that_fails_does_so_when_it_is_run_not_when_its_transaction_writes(max_rows: int) -> None:
+def test_error_from_materializing_a_portal_is_deferred_until_it_is_fetched(max_rows: int) -> None:
     async def run() -> None:
         session = await _session()
         await session.execute("BEGIN")
@@ -145,8 +145,8 @@ def test_a_query_that_fails_does_so_when_it_is_run_not_when_its_transaction_writ
     ],
 )
 @pytest.mark.parametrize("max_rows", [0, 2])
-def test_a_row_limit_holds_for_whatever_gives_rows(sql: str, tag: str, max_rows: int) -> None:
-    """Once all were given it gives none; a change is not made again."""
+def test_row_limit_applies_to_every_statement_that_returns_rows(sql: str, tag: str, max_rows: int) -> None:
+    """An exhausted portal returns no more rows, and does not repeat its writes."""
 
     async def run() -> None:
         session = await _session()
@@ -168,7 +168,7 @@ def test_a_row_limit_holds_for_whatever_gives_rows(sql: str, tag: str, max_rows:
     run_async(run())
 
 
-def test_a_portal_shows_its_implicit_transaction_as_it_was() -> None:
+def test_portal_does_not_see_later_writes_of_its_implicit_transaction() -> None:
     async def run() -> list[Any]:
         session = await _session()
         await session.prepare("", "UPDATE t SET a = a WHERE id = 1")
@@ -183,7 +183,7 @@ def test_a_portal_shows_its_implicit_transaction_as_it_was() -> None:
     assert run_async(run()) == ROWS
 
 
-def test_a_portal_opened_before_the_savepoint_outlives_it() -> None:
+def test_rollback_to_savepoint_keeps_portals_opened_before_it() -> None:
     async def run() -> list[Any]:
         session = await _session()
         await session.execute("BEGIN")
@@ -195,8 +195,8 @@ def test_a_portal_opened_before_the_savepoint_outlives_it() -> None:
     assert run_async(run()) == ROWS
 
 
-def test_a_portal_ends_with_the_savepoint_before_it() -> None:
-    """Half read, over a table that the rollback undoes, and not read at all."""
+def test_rollback_to_savepoint_closes_portals_opened_after_it() -> None:
+    """One portal is partly read, one reads a table whose creation is rolled back, and one is unread."""
 
     async def run() -> tuple[list[str], int]:
         session = await _session()
@@ -215,7 +215,7 @@ def test_a_portal_ends_with_the_savepoint_before_it() -> None:
     assert run_async(run()) == (["34000"] * 3, 2)
 
 
-def test_a_portal_bound_after_a_released_savepoint_is_the_outer_levels() -> None:
+def test_release_savepoint_moves_its_portals_to_the_enclosing_savepoint() -> None:
     async def run() -> tuple[list[Any], str]:
         session = await _session()
         for sql in ("BEGIN", "SAVEPOINT outer_level", "SAVEPOINT inner_level"):
@@ -230,7 +230,7 @@ def test_a_portal_bound_after_a_released_savepoint_is_the_outer_levels() -> None
     assert run_async(run()) == (ROWS, "34000")
 
 
-def test_rows_to_keep_for_a_portal_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_fails_if_an_open_portal_is_too_large_to_materialize(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.sql.session.queries.portals.CURSOR_ROWS_MAX", COUNT // 2)
 
     async def run() -> tuple[str, str, list[Any]]:
@@ -246,10 +246,12 @@ def test_rows_to_keep_for_a_portal_are_bounded(monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("change", ["INSERT INTO t VALUES (0, 0)", "ALTER TABLE t ADD COLUMN b int"])
-def test_d1_d2_a_block_with_a_suspended_portal_commits_under_its_lease(
+def test_transaction_with_a_suspended_portal_commits_under_its_catalog_lease(
     change: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without the lease its commit is bound by no catalog, and DDL asks nobody to give up the old one."""
+    """The lease bounds the commit timestamp, and DDL needs it to revoke the leases on the old catalog (rules D1 and
+    D2).
+    """
 
     async def run() -> tuple[bool, list[bool]]:
         session = await _session()
@@ -271,7 +273,7 @@ def test_d1_d2_a_block_with_a_suspended_portal_commits_under_its_lease(
     assert run_async(run()) == (True, [True] if change.startswith("ALTER") else [])
 
 
-def test_a_portal_has_no_side_effects_for_rows_that_were_not_asked_for() -> None:
+def test_portal_has_no_side_effects_for_unfetched_rows() -> None:
     async def run() -> None:
         session = await _session()
         await session.execute("CREATE SEQUENCE s")

@@ -29,7 +29,7 @@ async def _with_table() -> tuple[Database, Session]:
     return db, session
 
 
-def test_unknown_role_and_database() -> None:
+def test_connecting_with_an_unknown_role_or_database_fails() -> None:
     async def run() -> list[str]:
         db = Database()
         codes = []
@@ -43,7 +43,9 @@ def test_unknown_role_and_database() -> None:
     assert run_async(run()) == ["28000", "3D000"]
 
 
-def test_k6_autocommit_is_retried_with_its_age() -> None:
+def test_autocommit_statement_is_retried_after_conflicts() -> None:
+    """A statement outside a transaction block can be retried without involving the client (rule K6)."""
+
     async def run() -> tuple[str, Any]:
         db, session = await _with_table()
         db.kv.commits_to_fail = 3
@@ -53,7 +55,7 @@ def test_k6_autocommit_is_retried_with_its_age() -> None:
     assert run_async(run()) == ("UPDATE 1", [(11,)])
 
 
-def test_lost_block_is_40001_and_its_age_is_kept() -> None:
+def test_wounded_transaction_fails_with_40001_and_its_retry_keeps_its_age() -> None:
     async def run() -> tuple[str, bool, bool, list[Any]]:
         _db, session = await _with_table()
         await session.execute("BEGIN")
@@ -83,7 +85,9 @@ def test_lost_block_is_40001_and_its_age_is_kept() -> None:
         ("SELECT 1", "UPDATE t SET b = 0 WHERE a = 2", "SELECT 1; BEGIN"),
     ],
 )
-def test_k3_every_way_to_begin_a_retry_keeps_the_age(begin, end, retry):
+def test_retry_keeps_the_transaction_age_however_it_begins(begin, end, retry):
+    """Keeping its age keeps a retried transaction's priority in lock conflicts (rule K3)."""
+
     async def run():
         db, session = await _with_table()
         older = await db.older_transaction()
@@ -101,7 +105,9 @@ def test_k3_every_way_to_begin_a_retry_keeps_the_age(begin, end, retry):
     run_async(run())
 
 
-def test_k4_error_in_a_lost_transaction_is_40001() -> None:
+def test_error_in_a_wounded_transaction_is_reported_as_40001() -> None:
+    """The original error could result from reads that are no longer protected by locks (rule K4)."""
+
     async def run() -> str:
         db, session = await _with_table()
         older = await db.older_transaction()
@@ -114,7 +120,9 @@ def test_k4_error_in_a_lost_transaction_is_40001() -> None:
     assert run_async(run()) == "40001"
 
 
-def test_k7_dead_transaction_refuses_rollback_to_savepoint() -> None:
+def test_rollback_to_savepoint_is_rejected_after_a_serialization_failure() -> None:
+    """Only a full rollback ends a transaction that has lost its locks (rule K7)."""
+
     async def run() -> list[str]:
         db, session = await _with_table()
         older = await db.older_transaction()
@@ -134,8 +142,10 @@ def test_k7_dead_transaction_refuses_rollback_to_savepoint() -> None:
 
 
 @pytest.mark.parametrize("switched_off", [False, True])
-def test_k6_a_block_never_goes_on_in_a_new_attempt(switched_off: bool) -> None:
-    """It would commit what its client made of rows that are gone; so it does without the rule."""
+def test_transaction_block_is_never_retried_transparently(switched_off: bool) -> None:
+    """A transparent retry would commit values that the client computed from stale reads. Disabling rule K6 shows this
+    lost update.
+    """
 
     async def run() -> list[Any]:
         db, session = await _with_table()
@@ -155,8 +165,8 @@ def test_k6_a_block_never_goes_on_in_a_new_attempt(switched_off: bool) -> None:
 
 
 @pytest.mark.parametrize("failing", ["SELECT 1 / 0", ""])
-def test_k7_rollback_to_savepoint_is_what_finds_the_lost_lock(failing: str) -> None:
-    """The block says 40001 once, in whichever state it was, and has changed nothing of itself before."""
+def test_rollback_to_savepoint_reports_lost_locks_with_40001(failing: str) -> None:
+    """The error is reported once, even if the block had already failed, and the savepoints stay unchanged (rule K7)."""
 
     async def run() -> list[Any]:
         db, session = await _with_table()
@@ -178,7 +188,7 @@ def test_k7_rollback_to_savepoint_is_what_finds_the_lost_lock(failing: str) -> N
     assert run_async(run()) == ["40001", "E", 2, True, "25P02", "25P02", "ROLLBACK"]
 
 
-def test_failed_block_and_status() -> None:
+def test_failed_block_rejects_statements_and_commit_rolls_it_back() -> None:
     async def run() -> list[str]:
         _db, session = await _with_table()
         states = [session.status]
@@ -195,7 +205,7 @@ def test_failed_block_and_status() -> None:
     assert run_async(run()) == ["I", "T", "E", "ROLLBACK", "I"]
 
 
-def test_prepared_statements_and_portals() -> None:
+def test_prepared_statement_can_be_described_bound_and_fetched_in_parts() -> None:
     async def run() -> None:
         _db, session = await _with_table()
         made = await session.prepare("p", "SELECT a, b FROM t WHERE a >= $1 ORDER BY a", [])
@@ -221,7 +231,7 @@ def test_prepared_statements_and_portals() -> None:
 
 @pytest.fixture
 def unreachable(monkeypatch: pytest.MonkeyPatch) -> list[Transaction]:
-    """Nobody can tell whether locks are still held; the transactions that asked."""
+    """Make the check for lost locks (rule K4) fail as unavailable, and record the transactions that attempt it."""
     asked: list[Transaction] = []
 
     async def check(txn: Transaction) -> None:
@@ -232,7 +242,7 @@ def unreachable(monkeypatch: pytest.MonkeyPatch) -> list[Transaction]:
     return asked
 
 
-def test_k4_where_locks_cannot_be_checked_a_statement_alone_leaves_no_transaction(
+def test_unavailable_lock_check_ends_an_autocommit_transaction(
     unreachable: list[Transaction],
 ) -> None:
     async def run() -> None:
@@ -244,8 +254,8 @@ def test_k4_where_locks_cannot_be_checked_a_statement_alone_leaves_no_transactio
     assert [txn.attempt.state.has_ended for txn in unreachable] == [True]
 
 
-def test_k4_where_locks_cannot_be_checked_a_block_has_failed(unreachable: list[Transaction]) -> None:
-    """Its failed statement was half done: nothing of it may be committed."""
+def test_unavailable_lock_check_fails_the_transaction_block(unreachable: list[Transaction]) -> None:
+    """The failed statement was partly executed, so its writes must not be committed."""
 
     async def run() -> tuple[str, str, list[Any]]:
         _db, session = await _with_table()
@@ -259,7 +269,7 @@ def test_k4_where_locks_cannot_be_checked_a_block_has_failed(unreachable: list[T
     assert [txn.attempt.state.has_ended for txn in unreachable] == [True]
 
 
-def test_k4_where_locks_cannot_be_checked_a_copy_leaves_no_transaction(
+def test_unavailable_lock_check_ends_the_transaction_of_a_copy(
     unreachable: list[Transaction],
 ) -> None:
     async def run() -> None:
@@ -272,7 +282,7 @@ def test_k4_where_locks_cannot_be_checked_a_copy_leaves_no_transaction(
     assert [txn.attempt.state.has_ended for txn in unreachable] == [True]
 
 
-def test_k7_a_half_read_portal_is_not_read_on_in_a_failed_block() -> None:
+def test_suspended_portal_cannot_be_fetched_in_a_failed_block() -> None:
     async def run() -> None:
         _db, session = await _with_table()
         await session.execute("BEGIN")
@@ -313,8 +323,8 @@ def test_extended_batch_is_one_transaction() -> None:
     assert run_async(run()) == []
 
 
-def test_a_batch_of_which_a_message_was_refused_is_rolled_back() -> None:
-    """The server found the error, in a Bind or an Execute, after a part of the batch had run."""
+def test_error_in_a_protocol_message_rolls_back_the_batch() -> None:
+    """The protocol layer rejects a Bind or Execute message after part of the batch has run."""
 
     async def run() -> list[Any]:
         db, session = await _with_table()
@@ -331,7 +341,7 @@ def test_a_batch_of_which_a_message_was_refused_is_rolled_back() -> None:
     assert run_async(run()) == []
 
 
-def test_final_portal_commits_at_once() -> None:
+def test_last_execute_before_sync_commits_immediately() -> None:
     async def run() -> list[Any]:
         db, session = await _with_table()
         await session.prepare("i", "INSERT INTO t VALUES ($1, 0)", [])
@@ -343,7 +353,7 @@ def test_final_portal_commits_at_once() -> None:
     assert run_async(run()) == [(7,)]
 
 
-def test_script_is_one_transaction() -> None:
+def test_multi_statement_query_is_one_transaction() -> None:
     async def run() -> list[Any]:
         _db, session = await _with_table()
         assert (await outcome(session, "INSERT INTO t VALUES (8, 0); SELECT 1 / 0")).error == "22012"
@@ -391,7 +401,7 @@ def test_cancel_ends_the_statement_with_57014() -> None:
     assert found == [(10,)]
 
 
-def test_statement_timeout() -> None:
+def test_statement_timeout_cancels_a_stalled_read() -> None:
     async def run() -> str:
         db, session = await _with_table()
         await session.execute("SET statement_timeout = '1ms'")
@@ -418,7 +428,7 @@ async def _copy_out(session: Session, sql: str) -> tuple[bytes, str]:
     return data, copy.tag
 
 
-def test_copy_text_and_csv() -> None:
+def test_copy_reads_and_writes_text_and_csv() -> None:
     async def run() -> None:
         _db, session = await _with_table()
         await session.execute("CREATE TABLE c (a int PRIMARY KEY, b text, d numeric(6,2) DEFAULT 9)")
@@ -457,7 +467,7 @@ def test_copy_text_and_csv() -> None:
         (b"\xff\t1\n", "22021"),
     ],
 )
-def test_copy_errors_leave_nothing(data: bytes, code: str) -> None:
+def test_failed_copy_inserts_no_rows(data: bytes, code: str) -> None:
     async def run() -> tuple[str, list[Any]]:
         _db, session = await _with_table()
         with pytest.raises(TxndbError) as caught:
@@ -467,7 +477,7 @@ def test_copy_errors_leave_nothing(data: bytes, code: str) -> None:
     assert run_async(run()) == (code, [])
 
 
-def test_error_positions_in_the_statement_as_sent() -> None:
+def test_error_positions_refer_to_the_original_query_text() -> None:
     async def run() -> list[int]:
         _db, session = await _with_table()
         texts = [
@@ -481,7 +491,7 @@ def test_error_positions_in_the_statement_as_sent() -> None:
     assert run_async(run()) == [8, 33, 27, 18]
 
 
-def test_as_of_system_time_sees_the_past_and_its_catalog() -> None:
+def test_as_of_system_time_reads_historical_rows_and_schema() -> None:
     async def run() -> list[Any]:
         db, session = await _with_table()
         then = db.services.wall_us()
@@ -494,7 +504,7 @@ def test_as_of_system_time_sees_the_past_and_its_catalog() -> None:
     assert run_async(run()) == [(1, 10), (2, 20), (3, 30)]
 
 
-def test_the_time_before_the_database_is_an_error_of_the_statement() -> None:
+def test_as_of_system_time_before_the_database_existed_is_rejected() -> None:
     async def run() -> str:
         _, session = await _with_table()
         return (await error_of(session, "SELECT * FROM t AS OF SYSTEM TIME 1000000")).code
@@ -502,7 +512,7 @@ def test_the_time_before_the_database_is_an_error_of_the_statement() -> None:
     assert run_async(run()) == "22023"
 
 
-def test_copy_does_not_overlook_as_of_system_time() -> None:
+def test_copy_honors_as_of_system_time() -> None:
     async def run() -> str:
         _, session = await _with_table()
         return (await error_of(session, "COPY (SELECT * FROM t AS OF SYSTEM TIME '-1s') TO STDOUT")).code
@@ -510,7 +520,7 @@ def test_copy_does_not_overlook_as_of_system_time() -> None:
     assert run_async(run()) == "22023"  # The database did not exist a second ago.
 
 
-def test_ddl_of_others_fails_an_old_catalog_user() -> None:
+def test_concurrent_ddl_aborts_a_transaction_that_used_the_old_schema() -> None:
     async def run() -> str:
         db, session = await _with_table()
         older = await db.older_transaction()
@@ -523,7 +533,7 @@ def test_ddl_of_others_fails_an_old_catalog_user() -> None:
     assert run_async(run()) == "40001"
 
 
-def test_a_name_in_a_literal_is_found_by_a_session_that_uses_anothers_plan_first() -> None:
+def test_new_session_resolves_a_sequence_name_in_a_plan_cached_by_another_session() -> None:
     async def run() -> list[Any]:
         db = Database()
         session = await db.session()
@@ -545,7 +555,7 @@ def test_plans_are_cached_across_literals() -> None:
     assert run_async(run()) == 0
 
 
-def test_a_batch_of_rows_takes_as_many_sequence_numbers() -> None:
+def test_multi_row_insert_uses_one_sequence_value_per_row() -> None:
     async def run() -> list[Any]:
         db = Database()
         session = await db.session()
@@ -557,7 +567,7 @@ def test_a_batch_of_rows_takes_as_many_sequence_numbers() -> None:
     assert run_async(run()) == [[(1,)], [(1, 201, 201)]]
 
 
-def test_restart_identity_forgets_the_blocks_of_every_session() -> None:
+def test_restart_identity_discards_cached_sequence_values() -> None:
     async def run() -> list[Any]:
         db = Database()
         session = await db.session()

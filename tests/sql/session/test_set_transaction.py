@@ -1,4 +1,4 @@
-"""SET TRANSACTION never undoes what the client was told of, and refuses what PostgreSQL refuses."""
+"""SET TRANSACTION preserves the transaction's earlier work, and fails in the same cases as in PostgreSQL."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ WRITES = ("EXECUTE ins(1, 1)", "EXPLAIN ANALYZE INSERT INTO t VALUES (1, 1)", "C
 
 @pytest.mark.parametrize("mode", [READ_WRITE, READ_ONLY])
 @pytest.mark.parametrize("how", WRITES)
-def test_what_was_written_before_it_is_committed(how: str, mode: str) -> None:
+def test_writes_before_set_transaction_are_committed(how: str, mode: str) -> None:
     async def run() -> tuple[list[str], list[Any]]:
         session = await _session()
         await session.execute("BEGIN")
@@ -53,7 +53,7 @@ def test_what_was_written_before_it_is_committed(how: str, mode: str) -> None:
     assert run_async(run()) == (["SET", "COMMIT"], [(1,)])
 
 
-def test_what_a_script_wrote_before_its_block_is_committed() -> None:
+def test_writes_before_begin_in_a_multi_statement_query_are_committed() -> None:
     async def run() -> list[Any]:
         session = await _session()
         await outcome(session, f"EXECUTE ins(9, 9); BEGIN; {READ_WRITE}; COMMIT")
@@ -63,7 +63,7 @@ def test_what_a_script_wrote_before_its_block_is_committed() -> None:
 
 
 @pytest.mark.parametrize("mode", [READ_WRITE, READ_ONLY])
-def test_savepoints_and_cursors_stay(mode: str) -> None:
+def test_set_transaction_keeps_savepoints_and_cursors(mode: str) -> None:
     async def run() -> list[Any]:
         session = await _session()
         await outcome(session, "INSERT INTO t VALUES (1, 1), (2, 2)")
@@ -80,7 +80,7 @@ def test_savepoints_and_cursors_stay(mode: str) -> None:
 
 
 @pytest.mark.parametrize("mode", [READ_WRITE, READ_ONLY])
-def test_a_half_read_portal_keeps_its_transaction(mode: str) -> None:
+def test_set_transaction_keeps_a_suspended_portal(mode: str) -> None:
     async def run() -> list[Any]:
         session = await _session()
         await outcome(session, "INSERT INTO t VALUES (1, 1), (2, 2)")
@@ -97,7 +97,7 @@ def test_a_half_read_portal_keeps_its_transaction(mode: str) -> None:
     assert run_async(run()) == [[(1,)], [(2,)]]
 
 
-def test_read_only_after_a_write_refuses_the_next_and_is_shown() -> None:
+def test_read_only_set_mid_transaction_is_shown_and_rejects_later_writes() -> None:
     async def run() -> tuple[list[Any], list[str], list[Any]]:
         session = await _session()
         for sql in ("BEGIN", "EXECUTE ins(1, 1)", READ_ONLY):
@@ -116,8 +116,8 @@ def test_read_only_after_a_write_refuses_the_next_and_is_shown() -> None:
     assert run_async(run()) == ([("on",)], ["25006"] * 3, [])
 
 
-def test_read_only_of_an_inner_level_ends_with_it() -> None:
-    """As in PostgreSQL, both where the level is rolled back and where it is released."""
+def test_read_only_set_inside_a_savepoint_ends_with_the_savepoint() -> None:
+    """As in PostgreSQL, this holds for both ROLLBACK TO and RELEASE."""
 
     async def run() -> list[Any]:
         session = await _session()
@@ -149,7 +149,7 @@ def test_read_only_of_an_inner_level_ends_with_it() -> None:
         (("BEGIN",), "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", ""),
     ],
 )
-def test_what_postgresql_refuses_is_refused(before: tuple[str, ...], sql: str, code: str) -> None:
+def test_late_mode_changes_are_rejected_as_in_postgres(before: tuple[str, ...], sql: str, code: str) -> None:
     async def run() -> str:
         session = await _session()
         for earlier in before:
@@ -186,7 +186,9 @@ SET_OFF = "SET transaction_read_only TO off"
         (("BEGIN", READ_WRITE), "BEGIN READ ONLY; EXECUTE ins(1, 1)", "25006"),
     ],
 )
-def test_the_parameters_are_the_modes(before: tuple[str, ...], sql: str, code: str) -> None:
+def test_transaction_settings_behave_like_set_transaction(
+    before: tuple[str, ...], sql: str, code: str
+) -> None:
     async def run() -> str:
         session = await _session()
         for earlier in before:
@@ -209,7 +211,7 @@ def test_the_parameters_are_the_modes(before: tuple[str, ...], sql: str, code: s
         ("SELECT a FROM t; BEGIN AS OF SYSTEM TIME '-1us'", "25001"),
     ],
 )
-def test_an_implicit_transaction_has_modes(sql: str, code: str) -> None:
+def test_transaction_modes_apply_to_a_multi_statement_query(sql: str, code: str) -> None:
     """A refused BEGIN opens no block, and what ran before it is rolled back."""
 
     async def run() -> tuple[str, str]:
@@ -221,8 +223,8 @@ def test_an_implicit_transaction_has_modes(sql: str, code: str) -> None:
 
 
 @pytest.mark.parametrize("mode", ["SET TRANSACTION READ ONLY", SET_ON, "BEGIN READ ONLY"])
-def test_a_batch_has_modes(mode: str) -> None:
-    """What was written before is committed; what comes after is refused."""
+def test_read_only_mode_applies_to_an_extended_protocol_batch(mode: str) -> None:
+    """Writes before the mode change are committed, and writes after it are rejected."""
 
     async def run() -> tuple[str, list[Any], list[Any]]:
         session = await _session()
@@ -244,14 +246,14 @@ def test_a_batch_has_modes(mode: str) -> None:
 
 
 async def _run(session: Session, sql: str) -> None:
-    """Parse, Bind and Execute; no Sync."""
+    """Run a statement with Parse, Bind and Execute, but without Sync."""
     await session.prepare("", sql)
     session.close_portal("")
     session.bind("", "")
     await session.run_portal("")
 
 
-def test_where_the_access_mode_is_shown() -> None:
+def test_show_transaction_read_only_reports_the_effective_mode() -> None:
     async def run() -> list[Any]:
         session = await _session()
         shown = []
@@ -268,8 +270,8 @@ def test_where_the_access_mode_is_shown() -> None:
     assert run_async(run()) == ["on", "off", "on", "off"]
 
 
-def test_s2_as_of_binds_against_the_catalog_of_then(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With that of now every statement would be 40001 once the catalog had changed since."""
+def test_set_transaction_as_of_uses_the_historical_catalog(monkeypatch: pytest.MonkeyPatch) -> None:
+    """With the current catalog, any DDL since that time would make every statement fail with 40001 (rule S2)."""
 
     async def run() -> list[Any]:
         session = await _session()
@@ -289,7 +291,7 @@ def test_s2_as_of_binds_against_the_catalog_of_then(monkeypatch: pytest.MonkeyPa
     assert run_async(run()) == [1, True]
 
 
-def test_a_read_only_default_of_the_connection_holds_for_ddl_too() -> None:
+def test_read_only_default_from_connection_options_rejects_ddl() -> None:
     async def run() -> str:
         session = await open_session(
             (await Database().start()).services, "root", "defaultdb", {"default_transaction_read_only": "on"}

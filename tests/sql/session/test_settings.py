@@ -1,4 +1,4 @@
-"""Durations as session parameters: read, shown and refused as PostgreSQL 15 does (its answers, recorded)."""
+"""Duration settings are parsed, shown and validated as in PostgreSQL 15, which supplied the expected values."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TOO_LARGE = "Value exceeds integer range."
         *(("1e3", "1s"), ("0x10", "16ms"), ("5.5", "6ms"), ("1min", "1min"), ("24h", "1d"), ("0", "0")),
     ],
 )
-def test_durations_are_read_with_their_units(value: str, shown: str) -> None:
+def test_durations_are_parsed_and_shown_with_units(value: str, shown: str) -> None:
     settings = Settings({})
     settings.set("lock_timeout", value)
     assert settings.show("lock_timeout") == shown
@@ -43,7 +43,7 @@ def test_durations_are_read_with_their_units(value: str, shown: str) -> None:
         ("-1s", '-1000 ms is outside the valid range for parameter "lock_timeout" (0 .. 2147483647)', ""),
     ],
 )
-def test_durations_that_are_none_are_refused(value: str, message: str, hint: str) -> None:
+def test_invalid_durations_are_rejected(value: str, message: str, hint: str) -> None:
     with pytest.raises(SqlError) as caught:
         Settings({}).check("lock_timeout", value)
     assert (caught.value.code, caught.value.message, caught.value.hint) == ("22023", message, hint)

@@ -1,4 +1,4 @@
-"""Long answers: what is read before the first row leaves, and how the rest ends."""
+"""Streaming of large results: buffering before the first row is sent, and errors and cleanup after it."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from txndb.txn.coordinator import Transaction
 from txndb.txn.snapshots import SnapshotReads
 
 COUNT = 1000
-"""More rows than the store gives at once."""
+"""More rows than fit in one scan page."""
 
 
 @pytest.fixture(autouse=True)
-def _little(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A batch of rows is a long answer."""
+def _small_result_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shrink the result buffer, so that one batch of rows is enough to start streaming."""
     monkeypatch.setattr(streaming, "GATHERED_BYTES", 1000)
 
 
@@ -35,8 +35,8 @@ async def _session() -> tuple[Database, Session]:
     return db, session
 
 
-async def _all(result: Result) -> tuple[int, str]:
-    """How many rows it has, and the tag at its end."""
+async def _drain(result: Result) -> tuple[int, str]:
+    """Consume a streamed result, and return its row count and command tag."""
     assert result.rest is not None
     count = len(result.rows)
     assert count < COUNT
@@ -46,15 +46,15 @@ async def _all(result: Result) -> tuple[int, str]:
     return count, result.rest.tag
 
 
-def test_rows_come_in_pieces_by_either_protocol() -> None:
+def test_large_results_are_streamed_in_both_protocols() -> None:
     async def run() -> None:
         _, session = await _session()
         async for result in session.simple("SELECT a FROM t; SELECT a FROM t ORDER BY a DESC"):
-            assert await _all(result) == (COUNT, f"SELECT {COUNT}")
+            assert await _drain(result) == (COUNT, f"SELECT {COUNT}")
         assert session.transactions.current is None
         await session.prepare("", "SELECT a FROM t WHERE a > $1", (23,))
         session.bind("", "", [0])
-        assert await _all(await session.run_portal("", final=True)) == (COUNT, f"SELECT {COUNT}")
+        assert await _drain(await session.run_portal("", final=True)) == (COUNT, f"SELECT {COUNT}")
 
     run_async(run())
 
@@ -73,7 +73,7 @@ def test_rows_with_side_effects_are_sent_in_batches() -> None:
     run_async(run())
 
 
-def test_who_did_not_ask_for_pieces_gets_all_at_once() -> None:
+def test_session_without_streaming_returns_all_rows_at_once() -> None:
     async def run() -> None:
         db, _ = await _session()
         assert len(await rows(await db.session(), "SELECT a FROM t")) == COUNT
@@ -81,7 +81,7 @@ def test_who_did_not_ask_for_pieces_gets_all_at_once() -> None:
     run_async(run())
 
 
-def test_a_short_answer_has_no_rest() -> None:
+def test_small_result_is_not_streamed() -> None:
     async def run() -> None:
         _, session = await _session()
         for sql in ("SELECT a FROM t LIMIT 5", "SELECT a FROM t WHERE a < 6", "TABLE t LIMIT 5"):
@@ -92,7 +92,7 @@ def test_a_short_answer_has_no_rest() -> None:
 
 
 def _failing_scan(kind: Any, after: int, failures: list[Exception]) -> Any:
-    """A scan that fails after so many batches, while there are failures."""
+    """Wrap `kind.scan` so that it raises one of the remaining `failures` after `after` batches."""
     whole = kind.scan
 
     async def scan(self: Any, *args: Any, **named: Any) -> AsyncIterator[Any]:
@@ -100,28 +100,28 @@ def _failing_scan(kind: Any, after: int, failures: list[Exception]) -> Any:
         async for batch in whole(self, *args, **named):
             if seen == after and failures:
                 raise failures.pop()
-            await asyncio.sleep(0)  # as between two pages of a real one
+            await asyncio.sleep(0)  # Yield, as a remote scan does between pages.
             seen += 1
             yield batch
 
     return scan
 
 
-def test_a_lost_query_begins_again_only_before_its_first_row(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_query_is_retried_only_before_its_first_row_is_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         _, session = await _session()
         with monkeypatch.context() as patch:
             patch.setattr(SnapshotReads, "scan", _failing_scan(SnapshotReads, 0, [RetryError("lost")]))
-            assert (await _all(await session.execute("SELECT a FROM t")))[0] == COUNT
+            assert (await _drain(await session.execute("SELECT a FROM t")))[0] == COUNT
         monkeypatch.setattr(SnapshotReads, "scan", _failing_scan(SnapshotReads, 2, [RetryError("lost")]))
         result = await session.execute("SELECT a FROM t")
         with pytest.raises(RetryError):
-            await _all(result)
+            await _drain(result)
 
     run_async(run())
 
 
-def test_rows_of_a_transaction_that_lost_its_locks_do_not_leave(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_streaming_fails_when_the_transaction_has_lost_its_locks(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         _, session = await _session()
         await session.execute("BEGIN")
@@ -132,38 +132,38 @@ def test_rows_of_a_transaction_that_lost_its_locks_do_not_leave(monkeypatch: pyt
 
         monkeypatch.setattr(Transaction, "check", check)
         with pytest.raises(RetryError):
-            await _all(result)
+            await _drain(result)
         assert session.status == "E"
 
     run_async(run())
 
 
-def test_an_error_after_rows_fails_the_block() -> None:
+def test_error_during_streaming_fails_the_transaction_block() -> None:
     async def run() -> None:
         _, session = await _session()
         await session.execute("BEGIN")
         result = await session.execute(f"SELECT 1 / (a - {COUNT}) FROM t")
         with pytest.raises(SqlError) as caught:
-            await _all(result)
+            await _drain(result)
         assert (caught.value.code, session.status) == ("22012", "E")
 
     run_async(run())
 
 
-def test_a_cancel_between_two_pieces_ends_it() -> None:
+def test_cancel_between_batches_aborts_the_stream() -> None:
     async def run() -> None:
         _, session = await _session()
         result = await session.execute("SELECT a FROM t")
         session.cancel()
         with pytest.raises(QueryCanceledError):
-            await _all(result)
+            await _drain(result)
         assert len((await session.execute("SELECT a FROM t WHERE a = 1")).rows) == 1
 
     run_async(run())
 
 
 @pytest.mark.parametrize("end", ["close", "session"])
-def test_a_snapshot_is_given_back_with_its_answer(end: str) -> None:
+def test_closing_a_stream_or_its_session_releases_the_catalog_lease(end: str) -> None:
     async def run() -> None:
         _, session = await _session()
         result = await session.execute("SELECT a FROM t")
@@ -176,7 +176,7 @@ def test_a_snapshot_is_given_back_with_its_answer(end: str) -> None:
     run_async(run())
 
 
-def test_a_statement_timeout_counts_from_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_statement_timeout_includes_the_time_spent_streaming(monkeypatch: pytest.MonkeyPatch) -> None:
     async def run() -> None:
         _, session = await _session()
         monkeypatch.setattr(SnapshotReads, "scan", _failing_scan(SnapshotReads, 0, []))
@@ -187,6 +187,6 @@ def test_a_statement_timeout_counts_from_the_start(monkeypatch: pytest.MonkeyPat
         asyncio.get_running_loop().call_later(0.04, ended.set)
         await ended.wait()
         with pytest.raises(QueryCanceledError):
-            await _all(result)
+            await _drain(result)
 
     run_async(run())

@@ -1,4 +1,4 @@
-"""The oids of built-in functions, which rows may store as regproc."""
+"""The oids of built-in functions are unique and stable, because rows may store them as regproc values."""
 
 import txndb
 from txndb.sql.catalog.descriptors import FIRST_USER_ID
@@ -20,20 +20,20 @@ def test_no_two_functions_share_an_oid():
     assert max(oids) < FIRST_USER_ID
 
 
-def test_adding_a_function_shifts_no_oid():
+def test_adding_a_function_changes_no_existing_oid():
     before, after = numbered(), numbered(Function(0, "aaa", (23,), 23))
     assert after.pop(("aaa", (23,))) not in before.values()
     assert after == before
 
 
-def test_released_oids_keep_their_meaning():
+def test_released_function_oids_are_stable():
     oids = numbered()
     assert oids["xidsend", (28,)] == 15243
     assert oids["now", ()] == 14652
     assert function_oid("substring", (25, 25, 25)) == 7342
 
 
-def test_a_function_knows_its_extension():
+def test_extension_functions_record_their_extension():
     assert {one.extension for one in FUNCTIONS["digest"]} == {"pgcrypto"}
     assert {one.extension for one in FUNCTIONS["strpos"]} == {"", "citext"}
     assert {"similarity", "uuid_generate_v4"} <= EXTENSION_NAMES

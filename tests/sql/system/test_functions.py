@@ -1,4 +1,4 @@
-"""Functions over the catalog, the reg* types, and rows that have no counterpart in a recorded query."""
+"""System information functions, the reg* types, and catalog rows that no recorded query covers."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ EXPRESSIONS = {
 }
 
 
-def test_expressions() -> None:
+def test_catalog_functions_return_the_expected_values() -> None:
     found = asyncio.run(_values(*EXPRESSIONS))
     assert dict(zip(EXPRESSIONS, found, strict=True)) == EXPRESSIONS
 
@@ -100,14 +100,14 @@ ERRORS = {
 
 
 @pytest.mark.parametrize("expression", ERRORS)
-def test_errors(expression: str) -> None:
+def test_catalog_functions_reject_invalid_arguments(expression: str) -> None:
     with pytest.raises(TxndbError) as caught:
         asyncio.run(_values(expression))
     assert caught.value.code == ERRORS[expression]
 
 
-def test_set_config_lasts_and_is_undone_as_set_is() -> None:
-    async def story() -> list[str | None]:
+def test_set_config_behaves_like_set_and_set_local() -> None:
+    async def scenario() -> list[str | None]:
         session = await make_session()
         found = [await value(session, "set_config('work_mem', '8MB', false)")]
         found.append(await value(session, "current_setting('work_mem')"))
@@ -120,11 +120,11 @@ def test_set_config_lasts_and_is_undone_as_set_is() -> None:
         found.append(await value(session, "current_schema()"))
         return found
 
-    assert asyncio.run(story()) == ["8MB", "8MB", "9MB", "8MB", None]
+    assert asyncio.run(scenario()) == ["8MB", "8MB", "9MB", "8MB", None]
 
 
-def test_set_config_of_a_transaction_holds_for_a_string_of_statements() -> None:
-    async def story() -> list[str | None]:
+def test_local_set_config_lasts_for_a_multi_statement_query() -> None:
+    async def scenario() -> list[str | None]:
         session = await make_session()
         string = "select set_config('search_path', 'own', true); select current_setting('search_path')"
         found = [result.rows[0][0] async for result in session.simple(string)]
@@ -133,11 +133,11 @@ def test_set_config_of_a_transaction_holds_for_a_string_of_statements() -> None:
         found.append(await value(session, "current_setting('lock_timeout')"))
         return found
 
-    assert asyncio.run(story()) == ["own", "own", '"$user", public', "2s", "0"]
+    assert asyncio.run(scenario()) == ["own", "own", '"$user", public', "2s", "0"]
 
 
-def test_a_transaction_keeps_its_number_and_later_ones_have_larger() -> None:
-    async def story() -> list[int]:
+def test_txid_current_is_constant_within_a_transaction_and_increases_afterwards() -> None:
+    async def scenario() -> list[int]:
         session = await make_session("create table t(a int primary key)", "begin")
         numbers = [int(str(await value(session, "txid_current()")))]
         await session.execute("insert into t values (1)")
@@ -145,12 +145,12 @@ def test_a_transaction_keeps_its_number_and_later_ones_have_larger() -> None:
         await session.execute("commit")
         return [*numbers, int(str(await value(session, "txid_current()")))]
 
-    first, again, later = asyncio.run(story())
+    first, again, later = asyncio.run(scenario())
     assert first == again < later
 
 
-def test_settings_are_shown_in_their_unit() -> None:
-    async def story() -> list[tuple[str | None, ...]]:
+def test_pg_settings_shows_values_in_their_base_unit() -> None:
+    async def scenario() -> list[tuple[str | None, ...]]:
         session = await make_session("set lock_timeout = '5s'")
         names = "('lock_timeout', 'work_mem', 'jit', 'TimeZone')"
         return await texts(
@@ -158,7 +158,7 @@ def test_settings_are_shown_in_their_unit() -> None:
             f"select name, setting, unit, vartype, source from pg_settings where name in {names} order by 1",
         )
 
-    assert sorted(asyncio.run(story())) == [
+    assert sorted(asyncio.run(scenario())) == [
         ("TimeZone", "UTC", None, "string", "default"),
         ("jit", "off", None, "bool", "default"),
         ("lock_timeout", "5000", "ms", "integer", "session"),
@@ -166,8 +166,8 @@ def test_settings_are_shown_in_their_unit() -> None:
     ]
 
 
-def test_a_set_as_an_item_of_the_target_list() -> None:
-    async def story() -> list[list[tuple[str | None, ...]]]:
+def test_set_returning_functions_work_in_the_select_list() -> None:
+    async def scenario() -> list[list[tuple[str | None, ...]]]:
         session = await make_session(
             "create table t(a int primary key)", "insert into t values (2), (0), (3)"
         )
@@ -178,11 +178,11 @@ def test_a_set_as_an_item_of_the_target_list() -> None:
         ]
 
     rows = [("2", "1"), ("2", "2"), ("3", "1"), ("3", "2"), ("3", "3")]
-    assert asyncio.run(story()) == [rows, [("x",), ("y",)], []]
+    assert asyncio.run(scenario()) == [rows, [("x",), ("y",)], []]
 
 
-def test_system_columns_are_not_in_star() -> None:
-    async def story() -> tuple[int, list[tuple[str | None, ...]]]:
+def test_select_star_omits_system_columns() -> None:
+    async def scenario() -> tuple[int, list[tuple[str | None, ...]]]:
         session = await make_session()
         columns = (await session.execute("select * from pg_am")).columns
         assert columns is not None
@@ -190,11 +190,11 @@ def test_system_columns_are_not_in_star() -> None:
             session, "select tableoid::regclass, amname from pg_am where oid = 403"
         )
 
-    assert asyncio.run(story()) == (4, [("pg_am", "btree")])
+    assert asyncio.run(scenario()) == (4, [("pg_am", "btree")])
 
 
-def test_rows_of_uncommitted_ddl_are_seen_by_its_transaction_alone() -> None:
-    async def story() -> list[str | None]:
+def test_pg_class_shows_uncommitted_ddl_to_its_transaction_until_rollback() -> None:
+    async def scenario() -> list[str | None]:
         session = await make_session()
         count = "(select count(*) from pg_class where relname like 'fresh%')"
         await session.execute("begin")
@@ -203,11 +203,11 @@ def test_rows_of_uncommitted_ddl_are_seen_by_its_transaction_alone() -> None:
         await session.execute("rollback")
         return [*found, await value(session, count)]
 
-    assert asyncio.run(story()) == ["2", "0"]
+    assert asyncio.run(scenario()) == ["2", "0"]
 
 
 def test_every_system_relation_can_be_read() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         session = await make_session(*SAMPLE, "create extension pg_stat_statements", "analyze")
         for relation in read_relations():
             result = await session.execute(f"select * from {relation.schema}.{relation.name}")
@@ -215,11 +215,11 @@ def test_every_system_relation_can_be_read() -> None:
             slots = [at for at, column in enumerate(relation.columns) if column.not_null]
             assert not any(row[at] is None for row in result.rows for at in slots), relation.name
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_oids_are_unique_within_a_catalog() -> None:
-    async def story() -> list[tuple[str, int, int]]:
+    async def scenario() -> list[tuple[str, int, int]]:
         session = await make_session(*SAMPLE, "alter table dept add column x int check (x > 0)")
         found = []
         for relation in read_relations():
@@ -228,12 +228,12 @@ def test_oids_are_unique_within_a_catalog() -> None:
                 found.append((relation.name, len(rows), len(set(rows))))
         return found
 
-    found = asyncio.run(story())
+    found = asyncio.run(scenario())
     assert [(n, rows) for n, rows, _ in found] == [(n, distinct) for n, _, distinct in found]
 
 
-def test_what_catalogs_name_exists() -> None:
-    """References of pg_attribute, pg_index, pg_constraint, pg_type and pg_proc lead somewhere."""
+def test_system_catalogs_have_no_dangling_references() -> None:
+    """Each oid that one system catalog refers to must have a row in the referenced catalog."""
     broken = (
         "select count(*) from pg_attribute a left join pg_class c on c.oid = attrelid where c.oid is null",
         "select count(*) from pg_attribute a left join pg_type t on t.oid = atttypid"
@@ -247,11 +247,11 @@ def test_what_catalogs_name_exists() -> None:
         "select count(*) from pg_depend d left join pg_class c on c.oid = objid where classid = 1259 and c.oid is null",
     )
 
-    async def story() -> list[tuple[str | None, ...]]:
+    async def scenario() -> list[tuple[str | None, ...]]:
         session = await make_session(*SAMPLE)
         return [row for query in broken for row in await texts(session, query)]
 
-    assert asyncio.run(story()) == [("0",)] * len(broken)
+    assert asyncio.run(scenario()) == [("0",)] * len(broken)
 
 
 @pytest.mark.parametrize(
@@ -267,21 +267,21 @@ def test_what_catalogs_name_exists() -> None:
         (2**63 - 1, "8192 PB"),
     ],
 )
-def test_sizes(size: int, text: str) -> None:
-    """Figures are PostgreSQL 15's answers."""
+def test_sizes_are_formatted_like_pg_size_pretty(size: int, text: str) -> None:
+    """The expected values come from PostgreSQL 15."""
     assert size_text(size) == text
 
 
-def test_a_row_names_only_columns_that_exist() -> None:
+def test_building_a_system_row_with_an_unknown_column_fails() -> None:
     relation = next(r for r in read_relations() if r.name == "pg_am")
     with pytest.raises(InternalError, match="pg_am has no column nix"):
         packer(relation)({"nix": 1})
 
 
-def test_exists_is_false_where_the_filter_keeps_nothing() -> None:
-    """psql's \\dT asks so whether a type is another's array."""
+def test_correlated_exists_on_pg_type_is_false_when_no_row_matches() -> None:
+    """psql uses this subquery to recognize array types when it lists types."""
 
-    async def story() -> list[str | None]:
+    async def scenario() -> list[str | None]:
         session = await make_session()
         asked = (
             "exists (select 1 from pg_type e where e.oid = t.typelem and e.typarray = t.oid) from pg_type t"
@@ -291,7 +291,7 @@ def test_exists_is_false_where_the_filter_keeps_nothing() -> None:
             for name in ("_int8", "int8")
         ]
 
-    assert asyncio.run(story()) == ["t", "f"]
+    assert asyncio.run(scenario()) == ["t", "f"]
 
 
 @pytest.mark.parametrize(
@@ -302,13 +302,13 @@ def test_exists_is_false_where_the_filter_keeps_nothing() -> None:
         ("pg_get_object_address('type', '{12345}', '{}')", "42704"),
     ],
 )
-def test_a_bad_name_is_refused(expression: str, code: str) -> None:
+def test_overlong_or_unknown_object_names_are_rejected(expression: str, code: str) -> None:
     with pytest.raises(TxndbError) as raised:
         asyncio.run(_values(expression))
     assert raised.value.code == code
 
 
-def test_the_type_of_an_extension_that_is_not_installed_is_listed_while_a_column_has_it() -> None:
+def test_pg_type_lists_a_type_of_an_uninstalled_extension_only_while_a_column_uses_it() -> None:
     async def run() -> None:
         session = await make_session()
         probe = "(SELECT (count(*), to_regtype('vector')) FROM pg_type WHERE typname = 'vector')"

@@ -1,4 +1,4 @@
-"""What real psql shows of the catalog: golden scripts, run through the wire server over one node's sessions."""
+"""Catalog introspection by real psql and psycopg clients, over the wire protocol."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def _serve() -> tuple[PgServer, int]:
 
 
 async def _psql(port: int, script: str) -> str:
-    """What psql prints, errors included, without trailing blanks."""
+    """Run a script with psql, and return its output and errors without trailing spaces."""
     process = await asyncio.create_subprocess_exec(
         "psql",
         f"postgresql://root@127.0.0.1:{port}/defaultdb",
@@ -43,7 +43,7 @@ async def _psql(port: int, script: str) -> str:
 
 @pytest.mark.golden
 @pytest.mark.parametrize("path", golden_paths("pgcatalog"), ids=lambda path: path.stem)
-def test_psql(path: Path) -> None:
+def test_psql_output_matches_the_golden_files(path: Path) -> None:
     if shutil.which("psql") is None:
         pytest.skip("psql is not installed (Debian: postgresql-client)")
     with asyncio.Runner() as runner:
@@ -54,10 +54,10 @@ def test_psql(path: Path) -> None:
             runner.run(server.close())
 
 
-def test_psycopg_reads_types_and_describes_parameters() -> None:
-    """What psycopg asks when a program registers adapters, and the extended protocol over catalog queries."""
+def test_psycopg_fetches_type_info_and_runs_parameterized_catalog_queries() -> None:
+    """Applications call `TypeInfo.fetch` when they register type adapters."""
 
-    async def story() -> list[Any]:
+    async def scenario() -> list[Any]:
         server, port = await _serve()
         try:
             conn = await psycopg.AsyncConnection.connect(
@@ -79,4 +79,4 @@ def test_psycopg_reads_types_and_describes_parameters() -> None:
         finally:
             await server.close()
 
-    assert asyncio.run(story()) == [2950, 2951, None, ("t", "r"), (20, "t")]
+    assert asyncio.run(scenario()) == [2950, 2951, None, ("t", "r"), (20, "t")]

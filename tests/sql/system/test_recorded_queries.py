@@ -1,4 +1,4 @@
-"""The queries behind psql's backslash commands: all run, and give PostgreSQL's rows for a schema that both have."""
+"""Introspection queries, such as those of psql's backslash commands, return the same rows as on PostgreSQL."""
 
 from __future__ import annotations
 
@@ -17,23 +17,25 @@ _RELATIONS = ("emp", "dept", "preset", "changed", "emp_hired", "emp_pkey", "dept
 
 Text = list[tuple[str | None, ...]]
 
-NOT_HERE = {
+EXPECTED_ERRORS = {
     "SELECT 'add1'::pg_catalog.regproc::pg_catalog.oid": "42883",
     "SELECT 'v_emp'::pg_catalog.regclass::pg_catalog.oid": "42P01",
 }
-"""Queries about objects of kinds that do not exist here: PostgreSQL's error for an unknown name."""
+"""Queries about objects that the sample schema lacks, with their expected SQLSTATEs."""
 
-OTHER_OBJECTS = frozenset(
+DIFFERING_COMMANDS = frozenset(
     r"""\l|\l+|\dn|\dn+|\du|\du+|\dg|\df pg_catalog.lower|\da sum|\dC|\do =|\dL|\dA|\dt *.*|\dx|\dd|\dc|\dF|\dFd
     |\dconfig work_mem|\dt+|\d+|\di+""".replace("\n    ", "").split("|")
 )
-"""What differs by nature: other databases, schemas, roles and functions are built in; sizes are unknown here."""
+"""Commands whose output is expected to differ, because it includes sizes or built-in objects such as databases,
+schemas, roles and functions.
+"""
 
 
 def test_every_recorded_query_runs(postgres_records) -> None:
     queries = catalog_queries(postgres_records)
 
-    async def story() -> dict[str, str]:
+    async def scenario() -> dict[str, str]:
         session = await make_session(*SAMPLE)
         ((oid,),) = await texts(session, "select 'emp'::regclass::oid")
         failed: dict[str, str] = {}
@@ -44,20 +46,20 @@ def test_every_recorded_query_runs(postgres_records) -> None:
                 failed[sql] = error.code
         return failed
 
-    assert asyncio.run(story()) == NOT_HERE
+    assert asyncio.run(scenario()) == EXPECTED_ERRORS
 
 
-def test_what_pgbench_asks_of_the_catalog(postgres_records) -> None:
+def test_pgbench_partition_query_reports_an_unpartitioned_table(postgres_records) -> None:
     queries = [
         q for q in captured_statements(postgres_records) if "pg_catalog." in q and q.startswith("select o.n")
     ]
     assert queries
 
-    async def story() -> list[Text]:
+    async def scenario() -> list[Text]:
         session = await make_session("create table pgbench_accounts(aid int primary key)")
         return [await texts(session, query) for query in queries]
 
-    assert asyncio.run(story()) == [[("2", None, "0")]] * len(queries)
+    assert asyncio.run(scenario()) == [[("2", None, "0")]] * len(queries)
 
 
 def _reference_rows(conn: psycopg.Connection, sql: str) -> tuple[list[str], Text]:
@@ -75,19 +77,19 @@ def _comparable(names: list[str], rows: Text) -> Text:
     return sorted((tuple(row[number] for number in columns) for row in rows), key=repr)
 
 
-async def _ours(queries: list[str]) -> tuple[dict[str, str], list[tuple[list[str], Text]]]:
+async def _txndb_results(queries: list[str]) -> tuple[dict[str, str], list[tuple[list[str], Text]]]:
     session = await make_session(*SAMPLE)
     oids = _oids(await texts(session, "select relname, oid from pg_class"))
     found = []
     for sql in queries:
-        result = await session.execute(_aimed(sql, oids))
+        result = await session.execute(_with_oids(sql, oids))
         assert result.columns is not None
         found.append(([c.name for c in result.columns], as_texts(session, result)))
     return oids, found
 
 
-def _aimed(sql: str, oids: dict[str, str]) -> str:
-    """A query whose `<OID:name>` are replaced by a server's oids."""
+def _with_oids(sql: str, oids: dict[str, str]) -> str:
+    """Replace each `<OID:name>` in a query with that relation's oid."""
     for name in _RELATIONS:
         sql = sql.replace(f"<OID:{name}>", oids.get(name, "1"))
     return sql
@@ -101,13 +103,13 @@ def _compare(records: Records, record_name: str, queries: list[str]) -> None:
             for statement in SAMPLE:
                 conn.execute(statement.encode())
             oids = _oids(_reference_rows(conn, relations_query)[1])
-            results = [_reference_rows(conn, _aimed(sql, oids)) for sql in queries]
+            results = [_reference_rows(conn, _with_oids(sql, oids)) for sql in queries]
         return [sorted(oids), *((names, _comparable(names, rows)) for names, rows in results)]
 
     relations, *theirs = records.answers(
         f"catalog/{record_name}", [relations_query, *queries], ask, setup=SAMPLE
     )
-    oids, ours = asyncio.run(_ours(queries))
+    oids, ours = asyncio.run(_txndb_results(queries))
     assert oids.keys() >= set(relations)
     differing: dict[str, tuple[Any, Any]] = {}
     for sql, (names, rows), (their_names, right) in zip(queries, ours, theirs, strict=True):
@@ -118,12 +120,12 @@ def _compare(records: Records, record_name: str, queries: list[str]) -> None:
     assert differing == {}
 
 
-def test_psql_gets_the_rows_postgresql_gives(postgres_records) -> None:
-    """Every command's queries, those about one relation for each kind of relation."""
+def test_psql_catalog_queries_match_postgres(postgres_records) -> None:
+    """A query about a single relation is repeated for each kind of relation."""
     queries: dict[str, None] = {}
     for command, recorded in psql_commands(postgres_records).items():
         for sql in recorded:
-            if command in OTHER_OBJECTS or sql in NOT_HERE or "pg_get_functiondef" in sql:
+            if command in DIFFERING_COMMANDS or sql in EXPECTED_ERRORS or "pg_get_functiondef" in sql:
                 continue
             for name in _RELATIONS if "<OID>" in sql else ("",):
                 queries[sql.replace("<OID>", f"<OID:{name}>")] = None
@@ -160,7 +162,7 @@ STANDARD = (
 )
 
 
-def test_standard_views_give_the_rows_postgresql_gives(postgres_records) -> None:
+def test_information_schema_and_pg_catalog_match_postgres(postgres_records) -> None:
     _compare(postgres_records, "standard_views", list(STANDARD))
 
 
@@ -192,25 +194,26 @@ NESTED = (
 """Subqueries whose FROM reads the enclosing query, as introspection queries do."""
 
 
-def test_correlated_subqueries_give_the_rows_postgresql_gives(postgres_records) -> None:
+def test_correlated_subqueries_match_postgres(postgres_records) -> None:
     _compare(postgres_records, "subqueries", list(NESTED))
 
 
-def test_types_are_described_as_postgresql_does(postgres_records) -> None:
+def test_pg_type_rows_of_builtin_types_match_postgres(postgres_records) -> None:
     query = (
         "select typname, typlen, typbyval, typtype, typcategory, typispreferred, typdelim, typelem, typarray, typalign,"
         " typstorage, typcollation, typinput, typoutput, typreceive, typsend, typmodin, typmodout, typsubscript"
         " from pg_type where typname = any('{%s}')"
     )
 
-    async def story() -> Text:
+    async def scenario() -> Text:
         session = await make_session()
-        built_in = await texts(session, "select typname from pg_type where oid < 10000")  # no extension's
+        # Exclude extension types.
+        built_in = await texts(session, "select typname from pg_type where oid < 10000")
         names = ",".join(str(name) for (name,) in built_in)
         found = await texts(session, query % names)
         return [(names,), *found]
 
-    names, *ours = asyncio.run(story())
+    names, *ours = asyncio.run(scenario())
     sql = query % names[0]
 
     def ask(url: str) -> list[Text]:

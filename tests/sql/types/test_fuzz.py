@@ -1,4 +1,4 @@
-"""Whatever text comes in, the answer is a value or a SQL error: no other exception, no unbounded work."""
+"""Any input text gives a value or a SQL error, and never another exception or unbounded work."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ALPHABETS = {
 
 @pytest.mark.fuzz
 @pytest.mark.parametrize("name", ALPHABETS)
-def test_input_is_a_value_or_an_error(name: str) -> None:
+def test_random_input_round_trips_or_raises_a_sql_error(name: str) -> None:
     sql_type, ctx = lookup_type(name), context("Europe/Berlin")
 
     @budget(100)
@@ -52,7 +52,7 @@ def test_input_is_a_value_or_an_error(name: str) -> None:
 
 
 @pytest.mark.fuzz
-def test_patterns_and_templates_are_values_or_errors() -> None:
+def test_random_patterns_and_format_templates_raise_only_sql_errors() -> None:
     ctx = context()
     to_char = [
         resolve_function("to_char", [lookup_type(t), lookup_type("text")]) for t in ("timestamptz", "numeric")
@@ -84,7 +84,7 @@ def test_patterns_and_templates_are_values_or_errors() -> None:
     check()
 
 
-def test_arrays_nest_six_deep_at_most() -> None:
+def test_arrays_have_at_most_six_dimensions() -> None:
     assert parse_text(lookup_type("int4[]"), "{{{{{{1}}}}}}") == [[[[[[1]]]]]]
     for depth in (7, 100_000):
         with pytest.raises(SqlError) as raised:

@@ -1,4 +1,4 @@
-"""How values of every type stand in keys and in rows: in the type's order, and as they went in."""
+"""For every type, key encoding preserves the sort order and row encoding preserves the value."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ TYPES = [*VALUES, *(f"{name}[]" for name in VALUES)]
 
 
 @pytest.mark.parametrize("name", [name for name in TYPES if compares(lookup_type(name))])
-def test_keys_have_the_order_of_values(name: str) -> None:
+def test_encoded_keys_sort_like_their_values(name: str) -> None:
     type_ = lookup_type(name)
     order = sort_key(type_) or (lambda value: value)
     kind, form = key_form(type_) or (type_.kind, lambda value: value)
@@ -81,7 +81,7 @@ def test_keys_have_the_order_of_values(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", TYPES)
-def test_rows_give_back_what_they_hold(name: str) -> None:
+def test_values_round_trip_through_the_row_codec(name: str) -> None:
     type_ = lookup_type(name)
     kinds = [type_.row_kind, "int"]
     encode, decode = row_codec(kinds, [parse_text(type_, "{}") if name.endswith("[]") else None])
@@ -95,7 +95,7 @@ def test_rows_give_back_what_they_hold(name: str) -> None:
                 assert format_text(type_, value) == format_text(type_, expected)
 
 
-def test_bounds_of_an_array_are_kept() -> None:
+def test_row_codec_preserves_array_lower_bounds() -> None:
     encode, decode = row_codec(["int[]"])
     value = parse_text(lookup_type("int4[]"), "[-1:1]={1,NULL,3}")
     (found,) = decode(encode((value,)))

@@ -1,4 +1,4 @@
-"""Results too long for a table's line, and work that must end soon or be refused."""
+"""Operations on huge values finish quickly or are rejected. Their results are too long for `tables/*.txt`."""
 
 from __future__ import annotations
 
@@ -20,39 +20,39 @@ from txndb.sql.types.text import strings
 from txndb.sql.types.text.patterns import ilike_matcher, like_matcher
 
 LARGEST = Decimal("1e131071")
-SOON_S = 0.5
+CPU_S_MAX = 0.5
 
 
-def soon(work: Callable[[], object]) -> object:
-    """The result of work that takes a small part of a second of this thread."""
+def assert_fast(work: Callable[[], object]) -> object:
+    """Return the result of `work`, and assert that it took less than `CPU_S_MAX` seconds of CPU time."""
     began_s = time.thread_time()
     result = work()
-    assert time.thread_time() - began_s < SOON_S
+    assert time.thread_time() - began_s < CPU_S_MAX
     return result
 
 
-def test_the_longest_numbers() -> None:
-    assert soon(lambda: numericmath.sqrt(Decimal("1e131070"))) == Decimal("1e65535")
-    assert soon(lambda: decimals.divide(LARGEST, Decimal(2))) == Decimal("5e131070")
-    assert soon(lambda: math_functions.factorial(32_177)) == decimals.multiply(
+def test_arithmetic_on_huge_numerics_is_fast() -> None:
+    assert assert_fast(lambda: numericmath.sqrt(Decimal("1e131070"))) == Decimal("1e65535")
+    assert assert_fast(lambda: decimals.divide(LARGEST, Decimal(2))) == Decimal("5e131070")
+    assert assert_fast(lambda: math_functions.factorial(32_177)) == decimals.multiply(
         math_functions.factorial(32_176), Decimal(32_177)
     )
     almost_one = Decimal("0." + "9" * 2000)
-    logarithm = soon(lambda: numericmath.log(almost_one, Decimal(10)))
+    logarithm = assert_fast(lambda: numericmath.log(almost_one, Decimal(10)))
     assert isinstance(logarithm, Decimal) and logarithm.adjusted() == 2000
-    assert soon(lambda: numericmath.power(Decimal("7.5"), Decimal("2900.5"))) != 0
-    assert soon(lambda: numericmath.power(Decimal("0.5"), Decimal("9" * 2000))) == 0
+    assert assert_fast(lambda: numericmath.power(Decimal("7.5"), Decimal("2900.5"))) != 0
+    assert assert_fast(lambda: numericmath.power(Decimal("0.5"), Decimal("9" * 2000))) == 0
 
 
 def test_square_roots_are_rounded_half_up() -> None:
     assert decimals.square_root(Decimal(20), 0) == 4
     assert decimals.square_root(Decimal("20.25"), 1) == Decimal("4.5")
-    # A hair below 10^30 + 0.5, which guard digits alone do not show.
+    # The root is just below 10^30 + 0.5, too close for guard digits alone to round it correctly.
     assert decimals.square_root(Decimal(10) ** 60 + Decimal(10) ** 30, 0) == Decimal(10) ** 30
 
 
 @pytest.mark.parametrize("digits", [160, 1000])
-def test_long_logarithms_and_attributes_of_e(digits: int) -> None:
+def test_high_precision_ln_and_exp_match_the_decimal_module(digits: int) -> None:
     rng, context = Random(digits), Context(prec=digits, Emin=-999_999, Emax=999_999)
     for _ in range(10):
         value = Decimal(rng.random()) * Decimal(10) ** rng.randrange(-9, 9)
@@ -64,11 +64,11 @@ def test_long_logarithms_and_attributes_of_e(digits: int) -> None:
 
 
 def _close(a: Decimal, b: Decimal, context: Context) -> bool:
-    """Whether the last digit alone may differ."""
+    """Whether the numbers are equal, apart from a rounding error in their last digits."""
     return abs(context.subtract(a, b)) <= abs(b).scaleb(2 - context.prec, context)
 
 
-def test_nothing_fills_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_string_and_array_results_are_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     large = "x" * 10_000
     monkeypatch.setattr(arrays, "ELEMENTS_MAX", 3)
     for work in (
@@ -86,20 +86,22 @@ def test_nothing_fills_the_memory(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("number", [LARGEST, -LARGEST])
-def test_the_longest_numbers_have_no_roman_form(number: Decimal) -> None:
-    """They were made integers first: two seconds in which nobody else ran."""
-    assert soon(lambda: number_to_char(number, "RN")) == "#" * 15
+def test_roman_format_of_a_huge_numeric_overflows_quickly(number: Decimal) -> None:
+    """Converting the number to an integer first would block the event loop for two seconds."""
+    assert assert_fast(lambda: number_to_char(number, "RN")) == "#" * 15
 
 
-def test_common_divisors_and_multiples_of_the_longest_numbers() -> None:
+def test_gcd_and_lcm_of_huge_numerics_are_fast() -> None:
     least = Decimal("1e-16383")
     for other, divisor in ((LARGEST, LARGEST), (least, least), (Decimal("2.5"), Decimal("2.5"))):
-        assert soon(lambda other=other: decimals.greatest_common(LARGEST, other)) == divisor
-        assert soon(lambda other=other: decimals.least_common(LARGEST, other)) == LARGEST
-    assert soon(lambda: decimals.greatest_common(Decimal("0." + "9" * 2000), LARGEST)) == Decimal("1e-2000")
+        assert assert_fast(lambda other=other: decimals.greatest_common(LARGEST, other)) == divisor
+        assert assert_fast(lambda other=other: decimals.least_common(LARGEST, other)) == LARGEST
+    assert assert_fast(lambda: decimals.greatest_common(Decimal("0." + "9" * 2000), LARGEST)) == Decimal(
+        "1e-2000"
+    )
 
 
-def test_common_divisors_and_multiples_are_those_of_the_digits() -> None:
+def test_numeric_gcd_and_lcm_match_integer_arithmetic() -> None:
     rng = Random(1)
     for bits in [0, 1, 4, 30] * 50 + [30_000]:
         common, scale = rng.getrandbits(bits), rng.randrange(4)
@@ -109,17 +111,17 @@ def test_common_divisors_and_multiples_are_those_of_the_digits() -> None:
             assert str(ours(*given)) == str(decimals.from_digits(model(a, b * 10**scale), scale))
 
 
-def test_ordinals_of_long_numbers() -> None:
+def test_to_char_adds_an_ordinal_suffix_to_a_5000_digit_number() -> None:
     assert number_to_char(Decimal("1" * 5000), "FM" + "9" * 5000 + "th") == "1" * 5000 + "th"
 
 
 def _naive(pattern: str, value: str) -> bool:
-    """LIKE by a regular expression."""
+    """Evaluate LIKE by translating the pattern to a regular expression."""
     parts = {"%": ".*", "_": "."}
     return re.fullmatch("".join(parts.get(c) or re.escape(c) for c in pattern), value, re.DOTALL) is not None
 
 
-def test_like_is_what_it_says() -> None:
+def test_like_and_ilike_agree_with_an_equivalent_regex() -> None:
     rng = Random(1)
     for _ in range(20_000):
         pattern = "".join(rng.choice("ab%_%") for _ in range(rng.randrange(9)))
@@ -134,7 +136,7 @@ def test_like_is_what_it_says() -> None:
 @pytest.mark.parametrize(
     "pattern", ["%a" * 12 + "%b", "a%" * 40 + "b", "%_" * 300 + "b", "%" + "a" * 9999 + "b%"]
 )
-def test_like_never_tries_a_place_twice(pattern: str) -> None:
+def test_like_is_fast_on_patterns_that_would_cause_backtracking(pattern: str) -> None:
     value = "a" * 1_000_000
-    assert soon(lambda: like_matcher(pattern)(value)) is False
-    assert soon(lambda: ilike_matcher(pattern)(value)) is False
+    assert assert_fast(lambda: like_matcher(pattern)(value)) is False
+    assert assert_fast(lambda: ilike_matcher(pattern)(value)) is False

@@ -1,4 +1,4 @@
-"""Every line of tests/sql/types/tables/*.txt has PostgreSQL 15's answer (see `type_cases` for the language)."""
+"""Expressions in `tables/*.txt` give the same results as on PostgreSQL 15. `type_cases` describes the file format."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TABLES = Path(__file__).parent / "tables"
 
 
 def _zone_of(text: str) -> str:
-    """A table's first line may name the session's zone: `# zone Europe/Berlin`."""
+    """Return the time zone that a file's first line names, as in `# zone Europe/Berlin`, or UTC."""
     first = text.split("\n", 1)[0]
     return first.removeprefix("# zone ") if first.startswith("# zone ") else "UTC"
 
@@ -45,7 +45,7 @@ def _postgres_answer(connection: object, case: Case) -> str:
 
 
 @pytest.mark.parametrize("table", sorted(path.name for path in TABLES.glob("*.txt")))
-def test_table(table: str) -> None:
+def test_expressions_give_the_recorded_results(table: str) -> None:
     text = (TABLES / table).read_text()
     zone = _zone_of(text)
     lines = text.splitlines()
@@ -61,7 +61,7 @@ def test_table(table: str) -> None:
 
 
 @pytest.mark.parametrize("table", sorted(path.name for path in TABLES.glob("*.txt")))
-def test_tables_are_postgres(table: str, postgres_url: str, postgres_mode: Mode) -> None:
+def test_recorded_results_match_a_live_postgres(table: str, postgres_url: str, postgres_mode: Mode) -> None:
     path = TABLES / table
     text = path.read_text()
     lines = text.splitlines()

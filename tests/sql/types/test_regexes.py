@@ -1,4 +1,4 @@
-"""Patterns that would stop a node are given up or refused; what patterns mean is in tables/regexes.txt."""
+"""Patterns that would stall a node time out or are rejected. `tables/regexes.txt` tests the matching itself."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def _short_matches(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("pattern", TOO_SLOW)
-def test_endless_matches_are_given_up(pattern: str) -> None:
+def test_catastrophic_backtracking_times_out(pattern: str) -> None:
     for call in (regexes.regex_match, regexfns.substring, regexfns.regexp_split_to_array):
         began_s = time.thread_time()
         with pytest.raises(SqlError) as raised:
@@ -44,31 +44,33 @@ def test_endless_matches_are_given_up(pattern: str) -> None:
 
 
 @pytest.mark.parametrize("pattern", TOO_COMPLEX, ids=range(len(TOO_COMPLEX)))
-def test_patterns_that_grow_when_compiled_are_refused(pattern: str) -> None:
+def test_patterns_too_complex_to_compile_are_rejected(pattern: str) -> None:
     began_s = time.thread_time()
     with pytest.raises(SqlError) as raised:
         regexes.regex_match("a", pattern)
     assert (raised.value.code, time.thread_time() - began_s < 0.3) == ("2201B", True)
 
 
-def test_like_with_wildcards_is_given_up_too() -> None:
+def test_slow_like_pattern_times_out() -> None:
     with pytest.raises(SqlError) as raised:
         patterns.like("a" * 1_000_000, "%" + "a_" * 2000 + "b%")
     assert raised.value.code == "54001"
 
 
-def test_replacements_do_not_fill_the_memory() -> None:
+def test_regexp_replace_rejects_an_oversized_result() -> None:
     with pytest.raises(SqlError) as raised:
         regexfns.regexp_replace(LONG[:1000], "a", "x" * 1_000_000, "g")
     assert raised.value.code == "54000"
 
 
-def test_texts_under_simple_patterns_need_no_clock(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(regexes, "MATCH_S_MAX", -1.0)  # refused by the module, were it used
+def test_simple_patterns_are_matched_without_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(regexes, "MATCH_S_MAX", -1.0)  # This invalid timeout must go unused.
     assert regexes.regex_match("foo and bar", "^foo.*bar$")
 
 
-def test_a_replacement_from_a_position_is_limited_in_length(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_regexp_replace_with_a_start_position_rejects_an_oversized_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(regexfns, "TEXT_CHARACTERS_MAX", 100)
     with pytest.raises(SqlError) as caught:
         regexfns.regexp_replace_from("a" * 20, "a", "b" * 20, 2, 0)

@@ -1,4 +1,4 @@
-"""Types by name, casts by context, overloads and their errors, common types: the parts the binder drives."""
+"""The type resolution that the binder uses: type names, cast contexts, overloads and common types."""
 
 from __future__ import annotations
 
@@ -63,7 +63,9 @@ from txndb.sql.types.numeric.decimals import numeric_precision_scale
         ("oidvector", (), "oidvector"),
     ],
 )
-def test_type_names(name: str, modifiers: tuple[int, ...], shown: str) -> None:
+def test_type_names_resolve_to_their_canonical_form(
+    name: str, modifiers: tuple[int, ...], shown: str
+) -> None:
     found = lookup_type(name, modifiers)
     assert format_type(found.oid, found.typmod) == shown
 
@@ -86,13 +88,15 @@ def test_quoted_char_is_the_internal_type() -> None:
         ("int", (3,), "42601", 'type modifier is not allowed for type "int4"'),
     ],
 )
-def test_bad_type_names(name: str, modifiers: tuple[int, ...], state: str, message: str) -> None:
+def test_unknown_types_and_invalid_modifiers_are_rejected(
+    name: str, modifiers: tuple[int, ...], state: str, message: str
+) -> None:
     with pytest.raises(SqlError) as raised:
         lookup_type(name, modifiers)
     assert (raised.value.code, raised.value.message) == (state, message)
 
 
-def test_every_typmod_decodes_to_what_was_written() -> None:
+def test_numeric_precision_and_scale_round_trip_through_the_typmod() -> None:
     for precision in (1, 5, 1000):
         for scale in (-1000, -1, 0, 3, 1000):
             assert numeric_precision_scale(lookup_type("numeric", (precision, scale)).typmod) == (
@@ -124,13 +128,13 @@ def test_every_typmod_decodes_to_what_was_written() -> None:
         (INT2, DATE, None),
     ],
 )
-def test_cast_contexts(source: Any, target: Any, least: str | None) -> None:
+def test_casts_are_allowed_only_in_the_expected_contexts(source: Any, target: Any, least: str | None) -> None:
     allowed = [c for c in ("implicit", "assignment", "explicit") if find_cast(source, target, c) is not None]
     order = ["implicit", "assignment", "explicit"]
     assert allowed == ([] if least is None else order[order.index(least) :])
 
 
-def test_assignment_refuses_what_an_explicit_cast_cuts() -> None:
+def test_overlong_varchar_fails_on_assignment_and_is_truncated_by_an_explicit_cast() -> None:
     target = lookup_type("varchar", (3,))
     assigned, explicit = find_cast(TEXT, target, "assignment"), find_cast(TEXT, target, "explicit")
     assert assigned is not None and assigned.fn is not None
@@ -147,7 +151,7 @@ def test_assignment_refuses_what_an_explicit_cast_cuts() -> None:
     assert padded.fn("ab") == "ab  "
 
 
-def test_numeric_overflow_tells_the_bound() -> None:
+def test_numeric_overflow_error_states_the_limit() -> None:
     cast = find_cast(NUMERIC, lookup_type("numeric", (3, 1)), "assignment")
     assert cast is not None and cast.fn is not None
     with pytest.raises(SqlError) as raised:
@@ -157,7 +161,7 @@ def test_numeric_overflow_tells_the_bound() -> None:
     assert raised.value.detail == expected
 
 
-def test_errors_name_the_types_and_give_hints() -> None:
+def test_resolution_errors_name_the_argument_types() -> None:
     with pytest.raises(SqlError) as raised:
         resolve_operator("+", INT4, TEXT)
     assert raised.value.message == "operator does not exist: integer + text"
@@ -193,7 +197,7 @@ def test_is_distinct_from_treats_null_as_a_value() -> None:
             assert [call(a, a), call(None, None)] == [not want] * 2
 
 
-def test_common_types() -> None:
+def test_common_type_follows_the_postgres_rules() -> None:
     assert common_type([INT4, NUMERIC, UNKNOWN], "CASE") == NUMERIC
     assert common_type([UNKNOWN, UNKNOWN], "UNION") == TEXT
     assert common_type([DATE, TIMESTAMPTZ, TIMESTAMP], "VALUES") == TIMESTAMPTZ
@@ -208,7 +212,7 @@ def test_common_types() -> None:
     )
 
 
-def test_functions_of_the_session_need_a_context() -> None:
+def test_time_and_random_functions_use_the_evaluation_context() -> None:
     ctx = context("Europe/Berlin")
     show = text_formatter(TIMESTAMPTZ, ctx)
     now = resolve_function("now", [])
@@ -228,13 +232,13 @@ def test_variadic_arguments_keep_their_types() -> None:
     assert not found.strict and found.fn(context(), "-", 1, True, None) == "1-t"
 
 
-def test_count_star_and_aggregate_names() -> None:
+def test_count_star_counts_rows_and_aggregate_names_are_recognized() -> None:
     count = resolve_aggregate("count", [])
     assert count.final(count.step(count.step(count.init()))) == 2
     assert is_aggregate("string_agg") and not is_aggregate("length")
 
 
-def test_interval_fields_choose_the_unit_and_cut() -> None:
+def test_interval_fields_set_the_default_unit_and_truncate_the_value() -> None:
     assert text_formatter(INTERVAL)(parse_interval("5", fields_typmod("day"))) == "5 days"
     assert text_formatter(INTERVAL)(parse_interval("1:30:59", fields_typmod("hour to minute"))) == "01:30:00"
     assert (
@@ -243,6 +247,6 @@ def test_interval_fields_choose_the_unit_and_cut() -> None:
     )
 
 
-def test_every_type_has_a_name_that_finds_it() -> None:
+def test_every_type_can_be_looked_up_by_its_name() -> None:
     for sql_type in all_types():
         assert lookup_type(sql_type.name, quoted=True) == sql_type

@@ -1,4 +1,4 @@
-"""Values survive their text and binary forms, both ways, for every type; psycopg's own codecs agree."""
+"""Values round-trip through the text and binary wire formats, which are compatible with psycopg's codecs."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
 
 
 def same(sql_type: SqlType, a: Any, b: Any) -> bool:
-    """Equal as the type sees it, and printed alike."""
+    """Whether two values are equal under the type's equality and have the same text form."""
     key = group_key(sql_type)
     equal = a == b if key is None else key(a) == key(b)
     return equal and text_encoder(sql_type)(a) == text_encoder(sql_type)(b)
@@ -90,7 +90,7 @@ def test_text_and_binary_round_trip(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", VALUES)
-def test_foreign_bytes_give_sql_errors_only(name: str) -> None:
+def test_decoding_random_bytes_raises_only_sql_errors(name: str) -> None:
     sql_type = lookup_type(name)
     codecs = (
         (binary_decoder(sql_type), binary_encoder(sql_type)),
@@ -140,12 +140,13 @@ FORMS = [
     for form in (Format.TEXT, Format.BINARY)
     for value in PYTHON_VALUES
     if form is Format.BINARY
-    or not isinstance(value, bytes)  # without a connection escaped for non-standard strings
+    # Without a connection, psycopg escapes bytea as if standard_conforming_strings were off.
+    or not isinstance(value, bytes)
 ]
 
 
 @pytest.mark.parametrize(("form", "value"), FORMS, ids=lambda part: repr(getattr(part, "name", part)))
-def test_psycopg_reads_what_is_written_and_writes_what_is_read(value: Any, form: Format) -> None:
+def test_values_round_trip_between_psycopg_and_txndb_codecs(value: Any, form: Format) -> None:
     transformer = Transformer()
     dumper = transformer.get_dumper(value, PyFormat.from_pq(form))
     oid = dumper.oid or 25
@@ -185,7 +186,7 @@ def test_nan_is_greatest_and_equals_itself() -> None:
         assert equal(nan) == equal(type(nan)("nan"))
 
 
-def test_float4_texts_are_the_shortest_that_read_back() -> None:
+def test_float4_text_is_short_and_round_trips() -> None:
     encode, decode = text_encoder(lookup_type("real")), text_decoder(lookup_type("real"))
 
     @settings(max_examples=200)
@@ -198,6 +199,6 @@ def test_float4_texts_are_the_shortest_that_read_back() -> None:
     check()
 
 
-def test_the_empty_char_comes_back_in_binary() -> None:
+def test_empty_char_round_trips_in_binary() -> None:
     char = type_by_oid(18)
     assert binary_decoder(char)(binary_encoder(char)("")) == ""

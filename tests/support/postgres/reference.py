@@ -1,4 +1,4 @@
-"""The reference answers: a fresh database `defaultdb` of a real PostgreSQL 15, read as text."""
+"""Empty databases on a real PostgreSQL 15 server, from which tests get their expected results."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from psycopg.conninfo import make_conninfo
 
 
 class _Text(Loader):
-    """Every value as the server wrote it."""
+    """A psycopg loader that returns every value as the server's text."""
 
     def load(self, data: bytes | bytearray | memoryview) -> str:
         return bytes(data).decode()

@@ -1,4 +1,4 @@
-"""COPY put to a session of ours and to PostgreSQL: the same call, the same kind of answer."""
+"""Runs COPY on txndb and on PostgreSQL, and returns the outcomes in a comparable form."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from txndb.errors import TxndbError
 from txndb.sql.session.session import Session
 
 Outcome = list[tuple[str | None, ...]] | tuple[str, ...]
-"""The table's rows in any one order, or an error: SQLSTATE, message, detail, hint, context."""
+"""Either the table's sorted rows, or an error's SQLSTATE, message, detail, hint and context."""
 
 TABLES = (
     "CREATE TABLE one (a text)",
@@ -26,12 +26,12 @@ TABLES = (
 
 
 def pieces(data: bytes, size: int) -> Iterator[bytes]:
-    """Data in pieces of a size."""
+    """Split the data into pieces of at most `size` bytes."""
     return (data[at : at + size] for at in range(0, len(data), size))
 
 
 class Ours:
-    """A session on an in-memory node."""
+    """Runs COPY in a txndb session on an in-memory node."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
@@ -89,7 +89,7 @@ def recorded_copy_out(
 
 
 class Postgres:
-    """PostgreSQL 15."""
+    """Runs COPY on a PostgreSQL 15 server."""
 
     def __init__(self, url: str) -> None:
         self.connection = pq.PGconn.connect(url.encode())

@@ -25,7 +25,7 @@ PAGE_ROWS = 256
 
 
 def short_pages(rows: int = PAGE_ROWS) -> AbstractContextManager[object]:
-    """End the pages of scans after few rows, so that small tables take several, and never because time has passed."""
+    """Limit scan pages to `rows` rows, so that small tables span several pages, and disable their time limit."""
     return mock.patch.multiple(
         reading, SCAN_PAGE_ROWS_MAX=rows, SCAN_EXAMINED_MAX=rows, SCAN_PAGE_US_MAX=sys.maxsize
     )
@@ -38,7 +38,7 @@ def run_async(work: Coroutine[Any, Any, T]) -> T:
 
 
 class Database:
-    """A new single-node cluster. Create it on a running event loop, with which it ends."""
+    """A new single-node cluster. Create it on a running event loop; it shuts down when the loop ends."""
 
     def __init__(self, version: int = BINARY_VERSION) -> None:
         self.kv = MemoryNode(version)
@@ -76,7 +76,7 @@ async def new_session() -> Session:
 
 
 async def outcome(session: Session, sql: str) -> Outcome:
-    """Run a string through the simple protocol; the last result's rows as text."""
+    """Run SQL as a simple query, and return the last result's rows as text, or the error."""
     last: Result | None = None
     try:
         async for result in session.simple(sql):
@@ -94,12 +94,12 @@ async def outcome(session: Session, sql: str) -> Outcome:
 
 
 async def rows(session: Session, sql: str, *params: object) -> list[tuple[Any, ...]]:
-    """The rows of one statement, in internal values."""
+    """Run one statement, and return its rows in the engine's internal representation."""
     return (await session.execute(sql, params)).rows
 
 
 async def error_of(session: Session, sql: str) -> TxndbError:
-    """The error that a statement must give."""
+    """Run SQL that must fail, and return its error."""
     try:
         async for _ in session.simple(sql):
             pass

@@ -48,7 +48,7 @@ class MemoryNode(Node):
         super().__init__(self._environment, NodeOptions(binary_version=version, gc_every_us=DAY_US))
         self.sql.statistics.refresher.on_time = lambda: None
         self.commits_to_fail = 0
-        """The number of upcoming commits of table rows whose transactions are wounded just before."""
+        """How many of the next transactions that write table rows are wounded just before they commit."""
         self._closer: asyncio.Task[None] | None = None
 
     async def ensure_started(self) -> None:

@@ -28,7 +28,7 @@ SAMPLE = (
 
 
 async def make_session(*statements: str) -> Session:
-    """A session of root in `defaultdb` after the statements."""
+    """Open a session as root on a new database, and run the statements in it."""
     session = await Database().session()
     for statement in statements:
         await session.execute(statement)

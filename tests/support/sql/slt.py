@@ -1,13 +1,13 @@
-"""Conformance scripts: sqllogictest's format, read and run.
+"""Reads and runs conformance scripts in the sqllogictest format.
 
-A script is records parted by blank lines; `#` starts a comment line.
+A script consists of records separated by blank lines; `#` starts a comment line.
 
     statement ok                    the SQL must succeed
     statement error 23505           it must fail with this SQLSTATE
-    query [rowsort]                 its rows, after `----`, one a line, columns parted by a tab
+    query [rowsort]                 the expected rows follow `----`, one per line, with tabs between columns
 
 NULL is written NULL, an empty string `(empty)`, a newline in a value `\\n`. `rowsort` sorts the rows before comparing.
-Expected rows come from a real PostgreSQL 15: `oracle_rows` runs a script against one.
+Expected rows come from a real PostgreSQL 15: `oracle` runs statements on such a server.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Record(msgspec.Struct):
 
 
 class Outcome(msgspec.Struct):
-    """What a statement did: rows as text cells, or a SQLSTATE."""
+    """The result of a statement: rows of text cells, or an error's SQLSTATE and message."""
 
     rows: list[list[str | None]] | None = None
     error: str = ""
@@ -44,7 +44,7 @@ Run = Callable[[str], Outcome]
 
 
 def read(path: Path) -> list[Record]:
-    """The records of a script."""
+    """Parse a script into records."""
     records: list[Record] = []
     lines = path.read_text(encoding="utf-8").splitlines()
     at = 0
@@ -72,20 +72,20 @@ def read(path: Path) -> list[Record]:
 
 
 def cell(value: str | None) -> str:
-    """A value as scripts write it."""
+    """Format a value as it appears in a script."""
     if value is None:
         return "NULL"
     return value.replace("\n", "\\n") if value else "(empty)"
 
 
 def actual(record: Record, outcome: Outcome) -> list[str]:
-    """The rows as scripts write them."""
+    """Format the outcome's rows as they appear in a script."""
     rows = ["\t".join(cell(v) for v in row) for row in outcome.rows or []]
     return sorted(rows) if record.argument == "rowsort" else rows
 
 
 def check(record: Record, outcome: Outcome) -> str:
-    """ "" if the outcome is what the record says, else what differs."""
+    """Describe how the outcome differs from the record's expectation. Return "" if they match."""
     if record.kind == "statement":
         wanted = record.argument.removeprefix("error").strip() if record.argument != "ok" else ""
         if outcome.error != wanted:
@@ -128,7 +128,7 @@ def write(path: Path, records: Sequence[Record], outcomes: Sequence[Outcome]) ->
 
 @contextmanager
 def oracle(url: str) -> Iterator[Run]:
-    """A runner over a real PostgreSQL, whose schema public is emptied first."""
+    """Empty the schema `public` of a real PostgreSQL, and yield a function that runs SQL there."""
     import psycopg
 
     connection = psycopg.connect(url, autocommit=True)

@@ -1,4 +1,4 @@
-"""Sessions on different nodes of a simulated cluster, for tests of what one transaction does to another."""
+"""Sessions on different nodes of a simulated cluster, for tests of concurrent transactions."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Client:
 
 @contextmanager
 def clients(world: SimulatedCluster, *nodes: int) -> Iterator[list[Client]]:
-    """A client at each of the nodes."""
+    """Yield one client for each of the given nodes."""
     made = [Client(world.connect(node, autocommit=True)) for node in nodes]
     try:
         yield made

@@ -1,12 +1,12 @@
-"""The case language of the tables in this directory: one line is one expression and PostgreSQL's answer.
+"""Parses and evaluates the cases in `tests/sql/types/tables`. Each line has an expression and PostgreSQL's answer.
 
     op + ; int4 '1' ; int4 '2' -> integer: 3
     fn round ; numeric '2.5' -> numeric: 3
     cast varchar(3) ; text 'abcd' -> character varying: abc
     agg sum ; int4 '1' '2' NULL -> bigint: 3
 
-Arguments are parted by ` ; `; each is a type and a literal, `unknown` is an untyped literal, NULL is NULL. A prefix
-operator has one argument; ␤ is a newline. An aggregate's argument has one literal a row. The answer is the result's
+Arguments are separated by ` ; `; each is a type and a literal, `unknown` is an untyped literal, NULL is NULL. A prefix
+operator has one argument; ␤ is a newline. An aggregate's argument has one literal per row. The answer is the result's
 type and text (`NULL` for NULL), or `error SQLSTATE: message`.
 
 `evaluate` computes a line's answer with txndb, `Case.sql` is the same expression for PostgreSQL. Where
@@ -41,8 +41,9 @@ NOW_US = 757_382_400_000_000
 """2024-01-01 00:00 UTC."""
 
 CALL_S_MAX: Final = 1.0
-"""Of this thread's own time for a whole expression: a node's core is one thread, which a long one would stop. The
-slowest honest one takes a tenth of it."""
+"""The CPU time limit for one expression, because a slow one would block the node's only core thread. The slowest case
+normally takes a tenth of this.
+"""
 
 _LITERAL = re.compile(r"NULL|'((?:[^']|'')*)'")
 
@@ -84,7 +85,7 @@ def _sql_literal(type_name: str, literal: str | None) -> str:
 
 
 def parse_case(line: str) -> Case:
-    """The expression of a line, without its answer."""
+    """Parse the expression part of a line."""
     head, *parts = line.split(" ; ")
     kind, _, name = head.strip().partition(" ")
     return Case(kind, name.strip(), tuple(_argument(part) for part in parts))
@@ -101,7 +102,7 @@ def _argument(text: str) -> Argument:
 
 
 class Context(EvalContext):
-    """`repeated_s`: the time that went into computing values again, to compare them."""
+    """An evaluation context that tracks, in `repeated_s`, the time spent on recomputing values as a cross-check."""
 
     repeated_s = 0.0
 
@@ -113,7 +114,7 @@ class Context(EvalContext):
 
 
 def context(zone: str = "UTC") -> Context:
-    """A session in a zone, with a fixed clock and fixed chance."""
+    """Return an evaluation context for a time zone, with a fixed clock and fixed random values."""
     return Context(
         zone=zone_by_name(zone),
         txn_time_us=NOW_US,
@@ -124,7 +125,7 @@ def context(zone: str = "UTC") -> Context:
 
 
 def evaluate(case: Case, zone: str = "UTC") -> str:
-    """The answer of txndb in the table's form."""
+    """Evaluate a case with txndb, and format the answer as in the case files."""
     ctx = context(zone)
     began_s = time.thread_time()
     try:
@@ -134,7 +135,9 @@ def evaluate(case: Case, zone: str = "UTC") -> str:
     except SqlError as error:
         answer = f"error {error.code}: {error.message}"
     took_s = time.thread_time() - began_s - ctx.repeated_s
-    assert max(took_s, ctx.repeated_s) < CALL_S_MAX, f"{took_s:.1f} s, again {ctx.repeated_s:.1f} s"
+    assert max(took_s, ctx.repeated_s) < CALL_S_MAX, (
+        f"the evaluation took {took_s:.1f} s, and its cross-check {ctx.repeated_s:.1f} s"
+    )
     return answer
 
 
@@ -151,7 +154,7 @@ def _typed(argument: Argument, ctx: Context) -> tuple[SqlType, list[Any]]:
 
 
 def lookup_named(text: str, quoted: bool = False) -> SqlType:
-    """A type by a name with modifiers in parentheses: numeric(10,2)."""
+    """Look up a type by a name that may have modifiers, such as numeric(10,2)."""
     found = re.fullmatch(r"([^(]*?)(?:\(([0-9, -]+)\))?((?:\[\])*)", text.strip('"'))
     assert found is not None, text
     modifiers = [int(number) for number in found[2].split(",")] if found[2] else []
@@ -159,13 +162,13 @@ def lookup_named(text: str, quoted: bool = False) -> SqlType:
 
 
 def coerce(source: SqlType, target: SqlType, value: Any, ctx: Context, how: Any) -> Any:
-    """A value converted as the binder would have it done."""
+    """Convert a value with the cast that the binder would choose."""
     cast = find_cast(source, target, how)
     if cast is None:
         raise cannot_cast(source, target)
     if cast.fn is None or value is None:
         return value
-    return _agreed(cast, [value], ctx)
+    return _evaluate_both_ways(cast, [value], ctx)
 
 
 def _compute(case: Case, ctx: Context) -> tuple[SqlType, Any]:
@@ -191,11 +194,11 @@ def _call(resolved: Any, types: list[SqlType], values: list[Any], ctx: Context) 
     ]
     if resolved.strict and any(value is None for value in values):
         return None
-    return _agreed(resolved, values, ctx)
+    return _evaluate_both_ways(resolved, values, ctx)
 
 
-def _agreed(computed: Any, values: list[Any], ctx: Context) -> Any:
-    """The value of a function, an operator or a cast, which its template for plans has to give as well."""
+def _evaluate_both_ways(computed: Any, values: list[Any], ctx: Context) -> Any:
+    """Evaluate a function, operator or cast, and check that its code template gives the same result."""
     expected = _outcome(lambda: computed.fn(ctx, *values) if computed.needs else computed.fn(*values))
     if computed.source is not None:
         with ctx.repeating():
@@ -207,7 +210,7 @@ def _agreed(computed: Any, values: list[Any], ctx: Context) -> Any:
 
 
 def _outcome(compute: Callable[[], Any]) -> Any:
-    """What a computation gives, its SQL error included."""
+    """Return the computation's value, or the SQL error that it raises."""
     try:
         return compute()
     except SqlError as error:
@@ -215,7 +218,7 @@ def _outcome(compute: Callable[[], Any]) -> Any:
 
 
 def from_source(source: str, values: list[Any], ctx: EvalContext) -> Any:
-    """A template's value, compiled as a plan would."""
+    """Compile a code template as a plan would, and evaluate it."""
     names = [f"v{n}" for n in range(len(values))]
     namespace: dict[str, Any] = {}
     code = f"def run(ctx, {', '.join(names)}):\n    return {source.format(*names)}\n"

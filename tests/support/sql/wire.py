@@ -1,15 +1,15 @@
-r"""Statements put to a server over the wire, and everything it answers: for comparing two servers.
+r"""Sends statements over the wire protocol and captures the full responses, so that two servers can be compared.
 
-A file of statements is lines, each a statement (`\n` in it is a line break), under headings `== name`: a section, run
-on one connection in an empty database named `sectiondb`. Around a statement there may be
+A file has one statement per line (`\n` stands for a line break). A heading `== name` starts a section, which runs
+on one connection in an empty database named `sectiondb`. These annotations are supported:
 
     # …                              a comment
-    … ||| 5 ||| NULL                 parameters, as text: of the extended protocol only
+    … ||| 5 ||| NULL                 text parameters (extended protocol only)
     … <<< 1\ta\n                     the data of a COPY FROM STDIN
-    ! refused …                      the second server is known to refuse it, with 0A000 and a position
+    ! refused …                      txndb is known to refuse it, with 0A000 and a position
     ! differs …                      its answers are known to differ; the comment above says why
 
-A section is run three times: by the simple protocol, by the extended one, and by that with binary results.
+A section runs three times: with the simple protocol, and with the extended protocol for text and for binary results.
 """
 
 from __future__ import annotations
@@ -41,7 +41,9 @@ class Statement(msgspec.Struct, frozen=True):
         return [mode for mode in MODES if self.fits(mode)]
 
     def fits(self, mode: str) -> bool:
-        """Whether it can be sent in a mode: parameters need the extended protocol, several statements the simple."""
+        """Whether the mode can send this line. Parameters need the extended protocol, and multiple statements need
+        the simple protocol.
+        """
         if mode == "simple":
             return not self.params
         return (
@@ -50,7 +52,7 @@ class Statement(msgspec.Struct, frozen=True):
 
 
 class Column(msgspec.Struct, frozen=True, array_like=True):
-    """A column of a result, as its RowDescription has it."""
+    """A result column, as described by the RowDescription message."""
 
     name: str
     type_oid: int
@@ -69,23 +71,23 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """All that a statement did. `message` is the last error's, for people."""
+    """The server's full response to a statement. `message` is the last error's text, which is not compared."""
 
     answers: tuple[Answer, ...]
     notices: tuple[tuple[str, str], ...]
     status: str
     message: str = msgspec.field(default="")
     notifications: tuple[tuple[str, str], ...] = ()
-    """What NOTIFY has sent to this connection: channels and texts."""
+    """The channel and payload of each notification that this connection received."""
 
     def same(self, other: Outcome) -> bool:
-        """Whether a client can tell no difference (messages aside)."""
+        """Whether the outcomes are equal, ignoring the error message."""
         mine, others = ((one.answers, one.notices, one.status, one.notifications) for one in (self, other))
         return mine == others
 
 
 def read(path: Path) -> list[tuple[str, list[Statement]]]:
-    """The sections of a file."""
+    """Parse a file into named sections of statements."""
     sections: list[tuple[str, list[Statement]]] = []
     for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1):
         if line.startswith("== "):
@@ -111,7 +113,7 @@ def _unescape(data: str) -> str:
 
 
 _IN_PUBLIC = b"namespace = 'public'::regnamespace"
-_LEFT = {
+_LEFTOVER_QUERIES = {
     b"SCHEMA": b"SELECT quote_ident(nspname) FROM pg_namespace WHERE nspname !~ '^(pg_|public$|information_schema$)'",
     b"SEQUENCE": b"SELECT quote_ident(relname) FROM pg_class WHERE relkind = 'S' AND rel" + _IN_PUBLIC,
     b"VIEW": b"SELECT quote_ident(relname) FROM pg_class WHERE relkind = 'v' AND rel" + _IN_PUBLIC,
@@ -121,11 +123,11 @@ _LEFT = {
     + _IN_PUBLIC,
     b"COLLATION": b"SELECT quote_ident(collname) FROM pg_collation WHERE coll" + _IN_PUBLIC,
 }
-"""What a section may leave beside tables."""
+"""For each kind of object other than tables, a query that lists the objects that a section left behind."""
 
 
 class Client:
-    """A connection that keeps its notices."""
+    """A libpq connection that collects the notices it receives."""
 
     def __init__(self, url: str) -> None:
         self.notices: list[tuple[str, str]] = []
@@ -142,21 +144,21 @@ class Client:
         self.notices.append((severity, code))
 
     def reset(self) -> None:
-        """No transaction, no settings, no tables."""
+        """Roll back any transaction, reset the session, and drop the objects that earlier statements created."""
         for sql in (b"ROLLBACK", b"DISCARD ALL"):
             self.connection.exec_(sql)
         tables = self.connection.exec_(b"SELECT tablename FROM pg_tables WHERE schemaname = 'public'")
         for i in range(tables.ntuples):
-            # Others may refer to it, and come first or later: what a catalog lists is in no order.
+            # CASCADE is needed because the tables are not listed in dependency order.
             dropped = self.connection.exec_(b'DROP TABLE "' + (tables.get_value(i, 0) or b"") + b'" CASCADE')
             assert dropped.status == pq.ExecStatus.COMMAND_OK, dropped.error_message
-        for kind, query in _LEFT.items():
+        for kind, query in _LEFTOVER_QUERIES.items():
             others = self.connection.exec_(query)
             for i in range(others.ntuples):
                 self.connection.exec_(b"DROP %s %s CASCADE" % (kind, others.get_value(i, 0) or b""))
 
     def run(self, statement: Statement, mode: str) -> Outcome:
-        """Send one statement; all it answers."""
+        """Send one statement, and return the server's full response."""
         self.notices.clear()
         connection = self.connection
         if mode == "simple":
@@ -208,7 +210,7 @@ def _answer(result: pq.abc.PGresult) -> Answer:
 
 
 def _type(oid: int) -> int:
-    """A table's row type is of each database's own."""
+    """Replace the oid of a user-defined type by a fixed one, because it differs between databases."""
     return oid if oid < FIRST_USER_OID else RECORD_OID
 
 
@@ -224,7 +226,7 @@ def _cell(result: pq.abc.PGresult, row: int, column: int) -> str | None:
 
 
 def run_section(client: Client, statements: list[Statement]) -> dict[tuple[int, str], Outcome]:
-    """A section's outcomes, by line and mode."""
+    """Run a section in every protocol mode, and return the outcomes by line and mode."""
     outcomes: dict[tuple[int, str], Outcome] = {}
     for mode in MODES:
         client.reset()
