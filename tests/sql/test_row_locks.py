@@ -93,7 +93,7 @@ def test_row_lock_strengths_conflict_as_in_postgres(pair, postgres_records, wait
 
 @pytest.mark.parametrize("wait", ["NOWAIT", "SKIP LOCKED"])
 @pytest.mark.parametrize("second_is_older", [False, True])
-def test_at_serializable_every_read_counts_as_for_share(pair, wait, second_is_older) -> None:
+def test_plain_serializable_read_conflicts_like_for_share(pair, wait, second_is_older) -> None:
     held = ["SELECT k FROM plain WHERE k = 1", *(locking("plain", strength) for strength in STRENGTHS)]
     for first, strength in product(held, STRENGTHS):
         conflict = "UPDATE" in first or "UPDATE" in strength

@@ -109,7 +109,7 @@ def test_rows_without_a_primary_key_get_unique_row_ids(client):
     assert client.execute("SELECT k FROM t").fetchall() == [(n,) for n in range(ROWS)]
 
 
-def test_hash_sharded_keys_are_loaded_and_indexed_concurrently(client):
+def test_hash_sharded_table_supports_copy_and_concurrent_index_creation(client):
     client.execute("ALTER INDEX t_pkey SET (bucket_count = 3); ALTER INDEX t_v_key SET (bucket_count = 2)")
     with client.cursor().copy("COPY t FROM STDIN") as copy:
         copy.write(LINES)

@@ -40,7 +40,7 @@ def test_backfill_of_wide_rows_is_split_across_transactions(statement: str) -> N
     "statement",
     ["CREATE INDEX ON t (v)", "ALTER TABLE t ADD UNIQUE (v)", "ALTER TABLE t ADD PRIMARY KEY (v)"],
 )
-def test_a_key_too_long_for_insert_is_too_long_for_a_new_index(statement: str) -> None:
+def test_backfill_rejects_an_oversized_index_key(statement: str) -> None:
     async def run() -> None:
         session = await Database().session()
         await session.execute("CREATE TABLE t (v text)")

@@ -13,7 +13,7 @@ from tests.support.sql.harness import Database, error_of, run_async
         "generate_subscripts(1, 1)",
     ],
 )
-def test_a_call_without_an_overload_is_refused(call):
+def test_call_without_a_matching_overload_is_rejected(call):
     async def work():
         return await error_of(await Database().session(), f"SELECT * FROM {call}")
 

@@ -86,7 +86,7 @@ def test_scalar_subquery_is_used_as_an_index_bound() -> None:
         ("(1, 'NaN'::float8)", "a, 'NaN'::float8", "key('NaN'::double precision)"),
     ],
 )
-def test_explain_shows_a_constant_that_is_looked_up_by_its_equality_key(left, right, shown):
+def test_explain_shows_the_hash_key_of_a_constant_compared_with_a_subquery(left, right, shown):
     async def run() -> None:
         session = await _session()
         sql = f"SELECT {left} IN (SELECT {right} FROM o)"

@@ -322,7 +322,7 @@ def test_expression_index_needs_no_table_rewrite_and_survives_a_change_of_its_fu
     run_async(run())
 
 
-def test_errors_and_listings_name_the_schema_of_a_table() -> None:
+def test_constraint_errors_and_show_tables_report_the_schema() -> None:
     async def run() -> None:
         session = await Database().session()
         await session.execute("CREATE SCHEMA s")

@@ -171,7 +171,7 @@ def test_vector_index_created_on_an_empty_partitioned_table_finds_later_rows():
     run_async(run())
 
 
-def test_only_the_probed_lists_are_read(monkeypatch):
+def test_ivfflat_probes_controls_search_accuracy(monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
 
     async def run():

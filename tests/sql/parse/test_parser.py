@@ -71,7 +71,7 @@ def test_operators_group_by_precedence_and_associativity(chain: str, grouped: st
         assert expression(chain) == expression(grouped)
 
 
-def test_chains_of_and_are_one_node_and_parentheses_are_kept() -> None:
+def test_and_chains_are_flattened_except_across_parentheses() -> None:
     assert expression("a AND b AND c") == ast.BoolOp("AND", tuple(ast.ColumnRef((x,)) for x in "abc"))
     assert expression("a AND (b AND c)") != expression("a AND b AND c")
 

@@ -61,7 +61,7 @@ def test_plans_match_the_golden_files() -> None:
             run_golden_text(path, lambda text: runner.run(_explain(session, text)))
 
 
-def test_every_rule_has_golden_plans() -> None:
+def test_every_rewrite_rule_has_golden_plans() -> None:
     assert {rule.__name__ for rule, _ in RULES} <= {path.stem for path in golden_paths("plan")}
 
 

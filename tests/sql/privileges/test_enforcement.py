@@ -237,7 +237,7 @@ def test_stored_definition_requires_usage_on_the_schemas_it_references(keeper, a
         assert is_denied(keeper, sql), sql
 
 
-def test_maintenance_runs_functions_as_the_owner(root, ann):
+def test_index_build_and_view_refresh_run_functions_as_the_owner(root, ann):
     ann.execute(
         "CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT count(*) FROM pg_authid';"
         "CREATE TABLE u AS SELECT 1 AS k; CREATE MATERIALIZED VIEW m AS SELECT f(1) WITH NO DATA"

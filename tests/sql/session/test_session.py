@@ -544,7 +544,7 @@ def test_new_session_resolves_a_sequence_name_in_a_plan_cached_by_another_sessio
     assert run_async(run()) == [(1,), (2,)]
 
 
-def test_plans_are_cached_across_literals() -> None:
+def test_statements_that_differ_only_in_literals_share_a_cached_plan() -> None:
     async def run() -> int:
         _db, session = await _with_table()
         await rows(session, "SELECT b FROM t WHERE a = 1")

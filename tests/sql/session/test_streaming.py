@@ -59,7 +59,7 @@ def test_large_results_are_streamed_in_both_protocols() -> None:
     run_async(run())
 
 
-def test_rows_with_side_effects_are_sent_in_batches() -> None:
+def test_query_with_side_effects_still_streams_rows_in_batches() -> None:
     async def run() -> None:
         _, session = await _session()
         await session.execute("CREATE SEQUENCE s")

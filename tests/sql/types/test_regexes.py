@@ -64,7 +64,7 @@ def test_regexp_replace_rejects_an_oversized_result() -> None:
 
 
 def test_simple_patterns_are_matched_without_a_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(regexes, "MATCH_S_MAX", -1.0)  # This invalid timeout must go unused.
+    monkeypatch.setattr(regexes, "MATCH_S_MAX", -1.0)  # The match must not depend on this timeout.
     assert regexes.regex_match("foo and bar", "^foo.*bar$")
 
 
