@@ -8,17 +8,20 @@ from tests.support.sql.harness import Database, run_async
 from txndb.errors import RetryError
 from txndb.ids import Timestamp
 from txndb.sql.session.advisory.table import LEASE_US, AdvisoryLockTable, Holder, SessionId
-from txndb.sql.session.services import SingleNodeHost
 
 
-class Host(SingleNodeHost):
-    def __init__(self, node):
-        super().__init__()
+class Host:
+    """Lets one real node stand in for the node with the given id."""
+
+    incarnation = 1
+
+    def __init__(self, db, node):
         self.node = node
+        self.spawn = db.services.host.spawn
 
 
 def table(db, node):
-    return AdvisoryLockTable(db.kv, Host(node), db.services.wall_us, lambda name: None)
+    return AdvisoryLockTable(db.kv, Host(db, node), db.services.wall_us, lambda name: None)
 
 
 def holder(lease, number, node=1, process=1):

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine, Hashable
+from collections.abc import Callable, Hashable
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from txndb.errors import FeatureNotSupportedError
 from txndb.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
@@ -79,40 +77,6 @@ class Admin(Protocol):
         """Start or stop tracing a statement on all nodes. Stopping returns the recorded spans."""
 
 
-class NoAdmin:
-    """The `Admin` of tests that run without ranges. It refuses the statements that need a cluster."""
-
-    cluster_name = ""
-
-    @property
-    def control(self) -> ClusterControl:
-        """Refuse, because there is no cluster."""
-        raise FeatureNotSupportedError("this server is not a node of a cluster")
-
-    async def on_emptied(self, table_id: int, index_id: int) -> None:
-        """Do nothing, because the index had no ranges."""
-
-    async def record(self, statement: int, *, on: bool) -> list[Span]:
-        """Return no spans, because there are no nodes to trace."""
-        return []
-
-    async def open_location(self, address: str) -> Location:
-        """Refuse, because there is no cluster."""
-        raise FeatureNotSupportedError("this server cannot open backup locations")
-
-    async def split(self, key: bytes) -> None:
-        """Refuse, because there is no cluster."""
-        raise FeatureNotSupportedError("this server has no ranges to split")
-
-    async def ranges(self, start: bytes, end: bytes) -> list[RangeShape]:
-        """Return no ranges."""
-        return []
-
-    async def range_sizes(self, start: bytes, end: bytes) -> list[RangeSize]:
-        """Return no ranges."""
-        return []
-
-
 Entry = TypeVar("Entry")
 
 
@@ -157,23 +121,6 @@ class Cache(Generic[Entry]):
         return len(self._entries)
 
 
-class SingleNodeHost:
-    """The host of sessions that run without other nodes."""
-
-    node = 0
-    incarnation = 1
-
-    def __init__(self) -> None:
-        self._tasks: set[asyncio.Task[Any]] = set()
-
-    def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        """Run in the background."""
-        task = asyncio.get_running_loop().create_task(work, name=name)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
-
-
 class SqlServices:
     """The services of one node. `wall_us` is microseconds since the Unix epoch, and randomness is injected."""
 
@@ -185,15 +132,15 @@ class SqlServices:
         wall_us: Callable[[], int],
         random: Callable[[], float],
         random_bytes: Callable[[int], bytes],
-        virtual: VirtualSchemas | None = None,
-        admin: Admin | None = None,
+        virtual: VirtualSchemas,
+        admin: Admin,
         server_version: str = f"15.0 (txndb {RELEASE})",
         settings: dict[str, str] | None = None,
-        budget: Budget | None = None,
-        host: SessionHost | None = None,
-        monotonic_us: Callable[[], int] | None = None,
+        budget: Budget,
+        host: SessionHost,
+        monotonic_us: Callable[[], int],
     ) -> None:
-        self.budget = budget if budget is not None else Budget(kv.limits)
+        self.budget = budget
         """The memory budget of statements."""
         self.kv = kv
         self.leases = leases
@@ -201,7 +148,7 @@ class SqlServices:
         self.started_us = wall_us()
         self.random = random
         self.random_bytes = random_bytes
-        self.virtual = virtual if virtual is not None else VirtualSchemas()
+        self.virtual = virtual
         for function in (
             *sequence_functions(),
             *notification_functions(),
@@ -211,24 +158,24 @@ class SqlServices:
         ):
             self.virtual.register_function(function)
         self.sessions = Sessions()
-        self.scheduler = Scheduler(monotonic_us or int)
+        self.scheduler = Scheduler(monotonic_us)
         self.statements = Statements(kv.limits.slow_statement_us, wall_us)
         self.notifications = Notifications(kv)
-        self.admin: Admin = admin if admin is not None else NoAdmin()
+        self.admin: Admin = admin
         self.statistics = StatisticsService(kv, leases, self.admin.range_sizes, wall_us)
         self.columnar = ColumnarCopies()
         self.server_version = server_version
         self.settings = {"max_connections": str(kv.limits.connections), **(settings or {})}
         """The node's defaults for session parameters, in the form in which SET stores them."""
         self.ids = IdAllocator(kv)
-        self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us or wall_us)
+        self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us)
         self.plans: Cache[Executable | bool] = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
         """Maps (text, parameter types, role, …) to an Executable, and a text alone to whether it is read-only."""
         self.syntax: Cache[list[ast.Statement]] = Cache(SYNTAX_CACHE_SIZE)
         """The parsed statements of each text."""
         self.normalized: Cache[Normalized] = Cache(SYNTAX_CACHE_SIZE)
         """The normalized form of each text."""
-        self.host = host if host is not None else SingleNodeHost()
+        self.host = host
         self.locks = AdvisoryLockTable(kv, self.host, wall_us, self._wake_lock_waiters)
         self.jobs = JobRegistry(kv, self.host, wall_us)
         self.batch_queues: dict[Hashable, Any] = {}
