@@ -10,7 +10,7 @@ from txndb.cluster.identity import IDENTITY_KEY
 from txndb.errors import SqlError, StoreError
 from txndb.ids import NodeId
 from txndb.sim.machine.host import SimHost
-from txndb.sql import startup
+from txndb.sql import compat
 from txndb.sql.ddl.compat import needs_migration
 from txndb.versions import BINARY_VERSION
 
@@ -119,8 +119,8 @@ def test_version_raise_fails_if_a_node_joined_meanwhile(monkeypatch: pytest.Monk
 
 @pytest.mark.parametrize("delay_us", [0, 2_000, 4_000, 7_000, 12_000])
 def test_power_loss_during_catalog_migration_preserves_views_and_indexes(monkeypatch, delay_us):
-    world, begun, migrate = releases(4, 4, 4), [], startup.migrate
-    monkeypatch.setattr(startup, "migrate", lambda c: (begun.append(world.loop.now_us), migrate(c)))
+    world, begun, migrate = releases(4, 4, 4), [], compat.migrate
+    monkeypatch.setattr(compat, "migrate", lambda c: (begun.append(world.loop.now_us), migrate(c)))
     world.at(
         1,
         "CREATE EXTENSION citext",
