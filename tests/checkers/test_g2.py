@@ -22,7 +22,7 @@ def inserts(*outcomes: tuple[str, Any, Any]) -> list[Op]:
 
 def test_two_committed_inserts_for_one_key_are_a_g2_anomaly() -> None:
     verdict = g2.check(inserts(("ok", 7, [1, None]), ("ok", 7, [None, 2]), ("ok", 8, [3, None])))
-    assert verdict.valid is False and verdict.note == "1 of 2 keys"
+    assert verdict.valid is False and verdict.note == "1 of 2 keys were inserted more than once"
     (anomaly,) = verdict.anomalies
     assert anomaly.kind == "G2" and anomaly.ops == (1, 3)
     assert anomaly.cycle == ((1, "rw", 3), (3, "rw", 1))
