@@ -11,6 +11,7 @@ from unittest import mock
 
 from tests.support.sql.node import MemoryNode
 from tests.support.sql.slt import Outcome
+from txndb.cluster.options import RaftOptions
 from txndb.errors import TxndbError
 from txndb.ranges import reading
 from txndb.sql import types
@@ -40,8 +41,8 @@ def run_async(work: Coroutine[Any, Any, T]) -> T:
 class Database:
     """A new single-node cluster. Create it on a running event loop; it shuts down when the loop ends."""
 
-    def __init__(self, version: int = BINARY_VERSION) -> None:
-        self.kv = MemoryNode(version)
+    def __init__(self, version: int = BINARY_VERSION, raft: RaftOptions = RaftOptions()) -> None:
+        self.kv = MemoryNode(version, raft)
         self.services = self.kv.sql.services
 
     async def start(self) -> Database:

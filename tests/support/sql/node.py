@@ -6,7 +6,7 @@ import asyncio
 from random import Random
 
 from txndb.cluster.node import Node
-from txndb.cluster.options import NodeOptions
+from txndb.cluster.options import NodeOptions, RaftOptions
 from txndb.encoding.keys import TABLES
 from txndb.ids import Timestamp
 from txndb.server.embedded import NoPeers
@@ -39,13 +39,15 @@ class MemoryNode(Node):
     It collects no garbage and analyzes no tables in the background, so that results do not depend on a test's duration.
     """
 
-    def __init__(self, version: int) -> None:
+    def __init__(self, version: int, raft: RaftOptions) -> None:
         self.time_source = AdvanceableTime()
         self._environment = RealEnvironment(
             None, self.time_source, NoPeers(), event=print, fatal=fatal_errors.append
         )
         self._environment.rand = Random(1)
-        super().__init__(self._environment, NodeOptions(binary_version=version, gc_every_us=DAY_US))
+        super().__init__(
+            self._environment, NodeOptions(binary_version=version, gc_every_us=DAY_US, raft=raft)
+        )
         self.sql.statistics.refresher.on_time = lambda: None
         self.commits_to_fail = 0
         """How many of the next transactions that write table rows are wounded just before they commit."""
