@@ -157,14 +157,15 @@ def test_window_memory_limit_counts_shared_values_only_once() -> None:
 )
 def test_wide_stored_rows_are_fetched_a_few_at_a_time(source: str) -> None:
     async def run() -> None:
-        # The Raft log is in memory too, and is compacted during the query. Small segments and commits bound its share.
-        database = Database(raft=RaftOptions(segment_bytes=1 << 20, log_bytes_max=4 << 20))
+        # The Raft log is in memory too, so it must not flush the rows or grow a large segment during the query.
+        database = Database(raft=RaftOptions(segment_bytes=1 << 20))
         database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
         session = await database.session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY, v int, x text)")
         await session.execute("CREATE INDEX ON t (v)")
         for part in range(20):
             await session.execute(f"INSERT INTO t SELECT g, 1, {WIDE} FROM {SERIES} WHERE g % 20 = {part}")
+        await database.kv.store.flush_loop.flush()
         await _check(database, f"SELECT sum(length(x)) FROM {source}")
 
     run_async(run())
