@@ -192,11 +192,11 @@ class Txn(ReadView, Protocol):
 
     @property
     def age(self) -> tuple[Timestamp, bytes]:
-        """(first start timestamp, id): it survives retries, and orders wound-wait (rule K3)."""
+        """The transaction's priority for wound-wait: the start timestamp and id of its first attempt (rule K3)."""
 
     @property
     def newest(self) -> Timestamp:
-        """The newest version read or overwritten: it will commit above it (rule T5)."""
+        """The newest version that the attempt has read or overwritten. Its commit timestamp will be higher (rule T5)."""
 
     def put(self, key: bytes, value: bytes) -> None:
         """Buffer a write. The key need not be locked before; `commit` locks what is not (rule K2)."""
@@ -209,7 +209,7 @@ class Txn(ReadView, Protocol):
         `at_once`, immediately, and then the commit is ordered after it."""
 
     def follow(self, seen: Timestamp) -> None:
-        """Commit above this timestamp, because an unlocked read at it influenced the transaction."""
+        """Make the attempt commit above `seen`, the timestamp of an unlocked read on which it depends."""
 
     async def claim(self, keys: Sequence[bytes], lock: Lock, since: Timestamp) -> list[Claim]:
         """Lock the keys on which no running transaction has a conflicting lock, and report for each whether it has
@@ -249,11 +249,12 @@ class Txn(ReadView, Protocol):
         """End a savepoint and all later ones, and keep their writes."""
 
     def rollback_to(self, savepoint: int) -> None:
-        """Undo buffered writes after the mark; locks are kept (rule K2). `RetryError` if the attempt is known to have
-        lost one (rule K7)."""
+        """Undo the buffered writes since a savepoint, and keep the locks (rule K2). Raise `RetryError` if the attempt
+        is known to have lost a lock (rule K7).
+        """
 
     def lock_mark(self) -> LockMark:
-        """Return a mark in the sequence of its locks."""
+        """Return the current position in the transaction's sequence of locks, for a later `downgrade_locks`."""
 
     async def downgrade_locks(self, mark: LockMark) -> None:
         """After `rollback_to`, downgrade keys locked EXCLUSIVE since the mark to SHARED, as they were read (K7). At
@@ -264,7 +265,9 @@ class Txn(ReadView, Protocol):
         commit may last long."""
 
     async def check(self) -> None:
-        """Raise `RetryError` if any lock was lost: to be awaited before a non-40001 error is sent (rule K4)."""
+        """Raise `RetryError` if any lock was lost. Call this before sending the client any error other than 40001,
+        which an inconsistent read might have caused (rule K4).
+        """
 
     async def commit(self) -> Timestamp:
         """Commit, and return the commit timestamp, or 0 if nothing was written. After any error but

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from operator import itemgetter
 from typing import TypeVar
 
 from txndb.errors import UnavailableError
@@ -27,6 +28,7 @@ ResponseT = TypeVar("ResponseT", bound=api.Response)
 
 Parts = Sequence[tuple[RangeDescriptor, Sequence[Item]]]
 """Keys, writes or spans, grouped by the range to which they are sent."""
+_range_of = itemgetter(0)
 
 
 class RangeMoved(Exception):
@@ -80,26 +82,36 @@ async def split_and_send(
     range look-ups; by default each round has a new deadline.
     """
     results: list[Result] = []
-
-    async def send_part(descriptor: RangeDescriptor, part: Sequence[Item]) -> Sequence[Item]:
-        """Send one part, and return its items that have to be sent again."""
-        try:
-            results.append(await send(descriptor, part))
-        except RangeMoved as moved:
-            return part[moved.completed_count :]
-        return ()
-
     while items:
         parts = await split(sender, items, deadline_us or sender.deadline_us())
         moved_items: list[Item] = []
-        if len(parts) > 1 and concurrent_if and any(concurrent_if(descriptor) for descriptor, _ in parts):
-            for remainder in await gather([send_part(descriptor, part) for descriptor, part in parts]):
+        if len(parts) > 1 and concurrent_if and any(map(concurrent_if, map(_range_of, parts))):
+            for remainder in await gather(
+                [_send_part(send, descriptor, part, results) for descriptor, part in parts]
+            ):
                 moved_items += remainder
         else:
             for descriptor, part in parts:
-                moved_items += await send_part(descriptor, part)
+                try:
+                    results.append(await send(descriptor, part))
+                except RangeMoved as moved:
+                    moved_items += part[moved.completed_count :]
         items = moved_items
     return results
+
+
+async def _send_part(
+    send: Callable[[RangeDescriptor, Sequence[Item]], Awaitable[Result]],
+    descriptor: RangeDescriptor,
+    part: Sequence[Item],
+    results: list[Result],
+) -> Sequence[Item]:
+    """Send one of several concurrent parts. Add its result to `results`, or return the items to send again."""
+    try:
+        results.append(await send(descriptor, part))
+    except RangeMoved as moved:
+        return part[moved.completed_count :]
+    return ()
 
 
 async def send_to_key(

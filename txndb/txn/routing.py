@@ -60,7 +60,7 @@ class Route:
         self.misses = 0
 
     def rotate(self) -> None:
-        """Try the next replica: the one tried did not answer or did not know a leader."""
+        """Switch to the next replica, because the current one did not answer or did not know the leader."""
         replicas = self.descriptor.config.electorate
         position = replicas.index(self.leader) if self.leader in replicas else -1
         self.leader = replicas[(position + 1) % len(replicas)]
@@ -111,7 +111,9 @@ class RangeCache:
         return self._by_id.get(range_id)
 
     def start_before(self, key: bytes) -> bytes:
-        """The start of the last cached range that ends at or below `key`; without one, the first of all keys."""
+        """Return the start key of the last cached range that ends at or below `key`, or the lowest key if there is
+        none.
+        """
         position = bisect_right(self._ends, key)
         return self._routes[position - 1].descriptor.start if position else KEY_MIN
 
@@ -187,7 +189,7 @@ def raise_refusal(refused: api.Refused) -> NoReturn:
 
 
 def raise_refused(response: api.Response) -> api.Response:
-    """Raise a refusal as its error; any other answer is handed back."""
+    """Raise the error of a `Refused` response, and return any other response unchanged."""
     if type(response) is api.Refused:
         raise_refusal(response)
     return response

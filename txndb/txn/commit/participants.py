@@ -114,6 +114,8 @@ class Participants:
         return max(bounds)
 
     def _expect(self, response: api.Response, expected: type[ResponseT]) -> ResponseT:
+        if isinstance(response, expected):
+            return response
         if isinstance(response, api.Refused):
             raise_refusal(response)
         if isinstance(response, api.Declined):

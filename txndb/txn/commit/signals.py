@@ -20,4 +20,4 @@ class LocksNotTaken(Exception):
 
 def key_exists() -> KeyExistsError:
     """Return the error for a key of `Txn.expect_absent` that has a value."""
-    return KeyExistsError("a key that was expected to be absent exists")
+    return KeyExistsError("an inserted key already exists")
