@@ -196,7 +196,7 @@ class Txn(ReadView, Protocol):
 
     @property
     def newest(self) -> Timestamp:
-        """The newest version that the attempt has read or overwritten. Its commit timestamp will be higher (rule T5)."""
+        """The newest version that the attempt has read or overwritten. It will commit above that (rule T5)."""
 
     def put(self, key: bytes, value: bytes) -> None:
         """Buffer a write. The key need not be locked before; `commit` locks what is not (rule K2)."""
