@@ -42,7 +42,7 @@ def test_truncated_scram_messages_raise_a_protocol_error():
 def test_client_rejects_a_server_that_skips_its_scram_proof(code):
     login = Login("ann", "sesame")
     login.answer(10, b"SCRAM-SHA-256\0\0")
-    with pytest.raises(OperationalError, match="does not know the password"):
+    with pytest.raises(OperationalError, match="did not prove that it knows the password"):
         login.answer(code, b"")
 
 

@@ -459,7 +459,7 @@ def test_snapshot_times_out_when_the_sender_stalls(monkeypatch: pytest.MonkeyPat
 
         with pytest.raises(UnavailableError):
             await a.transport.send_snapshot(b.node, b"head", silent())
-        assert "the sender of a snapshot was silent" in str(b.received.failures[0])
+        assert "timed out: no data from the sender" in str(b.received.failures[0])
         await close(a, b)
 
     run(scenario)

@@ -85,7 +85,7 @@ def test_script_prints_the_expected_output(run: Run, script: str, output: str) -
         ("\\copy people from no.csv", "a.sql:1: \\copy: no.csv: No such file"),
         ("\\copy people to no/no.csv", "a.sql:1: no/no.csv: No such file"),
         ("\\echo 'open", "a.sql:1: \\echo: a quote is not closed"),
-        ("\\i a.sql", "a.sql:1: \\i: files include each other"),
+        ("\\i a.sql", "a.sql:1: \\i: included script files are nested"),
     ],
 )
 def test_script_error_reports_its_file_and_line(run: Run, script: str | bytes, expected_error: str) -> None:

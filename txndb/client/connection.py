@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 class ConnectionState:
-    """The non-blocking members that the connections of both drivers share."""
+    """The base class of blocking and asyncio connections, with the properties and methods that never block."""
 
     Warning = errors.Warning
     Error = errors.Error

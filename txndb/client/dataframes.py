@@ -104,7 +104,7 @@ def _leaves(values: list[Any]) -> tuple[list[Any], int]:
     if True not in kinds:
         return present, 0
     if False in kinds:
-        raise ValueError("its arrays have different numbers of dimensions")
+        raise ValueError("the arrays in the column have different numbers of dimensions")
     leaves, depth = _leaves([item for value in present for item in value])
     return leaves, depth + 1
 
@@ -162,10 +162,10 @@ def _converted(arrow: Any, compute: Any, column: Column, values: Any) -> Any:
     if oid in _DATETIMES:
         shift, lowest, highest = _DATETIMES[oid]
         if not all(lowest <= one <= highest for one in _extremes(compute, values)):
-            raise ValueError("a value is out of Python's range")
+            raise ValueError("a date or time value is out of range for Python")
         values = compute.add(values, shift).cast(f"int{kind.bit_width}")
     elif oid not in _CAST_ONLY:
-        raise ValueError("the type has no conversion")
+        raise ValueError(f"type OID {oid} has no direct conversion to Arrow")
     return values.cast(kind)
 
 
@@ -178,7 +178,7 @@ def _type_of_decimal_texts(arrow: Any, compute: Any, typmod: int, texts: Any) ->
     longest = widths.group_by("scale", use_threads=False).aggregate([("length", "max")]).to_pylist()
     bounds = [Decimal(f"{'9' * one['length_max']}E-{one['scale']}") for one in longest]
     if _decimal_type(arrow, -1, bounds).precision > _DIGITS_128:
-        raise ValueError("the precision depends on the values")
+        raise ValueError("the numeric values may exceed the precision of a 128-bit Arrow decimal")
     return _decimal_type(arrow, typmod, bounds)
 
 

@@ -49,7 +49,9 @@ def _fits(wanted: str, reported: dict[str, str]) -> bool:
 
 
 def more_telling(earlier: Error | None, later: Error) -> Error:
-    """Choose between the errors of two hosts. A server's refusal says more than a connection that failed."""
+    """Return the more informative of two connection errors. An error sent by a server is preferred to a network
+    failure.
+    """
     is_refusal = earlier is not None and earlier.sqlstate in _REFUSALS_PASSED
     return earlier if earlier is not None and is_refusal and later.sqlstate.startswith("08") else later
 

@@ -81,7 +81,8 @@ class Login:
         """Raise if the server admits the client without the proof that SCRAM or channel binding requires."""
         if self._binding and not self._confirmed:
             raise OperationalError(
-                "the server does not know the password", sqlstate=SqlState.INVALID_AUTHORIZATION_SPECIFICATION
+                "SCRAM authentication failed: the server did not prove that it knows the password",
+                sqlstate=SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
             )
         if self._must_bind and not self._confirmed:
             raise _unbound()

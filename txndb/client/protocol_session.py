@@ -77,7 +77,9 @@ def read_arguments(
 
 
 class ProtocolSession:
-    """The transaction and statement logic of one connection, as the module's docstring specifies."""
+    """Runs the statements of one connection, tracks its transaction and reconnects. Both the blocking and the asyncio
+    driver use it.
+    """
 
     def __init__(self, dialer: Dialer, waiter: Waiter, connect_options: ConnectOptions, wire: Wire) -> None:
         self.dialer = dialer
@@ -117,7 +119,7 @@ class ProtocolSession:
         return await ProtocolSession.open(self.dialer.share(database, user), self._waiter, connect_options)
 
     async def close(self, waiter: Waiter | None = None) -> None:
-        """Close the session. `waiter`, if given, replaces the usual one for the wait until an embedded node stops."""
+        """Close the session. If this stops an embedded node, wait for it with `waiter` or the session's own waiter."""
         if not self.closed:
             self.closed = True
             self.wire.close()

@@ -30,7 +30,7 @@ C = TypeVar("C", bound=ResultsConnection)
 
 
 class Results(Generic[C]):
-    """The non-blocking members that the cursors of both drivers share."""
+    """The base class of blocking and asyncio cursors, with the properties and methods that never block."""
 
     def __init__(self, connection: C) -> None:
         self._connection: C | None = connection

@@ -32,7 +32,9 @@ def negotiate(sock: socket.socket, tls: TlsOptions, host: str) -> Tunnel | None:
         sock.sendall(tunnel.take_output())
         received = _receive(sock, _HANDSHAKE_BYTES)
     if direct and tunnel.session.selected_alpn_protocol() != POSTGRESQL:
-        raise ConnectionError("the server speaks TLS, but not PostgreSQL's protocol")
+        raise ConnectionError(
+            "the server accepted direct TLS but did not negotiate the PostgreSQL ALPN protocol"
+        )
     return tunnel  # The end of the handshake is sent with the first message.
 
 

@@ -81,7 +81,7 @@ def _list(value: list[Any] | tuple[Any, ...]) -> Adapted:
 
 
 def _width(oid: int) -> int:
-    """Return a sort key by which each type can represent the compatible types before it."""
+    """Return a sort key that orders compatible types from narrowest to widest, such as int4 before int8."""
     return 19 if oid == 23 else oid  # int4 has a higher oid than int8
 
 

@@ -71,7 +71,9 @@ class RawResult:
 
 
 class Wire:
-    """One pgwire connection, as the module's docstring specifies."""
+    """A client's pgwire connection. It sends requests and reads responses, and knows nothing of cursors or
+    transactions.
+    """
 
     def __init__(
         self,
@@ -137,8 +139,9 @@ class Wire:
             self._drop()
 
     def alive(self) -> bool:
-        """Return False if the server has closed the connection or the socket is dead. No request is lost in that
-        case."""
+        """Return False if the server has closed the connection or the socket is dead. Checking this before sending
+        lets the caller reconnect without losing a request.
+        """
         sock = self._sock
         if sock is None or self._local:  # a server in this process does not go away unnoticed
             return sock is not None
@@ -201,7 +204,7 @@ class Wire:
             return await self._waiter.ready(sock, events, timeout_s)
         while not (came := await self._waiter.ready(sock, events, silence.LOOK_S)):
             if silence.has_vanished(sock):
-                raise TimeoutError(errno.ETIMEDOUT, "the server's machine does not answer")
+                raise TimeoutError(errno.ETIMEDOUT, "connection timed out: the server host is unreachable")
         return came
 
     def _read_more(self, sock: socket.socket) -> None:
@@ -288,7 +291,8 @@ class Wire:
         elif isinstance(message, Malformed):
             self._drop()
             raise InternalError(
-                f"the server broke the protocol: {message.error}", sqlstate=SqlState.PROTOCOL_VIOLATION
+                f"protocol violation: invalid message from the server: {message.error}",
+                sqlstate=SqlState.PROTOCOL_VIOLATION,
             )
 
     async def roundtrip(self, data: bytes, ready: int = 1) -> list[RawResult]:
@@ -307,7 +311,9 @@ class Wire:
         return answers
 
     async def _exchange(self, data: bytes, reader: _ResultReader, ready: int = 1) -> None:
-        """Send the data, if any, and read until the server waits for input (invariant 2)."""
+        """Send the data, if any, and read until the server waits for input. On an interrupt, cancel the statement and
+        read its remaining responses before re-raising.
+        """
         try:
             if data:
                 await self._send(data)
@@ -343,7 +349,7 @@ class Wire:
     # COPY
 
     def must_be_free(self) -> None:
-        """Raise while a COPY … TO STDOUT is half read."""
+        """Raise an error if the connection is busy with a partly read COPY … TO STDOUT."""
         if self._copying is not None:
             raise ProgrammingError(
                 "a COPY … TO STDOUT is being read on this connection: read it to its end, or close it, first"

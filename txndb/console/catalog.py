@@ -1,4 +1,4 @@
-"""The catalog and the sizes of tables, as far as they can be read."""
+"""Best-effort reads of the catalog and of table sizes for the web console."""
 
 from __future__ import annotations
 

@@ -95,7 +95,7 @@ class DataPages:
         self._reader = reader
 
     async def _ranges(self) -> list[_Range]:
-        """Return all ranges in key order. No range is woken for this."""
+        """Return all ranges in key order, without waking quiesced ranges."""
         node = self._node
         leaders = dict[RangeId, ReplicaReport]()
         led = (one for part in await collect_inventories(node) for one in part.held if one.leads)

@@ -43,7 +43,9 @@ _GAUGES: Final = ("process_resident_memory_bytes", "txndb_sql_connections", "txn
 
 
 class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A sample of a node in the `seconds` before `end_us`. The last three fields are its state at that time."""
+    """A node's metrics over the interval of `seconds` that ends at `end_us`. Memory, connections and leases are
+    gauges read at the end of the interval.
+    """
 
     end_us: int
     seconds: float

@@ -239,7 +239,7 @@ def _values(shown: _Figure, nodes: Sequence[Steps], window: Window) -> list[floa
 async def _charts(
     figures: Sequence[_Figure], history: Mapping[NodeId, Steps], window: Window, *, by_node: bool
 ) -> Html:
-    """Draw the charts. The event loop gets a turn after each line."""
+    """Draw the charts, yielding to the event loop after each data series."""
     charts = []
     groups = {f"node {node}": [steps] for node, steps in history.items() if by_node}
     for shown in figures:

@@ -22,14 +22,16 @@ _NAMED_MAX: Final = 8
 
 
 class Answers(NamedTuple, Generic[T]):
-    """The answers to one question, and the nodes without one."""
+    """The replies to a request that was sent to all nodes, and the nodes that did not reply or run an older version."""
 
     by_node: dict[NodeId, T]
     silent: list[NodeId]
     older: list[NodeId]
 
     def notice(self, what: str) -> Html:
-        """Say which nodes' `what` is missing from the page, if any."""
+        """Return an HTML notice that lists the nodes whose data is missing from the page, if any. `what` names the
+        data.
+        """
         reasons = ((self.silent, "no answer"), (self.older, "older version"))
         parts = [f"{nodes_text(nodes)} ({reason})" for nodes, reason in reasons if nodes]
         return (

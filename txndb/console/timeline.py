@@ -102,7 +102,9 @@ class Timeline:
         return max(SLOW_US_MIN, SLOW_FACTOR * usual_us)
 
     def explain(self) -> None:
-        """Give each statement its steps, and each slow or unsuccessful one its likely causes."""
+        """Attach the longest trace spans to each statement, and the likely causes to each slow or unsuccessful
+        statement.
+        """
         spans = _SpanIndex(self.spans)
         slow_us = self.slow_us
         for one in self.statements:
@@ -118,7 +120,9 @@ class Timeline:
                 one.causes = self._causes(one, own)
 
     def _waited_for(self, statement: Statement, spans: Sequence[Span]) -> str:
-        """Name the two largest parts of a statement's time. A call counts without the steps at its target."""
+        """Describe the two largest contributors to a statement's latency. The time of an RPC excludes the spans
+        recorded on the node that served it.
+        """
         totals: Counter[str] = Counter()
         served_us: Counter[object] = Counter()
         covered_us = statement.start_us

@@ -13,7 +13,7 @@ MICROSECONDS: Final[Units] = (("ms", 1e3), ("s", 1e6))
 
 
 def unit_for(value: float, units: Units) -> tuple[str, float]:
-    """Return the largest unit of which the value has at least one, or else the smallest."""
+    """Return the largest unit that does not exceed the value, or the smallest unit if all of them do."""
     return next((unit for unit in reversed(units) if abs(value) >= unit[1]), units[0])
 
 

@@ -344,7 +344,7 @@ def _data_row(data: bytes, at: int, stop: int) -> BackendMessage:
 
 def _fields(data: bytes, at: int, stop: int) -> dict[str, str]:
     if stop <= at or data[stop - 1] != 0:
-        raise ValueError("no terminator")
+        raise ValueError("error or notice fields do not end with a zero byte")
     fields: dict[str, str] = {}
     while data[at] != 0:
         code = chr(data[at])

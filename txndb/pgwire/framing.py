@@ -88,7 +88,7 @@ def read_values(data: bytes, at: int, stop: int) -> tuple[list[bytes | None], in
         elif size == -1:
             append(None)
         else:
-            raise ValueError("negative size")
+            raise ValueError(f"invalid value length {size}")
         if at > stop:
             raise ValueError("message too short")
     return values, at

@@ -212,7 +212,7 @@ def _formats(data: bytes, at: int) -> tuple[tuple[int, ...], int]:
     if count == 1:
         formats: tuple[int, ...] = (unpack_i16(data, at)[0],)
     elif count < 0:
-        raise ValueError("negative count")
+        raise ValueError(f"invalid number of format codes: {count}")
     else:
         formats = tuple(unpack_i16(data, at + 2 * index)[0] for index in range(count))
     for code in formats:
@@ -239,7 +239,7 @@ def _bind(data: bytes, at: int, stop: int) -> FrontendMessage:
 def _target(data: bytes, at: int, stop: int) -> tuple[str, str]:
     kind = data[at : at + 1].decode()
     if kind not in ("S", "P"):
-        raise ValueError("invalid target")
+        raise ValueError(f"invalid Describe or Close message subtype {kind!r}")
     name, at = cstring(data, at + 1, stop)
     must_end(at, stop)
     return kind, name
@@ -387,7 +387,7 @@ class FrontendParser:
 
 def _startup_parameters(body: bytes) -> dict[str, str]:
     if len(body) < 5 or body[-1] != 0:
-        raise ValueError("no terminator")
+        raise ValueError("startup packet does not end with a zero byte")
     parts = body[4:-1].split(b"\0")
     if parts.pop() != b"" or len(parts) % 2:
         raise ValueError("a startup parameter has no value")

@@ -77,12 +77,12 @@ class ServerConfig:
         """Return the three listeners, using the recorded addresses as defaults. Raise `ConfigError` for a bad one."""
         found = {name: self._listener(name, remembered.get(name)) for name in DEFAULT_PORTS}
         if self.insecure and self.certs:
-            raise ConfigError("--certs and --insecure exclude each other")
+            raise ConfigError("--certs and --insecure cannot be used together")
         if not (self.insecure or self.certs):
             for name, listener in found.items():
                 if not is_loopback(listener.host):
                     raise ConfigError(
-                        f"--{name} {listener.host} can be reached from other machines, and there is no --certs",
+                        f"--{name} {listener.host} can be reached from other machines, but --certs was not given",
                         hint="Make certificates with txndb cert, or pass --insecure if the network is trusted.",
                     )
         return found
@@ -107,7 +107,9 @@ class ServerConfig:
 
 
 def stable_ports() -> list[int]:
-    """Return ports to try below the ephemeral range, where an outgoing connection could take a stopped node's port."""
+    """Return candidate listening ports below the ephemeral range. Inside that range, an outgoing connection could
+    take the port while the node is stopped.
+    """
     return random.SystemRandom().sample(range(10_000, 15_000), 32)
 
 

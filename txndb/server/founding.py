@@ -23,7 +23,9 @@ FOUNDER: Final = b"founder"
 
 
 async def should_bootstrap(transport: Transport, others: Sequence[str], event: Callable[[str], None]) -> bool:
-    """Return True when all others are empty, and False as soon as one is a member of a cluster."""
+    """Return True once all other nodes in --join report that they have no data, and False as soon as one of them
+    already belongs to a cluster.
+    """
     told: list[str] = []
     while True:
         answers = await asyncio.gather(*(_ask(transport, address) for address in others))
@@ -32,7 +34,8 @@ async def should_bootstrap(transport: Transport, others: Sequence[str], event: C
         silent = [address for address, answer in zip(others, answers, strict=True) if answer is None]
         if not silent and FOUNDER in answers:
             raise ConfigError(
-                f"{others[answers.index(FOUNDER)]} has --init too", hint="Give it to one node only."
+                f"the node at {others[answers.index(FOUNDER)]} was also started with --init",
+                hint="Pass --init to one node only.",
             )
         if not silent:
             return True

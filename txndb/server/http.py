@@ -101,7 +101,7 @@ def _console_routes(console: Console, local: bool) -> list[Route]:
         # Without this check, any web site could read statements here through DNS rebinding.
         host = re.sub(r":\d+$", "", request.headers.get("host", "")).strip("[]")
         if local and not is_loopback(host):
-            return PlainTextResponse("the console answers to localhost and 127.0.0.1 only\n", 403)
+            return PlainTextResponse("the console accepts only the host names localhost and 127.0.0.1\n", 403)
         return HTMLResponse(await console.page(name, request.query_params), headers=_HEADERS)
 
     files = {"console.css": "text/css", "console.js": "text/javascript"}
@@ -148,7 +148,9 @@ def _plain(value: object) -> object:
 
 
 class _Connection(H11Protocol):
-    """An HTTP connection. Above the limit the oldest is closed, so that idle clients cannot block a health check."""
+    """An HTTP connection. When there are too many connections, the oldest is closed, so that idle clients cannot
+    block a health check.
+    """
 
     def __init__(self, encrypt: Callable[[asyncio.Transport], TlsLayer] | None, **of_uvicorn: Any) -> None:
         super().__init__(**of_uvicorn)

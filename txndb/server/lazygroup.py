@@ -1,4 +1,4 @@
-"""A group of commands that are imported only when they are asked for, so that none pays for the imports of another."""
+"""A Click group that imports each command on first use, so that running one command does not load the others."""
 
 from __future__ import annotations
 

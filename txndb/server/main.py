@@ -65,7 +65,7 @@ DECOMMISSION_GRACE_S: Final = 1.0
 
 
 class ReadyInfo(msgspec.Struct, frozen=True):
-    """The contents of the ready file and of the ready line."""
+    """The details that a node prints and writes to its ready file once it can serve clients."""
 
     pid: int
     version: str
@@ -98,7 +98,9 @@ class Parent(Protocol):
     def pass_clients_to(self, pg: PgServer) -> None: ...
     def on_stopping(self, *, is_decommissioned: bool) -> None: ...
     async def wait_for_siblings(self) -> None:
-        """Return when no process that stops together with this one needs its ranges any more."""
+        """Wait until the other processes of this machine that are also shutting down no longer need this node's
+        replicas.
+        """
 
 
 async def check_bindable(host: str, port: int) -> int:
@@ -196,13 +198,17 @@ class NodeProcess:
         return self.ready
 
     async def retired(self) -> None:
-        """Return when the node is decommissioned and clients that watch the progress through it had time to see so."""
+        """Wait until the node is decommissioned, plus a grace period in which clients that poll this node can see the
+        final status.
+        """
         assert self._node is not None
         await self._node.retired.wait()
         await asyncio.sleep(DECOMMISSION_GRACE_S)
 
     async def stop(self, drain: bool = True) -> None:
-        """Stop in the order that the module's docstring gives. Without `drain`, do not wait for clients or leases."""
+        """Shut down the node, undoing the start-up steps in reverse order. Without `drain`, do not wait for client
+        transactions or lease transfers.
+        """
         self.serving = False
         if self._parent is not None and self._node is not None:
             self._parent.on_stopping(is_decommissioned=self._node.retired.is_set())

@@ -52,7 +52,7 @@ class Siblings:
         return {name: float(value) for name, value in self._metrics().items()}
 
     def why_not_serving(self) -> str:
-        """Return why this machine does not serve in full, or ""."""
+        """Return the reason why this node or another node on this machine is unavailable, or "" if there is none."""
         away = sorted(set(self._others()) - self._node.health.present())
         return self._node.health.why_not_serving() or (
             f"node {away[0]} of this machine does not answer" if away else ""

@@ -114,7 +114,7 @@ class Worker:
         return False
 
     def release(self) -> None:
-        """Let a process that has drained close its node."""
+        """If the worker has finished draining, close its control channel, which tells it to shut down its node."""
         if self.is_drained and self._channel is not None:
             self._channel.close()
 
@@ -306,7 +306,8 @@ class Supervisor:
 def _address_above(host: str, port: int, offset: int) -> str:
     if port + offset > 65535:
         raise ConfigError(
-            f"process {offset + 1} would need port {port + offset}", hint="Choose a lower port."
+            f"process {offset + 1} would need port {port + offset}, which exceeds 65535",
+            hint="Choose a lower port.",
         )
     return join_address(host, port and port + offset)
 

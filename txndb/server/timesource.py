@@ -43,11 +43,15 @@ class SystemTime:
         return self._kernel.error_us() if self._kernel is not None else UNBOUNDED_US
 
     def leave_host(self) -> None:
-        """A member on another host is about to join: an `auto` source stops claiming a shared clock."""
+        """Called before a node on another host joins, so that `--clock auto` stops assuming that all nodes share one
+        clock.
+        """
 
 
 class AutoTime(SystemTime):
-    """`auto`: no error of its own while all members share this host's clock, the kernel's bound after that."""
+    """The time source of `--clock auto`. It reports a clock error of zero while all nodes run on this host, and the
+    kernel's error bound once a node on another host joins.
+    """
 
     def __init__(self) -> None:
         super().__init__(0, KernelClock())

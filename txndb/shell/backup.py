@@ -117,7 +117,7 @@ def _run(url: str | None, sql: str) -> None:
 
 
 def _run_alone(url: str | None, sql: str) -> None:
-    """Run a statement on the cluster at `url`, or without one on an empty embedded node."""
+    """Run a statement on the cluster at `url`. If no URL is given, run it on an empty embedded node."""
     with TemporaryDirectory() as directory:
         _run(url or directory, sql)
 

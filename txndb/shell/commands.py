@@ -140,7 +140,7 @@ def _include(runner: Runner, argument: str, *, relative: bool = False) -> None:
 
 def _restrict(runner: Runner, argument: str) -> None:
     if not argument:
-        raise CommandError("a key is required")
+        raise CommandError("missing required argument: the restrict key")
     runner.restriction = argument
 
 
@@ -164,7 +164,7 @@ def _take_statement(runner: Runner) -> str:
     runner.last = substitute(runner.buffer.strip(), runner.variables) or runner.last
     runner.buffer = ""
     if not runner.last:
-        raise CommandError("there is no statement yet")
+        raise CommandError("the query buffer is empty and there is no previous statement")
     return runner.last
 
 
@@ -211,7 +211,7 @@ def _watch(runner: Runner, argument: str) -> None:
 def _password(runner: Runner, argument: str) -> None:
     role, *more = words(argument, runner.variables) or [""]
     if more:
-        raise CommandError("expected one role")
+        raise CommandError("too many arguments: expected at most one role name")
     change_password(runner.conn, unquoted(role) if role.startswith('"') else role.lower())
 
 

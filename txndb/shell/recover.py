@@ -30,7 +30,7 @@ def _numbers(_context: click.Context, _parameter: click.Parameter, texts: Sequen
     try:
         return [int(part) for text in texts for part in text.split(",")]
     except ValueError:
-        raise click.BadParameter("expected numbers, as in 2,3") from None
+        raise click.BadParameter("expected comma-separated node ids, such as 2,3") from None
 
 
 @click.command()
@@ -75,7 +75,7 @@ async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> 
     from txndb.server.timesource import make_time_source
 
     if not (path / "engine").is_dir():
-        raise StoreError(f"{path} holds no node's data")
+        raise StoreError(f"{path} is not a node's data directory")
     machine = MachineDir(path)
     if others := [str(machine.path_of(number)) for number in machine.stored() if number > 1]:
         click.echo(f"This concerns process 1 only. Run the command for the others too: {', '.join(others)}")
@@ -126,7 +126,9 @@ def _print_findings(recovery: QuorumRecovery) -> bool:
 
 
 def _print_survivors(recovery: QuorumRecovery, lost: list[NodeId]) -> None:
-    """Say on which nodes the findings rely, because a node that --lost leaves out counts towards each quorum."""
+    """Print the nodes that recovery assumes to be alive. Every node that is not listed in --lost counts towards the
+    quorum of its ranges.
+    """
     if not recovery.survivors:
         return
     alive = ", ".join(f"node {one.node} ({one.address})" for one in recovery.survivors)

@@ -83,7 +83,7 @@ class Runner:
     def run_file(self, path: str) -> None:
         """Run a script that is in a file."""
         if self._depth >= _INCLUDES_MAX:
-            raise CommandError("files include each other too deeply")
+            raise CommandError("included script files are nested too deeply")
         with open(path, "rb") as file:
             self.run_script(Script(decoded(file, path), path))
 

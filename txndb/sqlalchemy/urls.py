@@ -17,7 +17,9 @@ _OF_DIALING: Final[tuple[str, ...]] = ("connect_timeout", *TlsOptions.__struct_f
 
 
 def arguments_of(url: URL) -> dict[str, Any]:
-    """Convert a URL. Without a host its path names a directory, and without a path too the database is in memory."""
+    """Convert a SQLAlchemy URL to arguments of `txndb.connect`. If the URL has no host, its path is a data directory.
+    If it has neither host nor path, the database is in memory.
+    """
     query = dict(url.normalized_query)
     hosts = [_with_port(host, url.port) for host in url.host.split(",")] if url.host else []
     hosts += query.pop("host", ())

@@ -22,7 +22,7 @@ def read_bytes(path: Path, *, secret: bool = False) -> bytes:
         if not stat.S_ISREG(mode):
             raise FileError(f"{path} is not a file")
         if secret and HAS_FILE_MODES and mode & stat.S_IRWXO:
-            raise FileError(f"{path} is open to every user of this machine: chmod 600 it")
+            raise FileError(f"{path} is accessible to all users of this machine: restrict it with chmod 600")
         return path.read_bytes()
     except OSError as error:
         raise FileError(f"cannot read {path}: {error.strerror}") from None

@@ -71,7 +71,9 @@ class Tunnel:
         return self._out.read()
 
     def peer_name(self) -> str | None:
-        """The common name in the verified certificate: None without one, empty unless it has exactly one name."""
+        """The common name in the peer's verified certificate. It is None if there is no certificate, and empty if the
+        certificate does not have exactly one common name.
+        """
         shown: Any = self.session.getpeercert()
         if not shown:
             return None

@@ -89,7 +89,7 @@ class ReportScenario:
                 raise UnavailableError(f"the report cannot use columnar copies: {reason}")
 
     async def play(self, demo: Demo) -> None:
-        """Refresh the report until the time is over, and it has run both ways."""
+        """Rerun the report until the demo's time is up and it has run on both row storage and columnar copies."""
         async with await connect(demo.cluster.nodes[0]) as conn:
             while demo.elapsed_s < self._seconds or not all(self._times_ms.values()):
                 await self._refresh(conn, "off" if self._refreshes % ROWS_EVERY == 1 else "on")

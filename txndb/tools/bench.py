@@ -196,13 +196,13 @@ class Select(_Rows):
 
         def once() -> None:
             if client.run(statement, client.rand.randrange(self.rows)) != 1:
-                raise StatementError(b"P0002", "a row is missing")
+                raise StatementError(b"P0002", "an expected row is missing from the benchmark table")
 
         return once
 
 
 class Bank:
-    """A transfer between the two halves of the accounts."""
+    """A workload that transfers money between two accounts, one from each half of the accounts table."""
 
     def __init__(self) -> None:
         self.half = 0

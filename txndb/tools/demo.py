@@ -172,7 +172,7 @@ class Demo:
         return await self._judge(before, lasted_s)
 
     async def _under_load(self, before: int, watch: Callable[[Demo], None]) -> None:
-        """Run the clients, the reader and the kill until the time is over."""
+        """Run the transfer clients, the balance checker and the task that kills a node, until the demo ends."""
         async with asyncio.TaskGroup() as group:
             for number in range(CLIENTS):
                 group.create_task(self._client(number))
@@ -284,7 +284,9 @@ class Demo:
                 await conn.execute("ROLLBACK")
 
     async def _resolve(self, conn: Connection) -> None:
-        """Learn the outcome of transfers whose gateway died in COMMIT: void them, unless they are in the ledger."""
+        """Resolve transfers whose COMMIT had an unknown outcome, by inserting their ids into the ledger. A conflict
+        means that the transfer committed; otherwise the new row prevents it from committing later.
+        """
         unresolved = self.tally.unresolved
         while unresolved:
             name = unresolved.pop()

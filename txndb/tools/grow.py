@@ -33,7 +33,7 @@ class NodeLoad(NamedTuple):
 
 
 def is_even(loads: list[NodeLoad]) -> bool:
-    """Whether no live node is further than one from the mean, in replicas and in leases."""
+    """Return whether every live node's replica count and lease count are within one of the mean."""
     counts = [(one.replicas, one.leases) for one in loads if one.liveness == "live"]
     return all(
         abs(count - sum(kind) / len(kind)) <= 1 for kind in zip(*counts, strict=True) for count in kind

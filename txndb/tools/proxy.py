@@ -35,7 +35,9 @@ T = TypeVar("T")
 
 
 class FaultProxy:
-    """The proxy that the module's docstring specifies. `pids` returns the current process id of each node."""
+    """A TCP proxy that blocks, delays or resets links between nodes, and injects serialization failures into client
+    connections. `pids` returns the current process id of each node.
+    """
 
     def __init__(self, pids: Callable[[], dict[int, int]], failures: FailurePlan | None = None) -> None:
         self.failures = failures or FailurePlan()

@@ -111,7 +111,7 @@ class RegionsScenario:
                 )
 
     async def play(self, demo: Demo) -> None:
-        """Measure all regions, then two, and then all again."""
+        """Measure latencies with all regions up, with one region down, and after that region has returned."""
         cluster = demo.cluster
         everywhere = range(len(REGIONS))
         await self._measure(cluster, _Phase("three regions", everywhere))
@@ -135,7 +135,7 @@ class RegionsScenario:
             ) from None
 
     async def _probe(self, nodes: list[LocalNode], at: int, phase: _Phase) -> None:
-        """Time the probes from one region, once the leases are where they are preferred."""
+        """Time the probe statements from one region, once each lease has moved to its preferred region."""
         after = phase.up[(phase.up.index(at) + 1) % len(phase.up)]
         probes = [sql.format(own=REGIONS[at], other=REGIONS[after]) for sql in _PROBES]
         leaders = {REGIONS[one]: nodes[one].info.node for one in (at, after)}

@@ -75,7 +75,9 @@ class FailurePlan(msgspec.Struct):
         return f"40001 for the next {self.count} transaction blocks, at statement {self.at}"
 
     def take(self, statement: int) -> bool:
-        """Whether this statement of a block fails."""
+        """Return whether to inject a failure at this statement number of a transaction, and if so count the failure
+        as used.
+        """
         if not self.count or statement != self.at:
             return False
         self.count -= 1

@@ -27,7 +27,7 @@ class WrongPassword(SqlError):
 
 
 async def _find_no_role(name: str) -> None:
-    """Find no role. This is the default for a server without a catalog."""
+    """The default role lookup for a server without a catalog. It reports that the role does not exist."""
 
 
 class Authenticator:

@@ -15,10 +15,8 @@ from txndb.tls.tunnel import Tunnel, reason_of
 
 
 class TlsLayer(asyncio.Protocol, asyncio.Transport):
-    """Acts as the protocol of the transport below, and as the transport of that transport's former protocol.
-
-    After the handshake, `check_peer` may return a reason to reject the peer. `on_failure` is called with that reason,
-    or with that of any other TLS failure.
+    """Adds TLS to an open asyncio connection. It sits between the socket's transport and the application's protocol,
+    encrypting writes and decrypting reads.
     """
 
     def __init__(

@@ -89,7 +89,8 @@ class WebLogin:
         authenticator = self._authenticator
         if not client.user:
             raise sql_error(
-                SqlState.INVALID_AUTHORIZATION_SPECIFICATION, "the token is wrong, or not for this page"
+                SqlState.INVALID_AUTHORIZATION_SPECIFICATION,
+                "the monitoring token is invalid or does not grant access to this page",
             )
         try:
             async with asyncio.timeout(LOOKUP_S):
@@ -98,7 +99,7 @@ class WebLogin:
         except TimeoutError:
             raise sql_error(
                 SqlState.CANNOT_CONNECT_NOW,
-                "roles cannot be read now; /status is still available with the monitoring token or certificate",
+                "role lookup timed out; /status is still available with the monitoring token or certificate",
             ) from None
         if method == "password":
             verifier = authenticator.verifier_of(client.user, login)

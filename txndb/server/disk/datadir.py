@@ -105,8 +105,9 @@ class DataDir:
         write_atomically(self.path / _ADDRESSES, msgspec.json.encode(addresses) + b"\n")
 
     def quarantine(self, reason: str) -> None:
-        """Prevent the node from starting again. A node that is restarted again and again until it hits the corruption
-        would never be down for long enough to be replaced."""
+        """Mark the directory as corrupt, so that the node refuses to start. A node in a crash loop would otherwise
+        never be down long enough for the cluster to replace its replicas.
+        """
         with suppress(StoreError):
             write_atomically(self.path / _QUARANTINE, reason.encode() + b"\n")
 

@@ -188,7 +188,9 @@ class Peer:
         return self._connection is not None
 
     def send(self, payload: bytes) -> None:
-        """Send or queue a frame, or drop it (invariant 1)."""
+        """Send or queue a frame without blocking. Drop it if it is too large, the queue is full or the peer is not
+        connected.
+        """
         size = len(payload) + 4
         if (
             self._connection is None
@@ -429,7 +431,9 @@ class IncomingRegistry:
         self._refusals: deque[tuple[int, str]] = deque(maxlen=UNIDENTIFIED_MAX)
 
     def is_new_refusal(self, node: int, why: str) -> bool:
-        """Return whether a refusal is not logged yet. Peers keep dialling the node that had this address before."""
+        """Record a refused connection, and return whether this node id and reason are new and should be logged.
+        Refusals repeat when peers keep dialling a node that used to have this address.
+        """
         if (node, why) in self._refusals:
             return False
         self._refusals.append((node, why))
@@ -467,7 +471,7 @@ class IncomingRegistry:
             self._unidentified[connection] = None
 
     def accept(self, connection: Incoming) -> None:
-        """Register a connection; older ones of the same member are closed (invariant 3)."""
+        """Register an incoming connection, and close any older connections from the same node."""
         for other in [c for c in self._connections if c.node == connection.node]:
             other.transport.abort()
         self._unidentified.pop(connection, None)

@@ -100,7 +100,7 @@ _OPTIONS: Final = (
 
 
 class RpcServer:
-    """The gRPC side of a node."""
+    """A node's gRPC server, which handles calls, snapshot streams and health checks."""
 
     def __init__(self) -> None:
         self.receiver: CallReceiver | None = None
@@ -189,7 +189,7 @@ class RpcServer:
                     message = await context.read()
             except TimeoutError:
                 raise UnavailableError(
-                    f"the sender of a snapshot was silent for {STREAM_IDLE_S:g} s"
+                    f"snapshot transfer timed out: no data from the sender for {STREAM_IDLE_S:g} s"
                 ) from None
             if message is self._grpc.aio.EOF:
                 return
@@ -246,7 +246,7 @@ class RpcClient:
                         reply = await self._exchange(call, None)
             except TimeoutError:
                 raise UnavailableError(
-                    f"the receiver of a snapshot was silent for {STREAM_IDLE_S:g} s"
+                    f"snapshot transfer timed out: no response from the receiver for {STREAM_IDLE_S:g} s"
                 ) from None
             finally:
                 call.cancel()
@@ -307,7 +307,9 @@ class RpcClient:
     def _failure(self, address: str, channel: _Channel, error: Any) -> TxndbError:
         codes = self._grpc.StatusCode
         if error.code() == codes.DATA_LOSS:
-            return DamagedError(f"a call to {address} arrived damaged, or in another version of the protocol")
+            return DamagedError(
+                f"an RPC to {address} was corrupted in transit or used another protocol version"
+            )
         if error.code() == codes.DEADLINE_EXCEEDED:
             channel.silent_calls += 1
             if channel.silent_calls >= SILENT_CALLS_MAX:

@@ -50,7 +50,7 @@ log = logging.getLogger(__name__)
 
 
 class _Splice(asyncio.Protocol):
-    """One end of a spliced pair; what it receives goes out at the other end."""
+    """One of the two sockets of a proxied connection. It forwards the bytes that it receives to the other socket."""
 
     def __init__(self, open_ends: set[_Splice], tls: ssl.SSLContext | None = None) -> None:
         self._tls = tls
@@ -171,7 +171,7 @@ class _Unidentified(asyncio.Protocol):
 
 
 class ServerTransport:
-    """The transport of peer frames and of calls by address, over real sockets."""
+    """The network transport between nodes. It sends frames to peers by node id, and makes gRPC calls by address."""
 
     def __init__(
         self, event: Callable[[str], None], certificates: Callable[[], Certificates] | None = None
@@ -209,7 +209,7 @@ class ServerTransport:
         return int(self._listener.sockets[0].getsockname()[1])
 
     def answer_until_started(self, method: str, answer: bytes) -> None:
-        """Give calls of a method this answer until the node is a member of a cluster."""
+        """Set a fixed response for an RPC method, which is returned until the node is a member of a cluster."""
         assert self._rpc_server is not None
         self._rpc_server.early_answers[method] = answer
 
@@ -320,7 +320,9 @@ class ServerTransport:
         return Tunnel(self.certificates().peers.dialling, NODE_NAME) if self.certificates else None
 
     def splice(self, transport: asyncio.Transport, seen: bytes) -> None:
-        """Splice an HTTP/2 connection to the gRPC server (invariants 2 and 3)."""
+        """Proxy an incoming HTTP/2 connection to the internal gRPC server. At the connection limit, first close the
+        connection that has been idle longest.
+        """
         self._callers = [caller for caller in self._callers if caller.other is not None]  # the rest hung up
         if len(self._callers) >= max(RPC_CONNECTIONS_MAX, 2 * len(self.peers)):
             silent = min(self._callers, key=lambda caller: caller.heard_s)

@@ -97,7 +97,7 @@ class Server(Protocol):
 
 
 class PgConnection:
-    """Answers the messages of one client socket, as the module's docstring specifies. The server is its only owner."""
+    """The server side of one client connection. It handles pgwire messages in order, and is owned by `PgServer`."""
 
     def __init__(self, server: Server, hand_over: HandOver | None = None) -> None:
         self._server = server
@@ -139,7 +139,9 @@ class PgConnection:
         task.add_done_callback(self._on_task_done)
 
     def take_messages(self) -> bool:
-        """Handle queued messages without the task, if it is idle. Return False if some are left for it."""
+        """If the connection is idle, try to handle queued messages on the fast path without waking its task. Return
+        False if the task must handle them.
+        """
         if not self._is_idle or self.stream.writing_paused:
             return False
         self._was_declined = not self._take_fast_path()

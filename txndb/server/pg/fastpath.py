@@ -28,7 +28,9 @@ log = logging.getLogger(__name__)
 
 
 class FastPath:
-    """Starts the statement at the head of a connection's queue. `finish` sends the rest of an answer from a batch."""
+    """Runs a connection's next statement in one step if its plan is cached. When a batched statement completes,
+    `finish` is called with the encoded response or the error.
+    """
 
     def __init__(
         self,
@@ -52,7 +54,9 @@ class FastPath:
         self._shape: Shape | None = None
 
     def submit(self) -> bool:
-        """Submit the next statement to a batch, or return False if the task has to handle the next message."""
+        """Submit the next statement for batched execution. Return False if the connection's regular message loop must
+        handle it instead.
+        """
         first = self._stream.queue[0]
         session = self._session
         if type(first) is frontend.Bind:
@@ -133,7 +137,9 @@ class FastPath:
         return shape
 
     def _on_done(self, outcome: Result | Exception | None) -> None:
-        """Answer the statement. This runs in its batch's task, which no failure here may disturb."""
+        """Send the result of a batched statement to the client. This must not raise, because it runs in the task that
+        serves the whole batch.
+        """
         if outcome is None:
             self._stream.release(0)
             return

@@ -111,7 +111,9 @@ class PgServer:
         self._connections.pop(process_id, None)
 
     def is_full(self) -> bool:
-        """Return whether so many connections are open, logged in or not, that another is refused unread."""
+        """Return whether so many connections are open, logged in or not, that a new one is refused before its
+        start-up packet is read.
+        """
         return len(self._tasks) >= 2 * self.limits.connections + CANCELS_MAX
 
     def track(self, task: asyncio.Task[None], connection: PgConnection) -> None:

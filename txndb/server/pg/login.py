@@ -29,8 +29,9 @@ _SASL_FINAL: Final = 12
 
 
 def _check_alpn(tunnel: Tunnel) -> str:
-    """Reject direct TLS without PostgreSQL's ALPN, or a client of another service with the same certificate could be
-    redirected here."""
+    """Reject a direct TLS connection that did not negotiate PostgreSQL's ALPN protocol. Otherwise an attacker could
+    redirect clients of another service that has the same certificate to this port.
+    """
     return "" if tunnel.session.selected_alpn_protocol() == POSTGRESQL else "direct TLS needs ALPN postgresql"
 
 

@@ -68,7 +68,7 @@ class StreamConsumer(Protocol):
 
 
 class PgStream(asyncio.Protocol):
-    """The buffered message stream of one connection, with the flow control that the module's docstring specifies."""
+    """The buffered pgwire message stream of one client connection, with backpressure on both reads and writes."""
 
     def __init__(self, limits: NodeLimits, consumer: StreamConsumer) -> None:
         self._limits = limits
@@ -143,7 +143,9 @@ class PgStream(asyncio.Protocol):
             waiter.resume_task()
 
     def release(self, handled: int) -> None:
-        """Clear `is_held` and drop `handled` messages from the queue. Wake the consumer if it has anything to do."""
+        """Resume normal message handling after the fast path, and drop the `handled` messages that it consumed. Wake
+        the connection's task if it has work to do.
+        """
         self.is_held = False
         queue = self.queue
         for _ in range(handled):
