@@ -29,8 +29,8 @@ def pytest_configure() -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run tests that start processes first, so that their waits overlap with CPU-bound tests and do not delay the
-    end.
+    """Schedule tests that start subprocesses first, so that their idle time overlaps with CPU-bound tests and the
+    suite finishes sooner.
     """
     items.sort(key=lambda item: item.get_closest_marker("process") is None)
 

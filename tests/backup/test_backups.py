@@ -1,4 +1,4 @@
-"""BACKUP and RESTORE between embedded nodes and real directories."""
+"""Tests of BACKUP and RESTORE on embedded nodes, with backups stored in local directories."""
 
 import pytest
 from click.testing import CliRunner

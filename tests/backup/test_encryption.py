@@ -1,4 +1,4 @@
-"""Encrypted backups between embedded nodes and real directories."""
+"""Tests of encrypted backups on embedded nodes, with backups stored in local directories."""
 
 import hashlib
 import zlib

@@ -1,4 +1,7 @@
-"""Backup, restore and index jobs on three simulated nodes. Job claims last 2 s, and backup files are tiny."""
+"""Tests of backup, restore and index build jobs on three simulated nodes.
+
+In these tests, a node's claim (lease) on a job expires after 2 s, and backups are divided into tiny files.
+"""
 
 import asyncio
 
@@ -41,14 +44,19 @@ def cluster_with_rows(*canaries, **options):
 
 
 def with_chain(world):
-    """Back up three versions of every row, of which the last has v = 2, and drop the table."""
+    """Take a full backup of table t, update all rows to v = 1 and then v = 2, take an incremental backup, and drop
+    t.
+    """
     world.at(1, "BACKUP TABLE t INTO 'b'", "UPDATE t SET v = 1", "UPDATE t SET v = 2")
     world.at(1, "BACKUP TABLE t INTO LATEST IN 'b'", "DROP TABLE t")
     return world
 
 
 def run_partway(world, sql, fraction=0.3):
-    """Start a statement at node 2, and return its connection, its task and its job's id once part of it is done."""
+    """Start a job's statement on node 2, and wait until the job is partly done.
+
+    Return the connection, the statement's task and the job id.
+    """
     connection, services = world.connect(2), world.node(2).sql.services
 
     def done(state):
@@ -109,7 +117,9 @@ def test_backup_paused_beyond_the_gc_ttl_resumes_on_another_node(canaries):
 
 
 def test_stalled_gc_keeps_the_versions_of_a_backup_that_started_meanwhile(monkeypatch):
-    """Regression test (seed 94038): GC read the protected timestamps before a stall, but the clock after it."""
+    """Regression test (seed 94038): GC read the protected timestamps, stalled, and then read the clock, so it
+    missed the protected timestamp of a backup that started during the stall.
+    """
 
     async def stall(collector):
         stalled.add(collector)
@@ -164,7 +174,7 @@ def test_a_restore_resumes_from_its_checkpoint(monkeypatch):
     assert len(of_full) <= len(set(of_full)) + 1
 
 
-def test_an_index_build_is_adopted_when_its_node_dies():
+def test_another_node_resumes_an_index_build_when_its_node_dies():
     world = cluster_with_rows()
     _, task, job_id = run_partway(world, "CREATE INDEX CONCURRENTLY i ON t (v, k)")
     task.cancel()

@@ -62,7 +62,9 @@ def disagreements(directory: Path, entry: Entry) -> Iterator[str]:
 
 
 def detects_damage(ops: Sequence[Op], model: str) -> bool:
-    """Falsify the last read of a valid bank or set history, and return whether exactly that is reported."""
+    """Corrupt the last read of a valid bank or set history, and return whether the checker reports only that
+    anomaly.
+    """
     read = next((op for op in reversed(ops) if op.f == "read" and op.type == "ok"), None)
     if read is None or not read.value:
         return True

@@ -118,7 +118,10 @@ def test_plot_format_follows_the_file_suffix(tmp_path: Path) -> None:
 
 
 def test_nonlinearizable_operations_are_plotted_on_a_timeline(tmp_path: Path) -> None:
-    """Each process has a row. An operation with an unknown outcome is dashed and extends to the right edge."""
+    """The plot has one row per client process.
+
+    An operation with an unknown outcome is dashed and extends to the right edge.
+    """
     svg = tmp_path / "stale.svg"
     result = _check(_STALE, "--model", "register", "--plot", str(svg))
     assert (result.exit_code, result.stderr) == (1, "")

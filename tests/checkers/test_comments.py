@@ -94,7 +94,7 @@ def test_malformed_history_raises_a_descriptive_error(
 
 
 def test_checker_agrees_with_the_definition_of_causal_reverse() -> None:
-    """A read is invalid if it sees w2 but not w1, although w1 completed before w2 was invoked."""
+    """A read is invalid if it sees one write but misses another that completed before the visible write was invoked."""
     outcomes = set()
     for seed in range(300):
         rng = Random(seed)

@@ -121,7 +121,10 @@ def test_cyclic_version_order_is_reported() -> None:
 
 
 def test_inferred_register_write_order_never_rules_out_read_uncommitted() -> None:
-    """Inferring that version v follows u, because a transaction read u and wrote v, already assumes read committed."""
+    """The checker infers the order of two versions when a transaction reads one and writes the other.
+
+    That inference assumes READ COMMITTED, so it cannot prove a violation of READ UNCOMMITTED.
+    """
     verdict = check_rw(concurrent("wx1 wy4", "rx1 wx2 wy3", "ry3 wy4 wx9", registers=True)[:2])
     assert verdict.levels["read_uncommitted"]
     cycle = concurrent("wx1 ry3 wy4", "rx1 wx2 wy3", registers=True)
@@ -302,8 +305,10 @@ def _concurrent_batches(batches: list[Mops]) -> list[Op]:
 
 
 def test_real_time_order_needs_few_graph_edges() -> None:
-    """For 100 transactions, ten at a time, the full order has 4,500 pairs and its transitive reduction has 900.
-    Auxiliary hub nodes reduce that to 180 edges.
+    """The dependency graph represents real-time order with 180 edges for 100 transactions that run ten at a time.
+
+    It routes the edges through auxiliary (hub) nodes. The full order has 4,500 pairs, and its transitive reduction
+    has 900.
     """
     _, _, graph = build(_concurrent_batches([[]] * 10), "append")
     assert graph.count()["realtime"] == 9 * 10  # These edges enter hubs, and equally many leave them.
@@ -323,7 +328,10 @@ def test_real_time_cycle_is_found_across_auxiliary_hub_nodes() -> None:
 
 
 def test_edges_from_many_readers_to_many_writers_grow_linearly() -> None:
-    """Without a hub node, 200 empty reads and 200 unobserved appends would need 40,000 edges."""
+    """Edges from readers to writers pass through one auxiliary graph node.
+
+    Connecting 200 empty reads directly to 200 unobserved appends would need 40,000 edges.
+    """
     appends = [f"ax{n}" for n in range(1, 201)]
     ops = concurrent(*["rx"] * 200, *appends)
     _, _, graph = build(ops, "append")

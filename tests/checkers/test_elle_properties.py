@@ -73,7 +73,10 @@ def test_runs_without_dirty_writes_satisfy_read_uncommitted(append: bool, seed: 
 
 @LISTS_AND_REGISTERS
 def test_runs_at_a_weak_level_violate_the_next_stronger_level(append: bool) -> None:
-    """For each level, a minimum number of twelve random runs must show an anomaly that the next level forbids."""
+    """Twelve random histories are generated at each isolation level.
+
+    At least a given number of them must contain an anomaly that the next stronger level forbids.
+    """
     stale = verdicts_at_level("stale", append, lost=0.0)
     assert sum(not verdict.levels["strict_serializable"] for verdict in stale) >= 9
     skew = verdicts_at_level("snapshot", append, txns=200, sessions=8)
@@ -279,7 +282,10 @@ def _si_order(txns: list[SmallTxn], order: tuple[int, ...], append: bool, strong
 @pytest.mark.fuzz
 @LISTS_AND_REGISTERS
 def test_verdicts_agree_with_brute_force(append: bool) -> None:
-    """Elle never rules out a level that holds. For lists it also misses no violation, and for registers very few."""
+    """Elle never reports a violation of an isolation level that the history satisfies.
+
+    It finds every violation in list histories, and nearly every one in register histories.
+    """
     missed = dict.fromkeys(("serializable", "process", "strict", "snapshot", "strong snapshot"), 0)
     chosen = seeds(600)
     for seed in chosen:

@@ -109,7 +109,10 @@ def test_reaching_the_step_limit_gives_an_unknown_verdict() -> None:
 
 
 def test_unobserved_indeterminate_writes_are_interchangeable_in_the_search() -> None:
-    """Any of these writes can explain one failed CAS. Trying each of them in turn would take exponential time."""
+    """A failed compare-and-set can be explained by any write with an unknown outcome whose value was never read.
+
+    Trying each such write in turn would take exponential time.
+    """
     unknown = "".join(f"{100 + n} invoke write {1_000 + n};" for n in range(20))
     refusal = "0 invoke write {0}; 0 ok write {0}; 1 invoke cas [{0}, -1]; 1 ok cas false;"
     text = unknown + "".join(refusal.format(n) for n in range(20))

@@ -20,7 +20,7 @@ SAMPLES = ("Carlton Cold", "Carlton Draft", "Mountain Goat", "Redback", "Victori
 
 
 def _connect_with_samples(connect: Connect) -> tuple[driver.Connection, driver.Cursor]:
-    """Return a connection and cursor that have inserted the six samples into `booze` without committing."""
+    """Insert the six sample rows into the table `booze` without committing, and return the connection and cursor."""
     connection = connect()
     cursor = connection.cursor()
     cursor.execute(CREATE)

@@ -283,7 +283,9 @@ def test_run_transaction_retries_a_conflict_even_if_the_server_dies_before_rollb
 
 
 def test_other_calls_are_rejected_while_copy_out_is_in_progress() -> None:
-    """Otherwise replies would go to the wrong calls, and a COMMIT would read the COPY's reply as its own."""
+    """If the driver allowed other calls during COPY TO STDOUT, replies would go to the wrong calls, and a COMMIT
+    would read the COPY's reply as its own.
+    """
     with driver.connect() as connection:
         connection.execute("CREATE TABLE t (a INT)")
         connection.execute("INSERT INTO t SELECT generate_series(1, 1000)")

@@ -1,4 +1,6 @@
-"""Admission control and fair shares (rules Q1 to Q5), in a simulated cluster whose steps take a millisecond each."""
+"""Tests of admission control and fair CPU sharing (rules Q1 to Q5), in a simulated cluster where each execution
+step takes a millisecond.
+"""
 
 from __future__ import annotations
 
@@ -107,8 +109,10 @@ def test_q5_cpu_time_is_shared_by_weight_not_by_connection_count(tenants, sql):
 
 
 @pytest.mark.parametrize("gateway", [1, 2])
-def test_a_quiet_tenant_does_not_wait_behind_a_greedy_one(tenants, gateway):
-    """With gateway 2 the greedy tenant's scans reach node 1 as requests."""
+def test_light_tenant_is_not_delayed_by_a_tenant_that_overloads_the_node(tenants, gateway):
+    """One tenant's scan stays fast while another tenant runs scans in 100 sessions, whether those sessions are on
+    the same node or send their requests from node 2.
+    """
     (bob,) = tenants.sessions("bob")
     tenants.ask(bob, SCAN)
     tenants.flood("ann", 100, SCAN, gateway)
@@ -139,7 +143,7 @@ def test_cpu_limit_applies_on_an_idle_node_and_to_open_sessions(tenants):
     assert tenants.rates(0.3)["ann"] > 0.8 * unlimited
 
 
-def test_lock_holders_go_first_and_do_not_starve_new_statements(tenants):
+def test_lock_holders_have_priority_but_do_not_starve_new_statements(tenants):
     holder, other = tenants.sessions("ann", 2)
     tenants.ask(holder, "BEGIN", ADD.format(2))
     tenants.flood("ann", 100, SCAN)
@@ -207,7 +211,9 @@ def test_q4_overload_refuses_only_the_first_query_of_a_transaction(tenants):
 
 
 def test_k3_retry_refused_by_admission_keeps_its_transaction_age(tenants):
-    """Regression test (seed 93284): each refusal made the transaction the youngest, so it lost every deadlock."""
+    """Regression test (seed 93284): each time admission control refused a retry, the transaction got a new start
+    time. As the youngest transaction, it was then the victim of every deadlock.
+    """
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 1", "ALTER ROLE ann SET txndb.max_queue_delay = 10")
     (retrying, queued), (oldest, youngest) = tenants.sessions("ann", 2), tenants.sessions("bob", 2)
 

@@ -75,7 +75,9 @@ def test_d1_transaction_must_retry_if_its_lease_expired_while_the_node_was_pause
 
 
 def test_lease_acquisition_is_retried_if_its_outcome_arrives_too_late(world: LeaseWorld) -> None:
-    """The catalog at the lease's timestamp is garbage-collected by then. The waiting statement must not fail."""
+    """By the time the node learns that it acquired a catalog lease, the catalog at the lease's timestamp has been
+    garbage-collected. The statement that waits for the lease must not fail.
+    """
     reader, node = world.connect(3), world.node(3)
     world.isolate(3)
     world.at(1, "CREATE TABLE another (k INT PRIMARY KEY)")  # Waits for the lease to expire.
@@ -127,7 +129,10 @@ def test_unknown_outcome_of_a_lease_acquisition_is_reported_as_unavailable(
 
 
 def test_d4_lease_release_cancels_a_pending_acquisition(world: LeaseWorld) -> None:
-    """Regression test: the acquisition resumed after the DDL that blocked it, and left a lease for a stopped node."""
+    """Regression test: a catalog lease acquisition was blocked by DDL while its node shut down.
+
+    It resumed when the DDL finished, and left a lease that belonged to a stopped node.
+    """
     node, process = world.node(3), world.hosts[2].incarnation
     leases = node.sql.leases
     assert isinstance(leases, NodeLeases)
@@ -342,8 +347,9 @@ def test_d5_lease_revoked_before_it_is_installed_is_unusable(
 
 
 def test_late_acquisition_does_not_replace_a_newer_lease(world: LeaseWorld) -> None:
-    """While one acquisition was committing, another obtained a lease on a newer catalog version. The newer lease must
-    stay current, so that the next DDL waits for the transactions that use it.
+    """While one catalog lease acquisition is committing, another obtains a lease on a newer catalog version.
+
+    The newer lease must stay current, so that the next DDL waits for the transactions that use it.
     """
     node, incarnation = world.node(3), world.hosts[2].incarnation
     first = node.sql.leases._table.current
@@ -416,8 +422,8 @@ def _is_committing(world: LeaseWorld, number: int) -> bool:
 
 @WHOLE_LEASES
 def test_d6_lease_acquisition_replaced_during_its_commit_is_not_retried(world: LeaseWorld) -> None:
-    """Node 3 is isolated while an acquisition commits. An older transaction starts a second acquisition, and the
-    first one then learns that it was aborted.
+    """Node 3 is partitioned while it commits a catalog lease acquisition, and an older transaction starts a second
+    acquisition. When the first turns out to have aborted, it must not be retried.
     """
     leases = world.node(3).sql.leases
     older, younger = world.connect(3), world.connect(3)
@@ -443,8 +449,10 @@ def test_d6_lease_acquisition_replaced_during_its_commit_is_not_retried(world: L
 def test_d6_lease_of_an_older_idle_transaction_is_renewed_while_ddl_waits(
     world: LeaseWorld, gateway: int
 ) -> None:
-    """The node renews the revoked lease with the age of its oldest transaction. This wounds the younger DDL, which
-    retries and keeps waiting, whether it runs on the same node or on another.
+    """A node renews a revoked catalog lease with the priority (age) of its oldest transaction.
+
+    The renewal aborts (wounds) the younger DDL transaction, which retries and keeps waiting, whichever node it runs
+    on.
     """
     older = world.connect(gateway)
     world.execute(older, "BEGIN", "INSERT INTO t VALUES (2, 20)")

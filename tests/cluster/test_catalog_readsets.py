@@ -153,7 +153,11 @@ def test_d6_without_age_inheritance_an_older_transaction_waits_for_younger_ddl(b
 def test_d5_change_notice_applies_to_a_lease_that_is_still_being_acquired(
     build: Build, canaries: tuple[str, ...], may: bool
 ) -> None:
-    """Node 3 is notified that t has changed, and only then learns that its earlier lease renewal committed."""
+    """Node 3 is notified that DDL changed table t before it learns that its earlier catalog lease renewal
+    committed.
+
+    The notification must also apply to the renewed lease.
+    """
     world = build(*canaries)
     node, process = world.node(3), world.hosts[2].incarnation
     leases = node.sql.leases
@@ -174,7 +178,9 @@ def test_d5_change_notice_applies_to_a_lease_that_is_still_being_acquired(
 
 
 def test_d9_concurrent_ddl_transactions_on_different_objects_both_commit(world: LeaseWorld) -> None:
-    """The open transaction's changes are reapplied to the catalog version that the other one committed."""
+    """When one DDL transaction commits, the changes of a concurrent DDL transaction are reapplied to the new
+    catalog version.
+    """
     world.at(1, "CREATE TABLE gone (k SERIAL)")
     first, second = world.connect(1), world.connect(3)
     world.execute(first, "BEGIN", "DROP TABLE gone")

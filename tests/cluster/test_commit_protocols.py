@@ -1,4 +1,6 @@
-"""Commits that take their own locks (K2) and parallel commits (M8), in a cluster of three."""
+"""Tests on three nodes of commit requests that also acquire their write locks (rule K2), and of parallel commits
+(rule M8).
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,9 @@ A, B, Y, Z = (PREFIX + letter for letter in (b"a", b"b", b"y", b"z"))
 
 
 class Cluster(LeaseWorld):
-    """Node 2 is the gateway, whose requests for the four keys are recorded, and can be held back."""
+    """A cluster that records the requests that its gateway, node 2, sends for the test keys, and can block a chosen
+    request.
+    """
 
     def __init__(self, policy: Policy = Policy()) -> None:
         super().__init__(policy=policy)
@@ -253,7 +257,7 @@ def test_M8_a_historical_read_waits_for_a_commit_that_is_only_prepared(world: Cl
 
 
 def merge(world: Cluster) -> None:
-    """Merge the two ranges, and leave the gateway with their old descriptors."""
+    """Merge the two test ranges without updating the gateway's range cache."""
     left, right = (world.node(2).sender.cached(key) for key in (A, Y))
     assert left is not None and right is not None
     sender = world.node(1).sender

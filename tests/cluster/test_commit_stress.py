@@ -79,7 +79,10 @@ class Storm(LeaseWorld):
         sender.send = faulty_send
 
     def _suspect(self, attempt: AttemptId) -> None:
-        """Start recoveries, each in the process of its own node, so that it does not die with the gateway."""
+        """Make every range leader treat the transaction attempt as abandoned and recover it.
+
+        Each recovery runs in the leader's simulated process, so it survives a crash of the gateway.
+        """
         for host in self.hosts:
             if host.ready and host.incarnation is not None:
                 node, context = self.node(host.machine), host.incarnation.context.copy()

@@ -1,4 +1,7 @@
-"""The grace period before wounding (rule K9): overlapping transactions commit, and deadlocks are broken early."""
+"""An older transaction waits for a grace period before it aborts (wounds) a younger lock holder (rule K9).
+
+Briefly conflicting transactions therefore commit, while deadlocks are still broken early.
+"""
 
 from __future__ import annotations
 

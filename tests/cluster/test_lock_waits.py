@@ -112,7 +112,10 @@ def test_interrupted_portal_fails_instead_of_appearing_exhausted(world: LeaseWor
 
 @pytest.mark.parametrize("savepoint", [False, True])
 def test_isolated_gateway_reports_a_statement_timeout_promptly(world: LeaseWorld, savepoint: bool) -> None:
-    """The gateway cannot verify its locks, and need not, because a timeout reveals nothing about the data (K4)."""
+    """A partitioned gateway reports a statement timeout without first verifying the transaction's locks.
+
+    That is safe, because a timeout reveals nothing about the data (rule K4).
+    """
     leader = next(n for n in range(1, NODES + 1) if world.node(n).store.leaders())
     gateway = leader % NODES + 1
     session = world.connect(gateway)

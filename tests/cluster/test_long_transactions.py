@@ -23,7 +23,9 @@ def world() -> LeaseWorld:
 
 
 def test_M6_transaction_older_than_the_outcome_ttl_can_commit(world: LeaseWorld) -> None:
-    """The transaction's locks keep its range from garbage-collecting outcomes of the same age."""
+    """While a transaction holds locks in a range, the range keeps the outcome records of transactions as old as it
+    is, so its commit is not rejected as too old.
+    """
     connection = world.connect(2)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 7 WHERE k = 1")
     wait_outcome_ttls(world, 2)
@@ -49,7 +51,10 @@ def wait_outcome_ttls(world: LeaseWorld, times: int) -> None:
 
 
 def test_K5_resumed_node_does_not_abort_its_own_transactions() -> None:
-    """After a pause, every gateway seems to have been silent. The node must not conclude that it is dead itself."""
+    """A node that resumes after a pause has not heard from any gateway recently, including itself.
+
+    It must not treat its own transactions as abandoned.
+    """
     world = LeaseWorld(started=1)
     session = world.connect(1)
     world.execute(session, "CREATE TABLE t (k int PRIMARY KEY)", "BEGIN", "INSERT INTO t VALUES (1)")

@@ -40,7 +40,9 @@ def run_failing_task(error: Exception) -> StoreWorld:
 
 @pytest.mark.parametrize("kind", [StoreError, CorruptionError, InternalError])
 def test_P1_storage_or_internal_error_in_a_task_stops_the_node(kind: type[TxndbError]) -> None:
-    """The task stopped halfway through a change, so the node could otherwise serve inconsistent state."""
+    """A task that fails unexpectedly may leave a change half applied, so the node must stop instead of serving
+    inconsistent state.
+    """
     error = kind("it does not read what it wrote")
     assert run_failing_task(error).failures == [error]
 
@@ -59,7 +61,9 @@ def test_transient_error_ends_the_task_but_not_the_node(kind: type[TxndbError]) 
 
 
 def test_M7_split_just_before_transaction_recovery_runs_does_not_stop_the_node() -> None:
-    """A split removes the keys of its right half from the same prepare record that the recovery refers to."""
+    """A split removes the right-hand range's keys from a prepare record, after recovery of that record was
+    scheduled but before it runs.
+    """
     txn = TxnMeta(AttemptId(bytes(16)), Timestamp(1), bytes(16), NodeId(9), 1)
     record = PreparedAttempt(ListingPrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
     record.add(0, [(b"b", b"1")])

@@ -1,4 +1,4 @@
-"""Write buffers are freed as soon as they are unused, because a node rarely collects cycles."""
+"""Write buffers must be freed by reference counting, because a node rarely runs Python's cyclic garbage collector."""
 
 from __future__ import annotations
 

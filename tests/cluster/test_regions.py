@@ -1,4 +1,6 @@
-"""The round trips that statements cost between regions, counted in virtual time, and the loss of a region."""
+"""Tests of how many cross-region round trips statements need, measured in virtual time, and of surviving a region
+outage.
+"""
 
 import pytest
 
@@ -34,7 +36,9 @@ def multi_region_cluster(nodes=3):
 
 
 def cross_region_ms(world, session, *statements):
-    """Return how long statements take, rounded down to the tens of milliseconds in which round trips are given."""
+    """Return the statements' duration in milliseconds, rounded down to a multiple of ten to exclude latency within
+    a region.
+    """
 
     async def timed():
         began_us = world.loop.now_us
@@ -63,7 +67,9 @@ def cross_region_ms(world, session, *statements):
     ],
 )
 def test_statements_take_the_expected_cross_region_round_trips(node, statements, expected_ms):
-    """The pauses are long enough for ranges to quiesce, and add up to more than a catalog lease."""
+    """Statement latency is the same after idle periods, even when ranges have quiesced and the catalog lease has
+    needed renewal.
+    """
     world = multi_region_cluster()
     session = world.connect(node)
     world.execute(session, UPDATE, *statements)

@@ -92,8 +92,8 @@ def test_cancelled_setval_leaves_no_open_transaction(world: LeaseWorld) -> None:
 
 
 def test_cancel_while_nextval_reserves_values_ends_the_statement(world: LeaseWorld) -> None:
-    """Regression test: the uninterruptible commit (M7) that reserves the values swallowed the cancel, and later
-    cancels were ignored as duplicates.
+    """Regression test: a cancel request was lost if it arrived during the uninterruptible commit (rule M7) that
+    reserves sequence values. Later cancel requests were then ignored as duplicates.
     """
     holder = world.connect(1)
     # Lock the key that nextval will return first.

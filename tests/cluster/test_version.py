@@ -89,7 +89,10 @@ def test_old_binary_refuses_a_store_with_a_newer_cluster_version() -> None:
 
 
 def test_identity_of_a_newer_store_is_unreadable_by_the_first_release() -> None:
-    """The first release has no version check. It expects the identity record to begin with bytes, not a string."""
+    """The first release has no version check, but must not open a newer store.
+
+    It fails to decode the newer identity record, whose first field is a string instead of bytes.
+    """
     world = releases(2, 2, 2)
     value = world.node(1).engine.get(IDENTITY_KEY)
     assert value is not None
@@ -108,7 +111,10 @@ def test_old_binary_cannot_join_a_newer_cluster() -> None:
 
 
 def test_version_raise_fails_if_a_node_joined_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that joins between the version check and the raise could otherwise get messages that it cannot decode."""
+    """If a node joins after the members' binary versions were checked, the cluster version must not rise.
+
+    The new node might be unable to decode the new version's messages.
+    """
     world = releases(1, 1, 1)
     first = world.node(1)
     members = first.all_members()

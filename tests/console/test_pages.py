@@ -58,7 +58,7 @@ class ConsoleWorld(PlaceWorld):
             self.node(number).sql.services.statements.count(0, 0, "SELECT", None, spent_us, failed=False)
 
     def next_sample(self):
-        """Waits until the charts have one more point."""
+        """Wait until the console has taken its next metrics sample for the charts."""
         self.wait(2 + -self.node(1).env.time.wall_us() % SAMPLE_US / 1e6)
 
 

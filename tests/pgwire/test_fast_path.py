@@ -190,7 +190,11 @@ def test_fast_path_starts_in_the_socket_callback_without_allocating_a_portal_or_
 
 
 def test_last_batched_statement_of_a_pipeline_does_not_wake_the_connection_task(pair, monkeypatch):
-    """A running task would take a quick client's next statement off the fast path, and then every later one too."""
+    """The connection's asyncio task must stay suspended after a pipeline.
+
+    If it were running when the client's next statement arrived, that statement and all later ones would miss the
+    fast path.
+    """
     _, _, (client, _) = pair
     select = frontend.bind("", "s0", [b"1"]) + frontend.execute("") + SYNC
     client.ask(select, SYNC)

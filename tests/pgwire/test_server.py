@@ -116,7 +116,9 @@ def test_extended_query_replies_are_sent_in_one_write(raw: Raw) -> None:
 
 
 def test_after_an_error_everything_up_to_sync_is_skipped(raw: Raw) -> None:
-    """See section 55.2.3 of PostgreSQL 15's manual."""
+    """After an error in an extended query, the server discards messages until Sync (PostgreSQL 15 manual, section
+    55.2.3).
+    """
     raw.send(
         extended("SELEC"),
         frontend.query("SELECT 1"),
@@ -403,7 +405,7 @@ def _record_statements(session: FakeSession) -> list[str]:
 
 
 def test_queued_statements_do_not_run_after_the_client_disconnects(server: Serving) -> None:
-    """Running them would take locks for a client that can no longer receive the results."""
+    """Running a disconnected client's queued statements would take locks for results that cannot be delivered."""
     with Raw(server.port) as client:
         ran = _record_statements(server.sessions[0])
         client.send(frontend.query("SELECT hang()"), frontend.query("CREATE TABLE t (a)"))
@@ -522,7 +524,9 @@ def test_drain_ends_idle_connections_at_once_and_others_after_their_transaction(
 def test_drain_lets_a_copy_or_pipeline_in_progress_finish(
     server: Serving, begun: bytes, answer: type, rest: bytes
 ) -> None:
-    """These sessions are busy, although they are outside a transaction block and their status is idle."""
+    """A graceful shutdown must treat a session in a COPY or a pipeline as busy, although its transaction status is
+    idle.
+    """
     with Raw(server.port) as idle, Raw(server.port) as busy:
         busy.send(frontend.query("CREATE TABLE t (a)"))
         busy.until_ready()

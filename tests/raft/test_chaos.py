@@ -48,7 +48,7 @@ def test_random_faults_catch_acknowledging_before_persisting() -> None:
 
 @pytest.fixture
 def broken(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Disable the rule that the parameter names during the test. The empty string disables none."""
+    """Disable the Raft safety rule named by the fixture's parameter for one test. The empty string disables no rule."""
     with without({request.param}):
         yield
 
@@ -63,7 +63,7 @@ def make_group(append_bytes_max: int = 1 << 20) -> Cluster:
 
 
 @pytest.mark.parametrize(("broken", "holders"), [("", [2]), ("stale-lease", [1, 2])], indirect=["broken"])
-def test_a_lease_ends_before_another_begins(broken: None, holders: list[int]) -> None:
+def test_leader_leases_never_overlap(broken: None, holders: list[int]) -> None:
     """An isolated leader's lease expires before another leader can be elected. Reference: rule L3."""
     cluster = make_group()
     cluster.advance_to(500_000)

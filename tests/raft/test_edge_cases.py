@@ -92,7 +92,7 @@ def test_decoding_arbitrary_bytes_gives_a_message_or_a_protocol_error(data: byte
 @settings(max_examples=150)
 @given(st.lists(messages, max_size=25), st.booleans())
 def test_arbitrary_messages_do_not_break_invariants(incoming: list[Message], leads: bool) -> None:
-    """`validate()` passes after any sequence of messages, also when several arrive between two Readies."""
+    """`validate()` passes after any sequence of messages, even when several arrive between two `Ready` batches."""
     rig = Rig(terms=(1, 1, 2), term=2)
     if leads:
         rig.elect()
@@ -181,7 +181,7 @@ def test_config_round_trips_and_invalid_encodings_are_rejected() -> None:
 
 
 def test_append_with_one_entry_has_at_most_40_bytes_of_overhead() -> None:
-    """Every replicated write pays this framing in addition to its data."""
+    """The encoding overhead of an append message matters because it is added to every replicated write."""
     append = Append(ONE, TWO, 3, 70_000, 3, [Entry(70_001, 3, 0, b"d" * 100)], 70_000, 1_800_000_000)
     assert len(encode_message(append)) - 100 <= 40
 
@@ -202,7 +202,9 @@ def test_uncommitted_bytes_are_bounded_and_released() -> None:
 
 
 def test_sole_voter_leads_at_once_unless_its_config_is_uncommitted() -> None:
-    """The leader that removed itself may still hold a lease on this voter's acknowledgements (L3)."""
+    """A sole voter waits for an election timeout if the removal of the previous leader is uncommitted, because that
+    leader may still hold a lease (rule L3).
+    """
     alone = Raft(Options(ONE), MemoryLog(), HardState(3, ONE, 0), Config((ONE,)), 0, 0, lambda stop: 0)
     assert alone.role is Role.LEADER and alone.term == 4
     log = MemoryLog()
@@ -313,7 +315,10 @@ def test_memory_is_bounded_while_the_disk_is_stuck() -> None:
 
 
 def test_conflict_hint_is_found_by_binary_search() -> None:
-    """Finding the hint in a long conflicting log takes a logarithmic number of reads."""
+    """A follower that rejects an append tells the leader where their logs may match.
+
+    Finding that index takes a logarithmic number of log reads.
+    """
     reads = 0
 
     class CountingLog(MemoryLog):
@@ -425,7 +430,10 @@ def test_an_unknown_message_is_malformed() -> None:
 
 
 def test_unresponsive_peer_does_not_cause_extra_heartbeats() -> None:
-    """Under load appends carry the commit index; one peer that is down must not cost a heartbeat every 10 ms."""
+    """Under load, appends carry the commit index.
+
+    A peer that is down must not make the leader send a heartbeat every 10 ms.
+    """
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO)  # member 3 has never answered
@@ -440,7 +448,9 @@ def test_unresponsive_peer_does_not_cause_extra_heartbeats() -> None:
 
 
 def test_follower_delays_its_election_while_the_silent_leaders_node_is_reachable() -> None:
-    """The delay lasts two seconds at most, and requires that the node was reachable throughout the silence."""
+    """A follower that stops hearing from its leader postpones its election by up to two seconds, provided that the
+    leader's node has stayed reachable the whole time.
+    """
 
     def follower() -> Rig:
         rig = Rig(terms=(1,), term=1)

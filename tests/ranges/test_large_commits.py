@@ -19,8 +19,8 @@ def test_cut_below_trims_all_overlapping_spans() -> None:
 
 
 def test_new_leader_restores_sparse_prepared_writes_with_few_locks() -> None:
-    """Index entries and text keys are not consecutive. If restoring their locks (L1) took longer than an election
-    timeout, every new leader would lose its leadership again.
+    """A new leader restores the locks of prepared writes (rule L1) quickly even for non-consecutive keys, such as
+    index entries and text keys. If that took longer than an election timeout, every new leader would be deposed.
     """
     table = LockTable(RangeId(1), 1)
     keys = [b"t" + (3 * number).to_bytes(8, "big") for number in range(100_000)]

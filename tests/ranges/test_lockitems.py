@@ -56,7 +56,9 @@ def timed_conflict_check(a: list[Item], b: list[Item]) -> tuple[bool, float]:
 
 
 @given(items, items)
-def test_sets_conflict_exactly_when_two_of_their_items_do(a: list[Item], b: list[Item]) -> None:
+def test_lock_sets_conflict_exactly_when_a_pair_of_their_locks_conflicts(
+    a: list[Item], b: list[Item]
+) -> None:
     assert ItemSet(a).conflicts(ItemSet(b)) == any(items_conflict(x, y) for x in a for y in b)
 
 

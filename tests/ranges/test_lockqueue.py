@@ -1,4 +1,4 @@
-"""The index of a lock table's waiters."""
+"""Tests of the index that a lock table uses to find the requests waiting for a key."""
 
 from __future__ import annotations
 

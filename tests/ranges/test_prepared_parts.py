@@ -1,4 +1,7 @@
-"""A large transaction is prepared in parts. The cost of resolving one part does not depend on the number of parts."""
+"""A large transaction's writes are prepared in several parts.
+
+Resolving (finalizing) one part costs the same however many parts there are.
+"""
 
 from __future__ import annotations
 

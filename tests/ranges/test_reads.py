@@ -81,7 +81,9 @@ def test_get_stops_reading_once_the_response_is_too_large(
 
 
 def test_lock_only_get_reads_nothing_from_the_engine(script: RangeScript) -> None:
-    """No version is needed, because a write's commit timestamp exceeds every version in the range anyway (M3, T4)."""
+    """A request that only locks a key need not read its version timestamp, because a write's commit timestamp
+    exceeds every version in the range anyway (rules M3 and T4).
+    """
     answer, lookups = send(script, get(KEYS, want_values=False))
     assert isinstance(answer, api.Values) and answer.values == [] and lookups == 0
 

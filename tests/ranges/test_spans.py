@@ -44,7 +44,9 @@ def test_held_spans_queries_match_a_linear_search(
 
 
 def holder_of_spans(table: LockTable, held_mode: int) -> LockEntry:
-    """One old transaction that holds many spans, each between two rows."""
+    """Return the lock table entry of an old transaction that holds many span locks, each in the gap between two
+    rows.
+    """
     holder = table.open(make_txn("spans", 1), b"")
     assert holder is not None
     for number in range(HELD):
@@ -98,7 +100,9 @@ def test_holder_does_not_iterate_over_its_own_spans_to_lock_or_validate() -> Non
 
 
 def test_scan_does_not_iterate_over_the_point_locks_of_a_bulk_load() -> None:
-    """This holds when the scan starts to wait, when an unrelated transaction ends, and for snapshot scans."""
+    """A bulk load's point locks are not iterated when a locking scan starts to wait, when an unrelated transaction
+    ends, or when a snapshot scan checks for conflicts.
+    """
     table = LockTable(RangeId(1), 1)
     load, reader, other = (table.open(make_txn(name, age), b"") for age, name in enumerate("lro", 1))
     assert load is not None and reader is not None and other is not None

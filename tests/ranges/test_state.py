@@ -1,4 +1,4 @@
-"""The replicated state of a range: the same entries give the same bytes, however they are batched or replayed."""
+"""Applying the same Raft entries to a range stores identical bytes, however the entries are batched or replayed."""
 
 from __future__ import annotations
 
@@ -163,7 +163,9 @@ def test_recorded_outcomes_never_change_and_max_applied_ts_covers_all_versions(d
 
 
 def test_C1_command_checked_before_a_split_is_rejected_after_it() -> None:
-    """Otherwise a one-phase commit could write keys of the right-hand range through the left-hand range's log."""
+    """If a command validated before a split could apply after it, a one-phase commit could write keys of the
+    right-hand range through the left-hand range's log.
+    """
     split = SplitCommand(TERM, 1, b"m", RangeId(2), (REPLICA,))
     commit = OnePhaseCommand(TERM, 1, attempt(1), Timestamp(5), b"b", [(b"b", b"1"), (b"p", b"1")])
     state = load(bootstrap_engine())
@@ -210,7 +212,9 @@ def test_M7_first_of_abort_and_commit_determines_the_outcome() -> None:
 
 
 def test_M6_late_command_is_rejected_after_its_outcome_was_garbage_collected() -> None:
-    """Otherwise a duplicate of an aborted one-phase commit would succeed once its ABORTED record is gone."""
+    """If late commands were accepted, a duplicate of an aborted one-phase commit would succeed once its ABORTED
+    record is gone.
+    """
     abort = AbortCommand(TERM, 1, attempt(3), b"b")
     collect = OutcomeGcCommand(TERM, 1, Timestamp(10), b"a", b"z", 10)
     commit = OnePhaseCommand(TERM, 1, attempt(3), Timestamp(9), b"b", [(b"b", b"1")])
@@ -244,7 +248,9 @@ def test_M5_outcome_is_not_garbage_collected_until_all_participants_are_resolved
 
 
 def test_R1_a_split_divides_the_records_by_key() -> None:
-    """Each half gets the prepared writes and outcomes for its own keys, both GC thresholds and `max_applied_ts`."""
+    """After a split, each range has the prepared writes and outcome records for its own keys, and inherits both GC
+    thresholds and `max_applied_ts`.
+    """
     both = PrepareCommand(TERM, 1, meta(1), Timestamp(5), b"p", [(b"b", b"1"), (b"p", b"1")])
     left_only = PrepareCommand(TERM, 1, meta(2), Timestamp(6), b"p", [(b"c", b"1")])
     done = OnePhaseCommand(TERM, 1, attempt(4), Timestamp(30), b"q", [(b"q", b"1")])
@@ -271,7 +277,10 @@ def test_R1_a_split_divides_the_records_by_key() -> None:
 
 
 def test_R1_replica_added_after_a_split_keeps_only_the_left_half() -> None:
-    """The replica starts from an older snapshot and applies the split. Its node has no right-hand replica."""
+    """A new replica starts from a snapshot taken before a split, and then applies the split.
+
+    It discards the right-hand range's data, because its node has no replica of that range.
+    """
     elsewhere = make_replica_id(NodeId(2), 1)
     prepare = PrepareCommand(TERM, 1, meta(1), Timestamp(5), b"b", [(b"b", b"1"), (b"p", b"1")])
     commit = OnePhaseCommand(TERM, 1, attempt(2), Timestamp(6), b"q", [(b"q", b"1")])
@@ -325,7 +334,10 @@ def collect_all(
 
 
 def range_with_aborts(anchors: Sequence[bytes]) -> RangeState:
-    """Return a range with one aborted attempt per anchor key, numbered from 1."""
+    """Return a range with one aborted transaction attempt recorded under each given key.
+
+    The attempts are numbered from 1.
+    """
     engine = CountingEngine()
     batch = WriteBatch()
     bootstrap_batch(batch, RangeDescriptor(RangeId(1), b"a", b"z", (REPLICA,), 1, 2), REPLICA, Timestamp(0))
@@ -337,7 +349,9 @@ def range_with_aborts(anchors: Sequence[bytes]) -> RangeState:
 
 
 def test_outcome_gc_batch_is_bounded_even_within_one_anchor_key() -> None:
-    """A hot row can be the anchor of a million outcomes, too many to process in one log entry."""
+    """A million transaction outcomes can be recorded under one hot key (their anchor), too many to process in one
+    log entry.
+    """
     state = range_with_aborts([b"hot"] * 200)
     examined_counts, _ = collect_all(state, 200, 101, 10, 50)
     assert max(examined_counts) <= 12 and sum(examined_counts) <= 130
@@ -345,7 +359,10 @@ def test_outcome_gc_batch_is_bounded_even_within_one_anchor_key() -> None:
 
 
 def test_outcome_gc_skips_the_recent_outcomes_of_an_anchor_key() -> None:
-    """The seek must not skip neighboring anchors that share a prefix with the hot key or contain a zero byte."""
+    """GC seeks past the recent transaction outcomes recorded under a hot key.
+
+    The seek must not skip neighboring keys that share its prefix or contain a zero byte.
+    """
     others = [b"ho", b"hot\0", b"hot\0\xff", b"hot\x01", b"hou"]
     state = range_with_aborts([*others, *[b"hot"] * 200, *others])
     examined_counts, _ = collect_all(state, 210, 6, 1000, 1)
@@ -355,7 +372,9 @@ def test_outcome_gc_skips_the_recent_outcomes_of_an_anchor_key() -> None:
 
 
 def test_M5_outcome_gc_makes_progress_past_unresolved_commits() -> None:
-    """One anchor has more unresolved commits than a batch examines, so each batch must resume after the last."""
+    """One key has more unresolved commit records than a GC batch examines, so each batch must resume where the
+    previous one stopped.
+    """
     state = range_with_aborts([])
     log: list[Command] = []
     for n in range(1, 31):
@@ -389,7 +408,9 @@ def test_batched_outcome_gc_removes_exactly_the_old_outcomes(
 
 
 def test_outcome_gc_command_in_the_old_format_decodes() -> None:
-    """Old log entries lack the field `after`. They start at the first attempt."""
+    """An `OutcomeGcCommand` from an older release lacks the resume position `after`, which defaults to the first
+    transaction attempt.
+    """
     old = msgspec.msgpack.encode([9, TERM, 1, 4, b"a", b"z", 10])
     assert decode_command(old) == OutcomeGcCommand(TERM, 1, Timestamp(4), b"a", b"z", 10)
 
@@ -426,7 +447,9 @@ def test_restart_after_a_split_does_not_change_the_numbering_of_prepared_parts()
 
 @pytest.mark.parametrize(("mergeable", "sequence"), [(True, 2), (False, 4001)])
 def test_a_growing_table_does_not_run_out_of_replica_ids(mergeable: bool, sequence: int) -> None:
-    """A mergeable split restarts the numbering of replicas in its right-hand range."""
+    """A split with the `mergeable` flag restarts the replica id sequence in the new right-hand range, so repeated
+    splits do not exhaust it.
+    """
     moved = Config((REPLICA, make_replica_id(NodeId(2), 4000)))
     split = SplitCommand(TERM, 2, b"m", RangeId(2), (REPLICA, make_replica_id(NodeId(2), 1)), mergeable)
     entries = [Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_CONFIG, moved.encode()), entry(1, split)]

@@ -1,6 +1,7 @@
-"""If a peer connection is lost during a send, the unsent frames are dropped and counted, and nothing raises.
+"""If a peer connection is lost during a send, the unsent frames are dropped and counted without an exception.
 
-An asyncio transport rejects writes as soon as it starts closing, one loop iteration before its protocol is notified.
+An asyncio transport rejects writes as soon as it starts closing, one loop iteration before its protocol is
+notified.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class Caller:
-    """The transport of node 1, with a plain socket that plays node 2."""
+    """A test setup with a real transport as node 1, and a plain socket that simulates node 2."""
 
     def __init__(self) -> None:
         self.events: list[str] = []
@@ -101,7 +102,9 @@ def test_frame_sent_on_a_closing_connection_is_dropped() -> None:
 
 
 def test_connection_reset_during_a_flush_drops_the_remaining_frames() -> None:
-    """The first write above the high-water mark goes to the socket immediately, and discovers the reset."""
+    """The first write that exceeds the send buffer's high-water mark goes to the socket immediately, and detects
+    the connection reset.
+    """
 
     async def scenario(caller: Caller) -> None:
         sock = await caller.connect()
@@ -121,7 +124,10 @@ def test_connection_reset_during_a_flush_drops_the_remaining_frames() -> None:
 
 
 def test_rejection_by_a_starting_node_is_not_logged() -> None:
-    """This rejection is temporary. Any other rejection is logged once."""
+    """A peer that is still starting rejects handshakes only temporarily, so that is not logged.
+
+    Any other rejection is logged once.
+    """
 
     async def scenario(caller: Caller) -> None:
         await caller.begin()

@@ -1,4 +1,6 @@
-"""Each kind of statement has the same result and effects on every route to the executor, such as COPY or a cursor."""
+"""A statement has the same result and side effects however it is executed, for example inside COPY or through a
+cursor.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,7 @@ from txndb.sql.session import streaming
 
 
 class Kind(NamedTuple):
-    """A statement that returns the number 2, with flags for its side effects."""
+    """A test statement that returns the number 2, and whether it deletes rows, takes locks or sends a notification."""
 
     sql: str
     deletes: bool = False
@@ -106,7 +108,7 @@ def first_error(messages):
 
 @pytest.mark.parametrize("name", KINDS)
 @pytest.mark.parametrize("route", ROUTES)
-def test_a_statement_behaves_the_same_on_every_route(database, route, name):
+def test_statement_behaves_the_same_on_every_execution_path(database, route, name):
     client, then = database
     kind = KINDS[name]
     # The second run outside a block finds a cached plan, and so may join a batch.

@@ -119,7 +119,7 @@ def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def skip_materialize(portals: object, block: object) -> None:
-        """Skip materializing the partly read portals."""
+        """Inject a bug: do not buffer the remaining rows of partly fetched portals."""
 
     assert _violation("append") == ""
     monkeypatch.setattr("txndb.sql.session.queries.portal_registry.OpenQueries.materialize", skip_materialize)

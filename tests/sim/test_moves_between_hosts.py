@@ -13,8 +13,9 @@ from txndb.sim.world import World
 
 
 def _run() -> tuple[World, str]:
-    """Start a cluster on one host and move its first node, which has no join addresses. Return the world and any
-    violation.
+    """Simulate a single-host cluster whose first node, which has no join addresses, moves to another host.
+
+    Return the simulation and its violation message, if any.
     """
     drawn = Request(workload="register", faults="none", nodes=3, seconds=2.0).options(1)
     options = msgspec.structs.replace(
@@ -40,7 +41,9 @@ def test_t1_all_nodes_widen_their_clock_error_bound_after_a_node_moves() -> None
 
 
 def test_t1_moved_node_that_skips_the_host_check_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The check is disabled both at startup and when the node reaches its peers."""
+    """The simulator reports a violation if a moved node does not check for a changed host, either at startup or
+    when it connects to its peers.
+    """
 
     async def skip_host_check(host: HostClockNode, join: list[str]) -> None:
         host.clock.placed = True

@@ -180,7 +180,9 @@ def test_snapshot_damaged_in_transit_is_rejected_and_resent(
 def test_damaged_snapshot_makes_replicas_diverge_without_frame_checksums(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The canary `frames-unchecked` causes a difference that the comparison of replica checksums detects."""
+    """With frame checksums disabled (the canary `frames-unchecked`), a corrupted snapshot is installed, and
+    comparing the replicas' checksums detects the divergence.
+    """
     world = LeaseWorld("frames-unchecked")
     leader, away = _make_follower_lag(world, monkeypatch)
     _corrupt_snapshot_message(world, monkeypatch, 1, lambda chunk: chunk[:-1] + bytes([chunk[-1] ^ 1]))

@@ -42,7 +42,9 @@ def test_failed_join_is_no_violation_while_a_members_clock_is_unsynchronized() -
 
 
 def test_multi_part_commits_have_no_violations_while_ranges_split(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each write gets its own Raft entry. Normally only large transactions are divided like this."""
+    """The test gives each write its own Raft entry, so that small transactions use the multi-part commit of large
+    ones.
+    """
     monkeypatch.setattr("txndb.txn.commit.write_set.ENTRY_WRITES_MAX", 1)
     report, _ = run_seed(Request(seconds=3.0, faults="database"), 9)
     assert report.ok, report.violation

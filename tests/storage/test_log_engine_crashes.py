@@ -190,7 +190,9 @@ class Node:
         self.votes[range_id] = log.hard_state()[:2]
 
     def truncate(self, range_id: int) -> None:
-        """P3: read the applied index, then sync the engine, then truncate."""
+        """Truncate the Raft log in the order that rule P3 requires: read the applied index, sync the engine, then
+        truncate.
+        """
         state = self.stored(range_id)
         if state is None:
             return

@@ -125,7 +125,9 @@ def test_scan_seeks_past_keys_with_many_versions(engine: Engine, reverse: bool) 
 
 
 def test_gc_keeps_a_tombstone_while_older_versions_remain(engine: Engine) -> None:
-    """Otherwise a deleted value would reappear between two pages of garbage collection."""
+    """If GC removed a tombstone before the older versions, a deleted value would reappear between two pages of
+    garbage collection.
+    """
     for ts in range(1, 10):
         put(engine, b"k", ts, b"v%d" % ts)
     put(engine, b"k", 10, None)

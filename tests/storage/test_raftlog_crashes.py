@@ -18,7 +18,7 @@ pytestmark = pytest.mark.fuzz
 
 
 def _recover_through_crashes(driver: Driver, *, power: bool) -> None:
-    """Crash, and crash again during some of the recoveries."""
+    """Crash the disk and recover the log, injecting further crashes during some recovery attempts."""
     rng, disk = driver.rng, driver.disk
     while True:
         if power:

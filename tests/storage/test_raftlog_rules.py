@@ -283,8 +283,9 @@ def test_p3_applied_index_must_lie_between_truncation_point_and_last_index() -> 
 
 @pytest.mark.parametrize("log_holds_it", [False, True])
 def test_p4_an_interrupted_snapshot_is_completed(log_holds_it: bool) -> None:
-    """The crash comes after the intent and the data are durable, but before the log is reset. If the log contains the
-    snapshot's last entry, the later entries are kept.
+    """The node crashes after a snapshot's intent record and data are durable, but before the Raft log is reset.
+
+    If the log contains the snapshot's last entry, recovery keeps the later entries.
     """
     disk = new_disk()
     log = open_log(disk, create=True)
@@ -309,7 +310,10 @@ def test_p4_an_interrupted_snapshot_is_completed(log_holds_it: bool) -> None:
 
 
 def test_p4_recovery_ignores_a_snapshot_that_was_never_installed() -> None:
-    """The logged intent does not excuse an applied index beyond the snapshot, which is still corruption."""
+    """Recovery ignores the intent record of a snapshot whose data was never written.
+
+    An applied index beyond both the log and that snapshot is still reported as corruption.
+    """
     log = open_log(new_disk(), create=True)
     replica = append(log, 1, 1, 10)
     replica.snapshot_intent(20, 1)
@@ -398,8 +402,9 @@ def test_p6_damaged_segment_header_is_not_mistaken_for_an_unfinished_segment() -
 
 
 def test_p6_idle_log_records_that_its_last_flush_was_synced() -> None:
-    """With that record (the attestation), damage in the last flush is reported instead of being discarded as a torn
-    write.
+    """An idle log writes a record (an attestation) that its last flush was synced.
+
+    Recovery then reports damage in that flush as corruption, instead of discarding it as a torn write.
     """
     disk = new_disk()
     log, name = _three_flushes(disk)

@@ -17,7 +17,7 @@ from txndb.storage.rocks import FORCED_FLUSH_BYTES, RocksEngine
 
 
 def _write(engine: RocksEngine, number: int) -> None:
-    """Write one batch with a key of its own and a shared counter, which stands for the applied index."""
+    """Write one batch that sets a unique key and updates a counter key, which simulates the applied index."""
     batch = WriteBatch()
     batch.put(b"batch/%06d" % number, bytes(40))
     batch.put(b"applied", b"%d" % number)
@@ -93,7 +93,7 @@ def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switc
 
 
 def test_p3_writes_between_sync_and_flush_are_synced_before_the_switch(tmp_path: Path) -> None:
-    """The memtable is switched with everything in it durable, even if a write came in between."""
+    """A write that arrives between a sync and a memtable flush is also synced before RocksDB switches memtables."""
     source = tmp_path / "db"
     engine = RocksEngine(str(source))
     _write(engine, 1)

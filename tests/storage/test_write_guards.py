@@ -13,7 +13,7 @@ from txndb.storage.rocks import RocksEngine
 
 
 def test_p5_log_handle_of_a_replaced_empty_replica_rejects_writes() -> None:
-    """Otherwise it would write records of an unknown replica for a range that now has another replica."""
+    """A stale log handle must not write records for its old replica id after the range has received a new replica."""
     log = open_log(new_disk(), create=True)
     first = log.replica(1, 1)
     second = log.replica(1, 2)
@@ -24,7 +24,9 @@ def test_p5_log_handle_of_a_replaced_empty_replica_rejects_writes() -> None:
 
 
 def test_p3_engine_syncs_before_switching_memtables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise a crash could lose earlier batches from RocksDB's old write-ahead log."""
+    """Without a sync before the memtable switch, a crash could lose earlier batches from RocksDB's old write-ahead
+    log.
+    """
     engine = RocksEngine(str(tmp_path / "db"))
     batch = WriteBatch()
     batch.put(b"k", b"v")

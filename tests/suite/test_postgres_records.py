@@ -1,4 +1,4 @@
-"""Recording, reading and checking PostgreSQL's answers, and finding its programs."""
+"""Tests of the helpers that record, load and check PostgreSQL's reference results, and that locate its binaries."""
 
 import pytest
 

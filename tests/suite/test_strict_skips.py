@@ -1,4 +1,4 @@
-"""The option `--strict-skips`, tried on a small suite for which only the Git history is missing."""
+"""Tests of the pytest option `--strict-skips`, on a small suite whose only missing prerequisite is the Git history."""
 
 import os
 import subprocess

@@ -74,7 +74,11 @@ def leaseholder(cluster: RealCluster) -> int:
 
 
 def test_a_minority_cannot_commit(cluster: RealCluster) -> None:
-    """The isolated node is not the leaseholder, which would keep waiting for the outcome of its proposed commit."""
+    """An UPDATE through a partitioned node fails.
+
+    The test isolates a follower, because an isolated leaseholder would propose the commit and keep waiting for its
+    outcome.
+    """
     number = leaseholder(cluster) % 3 + 1
     alone = cluster.connect(number, autocommit=True)
     alone.execute("SET statement_timeout = '2s'")

@@ -103,7 +103,10 @@ def test_transactions_commit_with_clock_skew_within_the_bound(world: SimulatedCl
 
 
 def test_every_injected_fault_is_logged(world: SimulatedCluster) -> None:
-    """A failure report ends with the log in `story`. A fault missing from it would look like a database bug."""
+    """Every injected fault must appear in the event log `story`, which failure reports print.
+
+    The effects of an unlogged fault would look like a database bug.
+    """
     faults: list[tuple[Callable[[], object], str]] = [
         (lambda: world.partition([3]), "partition [[3], [1, 2]]"),
         (lambda: world.pause(2), "n2 is paused"),

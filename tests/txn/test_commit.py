@@ -51,7 +51,10 @@ def test_R5_failed_commit_aborts_every_participant_that_was_sent_a_prepare() -> 
 
 @pytest.mark.parametrize("status", [api.OutcomeStatus.COMMITTED, api.OutcomeStatus.UNKNOWN_TOO_OLD])
 def test_M7_prepared_writes_are_kept_unless_the_anchor_reports_an_abort(status: int) -> None:
-    """Discarding them could lose the writes of a committed transaction."""
+    """Prepared writes may be discarded only if the range that records the outcome (the anchor) reports an abort.
+
+    Otherwise a committed transaction could lose writes.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"p")
@@ -65,7 +68,7 @@ def test_M7_prepared_writes_are_kept_unless_the_anchor_reports_an_abort(status: 
 
 
 def test_M7_outcome_is_unknown_if_the_recovery_request_fails() -> None:
-    """A rejected recovery request says nothing about the commit that was sent before it."""
+    """If the request to look up a commit's outcome is rejected, the commit may still have succeeded."""
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b")
@@ -79,7 +82,10 @@ def test_M7_outcome_is_unknown_if_the_recovery_request_fails() -> None:
 
 
 def test_M7_commit_succeeds_if_a_prepare_finds_it_already_committed() -> None:
-    """A one-phase commit got `Moved`, but a duplicate of its message committed. Reporting 40001 would be wrong."""
+    """A one-phase commit is rejected with `Moved`, but a duplicate of the request commits.
+
+    The gateway learns this when it falls back to two phases, and must report success instead of 40001.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"c")
@@ -102,7 +108,9 @@ def test_M6_commit_sent_once_and_rejected_as_too_old_is_a_retry_error() -> None:
 
 
 def test_M6_decision_sent_once_without_a_prepare_record_is_a_retry_error() -> None:
-    """Recovery aborted the transaction, and that outcome has since been garbage collected."""
+    """The commit decision finds no prepare record, because recovery aborted the transaction and its outcome was
+    garbage-collected. The decision was sent only once, so the transaction can safely be retried.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"p")
@@ -172,7 +180,9 @@ def test_a_transaction_too_large_for_one_entry_is_prepared_in_parts(
 
 
 def test_prepare_requests_respect_the_entry_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The first write of each part counts toward its size. Otherwise a resend could divide the keys differently."""
+    """When writes are divided into prepare requests, the first write of each request counts toward the size limit
+    too. Otherwise a resend could divide the keys differently.
+    """
     monkeypatch.setattr(write_set, "ENTRY_WRITE_BYTES_MAX", 3)
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -185,7 +195,9 @@ def test_prepare_requests_respect_the_entry_size_limit(monkeypatch: pytest.Monke
 def test_R5_remaining_parts_are_regrouped_after_a_split(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Otherwise the transaction could commit without some of its writes."""
+    """After a split, the writes that are not yet prepared must be regrouped by range, or the transaction could
+    commit without some of them.
+    """
     in_parts_of_two(monkeypatch)
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -202,7 +214,9 @@ def test_R5_remaining_parts_are_regrouped_after_a_split(
 
 
 def test_D1_transaction_without_writes_fails_if_its_catalog_lease_expired() -> None:
-    """Its reads used a schema that may have changed since."""
+    """A transaction that only read must also fail once its catalog lease expires, because the schema may have
+    changed.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -215,7 +229,11 @@ def test_D1_transaction_without_writes_fails_if_its_catalog_lease_expired() -> N
 
 
 def test_D4_commit_without_writes_advances_the_gateway_clock() -> None:
-    """Such a commit has no commit wait, but its catalog lease must still be released at a later timestamp."""
+    """A commit without writes skips commit wait.
+
+    It must still advance the gateway's clock, so that the catalog lease is released at a timestamp after the commit
+    timestamp.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()

@@ -1,4 +1,4 @@
-"""Each commit protocol passes through the phases that the table of transitions and the manual describe."""
+"""Each commit protocol follows the state transitions that the transition table and the documentation specify."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ MANUAL = Path(__file__).parents[2] / "docs/architecture/transactions.md"
 
 
 def commit(reads, writes, disturb=None):
-    """Commit a transaction whose keys are the given letters, and return its state. The ranges meet at "m"."""
+    """Commit a transaction that reads and writes the given one-letter keys, and return its commit state.
+
+    The key space is split into two ranges at "m".
+    """
     states = []
 
     async def scenario(gateway):
@@ -56,7 +59,7 @@ def phases_of(commit_state):
         ("", "bcd", "staged", "locking preparing validating deciding committed"),
     ],
 )
-def test_reads_and_writes_determine_the_protocol(monkeypatch, reads, writes, protocol, phases):
+def test_read_and_write_sets_determine_the_commit_protocol(monkeypatch, reads, writes, protocol, phases):
     monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 2)
     monkeypatch.setattr("txndb.clock.Clock.wait_us_until_past", lambda clock, timestamp: 0)
     final = commit(reads, writes)
@@ -96,7 +99,7 @@ def test_attempt_is_unsealed_when_it_chooses_its_protocol_again():
         "aborted:unchosen locking:unchosen",
     ],
 )
-def test_validate_rejects_a_step_that_the_table_lacks(steps):
+def test_validate_rejects_a_transition_missing_from_the_transition_table(steps):
     commit_state = CommitState()
     commit_state.enter(Phase.LOCKING)
     for step in steps.split():

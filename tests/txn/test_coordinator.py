@@ -149,7 +149,9 @@ def test_K4_lock_check_raises_40001_if_any_range_lost_its_locks() -> None:
 
 
 def test_K4_lock_check_follows_a_split_to_the_new_range() -> None:
-    """Treating `Moved` as success would miss locks that the new range has lost."""
+    """When a lock check gets `Moved` after a split, it must be repeated at the new range, which may have lost the
+    locks.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -289,7 +291,9 @@ def test_M7_aborted_outcome_raises_a_retry_error() -> None:
 
 
 def test_M7_rejected_resend_of_a_commit_looks_up_the_outcome() -> None:
-    """The first request may have committed, so the rejection of the second proves nothing."""
+    """If a resent commit request is rejected, the original may still have committed, so the gateway must look up
+    the outcome.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -541,7 +545,10 @@ def test_R5_lock_lost_in_a_split_records_an_abort_at_the_anchor() -> None:
 
 
 def test_R3_both_halves_of_a_split_participant_are_resolved() -> None:
-    """The participant splits after it has prepared. Both halves must be resolved before the anchor may forget them."""
+    """A participant range splits after it has prepared.
+
+    The writes in both resulting ranges must be resolved before the commit record may be deleted.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -716,7 +723,9 @@ def test_oversized_single_value_fails_and_rollback_releases_its_lock() -> None:
 
 
 def test_get_is_not_split_when_too_many_requests_are_waiting() -> None:
-    """This error has the same SQLSTATE as an oversized response, but smaller requests would not help."""
+    """The error for too many waiting requests has the same SQLSTATE as an oversized response, but splitting the
+    request would not help.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(api.Get, 1, api.Refused("54000", "too many requests wait"))
@@ -741,7 +750,10 @@ def test_K5_unavailable_range_does_not_block_releasing_locks_elsewhere() -> None
 
 @pytest.mark.parametrize("locked", [False, True])
 def test_scan_yields_to_the_event_loop_between_empty_pages(locked: bool) -> None:
-    """A local page never suspends the task, so filtering a large table could make the node miss its heartbeats."""
+    """Reading a page from a local replica never suspends the task.
+
+    Without explicit yields, filtering a large table could make the node miss its heartbeats.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         seen: list[bytes] = []

@@ -6,8 +6,8 @@ from txndb.ranges.leaseholder import Leaseholder
 
 
 def test_optimistic_scan_sees_committed_writes_that_are_not_yet_resolved(monkeypatch):
-    """The committed rows are still in a prepare record. The range also has an uncommitted writer, which may be
-    skipped.
+    """An optimistic scan may ignore the locks of an uncommitted writer, but must see committed rows that are still
+    stored only in a prepare record.
     """
     world, handle = LeaseWorld(started=1), Leaseholder.handle
     session, other = world.connect(1), world.connect(1)

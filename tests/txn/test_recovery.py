@@ -69,8 +69,8 @@ def test_M5_unavailable_participant_does_not_block_resolving_the_others() -> Non
 
 
 def test_M6_prepared_writes_are_aborted_if_the_outcome_is_too_old_to_know() -> None:
-    """A commit's record is kept until all its writes are resolved, so this attempt never committed. Without the
-    abort, its keys would stay locked forever.
+    """A commit record is kept until all its writes are resolved, so an old prepared transaction without one never
+    committed. Recovery must abort it, or its keys would stay locked forever.
     """
 
     async def scenario(gateway: FakeGateway) -> None:

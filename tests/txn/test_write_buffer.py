@@ -16,7 +16,7 @@ KEYS = [b"a", b"bb", b"ccc", b"dddd"]
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_savepoints_restore_and_show_earlier_contents(seed):
+def test_buffer_can_be_read_at_or_rolled_back_to_a_savepoint(seed):
     rng = Random(seed)
     buffer = WriteBuffer(NodeLimits())
     contents = {}
@@ -43,7 +43,7 @@ def test_savepoints_restore_and_show_earlier_contents(seed):
             assert buffer.size_bytes == sum(len(key) + len(value or b"") for key, value in contents.items())
 
 
-def test_values_that_open_savepoints_keep_count_against_the_limit():
+def test_values_retained_for_savepoints_count_toward_the_size_limit():
     buffer = WriteBuffer(NodeLimits(transaction_bytes=250))
     for _ in range(2):
         buffer.put(b"k", bytes(100))

@@ -1,4 +1,6 @@
-"""The cluster's clock error bound stays safe across restarts, joins and interrupted raises (rule T1)."""
+"""The cluster's clock error bound stays safe when nodes restart or join, or when an increase of the bound is
+interrupted (rule T1).
+"""
 
 from __future__ import annotations
 
@@ -50,7 +52,7 @@ def test_t1_restarted_node_of_a_multi_host_cluster_does_not_assume_a_shared_cloc
 
 
 def test_nodes_on_one_host_still_share_its_clock_after_a_restart() -> None:
-    """A cluster on one host needs no time daemon."""
+    """Nodes on one host read the same clock, so they can restart without clock synchronization (NTP)."""
     world = LeaseWorld()
     clock = _restart(world, 2, 1 << 62)
     assert not clock.left
@@ -76,7 +78,9 @@ def _admit(world: LeaseWorld, admitting: int, error_us: int) -> asyncio.Task[byt
 
 
 def _before_step(world: LeaseWorld, number: int, step: int, do: Callable[[], Awaitable[None]]) -> None:
-    """Run `do` once, just before the node handles the given step of raising the bound."""
+    """Run `do` once, just before the node handles the given step of the protocol that increases the clock error
+    bound.
+    """
     bound = world.node(number).clock_bound
     take, done = bound.on_call, False
 
@@ -106,7 +110,10 @@ def _bounds_of(world: LeaseWorld, number: int) -> tuple[int, int]:
 @pytest.mark.parametrize("step", [WIDEN_EARLIEST, WIDEN_LATEST])
 @pytest.mark.parametrize("again", [1, 2, 3])
 def test_t1_interrupted_raise_of_the_clock_bound_is_completed_by_the_next_join(step: int, again: int) -> None:
-    """The next join may go to a member that the interrupted raise reached, or to one that it missed."""
+    """An increase of the clock error bound is interrupted after reaching only some members.
+
+    The next join request completes it, whichever member receives that request.
+    """
     world = LeaseWorld()
     _before_step(world, 3, step, _fail_connection)
     with pytest.raises(UnavailableError):
@@ -169,7 +176,10 @@ def test_t1_concurrent_raises_never_lower_the_clock_bound() -> None:
 
 
 def test_t1_larger_of_two_simultaneously_received_clock_bounds_is_kept() -> None:
-    """The node handles both requests in one event loop iteration. The second must not undo the first."""
+    """A node receives two new clock error bounds in one event loop iteration.
+
+    The smaller must not overwrite the larger.
+    """
     world = LeaseWorld()
     node = world.node(3)
 
@@ -246,7 +256,7 @@ def test_t1_member_list_received_on_join_survives_power_loss() -> None:
 
 
 def test_t1_clock_bound_rises_as_the_kernel_clock_error_grows() -> None:
-    """The error grows by 500 us per second, as it does between the updates of a time daemon."""
+    """The kernel's clock error estimate grows by 500 us per second, as it does between NTP updates."""
     world = LeaseWorld(seed=3)
     clocks = [_restart(world, number, 1_000) for number in (1, 2, 3)]
     ((_, bound_us),) = set(_bounds(world))
@@ -262,7 +272,10 @@ def test_t1_clock_bound_rises_as_the_kernel_clock_error_grows() -> None:
 def test_t1_clock_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_one(
     error_us: int,
 ) -> None:
-    """Otherwise the healthy nodes would stop serving too, or would wait out the huge error at every future commit."""
+    """The clock error bound must grow to cover the synchronized clocks, or their nodes would stop serving.
+
+    It must not cover the unsynchronized clock, or every later commit would wait for that clock's huge error.
+    """
     world = LeaseWorld(seed=3)
     clocks = [_restart(world, number, 1_000) for number in (1, 2, 3)]
     bound_us = _bounds_of(world, 1)[1]
@@ -278,7 +291,7 @@ def test_t1_clock_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_o
 
 
 def test_constant_clock_error_equal_to_the_clock_bound_does_not_raise_it() -> None:
-    """An error that does not grow needs no headroom below the bound."""
+    """The clock error bound needs a safety margin only above a clock error that is growing."""
     world = LeaseWorld(seed=3)
     before = _bounds(world)
     _restart(world, 2, before[0][1])
@@ -311,7 +324,10 @@ def test_t1_unsynchronized_clock_stops_its_node_without_raising_the_clock_bound(
 
 
 def test_t1_node_at_another_members_address_cannot_acknowledge_a_clock_bound_for_it() -> None:
-    """Otherwise the raise would skip the absent member, which could return at a new address with the old bound."""
+    """A node that reuses a stopped member's address must not acknowledge a new clock error bound on its behalf.
+
+    The member could otherwise return at another address and still use the old bound.
+    """
     world = LeaseWorld(seed=3)
     world.hosts[2].kill()
     members = world.node(1).membership.members

@@ -71,7 +71,7 @@ def test_startup_waits_until_the_clock_passes_the_gc_threshold() -> None:
 
 
 def _skew_clocks(world: LeaseWorld) -> None:
-    """Set the leader's clock back and node 2's clock forward, without either node noticing."""
+    """Set the leader's clock back and node 2's clock forward, without changing the clock error that they report."""
     world.hosts[0].clock.jump(-8_000_000)
     world.hosts[1].clock.jump(2_500_000)
 
@@ -126,7 +126,10 @@ def _seconds(world: LeaseWorld, work: Callable[[], object]) -> float:
 
 
 def test_d4_ddl_does_not_wait_for_the_clock_of_a_node_that_is_ahead() -> None:
-    """The node releases its catalog lease with a far-future timestamp, but the DDL need only wait for the expiry."""
+    """A node with a fast clock releases its catalog lease with a far-future timestamp.
+
+    DDL waits only until the lease expires, not until that timestamp.
+    """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     world.at(3, "SELECT k FROM t")
@@ -139,7 +142,10 @@ def test_d4_ddl_does_not_wait_for_the_clock_of_a_node_that_is_ahead() -> None:
 
 
 def test_d1_commit_beyond_its_catalog_lease_aborts_without_commit_wait() -> None:
-    """Otherwise it would hold its locks until the far-future timestamp that the wrong clock chose."""
+    """A wrong clock chooses a commit timestamp far beyond the catalog lease's expiry.
+
+    The transaction must abort at once instead of holding its locks until that time.
+    """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
     connection = world.connect(3)
@@ -155,7 +161,9 @@ def test_d1_commit_beyond_its_catalog_lease_aborts_without_commit_wait() -> None
 
 
 def test_joining_node_is_admitted_once_its_clock_synchronizes() -> None:
-    """The error bound cannot be raised, because the replaced member is gone. A synchronized clock needs no raise."""
+    """A replacement node with a large clock error cannot join, because increasing the clock error bound requires
+    the dead member that it replaces. It joins once its clock error fits the existing bound.
+    """
     world = LeaseWorld()
     host = world.hosts[2]
     host.power_off()
@@ -187,7 +195,10 @@ def test_t1_leader_with_an_untrusted_clock_gives_up_its_leases() -> None:
 
 @pytest.mark.parametrize("jump_us", [-300_000, 300_000])
 def test_t1_silent_clock_jump_is_detected_by_comparison_with_peers(jump_us: int) -> None:
-    """Each node is on its own host, so the clock error bound is ten milliseconds."""
+    """A node whose clock jumps without reporting an error stops serving until the clock is corrected.
+
+    The nodes are on separate hosts, with a clock error bound of 10 ms.
+    """
     world = LeaseWorld(seed=3)
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     assert world.node(2).clock.error_bound_us == 10_000
@@ -202,7 +213,7 @@ def test_t1_silent_clock_jump_is_detected_by_comparison_with_peers(jump_us: int)
     assert world.at(2, "SELECT k FROM t") == [(1,)]
 
 
-def test_t1_clock_stays_trusted_without_a_majority_against_it() -> None:
+def test_t1_clock_stays_trusted_unless_a_majority_disagrees_with_it() -> None:
     """If only two nodes are up and their clocks disagree, either clock may be the wrong one."""
     world = LeaseWorld(seed=3)
     world.hosts[2].kill()
@@ -232,7 +243,11 @@ def test_t1_skew_between_nodes_that_claim_a_shared_clock_is_detected() -> None:
 def test_t1_joining_node_that_wrongly_claims_a_shared_clock_raises_the_clock_bound(
     empty: bool, declared_error_us: int
 ) -> None:
-    """The bound rises to the node's declared error (as with --clock fixed:5000), or to the default between hosts."""
+    """A joining node has the cluster's host id, but its clock is 2 ms ahead.
+
+    The clock error bound rises to the node's declared error (as with --clock fixed:5000), or else to the default
+    for multi-host clusters.
+    """
     world = LeaseWorld()
     machine = world.hosts[1]
     if empty:
@@ -254,7 +269,11 @@ def test_t1_joining_node_that_wrongly_claims_a_shared_clock_raises_the_clock_bou
 def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_clock_bound(
     monkeypatch: pytest.MonkeyPatch, empty: bool
 ) -> None:
-    """A time daemon may do this soon after boot. A clock probe's reply then has an earlier time than its request."""
+    """NTP may step the host's clock back soon after boot.
+
+    The reply to a clock probe then has an earlier time than the request, which must not be mistaken for skew
+    between nodes.
+    """
     world = LeaseWorld()
     machine = world.hosts[2]
     machine.kill()
@@ -282,7 +301,10 @@ def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_clock_boun
 def test_t1_node_reusing_a_dead_members_address_counts_once_in_clock_comparisons(
     seed: int, off_us: int
 ) -> None:
-    """Two members have the same address. The node must not be probed twice, and must not probe itself."""
+    """A live node and a dead member are registered at the same address.
+
+    Peers must not probe the live node's clock twice, and it must not probe itself.
+    """
     world = LeaseWorld(seed=seed)
     machine = world.hosts[1]
     machine.power_off()
@@ -336,7 +358,10 @@ def test_t1_slow_network_does_not_make_correct_clocks_untrusted() -> None:
 
 
 def test_untrusted_clock_is_listed_as_pending_work() -> None:
-    """Callers wait until nothing is pending and then read from every node. This node would refuse the read."""
+    """Callers wait until the cluster reports no pending work, and then read from every node.
+
+    A node with an untrusted clock would refuse that read, so it must be reported as pending.
+    """
     world = LeaseWorld()
     world.wait(3.0)
     assert world.node(3).pending() == []

@@ -197,7 +197,7 @@ def test_query_runs_on_one_node_that_has_all_ranges_even_after_replicas_move():
 
 @pytest.fixture
 def fragments(monkeypatch):
-    """Lists the node, the spans and the number of result rows of each fragment that has run."""
+    """Record the node, the key spans and the number of result rows of each query fragment that runs."""
     executed, run = [], LocalReads.run
 
     async def noted(self, current, *rest):

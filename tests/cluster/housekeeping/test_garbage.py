@@ -35,7 +35,10 @@ def with_table(world: LeaseWorld) -> LeaseWorld:
 
 
 def versions(world: LeaseWorld) -> set[int]:
-    """Return the distinct per-node counts of stored row versions, excluding the one row of the table `kept`."""
+    """Count the MVCC row versions on each node, excluding the single row of the table `kept`.
+
+    Return the set of counts.
+    """
     span = data_span(TABLES, prefix_end(TABLES))
     return {len(list(world.node(number).engine.iterate(*span))) - 1 for number in (1, 2, 3)}
 

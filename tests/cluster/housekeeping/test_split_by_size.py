@@ -63,7 +63,7 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
 
 
 def test_split_waits_for_a_long_running_transaction_in_the_range(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another node may become the first leader of the right half, which would lose the transaction's locks."""
+    """After a split, another node may lead the new right-hand range, and the transaction would lose its locks there."""
     _set_max_range_bytes(monkeypatch, 40_000)
     world = LeaseWorld()
     worker, writer = world.connect(1), world.connect(2)
@@ -83,7 +83,7 @@ def test_split_waits_for_a_long_running_transaction_in_the_range(monkeypatch: py
 
 
 def test_meta_index_is_never_split(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes look up all ranges in range 1, so they could not find a part of the index that was split off."""
+    """The meta index, which maps keys to ranges, must stay in range 1, because nodes look for it only there."""
     world = LeaseWorld()
     node, process = world.node(1), world.hosts[0].incarnation
     assert process is not None
@@ -137,7 +137,9 @@ def test_old_mvcc_versions_cause_a_split_only_at_eight_times_the_size_limit(
 def test_range_too_large_for_a_snapshot_is_split_before_it_is_replicated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A second voter that cannot get its snapshot would block the range forever, because a group of two needs both."""
+    """Adding a second voter that cannot receive its snapshot would block the range forever, because the quorum of a
+    two-voter Raft group is both voters.
+    """
     world = LeaseWorld(started=1, binary_version=2)
     _fill(world, 400)  # All rows are in one range.
     world.restart(1)  # A restart resets the count of bytes written.
@@ -195,7 +197,9 @@ def _replica_counts(world: LeaseWorld) -> set[int]:
 def test_meta_index_write_with_an_unknown_outcome_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Otherwise nodes without a replica of the range could not find it until its leader changed."""
+    """If a range's entry in the meta index (the map from keys to ranges) were not written, nodes without a replica
+    of the range could not find it until its leader changed.
+    """
     world = LeaseWorld(started=1)
     node, process = world.node(1), world.hosts[0].incarnation
     assert process is not None

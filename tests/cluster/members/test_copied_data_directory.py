@@ -49,7 +49,10 @@ def test_p7_outdated_copy_of_a_data_directory_is_refused(original_runs: bool) ->
 
 
 def test_p7_copied_data_directory_is_refused_despite_corrupted_messages() -> None:
-    """A corrupted reply shows that some process answered, so the check must be repeated."""
+    """A starting node checks whether another process already uses its node id.
+
+    A corrupted reply shows that some process answered, so the node must repeat the check.
+    """
     world = LeaseWorld()
     copy = world.hosts[1].duplicate()
     world.network.options = NetworkOptions(corrupt=0.02)

@@ -21,7 +21,7 @@ UNSYNCHRONISED_US = 1 << 62
 
 
 def _parts_on(host_id: str) -> Parts:
-    """Return simulator parts whose nodes have the given host id."""
+    """Return the simulator's node factory (`Parts`), configured to give every node this host id."""
 
     async def open_core(env: SimEnvironment) -> NodeCore:
         node = await open_node(env)
@@ -60,7 +60,7 @@ def _identity(world: LeaseWorld, number: int) -> Identity:
 
 @pytest.mark.parametrize("number", [1, 3])
 def test_t1_moving_a_node_to_another_host_raises_the_clock_bound(number: int) -> None:
-    """Node 3 has a seed address to join through, and node 1 has none."""
+    """The move is detected both for a node that has a `--join` address (node 3) and for one that has none (node 1)."""
     world = LeaseWorld()
     clock = _start(world, number, "elsewhere", 8_000)
     assert world.hosts[number - 1].ready
@@ -87,7 +87,9 @@ def test_t1_moved_node_does_not_serve_until_the_clock_bound_is_raised() -> None:
 
 
 def test_t1_moved_node_with_an_unsynchronized_clock_does_not_start() -> None:
-    """A second attempt fails too, and the other nodes keep serving."""
+    """A node that was moved to a host with an unsynchronized clock fails to start twice, while its peers keep
+    serving.
+    """
     world = LeaseWorld()
     for _ in range(2):
         _start(world, 3, "elsewhere")
@@ -136,7 +138,10 @@ def test_nodes_of_a_rebooted_host_still_share_its_clock() -> None:
 
 
 def test_nodes_of_a_rebooted_host_start_without_a_lost_member() -> None:
-    """A new node then replaces the lost member on the same host."""
+    """After a host reboots, two of its three nodes start without the third.
+
+    A new node on that host can then replace the third.
+    """
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2):
@@ -236,7 +241,9 @@ def test_t1_unresponsive_peer_is_not_assumed_to_be_on_the_same_host() -> None:
 
 
 def test_t1_node_distrusts_its_clock_once_peers_on_another_host_start_serving() -> None:
-    """The nodes first made contact while the moved ones were still starting and the bound could not be raised."""
+    """Nodes 1 and 2 move to another host, and first contact node 3 during startup, when the clock error bound
+    cannot be raised. Once they serve, node 3 must stop trusting its clock.
+    """
     world = LeaseWorld()
     for number in (1, 2):
         world.hosts[number - 1].kill()
@@ -264,7 +271,9 @@ def test_t1_moved_nodes_stuck_in_startup_do_not_make_a_healthy_clock_untrusted()
 
 
 def test_t1_minority_on_the_old_host_does_not_serve_until_the_clock_bound_is_raised() -> None:
-    """The majority on the new host keeps serving meanwhile."""
+    """After most nodes move to a new host, they keep serving, while the node left behind waits for a larger clock
+    error bound.
+    """
     world = LeaseWorld()
     world.hosts[2].kill()
     _move_two(world)
@@ -291,7 +300,10 @@ def test_t1_moving_all_nodes_to_separate_hosts_raises_the_clock_bound() -> None:
 
 
 def test_node_of_a_multi_host_cluster_can_move_while_a_member_is_down() -> None:
-    """The node never shared a clock, so the error bound need not be raised."""
+    """The clock error bound already covers separate hosts.
+
+    Moving a node therefore needs no increase of the bound, which would require all members to be up.
+    """
     world = LeaseWorld(seed=3)
     world.hosts[0].kill()
     _start(world, 3, "elsewhere", 8_000)

@@ -46,7 +46,9 @@ def test_new_address_of_a_member_is_used_before_it_is_committed() -> None:
 
 @pytest.mark.parametrize("address", ["[::1]", "db..example:7433", "x" * 70 + ":7433", ""])
 def test_join_with_an_invalid_address_is_refused_without_using_a_node_id(address: str) -> None:
-    """Otherwise every member would store the address, because it is distributed before any node connects to it."""
+    """If the join were accepted, every member would store the address, because it is distributed before any node
+    connects to it.
+    """
     world = LeaseWorld()
     first = world.node(1)
 
@@ -90,9 +92,10 @@ def _all_members_run(world: LeaseWorld, newcomer: SimHost) -> bool:
 @pytest.mark.parametrize("lost", [1, 2])
 @pytest.mark.parametrize("how", ["answer", "outcome", "newcomer"])
 def test_retried_join_leaves_no_phantom_member(lost: int, how: str) -> None:
-    """A phantom member would block every raise of the clock error bound.
+    """A retried join must not register a second node id that no process uses. Such a member would block every
+    increase of the clock error bound.
 
-    Either the reply to a join request is lost, or the new node loses power before it can store the reply.
+    The join is retried because its reply is lost, or because the new node loses power before storing the reply.
     """
     world = LeaseWorld()
     newcomer = _newcomer(world)

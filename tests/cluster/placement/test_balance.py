@@ -67,7 +67,10 @@ def split_key_for(requests, **options):
 
 @pytest.mark.parametrize("crossing", [False, True])
 def test_load_split_is_skipped_if_it_would_force_two_phase_commits(crossing):
-    """Commits are a small share of the requests, but every transaction would pay for the second phase."""
+    """A busy range is not split if its transactions write on both sides of the split key.
+
+    They would need two-phase commit, which matters even though most requests are reads.
+    """
     rng, requests = Random(1), []
     for _ in range(300):
         keys = [b"%05d" % rng.randrange(1000) for _ in range(12)]

@@ -132,8 +132,8 @@ def test_G14_refused_merge_is_retried_with_backoff():
 
 
 def test_G14_merge_into_range_1_is_not_blocked_by_its_own_meta_index_write():
-    """Regression test (seed 6410): the freeze was written to the meta index in range 1, and a long commit wait kept
-    that row locked.
+    """Regression test (seed 6410): freezing the right-hand range for the merge updated its row in the meta index,
+    which is in range 1. A long commit wait kept that row locked, which blocked the merge.
     """
     world = PlaceWorld(3, 2, range_merge_after=1)
     for node in world.running():

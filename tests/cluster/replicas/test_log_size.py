@@ -44,7 +44,10 @@ def grow_and_compact(world: StoreWorld, size: int = 2 * OPTIONS.log_bytes_max) -
 
 
 def with_proposals(count: int, *, are_committed: bool) -> StoreWorld:
-    """Return a store that leads the idle range, whose third replica lacks the last entries."""
+    """Return a store that has proposed `count` writes as leader of the range `IDLE`.
+
+    The third replica acknowledges none of them.
+    """
     world = new_world()
     lead(world)
     replica = world.store.slots[IDLE].replica

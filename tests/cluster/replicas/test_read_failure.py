@@ -13,7 +13,10 @@ from txndb.sim.machine.loop import ProcessEnded
 
 @pytest.mark.parametrize("fault", ["rot", "read"])
 def test_p6_node_stops_if_it_cannot_read_an_old_log_entry(fault: str) -> None:
-    """Such a read happens when a lagging follower needs entries that the leader has only on disk."""
+    """The test injects an I/O error or corruption into a log entry that is only on disk.
+
+    A leader reads such entries to catch up a lagging follower.
+    """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), (3)")
     world.restart(2)  # After a restart, the entries are only on disk.

@@ -19,7 +19,9 @@ def world() -> LeaseWorld:
 
 
 def test_node_starts_after_being_isolated_for_longer_than_the_gc_ttl(world: LeaseWorld) -> None:
-    """Startup must not depend on a snapshot from the time when the node began to wait."""
+    """Startup must not read at a timestamp chosen before the network partition, because GC has removed those
+    versions.
+    """
     away = follower(world)
     host = world.hosts[away - 1]
     host.kill()
@@ -35,7 +37,10 @@ def test_node_starts_after_being_isolated_for_longer_than_the_gc_ttl(world: Leas
 
 
 def test_startup_catalog_read_is_retried_after_waiting_longer_than_the_gc_ttl(world: LeaseWorld) -> None:
-    """This read is the last step of startup, and checks whether the cluster has been bootstrapped."""
+    """The last step of startup reads the catalog to check whether the cluster is bootstrapped.
+
+    It must retry if its snapshot has become too old.
+    """
     away = follower(world)
     world.isolate(away)
     look = world.start(world.node(away).sql.start())

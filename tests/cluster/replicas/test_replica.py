@@ -1,4 +1,4 @@
-"""A replica in its store: redirects, a full disk, membership changes and garbage collection."""
+"""Tests of how a replica handles redirects, a full disk, membership changes and garbage collection."""
 
 from __future__ import annotations
 
@@ -77,7 +77,9 @@ def test_R3_not_leaseholder_response_includes_the_range_descriptor() -> None:
 
 
 def test_P1_full_disk_refuses_new_writes_but_lets_prepared_transactions_finish() -> None:
-    """Otherwise prepared transactions would keep their locks for as long as the disk is full."""
+    """If a full disk also refused commits and aborts, prepared transactions would keep their locks for as long as
+    the disk is full.
+    """
     world = StoreWorld(alone())
     leader(world)
     assert isinstance(prepare(world, "A", b"b"), api.Prepared)
@@ -96,7 +98,7 @@ def test_P1_full_disk_refuses_new_writes_but_lets_prepared_transactions_finish()
 
 @pytest.mark.parametrize("prefix", [META, CLUSTER])
 def test_P1_full_disk_still_accepts_writes_to_system_keys(prefix: bytes) -> None:
-    """Even reads need catalog leases, which are stored under these keys."""
+    """Catalog leases are stored under system keys, and even read-only queries need a catalog lease."""
     world = StoreWorld(alone())
     leader(world)
     fill_disk(world)
@@ -198,7 +200,10 @@ def test_mvcc_gc_continues_in_chunks_until_all_old_versions_are_removed(
 def test_gc_removes_all_commit_outcomes_of_one_key_in_several_chunks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """All outcomes share one anchor key, so each chunk must resume after the previous chunk's last attempt id."""
+    """Twenty transaction outcome records are stored under the same key.
+
+    Each GC batch must resume after the last record of the previous batch, identified by its attempt id.
+    """
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.make_timestamp", lambda us: ALWAYS)
     world = StoreWorld(alone())
     replica = leader(world)
@@ -214,7 +219,7 @@ def test_gc_removes_all_commit_outcomes_of_one_key_in_several_chunks(
 def test_gc_skips_a_range_without_writes_since_its_last_gc(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """This lets the range quiesce, and saves a node with much data from rescanning it."""
+    """Skipping GC lets an idle range quiesce, and avoids rescanning large amounts of unchanged data."""
     # Disable outcome GC, because this test's attempt ids contain no timestamps.
     monkeypatch.setattr(GarbageCollector, "_outcomes", lambda *_: None)
     world = StoreWorld(alone())
@@ -231,7 +236,9 @@ def test_gc_skips_a_range_without_writes_since_its_last_gc(
 
 
 def test_gc_processes_one_range_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """GC commands that are proposed together would all apply in one long step."""
+    """If GC commands for many ranges were proposed together, applying them would block the event loop for a long
+    time.
+    """
     world = StoreWorld(alone(1, b"a", b"h"), alone(2, b"h", b"p"), alone(3, b"p", b"z"))
     for range_id in (1, 2, 3):
         leader(world, range_id)

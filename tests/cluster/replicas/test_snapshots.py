@@ -46,7 +46,7 @@ class FakeTransport:
 
 
 def sender(world: StoreWorld) -> tuple[Node, FakeTransport]:
-    """Return a node on top of the world's store, and its fake transport."""
+    """Return a node that uses the store of `world`, and the fake transport through which it sends snapshots."""
     wire = FakeTransport()
     world.transport = cast(Any, wire)
     return node_over(world), wire
@@ -77,7 +77,10 @@ def test_snapshot_cancelled_before_its_task_starts_is_sent_again() -> None:
 
 
 def queue_four_snapshots() -> tuple[StoreWorld, Node, FakeTransport]:
-    """Lead four ranges for which node 3 needs snapshots, with the delivery of snapshots blocked."""
+    """Set up a node that leads four ranges and must send node 3 a snapshot of each.
+
+    Its transport blocks their delivery.
+    """
     boundaries = b"abcde"
     world = StoreWorld(
         *[descriptor(i + 1, boundaries[i : i + 1], boundaries[i + 1 : i + 2]) for i in range(4)]
@@ -115,8 +118,10 @@ def test_queued_snapshots_are_requested_again_after_the_peer_reconnects() -> Non
 
 @pytest.mark.parametrize("again", [False, True], ids=["follows", "leads again"])
 def test_snapshot_is_sent_only_in_the_term_in_which_it_was_requested(again: bool) -> None:
-    """Regression test: a snapshot requested before a flush was sent after it, with a newer term that another node
-    led. The receiver took the sender for that term's leader, and rejected the real leader's appends.
+    """Regression test: Raft requested a snapshot before a log flush, and the node sent it afterwards, labeled with
+    a newer term in which it was no longer leader.
+
+    The receiver mistook the sender for that term's leader, and rejected the real leader's appends.
     """
     world = StoreWorld(WHOLE)
     replica = lead(world)

@@ -44,8 +44,8 @@ def filler(generation: int = 1) -> OutcomeGcCommand:
 
 
 def test_P5_vote_cast_before_a_split_applies_is_remembered() -> None:
-    """A message creates the right half's replica, which votes before the split applies. A second vote in that term
-    could elect two leaders.
+    """A Raft message creates a replica of a split's right-hand range, which votes before the store applies the
+    split. Forgetting that vote could elect two leaders in one term.
     """
     world = StoreWorld(WHOLE)
     world.ask_vote(2, FIRST, TERM + 1)
@@ -64,7 +64,9 @@ def test_P5_vote_cast_before_a_split_applies_is_remembered() -> None:
 
 
 def test_P5_split_initializes_the_log_of_an_existing_uninitialized_replica() -> None:
-    """The right half's log starts after the initial index, even though a message had already created its replica."""
+    """Applying a split makes the right-hand range's log start after the initial Raft index, even if a Raft message
+    had already created an empty replica of that range.
+    """
     world = StoreWorld(WHOLE)
     world.ask_vote(2, FIRST, TERM + 1)
     world.settle()
@@ -77,7 +79,9 @@ def test_P5_split_initializes_the_log_of_an_existing_uninitialized_replica() -> 
 
 
 def first_append_of_right_half(world: StoreWorld) -> list[bool]:
-    """Deliver the right half's first Append, and return for each response whether it is a rejection."""
+    """Deliver the first Raft append to a split's right-hand range, and return for each response whether it is a
+    rejection.
+    """
     world.sent.clear()
     entry = Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_NORMAL, b"")
     world.step(2, Append(ME, FIRST, TERM, RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, [entry], 0, 0))
@@ -121,7 +125,7 @@ def test_P5_replica_replaced_by_a_split_does_not_cause_a_double_vote() -> None:
 
 
 def test_L3_new_right_half_of_a_split_may_vote_immediately() -> None:
-    """The replica has never acknowledged a leader, so no lease depends on it withholding its vote."""
+    """A replica created by a split has never acknowledged a leader, so its vote cannot break any leader's lease."""
     world = StoreWorld(WHOLE)
     world.append(1)
     world.append(1, split(b"m", 2))
@@ -135,7 +139,9 @@ def test_L3_new_right_half_of_a_split_may_vote_immediately() -> None:
 
 
 def test_P5_snapshot_overlapping_a_split_in_progress_is_refused() -> None:
-    """The right half's keys are in the engine, but no initialized replica owns them yet."""
+    """During a split, the right-hand range's keys are in the storage engine, but no initialized replica owns them
+    yet. A snapshot must not overwrite them.
+    """
     world = StoreWorld(WHOLE)
     world.ask_vote(2, FIRST, TERM)  # Create a replica that could accept a snapshot.
     world.settle()
@@ -163,7 +169,10 @@ def test_P5_snapshot_overlapping_one_being_installed_is_refused() -> None:
 
 @pytest.mark.parametrize("voting", [False, True], ids=["new", "voting"])
 def test_P5_snapshot_overlapping_one_that_raft_has_not_processed_is_refused(voting: bool) -> None:
-    """Snapshots of a range before its split and of its right half are both valid. The later one must be resent."""
+    """A snapshot taken before a split overlaps a snapshot of the new right-hand range.
+
+    Both are valid, but the second to arrive is refused and must be resent.
+    """
     world = StoreWorld()
     if voting:  # Raft processes the snapshot only after the new term is flushed.
         world.ask_vote(2, FIRST, TERM)
@@ -206,7 +215,11 @@ def test_stale_snapshot_rejected_by_raft_does_not_block_the_next_one() -> None:
 
 
 def test_P4_snapshot_intent_is_durable_before_any_data_is_replaced() -> None:
-    """If the node crashes between writing the data and resetting the log, the intent lets startup finish the job."""
+    """The store logs its intent to install a snapshot first.
+
+    If it crashes between writing the data and resetting the Raft log, that record lets recovery finish the
+    installation.
+    """
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 3)
     world.settle()
@@ -428,7 +441,10 @@ def test_log_of_a_constantly_busy_range_is_truncated() -> None:
 
 
 def test_replica_keeps_only_its_earliest_timer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each wake-up requests all remaining deadlines again, so one timer per request would multiply the timers."""
+    """Each time a replica's timer fires, the replica requests timers for all its deadlines again.
+
+    If the store kept them all, the number of timers would grow exponentially.
+    """
     world = StoreWorld(WHOLE)
     replica = world.store.slots[RangeId(1)].replica
     woken: list[int] = []
@@ -505,7 +521,10 @@ def _leader_world(monkeypatch: pytest.MonkeyPatch, keep_bytes: int = 1_000_000) 
 
 
 def test_truncation_keeps_entries_that_a_responsive_follower_needs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise, under load, each snapshot would be outdated on arrival and the follower would never catch up."""
+    """If the leader truncated entries that a slow follower needs, it would have to send snapshots.
+
+    Under load, each would be outdated on arrival, and the follower would never catch up.
+    """
     world = _leader_world(monkeypatch)
     _commit_entries(world, third=20)
     assert _compact(world) == 21

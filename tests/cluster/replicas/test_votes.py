@@ -35,7 +35,7 @@ class Storm:
         self.applied: dict[int, int] = {}
 
     def vote(self) -> None:
-        """Request the right half's vote. This may happen before, during or after the split."""
+        """Send a vote request to the split's right-hand range. This may happen before, during or after the split."""
         self.world.ask_vote(2, self.rng.choice([FIRST, THIRD]), TERM + self.rng.randrange(TERMS))
 
     def append(self) -> None:
@@ -45,7 +45,7 @@ class Storm:
         self.world.step(1, Append(ME, FIRST, TERM, RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, entries, commit, 0))
 
     def snapshot(self) -> None:
-        """Offer a snapshot of either half, from a peer that has applied the split."""
+        """Offer a snapshot of the left-hand or right-hand range, from a peer that has applied the split."""
         self.world.offer(self.rng.choice([LEFT, RIGHT]), RAFT_INITIAL_INDEX + 2 + self.rng.randrange(9))
 
     def log(self) -> None:

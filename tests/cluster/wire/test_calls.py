@@ -62,7 +62,10 @@ def values(number: int, count: int, size: int) -> KvResponse:
 
 
 def test_oversized_response_is_replaced_by_an_error() -> None:
-    """Otherwise the response would be dropped, and the caller would retry until it timed out."""
+    """A response that exceeds the frame size limit cannot be sent.
+
+    Without an error in its place, the caller would retry until it timed out.
+    """
     small, row = values(1, 3, 10), values(3, 1, ROW_BYTES_MAX)
     frames = frames_of(small, values(2, 11, FRAME_BYTES_MAX // 10), row)
     first, refused, last = (item for frame in frames for item in decode_frame(frame))

@@ -42,7 +42,7 @@ each_message = pytest.mark.parametrize(("decode", "sealed"), MESSAGES, ids=["cal
 
 
 def flips(data: bytes) -> Iterator[bytes]:
-    """The data with each of its bits flipped in turn."""
+    """Generate one copy of the data for each bit, with that bit flipped."""
     for bit in range(8 * len(data)):
         changed = bytearray(data)
         changed[bit >> 3] ^= 1 << (bit & 7)
@@ -79,7 +79,7 @@ def test_random_network_corruption_is_detected(
 
 @given(st.binary(max_size=60), st.booleans())
 def test_decoding_arbitrary_bytes_raises_only_txndb_errors(data: bytes, has_checksum: bool) -> None:
-    """This includes garbage with a valid checksum."""
+    """Decoding random bytes raises only `TxndbError`, even if the bytes have a valid checksum."""
     envelope = Chain().seal(data) if has_checksum else data
     for decode in (decode_call, decode_answer):
         try:
