@@ -219,7 +219,7 @@ class ColumnarError(TxndbError):
 
 
 class ColumnarStoreError(ColumnarError):
-    """DuckDB has failed in a way that leaves all of a node's copies in doubt."""
+    """DuckDB has failed in a way that may have left any of the node's columnar copies inconsistent."""
 
 
 class ColumnarMemoryError(ColumnarError):

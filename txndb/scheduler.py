@@ -54,7 +54,7 @@ TENANTS_KEPT: Final = 100
 
 
 class Share(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A tenant's identity and its claim to the processor. It travels with requests to leaseholders."""
+    """A tenant's identity, CPU weight and CPU limit. It is sent along with requests to leaseholders."""
 
     role_id: int
     database_id: int
@@ -223,7 +223,7 @@ class Scheduler:
 
     @property
     def is_overloaded(self) -> bool:
-        """Whether a recent turn has left jobs waiting."""
+        """Whether a recent scheduling round ended with jobs still in the queue."""
         return self.now_us() < self._overloaded_until_us
 
     def charge(self, tenant: Tenant, began_us: int) -> None:
@@ -372,7 +372,7 @@ class Scheduler:
         tenant.lead_us = max(lead_us, 0) if others else 0
 
     def _wait_for_allowance(self) -> None:
-        """Set the timer for the first of the waiting tenants, which are all at their limits or congested."""
+        """Set a timer for the earliest time at which a waiting tenant may run. All are throttled or congested now."""
         if self._timer is not None:
             self._timer.cancel()
         left_us = min(tenant.ready_us() for tenant in self._waiting) - self.now_us()

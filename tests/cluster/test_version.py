@@ -119,7 +119,7 @@ def test_version_raise_fails_if_a_node_joined_meanwhile(monkeypatch: pytest.Monk
     first = world.node(1)
     members = first.all_members()
     monkeypatch.setattr(first, "all_members", lambda: [m for m in members if m.node != NodeId(3)])
-    with pytest.raises(Exception, match="node 3 joined meanwhile"):
+    with pytest.raises(Exception, match="node 3 joined while the cluster version was being raised"):
         world.run(first.version._raise(1))
 
 

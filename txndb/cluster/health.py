@@ -61,7 +61,7 @@ class Health:
         self._unhealthy_ranges: tuple[list[RangeDescriptor], list[RangeDescriptor]] = [], []
 
     def present(self) -> set[NodeId]:
-        """Return the members that are not away."""
+        """Return this node and the connected members that have not been unresponsive for `SILENCE_US`."""
         node = self._node
         now_us = self._node.env.time.monotonic_us()
         connected_us = self._connected_us

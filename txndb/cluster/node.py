@@ -448,13 +448,13 @@ class Node:
     def call_local(
         self, range_id: RangeId, request: api.Request, waiter: asyncio.Future[api.Response]
     ) -> api.Response | None:
-        """Ask this node's replica."""
+        """Send a key-value request to a range's replica on this node."""
         return self.store.handle(range_id, request, waiter)
 
     def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
     ) -> Awaitable[tuple[api.Response, bool]]:
-        """Ask another node's replica; refused at once when it is known to be unreachable."""
+        """Send a key-value request to a replica on another node. Fail at once if that node is not connected."""
         if node not in self.live_peers:
             raise UnavailableError(f"node {node} is not connected")
         tenant = TENANT.get() if self.version_in_use >= Since.TENANTS else None
@@ -676,7 +676,7 @@ class Node:
         try:
             return await self._dispatch_call(method, payload)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise ProtocolError(f"not a message of {method!r}: {error}") from error
+            raise ProtocolError(f"invalid payload for method {method!r}: {error}") from error
 
     async def _dispatch_call(self, method: str, payload: bytes) -> bytes:
         if method == joining.JOIN_METHOD:

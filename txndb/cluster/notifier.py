@@ -66,14 +66,16 @@ class Notifier:
             self._retained_bytes -= _size(self._retained.popleft())
 
     def on_time(self, probed: list[NodeId]) -> None:
-        """Repeat the last number, about once a second: any message may be lost, even on a working connection."""
+        """Resend the sequence number of the last notification message, so that peers detect lost messages, which can
+        occur even on a working connection. Called about once a second.
+        """
         self._resend_requests.clear()
         if self._last_number:
             for peer in filter(self._node.live_peers.__contains__, probed):
                 self._node.send(peer, Notified(self._node.incarnation, self._last_number))
 
     def on_peer_up(self, peer: NodeId) -> None:
-        """Send the last number to a peer that has connected, since it may have missed messages."""
+        """Send the latest sequence number to a peer that has connected, so that it can detect missed notifications."""
         self._resend_requests.pop(peer, None)
         if self._node.identity.version >= Since.NOTIFY:
             self._node.send(peer, Notified(self._node.incarnation, self._last_number))

@@ -69,7 +69,8 @@ class QuorumRecovery:
         if unknown_nodes := sorted(set(lost) - others):
             known = ", ".join(map(str, sorted(others))) or "none"
             raise StoreError(
-                f"node {unknown_nodes[0]} cannot be lost: this is node {identity.node}, the others are {known}"
+                f"node {unknown_nodes[0]} cannot be declared lost: "
+                f"this is node {identity.node}, and the other members are {known}"
             )
         self.node = identity.node
         self._engine = engine
@@ -200,7 +201,9 @@ class QuorumRecovery:
                 state, log.entries(state.applied_index + 1, log.last_index() + 1, APPLY_BYTES_MAX)
             )
             if effects[-1].verdict is Verdict.NO_NEIGHBOUR:
-                raise StoreError(f"range {state.range_id} was merged with one that this store does not hold")
+                raise StoreError(
+                    f"range {state.range_id} was merged with a range that this store does not hold"
+                )
         descriptor = state.descriptor.with_config(Config((state.replica_id,)))
         batch = WriteBatch()
         for key, count in NUMBERS_LEFT_OUT.items():

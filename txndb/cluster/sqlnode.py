@@ -154,7 +154,7 @@ class SqlNode:
         return await self._node.env.open_location(address, self._node.limits)
 
     async def record(self, statement: int, *, on: bool) -> list[Span]:
-        """Begin or end recording on all nodes."""
+        """Start or stop recording trace spans on all nodes."""
         return await self.tracer.record(statement, on=on)
 
     async def split(self, key: bytes) -> None:
@@ -222,7 +222,7 @@ class SqlNode:
             await self.control.configure_zone(table_id, {})
 
     def on_time(self) -> None:
-        """Called about once a second."""
+        """Run the SQL layer's periodic work. Called about once a second."""
         self.leases.on_time()
         self.notifier.on_time(self._detector.probed)
         self.activity_collector.on_time()

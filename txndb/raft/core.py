@@ -356,8 +356,8 @@ class Raft:
         return min(self._heartbeat_us, self._commit_notice_us, self._transfer_us, self.bulk_due_us)
 
     def send_withheld(self, now_us: int) -> None:
-        """Send the spare peers their entries, if that is due. Unlike `tick`, this does not check election or quorum
-        timeouts.
+        """Send delayed entries to the followers that are not needed for a quorum, if they are due. Unlike `tick`,
+        this does not check election or quorum timeouts.
         """
         self._advance_now(now_us)
         if now_us >= self.bulk_due_us:
@@ -881,7 +881,9 @@ class Raft:
     # -- the follower ------------------------------------------------------------------------------------------------
 
     def _follow(self, leader: ReplicaId) -> bool:
-        """Record a message from the term's leader, which restarts the vote refusal (L3) and the election timer."""
+        """Record a message from the current leader. This restarts the election timer, and the period in which this
+        replica refuses votes to protect the leader's lease (L3).
+        """
         if self.role is not Role.FOLLOWER or self.leader != leader:
             if self.role is Role.LEADER or self.leader not in (NO_REPLICA, leader):
                 self._malformed()  # two leaders in one term

@@ -351,7 +351,7 @@ class Merge(msgspec.Struct, frozen=True, array_like=True, tag=23):
 
 
 class Close(msgspec.Struct, frozen=True, array_like=True, tag=24):
-    """Close timestamps for a while, because the range that holds `key` has historical reads (G15)."""
+    """Ask the range that holds `key` to keep advancing its closed timestamp for a while, for follower reads (G15)."""
 
     key: bytes
 
@@ -368,8 +368,9 @@ class TransferLocks(msgspec.Struct, frozen=True, array_like=True, tag=25):
 
 
 class Fence(msgspec.Struct, frozen=True, array_like=True, tag=26):
-    """Answered by `Prepared` if all these keys of a parallel commit are prepared. Otherwise that is made impossible,
-    and the answer is `Fenced` (rule M8)."""
+    """Check that a parallel commit has prepared all these keys, and answer `Prepared` if so. Otherwise prevent the
+    missing prepare from ever succeeding, and answer `Fenced` (rule M8).
+    """
 
     attempt: AttemptId
     keys: list[bytes]

@@ -56,7 +56,7 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_changing(self) -> bool:
-        """Whether a replica is on its way in or out."""
+        """Whether a replica is being added or removed."""
         return bool(self.outgoing or self.learners)
 
     def with_config(self, config: Config) -> RangeDescriptor:
@@ -105,8 +105,9 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         return tuple(node_of(r) for r in self.replicas)
 
     def sure_nodes(self) -> list[NodeId]:
-        """Return the nodes to show to operators. A change shows only when it is complete and the old node is not
-        needed."""
+        """Return the voters' nodes, as shown to operators. During a joint configuration these are the old voters,
+        because they are still needed.
+        """
         return [node_of(voter) for voter in self.outgoing or self.replicas]
 
     def replica_on(self, node: NodeId) -> ReplicaId | None:

@@ -31,7 +31,7 @@ def _only_key(request: Request) -> bytes | None:
 
 
 class WaitersByKey(Generic[R]):
-    """An index of waiting requests. Those for anything but a single key are under None."""
+    """The waiting lock requests, indexed by key. Requests for spans or several keys are stored under the key None."""
 
     def __init__(self) -> None:
         self._by_key: dict[bytes | None, list[R]] = {}

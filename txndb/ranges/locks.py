@@ -179,7 +179,7 @@ class LockEntry:
 
     @property
     def has_many_points(self) -> bool:
-        """Whether the entry has so many points that it should lock whole pages instead."""
+        """Whether the transaction holds so many single-key locks that it should lock whole scan pages as spans."""
         return len(self.points) >= POINTS_MAX
 
     def holds_all_exclusive(self, keys: list[bytes]) -> bool:
@@ -384,8 +384,10 @@ class LockTable:
             self._points.add(entry, fresh, mode)
 
     def ahead_of(self, request: LockRequest) -> Iterator[Waiter]:
-        """Yield the older conflicting waiters that must go first (K3). A holder passes the first waiter in its grace
-        that it blocks, and with it all later ones, which may be queued behind that one (K9)."""
+        """Yield the older conflicting requests that must be granted first (K3). If the requester holds a lock that
+        blocks a waiter in its grace period, it overtakes that waiter and all later ones, which may be queued behind
+        it (K9).
+        """
         entry = request.entry
         passes_from = 0
         for place, waiter in enumerate(self.queue):
@@ -629,7 +631,7 @@ class LockTable:
         return list(dict.fromkeys([*self.holders(waiter), *(ahead.entry for ahead in self.ahead_of(waiter))]))
 
     def pump(self) -> None:
-        """Grant waiters in order of age, wounding again (K3: wounding is re-evaluated at every grant)."""
+        """Grant waiting lock requests, oldest first. Each grant checks again for younger holders to wound (K3)."""
         exclusive = self._points.exclusive
         again = True
         while again:
@@ -777,7 +779,9 @@ class LockTable:
         return right
 
     def _outlives_split(self, half: LockEntry) -> bool:
-        """Whether this half of an entry stays. Without a write it becomes a reader, or goes if it committed (R4)."""
+        """Whether a transaction keeps its lock entry in this half of a split range. If it has no write there, it is
+        treated as a reader, or is removed if it has committed (R4).
+        """
         if half.state is EntryState.ACTIVE or half.writes:
             return True
         if half.state is EntryState.COMMITTING or half.resolved_until:
@@ -812,7 +816,9 @@ class LockTable:
             if entry.state is not EntryState.ACTIVE and self.waiters_of(entry):
                 raise InternalError(f"invariant 4: {entry} waits for a lock while it commits")
             if entry.state is EntryState.ACTIVE and entry.bound:
-                raise InternalError(f"{entry} is active with a bound")
+                raise InternalError(
+                    f"{entry} has a minimum commit timestamp although it has not begun to commit"
+                )
         for i, (item, entry) in enumerate(held):
             for other_item, other in held[i + 1 :]:
                 if other is not entry and items_conflict(item, other_item):
@@ -822,7 +828,9 @@ class LockTable:
             raise InternalError("the lock queue and its indexes hold different waiters")
         for waiter in self.queue:
             if self.entries.get(waiter.entry.attempt) is not waiter.entry:
-                raise InternalError("invariant 2: a waiter without an entry")
+                raise InternalError(
+                    f"invariant 2: {waiter.entry} waits for a lock, but is not in the lock table"
+                )
             if not any(
                 self._blocks(blocker, waiter) for blocker in self.holders(waiter)
             ) and not self._older_waits(waiter):
@@ -830,4 +838,6 @@ class LockTable:
         for key in (*self._points.exclusive, *self._points.shared):
             for holder in self._points.holders(key, EXCLUSIVE):
                 if key not in holder.points or self.entries.get(holder.attempt) is not holder:
-                    raise InternalError(f"invariant 2: a lock on {key.hex()} has no entry")
+                    raise InternalError(
+                        f"invariant 2: key {key.hex()} is locked, but no entry of the lock table lists that lock"
+                    )

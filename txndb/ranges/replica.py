@@ -283,7 +283,9 @@ class Replica:
         """Apply committed entries and complete what was proposed for them."""
         state = self.state
         if state is None:
-            raise InternalError(f"range {self.range_id}: entries to apply before a snapshot")
+            raise InternalError(
+                f"range {self.range_id}: cannot apply log entries to an uninitialized replica"
+            )
         generation = state.descriptor.generation
         effects = apply_entries(state, entries)
         leaseholder = self.leaseholder

@@ -36,8 +36,10 @@ class SizeSketch:
         return right
 
     def estimate(self, bytes_max: int, above: bytes) -> tuple[int, bytes] | None:
-        """Return the size and a key above `above` near the middle, or None if the range must be scanned. A small range
-        always is: that is cheap, and a piece would be a large part of it."""
+        """Return the range's estimated size and a split key near its middle that is greater than `above`. Return None
+        if the range must be scanned instead, as for a small range, where a scan is cheap and the estimate is too
+        coarse.
+        """
         total = sum(size for _, size in self.pieces)
         if self.unplaced_bytes > bytes_max // IMPRECISION or total < bytes_max // 4:
             return None

@@ -1,4 +1,4 @@
-"""The spans that one lock entry holds, sorted for binary search.
+"""The key spans that one transaction has locked in a range, sorted for binary search.
 
 A transaction may hold a million spans, and every request of another transaction is compared with them while the
 leaseholder does nothing else. So for each mode, only spans that lie in no other are stored: their starts ascend, and so

@@ -389,7 +389,7 @@ def _open(path: str, options: Options) -> Rdict:
 
 
 def _words(error: Exception) -> str:
-    """The binding's message on one line."""
+    """Return the message of a rocksdict error as a single line."""
     return " ".join(str(error).split())
 
 

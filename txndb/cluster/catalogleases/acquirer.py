@@ -1,4 +1,6 @@
-"""Acquires and renews a node's catalog lease, in a transaction as old as its oldest waiter (rules D3, D6)."""
+"""Acquires and renews a node's catalog lease. The acquiring transaction has the wound-wait priority (age) of the
+oldest transaction that waits for the lease (rules D3, D6).
+"""
 
 from __future__ import annotations
 
@@ -72,7 +74,9 @@ class Acquirer:
             self._start(None)
 
     def start_for(self, age: Age | None) -> Acquisition:
-        """Return an acquisition for a transaction of this age, or for a snapshot. A younger one is restarted (D6)."""
+        """Return the lease acquisition that a transaction of this age, or a snapshot read, should wait for. An
+        acquisition that runs with a younger age, and so a lower priority, is restarted (D6).
+        """
         running = self._running
         if running is None:
             return self._start(age)
@@ -96,7 +100,7 @@ class Acquirer:
         if isinstance(error, RetryError | UnavailableError | OutcomeUnknownError):
             # An unknown outcome concerns only the acquisition, because the statement has sent nothing yet.
             raise UnavailableError(
-                "no catalog lease could be taken", detail=error.message, hint="Range 1 must have a quorum."
+                "could not acquire a catalog lease", detail=error.message, hint="Range 1 must have a quorum."
             )
         if error is not None:
             raise error
@@ -172,12 +176,12 @@ class Acquirer:
             node.env.event(f"could not give up the catalog lease, so it will expire: {error.message}")
 
     def validate(self) -> None:
-        """Raise `InternalError` if a transaction waits for a younger acquisition (invariant 3)."""
+        """Raise `InternalError` if a transaction waits for a lease that a younger one is acquiring (invariant 3)."""
         running = self._running
         if running is None or running.txn_age is None or running.oldest_waiter is None:
             return
         if running.txn_age > _next_younger(running.oldest_waiter):
             raise InternalError(
-                f"catalog leases, invariant 3: transaction {running.oldest_waiter} waits for an acquisition "
-                f"of the younger age {running.txn_age}"
+                f"catalog leases, invariant 3: transaction {running.oldest_waiter} waits for a lease that "
+                f"is being acquired by the younger transaction {running.txn_age}"
             )

@@ -86,12 +86,16 @@ class Revoker:
     async def _check_read_set(self, ddl: Transaction, lease: CatalogLease, version: int) -> None:
         """Check that the DDL's read set is unchanged in `version`, the version that it replaces (D2, D9)."""
         if isinstance(lease, UserLease) and not lease.read_set_is_current():
-            raise ddl.attempt.fail("a concurrent schema change affected an object while this one read it")
+            raise ddl.attempt.fail(
+                "a concurrent schema change affected an object while this transaction read it"
+            )
         if version == lease.version:
             return
         newest = await self._load(self._node.snapshot(), version, lease.catalog)
         if lease.uses(write_set(lease.catalog, newest)):
-            raise ddl.attempt.fail("a concurrent schema change affected an object that this one had read")
+            raise ddl.attempt.fail(
+                "a concurrent schema change affected an object that this transaction had read"
+            )
 
     async def _end_lease(self, revocation: Revocation, holder: NodeId, row: LeaseRow) -> Timestamp:
         """Return the timestamp that the DDL's commit must exceed: the lease's `used_ts` or else its expiry (D4)."""

@@ -142,7 +142,9 @@ class LeaseTable:
                 lease.not_after = min(lease.not_after, used_ts)
 
     def validate(self) -> None:
-        """Raise `InternalError` if the current lease is usable for more than it may be (invariant 1)."""
+        """Raise `InternalError` if the current lease was revoked, or still covers an object for which a DDL has ended
+        it (invariant 1).
+        """
         current = self.current
         if current is None:
             return

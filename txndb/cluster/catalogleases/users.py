@@ -36,7 +36,9 @@ class Conflict(Enum):
 
 
 def _without_lists(objects: frozenset[LookupKey]) -> frozenset[LookupKey]:
-    """Leave out lists of objects, because a reader of a list loses to any DDL that changes it (D9)."""
+    """Filter out the keys that stand for lists of catalog objects. A DDL that changes a list aborts the transactions
+    that read it, instead of waiting for them (D9).
+    """
     return frozenset(key for key in objects if not is_list(key))
 
 

@@ -66,7 +66,7 @@ SETTLED = 3
 
 
 class BoundCall(msgspec.Struct, frozen=True, array_like=True):
-    """One step of a raise, sent to one member."""
+    """A request that one member perform one step of raising the clock error bound."""
 
     step: int
     bound_us: int
@@ -91,7 +91,7 @@ class BoundNode(Protocol):
 
     @property
     def identity(self) -> Identity:
-        """The node's identity, including E. Raises `UnavailableError` before the node has one."""
+        """The node's identity, including the clock error bound. Raises `UnavailableError` before the node has one."""
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Run a coroutine as a task of the node."""
@@ -104,7 +104,7 @@ class BoundNode(Protocol):
 
 
 class ClockBound:
-    """Maintains E on one member."""
+    """Maintains the cluster-wide clock error bound, E, on one member."""
 
     def __init__(self, node: BoundNode) -> None:
         self._node = node
@@ -115,7 +115,9 @@ class ClockBound:
         """Why the last attempt to raise E for this member's own clock failed."""
 
     def is_outgrown(self) -> bool:
-        """Return whether this member's error is about to exceed E and a raise can help. Called once a second."""
+        """Return whether this node's clock error is about to exceed the bound, and raising the bound can help. Called
+        about once a second.
+        """
         identity = self._node.identity
         before_us = self._error_us
         self._error_us = error_us = self._node.env.time.error_us()
@@ -125,7 +127,7 @@ class ClockBound:
         return idle and identity.left_host and identity.latest_bound_us < expected_us <= OUTGROWN_MAX_US
 
     async def raise_if_due(self) -> None:
-        """Raise E before this member would have to stop serving."""
+        """Raise the clock error bound before this node's error exceeds it, which would stop the node from serving."""
         self._raising = True
         try:
             await self._raise_above_errors(
@@ -135,18 +137,24 @@ class ClockBound:
         except (UnavailableError, StoreError) as error:  # retried while it is needed
             if self._last_error != error.message:
                 self._last_error = error.message
-                self._node.env.event(f"this node's clock error outgrows the bound: {error.message}")
+                self._node.env.event(
+                    f"could not raise the clock error bound for this node's clock: {error.message}"
+                )
         finally:
             self._raising = False
 
     def check_host_known(self) -> None:
         """Raise `UnavailableError` while this node is starting and does not know yet whose clock it shares."""
         if not self._node.clock.placed:
-            raise UnavailableError(f"node {self._node.node} does not know yet whose clock it reads")
+            raise UnavailableError(
+                f"node {self._node.node} is starting and has not yet checked its host's clock"
+            )
 
     async def admit(self, newcomer: JoinRequest) -> None:
-        """Make E wide enough for a newcomer. Raises `StoreError` when some clock cannot be bounded, `UnavailableError`
-        when a member cannot be reached (all must hold the new E before it is used)."""
+        """Raise the clock error bound to cover a joining node. Raises `StoreError` if some clock's error is
+        unbounded, and `UnavailableError` if a member is unreachable, because all must store the new bound before it
+        is used.
+        """
         elsewhere = newcomer.host_id != self._node.options.host_id
         if not elsewhere and not self._node.identity.left_host:
             elsewhere = await self._has_another_clock(newcomer)
@@ -167,8 +175,9 @@ class ClockBound:
         return comparison is not None and not comparison[1]
 
     async def spread(self, settled_us: int) -> None:
-        """Raise E to what members on several hosts need, as `admit` does. `settled_us` is a settled E that another
-        member knows."""
+        """Raise the clock error bound for a cluster that now spans several hosts. `settled_us` is a bound that,
+        according to another node, all members already use.
+        """
         error_us = self._node.env.time.error_us(off_host=True)
         if 0 < settled_us >= error_us:
             await self._widen(settled_us, settled_us, off_host=True, settled_us=settled_us)
@@ -176,7 +185,7 @@ class ClockBound:
         await self._raise_above_errors(error_us, off_host=True, members=self._members_to_ask(None))
 
     async def _raise_above_errors(self, error_us: int, *, off_host: bool, members: list[Member]) -> None:
-        """Raise E above the errors of these members and of this one."""
+        """Raise the bound above the clock errors of the given members and of this node."""
         _check_bounded(error_us)
         for member in members:
             error_us = max(error_us, await self._send_step(member, BoundCall(ASK, 0, off_host)))
@@ -195,7 +204,7 @@ class ClockBound:
         return sorted(members.values(), key=lambda member: (member.node == self._node.node, member.node))
 
     async def _raise(self, bound_us: int, off_host: bool, members: list[Member]) -> None:
-        """Widen both sides of E on every member, one after the other, and then announce that E is settled."""
+        """Apply the new bound to `earliest` on all members, then to `latest`, and then announce that all use it."""
         self._node.env.event(f"raising the clock error bound to {bound_us} us")
         nodes = [member.node for member in members]
         for step in (WIDEN_EARLIEST, WIDEN_LATEST):
@@ -222,7 +231,7 @@ class ClockBound:
         return int.from_bytes(answer, "big")
 
     async def on_call(self, payload: bytes) -> bytes:
-        """Apply one step of another member's raise. Raises `UnavailableError` if it was meant for another node."""
+        """Apply one step of raising the bound. Raises `UnavailableError` if the request is meant for another node."""
         call = _decode(payload)
         if call.to not in (0, self._node.node):
             raise UnavailableError(f"expected node {call.to} at this address, found node {self._node.node}")
@@ -242,11 +251,17 @@ class ClockBound:
             await self._widen(bound_us, 0)
         elif call.step == WIDEN_LATEST:
             if node.identity.error_bound_us < bound_us:
-                raise ProtocolError("the clock error bound was raised out of order")
+                raise ProtocolError(
+                    f"cannot use a clock error bound of {bound_us} us for timestamps: "
+                    f"commit wait on this node still uses {node.identity.error_bound_us} us"
+                )
             await self._widen(0, bound_us, off_host=call.off_host)
         elif call.step == SETTLED:
             if node.identity.latest_bound_us < bound_us:
-                raise ProtocolError("the clock error bound was settled out of order")
+                raise ProtocolError(
+                    f"cannot finish raising the clock error bound to {bound_us} us: "
+                    f"timestamps on this node still use {node.identity.latest_bound_us} us"
+                )
             await self._widen(0, 0, settled_us=bound_us)
         self._check_covers_all_members(call)
         return error_us
@@ -258,10 +273,12 @@ class ClockBound:
             return  # it has admitted no node, and does not hear of members that leave (G12)
         for member in self._node.all_members():
             if call.nodes is not None and member.node not in call.nodes:
-                raise UnavailableError(f"node {member.node} joined meanwhile")
+                raise UnavailableError(
+                    f"node {member.node} joined while the clock error bound was being raised"
+                )
 
     async def learn(self, response: JoinResponse) -> None:
-        """Adopt the E of the member that accepted this node's join request: this node may have missed a raise."""
+        """Adopt the clock error bound from a join response, because it may have been raised without this node."""
         off_host = response.off_host
         if off_host is None:
             off_host = compat.infer_left_host(response.error_bound_us)
@@ -275,7 +292,7 @@ class ClockBound:
     async def _widen(
         self, earliest_us: int, latest_us: int, *, off_host: bool = False, settled_us: int = 0
     ) -> None:
-        """Use and sync an E that is at least this wide (invariants 2 and 4)."""
+        """Increase this node's clock error bound to at least these values, and sync it (invariants 2 and 4)."""
         node = self._node
         clock = self._node.clock
 

@@ -162,7 +162,8 @@ class ClockWatch:
             self._clock.contradicted = outvoted
             verdict = "stops serving" if outvoted else "serves again"
             self._env.event(
-                f"clock: {disagree_count} members disagree, {agree_count - 1} agree: this node {verdict}"
+                f"clock: {disagree_count} members disagree with this node's time and {agree_count - 1} agree: "
+                f"this node {verdict}"
             )
             if outvoted and host_id is not None:
                 self._env.event(

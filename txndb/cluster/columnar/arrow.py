@@ -96,7 +96,7 @@ def _convert_numerics(
         low = min(scales.values())
         high = max(scales.values())
         if high > SCALE_MAX:
-            raise ValueError("a numeric has too many digits")
+            raise ValueError("a numeric value has too many digits for a columnar copy")
         rescaled = (
             digits.values()
             if low == high
@@ -123,8 +123,8 @@ def to_bytes(table: pa.Table) -> bytes:
 
 
 def from_bytes(streams: Sequence[bytes]) -> pa.Table:
-    """Return the rows of one or more tables with the same columns as one."""
+    """Decode Arrow IPC streams that have the same columns, and concatenate them into one table."""
     try:
         return pa.concat_tables([pa.ipc.open_stream(stream).read_all() for stream in streams])
     except (pa.ArrowException, OSError) as error:
-        raise ColumnarError("the results of other nodes do not fit together") from error
+        raise ColumnarError("could not combine the Arrow results from other nodes") from error

@@ -154,7 +154,7 @@ class NodeCopies:
             await copy.compact(self._oldest_retained_ts())
 
     def _spawn(self, copy: Copy, work: Callable[[Copy], Awaitable[None]]) -> asyncio.Task[None]:
-        """Run a change of a copy. After any failure its contents are in doubt, and it is dropped."""
+        """Run a task that modifies a columnar copy. If it fails, the copy may be inconsistent, and is dropped."""
 
         async def run() -> None:
             try:
@@ -190,7 +190,9 @@ class NodeCopies:
         self._node.spawn(stop(), "stopping DuckDB")
 
     def _check_room(self, grown: Copy) -> None:
-        """Drop the copies that were used least recently until the rest fit, or else the one that has grown."""
+        """Enforce the limit `columnar_bytes` by dropping the least recently used copies. If `grown` alone exceeds the
+        limit, drop only that copy.
+        """
         limit = self._node.limits.columnar_bytes
         by_last_use = sorted(
             (candidate for candidate in self._interests.values() if candidate.copy),

@@ -139,7 +139,7 @@ class Copy:
         self, *statements: str, parameters: dict[str, Datum] | None = None, **inputs: pa.Table
     ) -> list[int]:
         if self.is_dropped:
-            raise ColumnarError("the copy was dropped")
+            raise ColumnarError("the table's columnar copy was dropped")
         return await self._workers.write([(sql, parameters or {}) for sql in statements], inputs)
 
     async def create(self) -> None:
@@ -212,7 +212,7 @@ class Copy:
         return table
 
     async def fold(self) -> None:
-        """Bring DuckDB up to the engine's state at the time of the call, at least."""
+        """Apply to DuckDB at least all changes that the storage engine made to the table before this call."""
         async with self._lock:
             pending = self._pending
             self._pending = []
@@ -237,7 +237,9 @@ class Copy:
         ]
 
     async def _add(self, puts: list[Op]) -> None:
-        """Add versions in one transaction. Of two with the same key and timestamp, the earlier dies at birth."""
+        """Insert row versions in one DuckDB transaction. If two have the same key and timestamp, only the one that
+        was inserted later is visible.
+        """
         batches = []
         for first in range(0, len(puts), STEP_VERSIONS):
             step = puts[first : first + STEP_VERSIONS]

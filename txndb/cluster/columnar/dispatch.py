@@ -67,7 +67,9 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Piece(NamedTuple):
-    """The part of a table in one range, or with `span` None all tables, and the nodes that can read it."""
+    """A unit of work in a columnar query, and the nodes that can run it. It covers the part of a table that lies in
+    one range, or all of the query's tables if `span` is None.
+    """
 
     span: Span | None
     holders: tuple[NodeId, ...]
@@ -157,7 +159,9 @@ class ClusterCopies(ColumnarCopies):
         for piece in pieces:
             candidates = [node for node in piece.holders if node not in tried and self._is_live(node)]
             if not candidates:
-                raise ColumnarError("no replica of a range can answer")
+                raise ColumnarError(
+                    "none of the nodes that store a required range can run the columnar query"
+                )
             chosen = min(
                 candidates, key=lambda node: (piece.leaseholders.count(node), len(shares.get(node, ())))
             )
@@ -173,7 +177,7 @@ class ClusterCopies(ColumnarCopies):
     async def _compute_with_fallback(
         self, task: Task, pieces: list[Piece], node: NodeId, tried: frozenset[NodeId]
     ) -> list[Reply]:
-        """Have one node compute some pieces, and others too if it fails or is slow."""
+        """Run part of a query on one node, and fall back to other nodes if that node fails or is slow."""
         attempts = [asyncio.ensure_future(self._ask(node, task, pieces))]
         try:
             await asyncio.wait(attempts, timeout=SLOW_S + SLOW_SHARE * task.demand.row_cost_us / 1e6)

@@ -117,7 +117,7 @@ class LocalReads:
             task.summaries.get(name, {}).keys() - summaries.keys()
             for name, summaries in current.summaries.items()
         ):
-            raise ColumnarError("a column has a value that a copy cannot hold")
+            raise ColumnarError("a column has a value that a columnar copy cannot represent")
         result = await self.query(task.demand, ColumnarSql(text, parameters), {}, bytes_max)
         current.check()
         return result
@@ -125,7 +125,7 @@ class LocalReads:
     async def query(
         self, demand: Demand, sql: ColumnarSql, inputs: Mapping[str, pa.Table], bytes_max: int
     ) -> pa.Table:
-        """Run a query in DuckDB. It waits for a worker only as long as it would take on rows."""
+        """Run a query in DuckDB. Wait for a free worker no longer than row-based execution is expected to take."""
         patience_s = None if demand.waits else demand.row_cost_us / 1e6
         try:
             return await self._copies.workers.query((sql.text, sql.parameters), inputs, bytes_max, patience_s)
@@ -141,7 +141,7 @@ class LocalReads:
         pieces = []
         for start, end in spans:
             if not (states := self.replicas(start, end)):
-                raise ColumnarError("the node has no replica of a range")
+                raise ColumnarError("this node does not store all ranges that the query reads")
             for state in states:
                 low = max(start, state.descriptor.start)
                 high = min(end, state.descriptor.end)
@@ -158,7 +158,9 @@ class LocalReads:
             if isinstance(answer, api.AppliedIndex):
                 state = await self._applied(answer.range_id, answer.index)
                 if not state.descriptor.contains_span(start, piece_end) or at < state.gc_threshold:
-                    raise ColumnarError("a range has changed meanwhile")
+                    raise ColumnarError(
+                        "a range changed its boundaries or was garbage-collected during the query"
+                    )
                 start = piece_end
 
     async def _applied(self, range_id: RangeId, index: int) -> RangeState:

@@ -137,7 +137,7 @@ class DuckWorkers:
 
     def _connect(self) -> DuckConnection:
         if self._database is None:
-            raise ColumnarError("the copies were dropped")
+            raise ColumnarError("this node's columnar copies were dropped")
         return self._database.connect()
 
     async def _call(

@@ -228,7 +228,7 @@ class BackgroundTasks:
             self._recovering.pop(attempt, None)
 
     def _finish_decisions(self, replica: Replica, now_us: int) -> None:
-        """Decisions whose gateway does not finish them are finished here; doing it twice is harmless (M5)."""
+        """Resolve the writes of committed transactions whose gateways have not done so. This is idempotent (M5)."""
         state = replica.state
         if state is None:
             return

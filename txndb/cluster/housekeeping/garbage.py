@@ -104,7 +104,9 @@ class GarbageCollector:
             self._running = False
 
     async def _protect_snapshots(self) -> None:
-        """Protect the oldest snapshot that this node's sessions share, once it is half as old as versions are kept."""
+        """Protect the oldest exported or imported snapshot on this node from garbage collection, once its age reaches
+        half of the retention period for row versions.
+        """
         node = self._node
         cutoff = make_timestamp(max(0, node.env.time.wall_us() - node.limits.versions_us // 2))
         oldest = min((at for at in node.sql.shared_snapshots() if at < cutoff), default=0)
@@ -231,7 +233,7 @@ class GarbageCollector:
         return effect if effect.verdict is Verdict.APPLIED else None
 
     def _versions(self, leaseholder: Leaseholder, now_us: int) -> GcCommand | None:
-        """Make the command that collects versions, if a walk is due."""
+        """Return the command that garbage-collects a range's old row versions, or None if none is due."""
         state = leaseholder.state
         descriptor = leaseholder.state.descriptor
         threshold = self._threshold(descriptor, now_us)

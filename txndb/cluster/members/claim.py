@@ -86,5 +86,5 @@ async def check_sole_process(env: Environment, identity: Identity, members: list
         if answer.incarnation > identity.incarnation:
             raise StoreError(
                 f"node {identity.node} was started again after this data directory was copied",
-                hint="An old copy lacks what the node has promised since. Start an empty directory instead.",
+                hint="The copy lacks the node's later Raft votes and log entries. Start an empty directory instead.",
             )

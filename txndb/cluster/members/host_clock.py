@@ -62,7 +62,7 @@ _decode = msgspec.msgpack.Decoder(HostClockCheck).decode
 
 
 class HostClockNode(BoundNode, Protocol):
-    """The part of a node that this check uses, in addition to what raising E needs."""
+    """The part of a node that the host clock check uses, in addition to `BoundNode`."""
 
     clock_bound: ClockBound
     membership: Membership
@@ -115,7 +115,9 @@ async def check_host(host: HostClockNode, join: list[str]) -> None:
                 break
             except (UnavailableError, StoreError) as error:  # members may start, or clocks synchronize
                 if problem is None or problem.message != error.message:
-                    env.event(f"this node is on another host than others: {error.message}")
+                    env.event(
+                        f"members are on different hosts, but raising the clock error bound failed: {error.message}"
+                    )
                 problem = error
                 reached = _serving_hosts(answers) | _silent_hosts(host, answers)
                 if host.identity.host_id == host_id and not _is_host_split(host, reached):
@@ -155,7 +157,9 @@ def _silent_hosts(host: HostClockNode, answers: dict[NodeId, HostClockCheck]) ->
 
 
 def _is_host_split(host: HostClockNode, reached: dict[NodeId, str]) -> bool:
-    """Return whether E assumes one clock, some members use another, and no majority is known to be on this host."""
+    """Return whether the clock error bound assumes a shared clock, although some members are on another host and no
+    majority is known to be on this host.
+    """
     remote_count = sum(host_id != host.options.host_id for host_id in reached.values())
     local_count = 1 + len(reached) - remote_count
     return (
@@ -178,7 +182,10 @@ async def _regain_trust(host: HostClockNode) -> None:
             except (UnavailableError, StoreError) as error:
                 if problem != error.message:
                     problem = error.message
-                    host.env.event(f"this node stops serving, others are on another host: {problem}")
+                    host.env.event(
+                        "this node stops serving, because members are on different hosts "
+                        f"and raising the clock error bound failed: {problem}"
+                    )
         elif not _is_host_split(host, serving | _silent_hosts(host, answers)):
             break
         await asyncio.sleep(PAUSE_S)

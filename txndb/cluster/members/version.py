@@ -38,7 +38,7 @@ CALL_TIMEOUT_US: Final = 3_000_000
 
 
 class VersionCall(msgspec.Struct, frozen=True, array_like=True):
-    """One step of a raise, sent to one member."""
+    """A request that one member perform one step of raising the cluster version."""
 
     version: int
     in_use: bool
@@ -138,11 +138,15 @@ class ClusterVersion:
                 f"node {self._node.node} speaks version {self.binary_version}, not {call.version}"
             )
         if call.in_use and self._node.identity.promised_version < call.version:
-            raise ProtocolError("the cluster's version was taken into use before it was promised")
+            raise ProtocolError(
+                f"cannot activate cluster version {call.version}: this node has not agreed to the upgrade yet"
+            )
         await self._remember(call.version, call.version if call.in_use else 0)
         for member in self._node.all_members():  # after the step: members admitted later learn of it
             if member.node not in call.nodes:
-                raise UnavailableError(f"node {member.node} joined meanwhile")
+                raise UnavailableError(
+                    f"node {member.node} joined while the cluster version was being raised"
+                )
 
     async def learn(self, promised: int, in_use: int) -> None:
         """Adopt the versions that the member that accepted this node's join request has promised and uses."""

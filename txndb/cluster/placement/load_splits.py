@@ -28,7 +28,7 @@ class SplitReason(StrEnum):
 
 
 def is_cold(node: NodeRole, load: int) -> bool:
-    """Whether two ranges with this load are far from being split again."""
+    """Whether a range's load is so far below the threshold for load-based splits that it may be merged."""
     split_load = node.policy.settings.range_split_load
     return load <= (split_load // COLD_SHARE if split_load else COLD_LOAD_MAX)
 

@@ -180,7 +180,7 @@ class StorePool:
         ]
 
     def aligned_by_others(self) -> set[RangeId]:
-        """Return the ranges that the other members report as `aligning`."""
+        """Return the ranges that other members are moving to their left neighbours' nodes, to prepare a merge."""
         others = [peer for peer in self.reports if peer != self._node.node and self.is_live(peer)]
         return {range_id for peer in others for range_id in self.reports[peer].aligning}
 
@@ -215,7 +215,7 @@ class StorePool:
 
 
 def _differs(before: Report | None, report: Report) -> bool:
-    """Return whether a report is news. The load always varies, so it must have changed by a quarter."""
+    """Return whether a node's report has changed enough to be sent. Load changes below 25% are ignored as noise."""
     if before is None or abs(report.load - before.load) > max(LOAD_MIN, before.load) // 4:
         return True
     return report != replace(before, load=report.load, suspects=report.suspects, is_probe=report.is_probe)

@@ -153,7 +153,8 @@ class ConsistencyChecker:
             del self._checksums[request.range_id]
             self.quarantined_count += 1
             self._node.env.event(
-                f"range {request.range_id}: this replica differs; it is quarantined and rebuilt"
+                f"range {request.range_id}: this replica's checksum differs from the quorum's; "
+                "it is quarantined and rebuilt"
             )
             await self._node.store.writer.sync()
         return task.result()

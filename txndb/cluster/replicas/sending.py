@@ -98,7 +98,7 @@ class SnapshotSender:
                 if not _is_due(replica, to):
                     return 0
                 env.event(
-                    f"snapshot of range {replica.range_id} to node {node_of(to)}: {str(error) or 'no answer'}"
+                    f"snapshot of range {replica.range_id} to node {node_of(to)} failed: {str(error) or 'no answer'}"
                 )
             finally:
                 self._stream_timeout = None

@@ -62,7 +62,9 @@ class OutgoingSnapshot:
         settings = engine.get(keys.settings_key(replica.range_id))
         applied = engine.get(keys.applied_key(replica.range_id))
         if state is None or settings is None or applied is None:
-            raise InternalError(f"range {replica.range_id} has no state to send")
+            raise InternalError(
+                f"range {replica.range_id} cannot send a snapshot: its replica is uninitialized"
+            )
         self.index = state.applied_index
         message = SnapshotMessage(
             to, replica.replica_id, replica.raft.term, self.index, state.applied_term, state.descriptor.config
@@ -128,7 +130,7 @@ class IncomingSnapshot:
         try:
             pairs_or_count = _decode_chunk(chunk)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise ProtocolError(f"not a chunk of a snapshot: {error}") from error
+            raise ProtocolError(f"invalid snapshot chunk: {error}") from error
         if self._announced_pair_count is not None:
             raise DamagedError(
                 f"the snapshot of range {self.descriptor.range_id} has data after its last chunk"

@@ -78,5 +78,5 @@ class MemberCalls:
                 f"found node {self._node.node} of cluster {self._node.cluster_id.hex()}"
             )
         if request.subject not in self._handlers:
-            raise ProtocolError(f"unknown subject {request.subject!r}")
+            raise ProtocolError(f"no handler is registered for calls with the subject {request.subject!r}")
         return msgspec.msgpack.encode(await self._handlers[request.subject](request.question))

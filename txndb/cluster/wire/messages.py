@@ -181,7 +181,7 @@ def decode_frame(payload: bytes) -> list[Item]:
     try:
         return _decoder.decode(payload)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"not a frame of this protocol: {error}") from error
+        raise ProtocolError(f"invalid frame from another node: {error}") from error
 
 
 class JoinRequest(msgspec.Struct, frozen=True, array_like=True):

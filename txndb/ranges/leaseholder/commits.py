@@ -263,7 +263,9 @@ class Commits:
 
 
 def _is_duplicate(request: api.CommitRequest, command: Command) -> bool:
-    """Whether a command in flight has all writes of the request. A part that was cut differently does not (C2)."""
+    """Whether a proposed command already contains all writes of the request. It may not if a retry divided the writes
+    into different parts (C2).
+    """
     if not isinstance(command, OnePhaseCommand | PrepareCommand):
         return False
     is_same_kind = isinstance(command, PrepareCommand) == isinstance(request, api.Prepare)

@@ -499,7 +499,9 @@ class Leaseholder:
         )
 
     def has_long_transaction(self) -> bool:
-        """Whether a transaction would lose much work with its locks. Operations that can wait should not risk them."""
+        """Whether a long-running transaction holds locks here. Operations that could abort it should wait if they
+        can.
+        """
         long_ago = self.clock.earliest() - make_timestamp(LONG_US)
         return any(
             len(entry.points) > GET_KEYS_MAX or (entry.spans and entry.txn.age_ts < long_ago)

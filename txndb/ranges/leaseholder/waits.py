@@ -130,7 +130,9 @@ class Waits:
         return ready
 
     def set_delay_timer(self) -> None:
-        """Set a timer for the next delay: a clock that runs slower than the timer's may not have arrived yet."""
+        """Set a timer for the next delayed request. An earlier timer may have fired before the request was due,
+        because the wall clock can run slower than the timer's clock.
+        """
         if self._delayed:
             self._out.append(WakeIn(self._delayed[0][0] - self._time.wall_us()))
 

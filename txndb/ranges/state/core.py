@@ -222,7 +222,9 @@ class RangeState:
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""
         if self.freeze is not None and (self.prepares or self.decisions):
-            raise InternalError(f"invariant 5: range {self.range_id} is frozen with a transaction in it")
+            raise InternalError(
+                f"invariant 5: range {self.range_id} is frozen for a merge, but has unresolved transactions"
+            )
         for record in self.prepares.values():
             for key, _ in record.writes:
                 if not self.descriptor.contains(key):

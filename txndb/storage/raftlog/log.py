@@ -438,9 +438,9 @@ class RaftLog:
     # ---- dropping segments (P2, P8)
 
     def oldest_segment_within(self, size: int) -> int:
-        """Take the newest segments that together fit into `size` bytes, and return the number of the oldest. The last
-        segment is always among them. Moved entries do not count, or else moving them would be a reason to move them
-        again.
+        """Return the number of the oldest segment such that it and all newer ones fit into `size` bytes, or else the
+        newest segment's number. Entries that compaction has moved are not counted, so that moving them does not
+        trigger another move.
         """
         oldest = next(reversed(self._segments))
         for segment in reversed(self._segments.values()):
@@ -474,8 +474,9 @@ class RaftLog:
         return True
 
     def _maintain_floor(self, current: int) -> None:
-        """Queue the rewrites that let the floor rise: the state records of the segments to be dropped, and short tails
-        that pin the oldest segments when there are too many."""
+        """Queue copies of the records that keep old segments from being deleted: the state records in the segments to
+        be dropped and, if there are too many segments, short replica logs that pin the oldest ones.
+        """
         oldest = next(iter(self._segments))
         if self._floor_wanted or oldest >= current or oldest < self.floor:
             return
@@ -529,7 +530,7 @@ class RaftLog:
         length = spot & 0xFFFFFFFF
         stored = RECORD.unpack_from(body, position)
         if stored[0] != length or stored[4] != index or stored[5] != term:
-            raise CorruptionError(f"the raft log's entry {index} is not where it was written")
+            raise CorruptionError(f"the raft log's entry {index} was not found at its recorded file position")
         start = position + RECORD_BYTES
         return Entry(index, term, body[start], body[start + 1 : start + length])
 

@@ -243,11 +243,11 @@ def _check_end(number: int, data: bytes, magic: bytes | None, end: Position) -> 
 
 
 def _check_ignored(number: int, data: bytes, header: SegmentHeader | None, end: Position) -> None:
-    """Check that an ignored segment's headers attest nothing beyond `end`."""
+    """Raise `CorruptionError` if a segment that recovery skips records that data beyond `end` was synced."""
     if header is not None and header.previous > end:
         raise CorruptionError(
             f"the raft log is damaged at {segment_name(end.segment)} offset {end.offset}: "
-            f"{segment_name(number)} was begun after {header.previous.offset} was synced",
+            f"{segment_name(number)} was created after offset {header.previous.offset} was synced",
             hint="Replace this node by a new one; its ranges have other replicas.",
         )
     _check_end(number, data, header.flush_magic if header else None, end)

@@ -50,8 +50,11 @@ class Capacity:
         return self._resources.for_entries and not self.is_stalled
 
     def refuses(self, entries: Iterable[Entry]) -> bool:
-        """Return whether a node that takes no data drops these entries. An entry that most replicas drop holds up all
-        later ones, such as catalog leases. A background task must not cause that, so some statistics are taken."""
+        """Return whether a node that accepts no new data must drop these Raft entries.
+
+        A limited amount of table statistics is still accepted. An entry that most replicas drop blocks all later
+        entries, including those of catalog leases, and a background task must not cause that.
+        """
         size = 0
         for entry in entries:
             if (

@@ -197,8 +197,9 @@ class FlushLoop:
         await waiter
 
     def attest_when_idle(self) -> None:
-        """When the queue has emptied, an empty flush attests the last one (P6). A volatile log is flushed only here,
-        which lets it drop its cache and its segments."""
+        """When the log is idle, write an empty flush, which records that the previous flush was synced (P6). A
+        volatile log is flushed only here, which lets it drop its cache and its segments.
+        """
         if self._running_flush is not None or self._to_persist:
             return
         is_due = self._log.has_queued() if self._env.is_volatile else self._log.needs_attest()

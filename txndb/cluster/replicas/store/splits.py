@@ -98,7 +98,9 @@ class RightHalves:
             await placeholder.wait_until_idle()
         self._table.unsynced_halves.pop(right.range_id, None)
         if placeholder is not None and placeholder.replica.state is not None:
-            raise InternalError(f"range {right.range_id} has state before its split")
+            raise InternalError(
+                f"range {right.range_id} is already initialized before the split that creates it"
+            )
         if self._is_obsolete_split(right, placeholder):
             batch = WriteBatch()
             delete_state(batch, self._engine, right.range_id)
@@ -106,7 +108,9 @@ class RightHalves:
             return
         state = RangeState.load(self._engine, right.range_id)
         if state is None:
-            raise InternalError(f"the split left no state of range {right.range_id}")
+            raise InternalError(
+                f"the split did not store the initial state of the new range {right.range_id}"
+            )
         state.sketch = sketch
         # A message may have created the replica before its split applied. Its vote stays (P5), but messages since its
         # last flush go unanswered: its successor does not know of them, and might vote differently in the same term.
@@ -119,7 +123,7 @@ class RightHalves:
         self._owner.on_descriptor(right)
 
     async def _sync(self) -> None:
-        """Sync the batch that created a right half, before anything depends on it (P5)."""
+        """Sync the write batch in which a split created a new range, before anything depends on that range (P5)."""
         await self._env.engine_io.run(self._engine.sync)
 
     def _is_obsolete_split(self, right: RangeDescriptor, placeholder: Slot | None) -> bool:
@@ -135,8 +139,10 @@ class RightHalves:
         )
 
     async def _campaign(self, slot: Slot) -> None:
-        """Campaign in a right half until it has a leader. A single campaign may reach the others before they have
-        applied the split, and only a leader on this node inherits the locks (R1)."""
+        """Start Raft elections in the new range that a split created, until it has a leader. A single vote request
+        may reach the other replicas before they have applied the split, and only a leader on this node inherits the
+        locks (R1).
+        """
         for _ in range(ELECTION_MAX_US // HEARTBEAT_US):
             replica = slot.replica
             if self._flush_loop.is_closed or replica.leader or replica.raft.term > RAFT_INITIAL_TERM:
