@@ -1,4 +1,4 @@
-"""Waiting inside synchronous code: a compiled expression, the parser or the planner.
+"""Lets synchronous code, such as a compiled expression, the parser or the planner, await coroutines.
 
 Expressions are plain Python functions, but nextval(), an advisory lock or a user's function may have to wait. So a
 statement with such calls runs on a greenlet (`bridged`), on which plain code can `wait` for a coroutine. Whatever the
@@ -62,7 +62,7 @@ def wait(work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine from synchronous code and return its result. The node's other tasks run meanwhile."""
     if not is_bridged():
         work.close()
-        raise CannotWaitError("functions that may have to wait cannot be used here")
+        raise CannotWaitError("functions that may block cannot be used here")
     try:
         yielded = work.send(None)
         while True:
@@ -135,5 +135,5 @@ async def interruptible(work: partial[T]) -> T:
 
 
 async def bridged(work: Coroutine[Any, Any, T]) -> T:
-    """Await a coroutine below which plain code may `wait`."""
+    """Await a coroutine on a greenlet, so that the synchronous code that it calls may use `wait`."""
     return await (work if is_bridged() else _relay(partial(wait, work)))

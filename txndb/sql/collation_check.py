@@ -34,7 +34,7 @@ SAMPLE_WAIT_S: Final = 5.0
 
 
 class CollationCheck:
-    """The state of one node's checks."""
+    """One node's progress in checking that stored index keys match its collation library."""
 
     def __init__(self, services: SqlServices, log: Callable[[str], None]) -> None:
         self._services = services

@@ -21,8 +21,8 @@ def expired_backups(
     cutoff: int,
     in_use: Sequence[str] = (),
 ) -> list[Manifest]:
-    """Choose the backups of the schedule of `newest` that are older than its last one before `cutoff`, and that no
-    other backup needs. Those `in_use` stay too.
+    """Choose the backups to delete from the schedule that wrote `newest`. A backup expires if it is older than the
+    schedule's last backup before `cutoff`, no other backup needs it, and it is not in `in_use`.
 
     A backup whose manifest is unreadable may be repaired, so the one before it, which is its likely base, stays."""
     by_name = {one.name: one for one in backups}

@@ -165,7 +165,9 @@ def _default_for(st: BindContext, exprs: Sequence[Expr]) -> Collation | None:
 
 
 def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -> list[Expr]:
-    """Return values with the collation under which they are compared. Equality is the same under every default."""
+    """Attach to values the collation under which they are compared. The database's default collation never affects
+    equality.
+    """
     found = derived(_collations_in(args)) or (_default_for(st, args) if for_order else None)
     if found == INDETERMINATE:
         hint = "Use the COLLATE clause to set the collation explicitly."

@@ -387,7 +387,9 @@ class DmlBinder:
     def _inferred(
         self, table: TableDesc, unique: list[IndexDesc], node: ast.OnConflict, scope: Scope
     ) -> tuple[int, ...]:
-        """Return the indexes that match the conflict target. A partial one needs a WHERE that implies its own."""
+        """Return the indexes that match the ON CONFLICT target. A partial index matches only if the target's WHERE
+        clause implies the index predicate.
+        """
         scan = make_scan(self.st, self.target.table, "")
         named = self.target.scope(scan.columns, scope.tables[0])
         for column, bare in zip(named.columns, self.target.scope(scan.columns, "").columns, strict=True):

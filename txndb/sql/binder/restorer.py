@@ -144,7 +144,7 @@ class Restorer:
         return syntax(**fields)
 
     def _is_modified(self, cast: Any) -> bool:
-        """Whether a cast only applies a type modifier or a domain to a constant of the type below."""
+        """Whether a cast only applies a type modifier or a domain to a constant that already has the base type."""
         arg = cast.fields[0]
         (oid, _) = cast.fields[1].fields
         domain = self.catalog.type_by_oid(oid)

@@ -132,7 +132,7 @@ class _Explainer(Destination[None]):
 
 
 def _with_outcome(tree: Node, root: Root, outcome: list[int] | str) -> Node:
-    """Add why a query ran on rows, or else the nodes whose columnar copies it used."""
+    """Add to the output the nodes whose columnar copies the query used, or why it fell back to row execution."""
     if isinstance(outcome, str):
         tree.details["Columnar Not Used"] = outcome
     elif isinstance(root, ColumnarChoice):

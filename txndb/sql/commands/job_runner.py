@@ -123,7 +123,9 @@ def store_job(txn: Txn, record: JobRecord, details: msgspec.Struct) -> None:
 
 @asynccontextmanager
 async def attending(session: Session, claim: Claim) -> AsyncIterator[None]:
-    """Cancel the job if the body is canceled, or release it if the session ends. The body may create the job."""
+    """Cancel the job if the statement is canceled inside the `with` block. If the session ends instead, release the
+    claim so that a node can adopt the job. The job may be created inside the block.
+    """
     try:
         yield
     except asyncio.CancelledError:
@@ -236,7 +238,7 @@ async def run_or_follow(session: Session, claim: Claim, work: Callable[[], Await
             hint=f"The job goes on. SHOW JOB {claim.id} shows its status.",
         ) from None
     if record is None:
-        raise OutcomeUnknownError(f"the record of job {claim.id} is gone")
+        raise OutcomeUnknownError(f"the outcome of job {claim.id} is unknown: its record no longer exists")
     if record.error is not None:
         raise record.error.to_error()
     return False

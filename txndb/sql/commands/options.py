@@ -14,7 +14,7 @@ _VALUED: Final = ("format", "index_cleanup", "parallel", "buffer_usage_limit")
 
 
 def check_options(what: str, options: Sequence[ast.UtilityOption], known: frozenset[str]) -> None:
-    """Raise 42601 for an option that the statement does not have, or for a switch with another value."""
+    """Raise 42601 for an unknown option, or for a boolean option with an invalid value."""
     for option in options:
         if option.name not in known:
             raise sql_error(

@@ -101,7 +101,7 @@ def _index(table: TableDesc, name: str | None) -> IndexDesc | None:
 
 
 def _with_mark(c: DdlContext, table: TableDesc, chosen: IndexDesc | None, mark: str) -> TableDesc:
-    """Return the table with a mark recorded for the chosen index, and removed from the others."""
+    """Return the table with the boolean option `mark` set on the chosen index and cleared on its other indexes."""
     for index in table.named_indexes:
         table = table.with_index(record(c, index, **{mark: index is chosen or None}))
     return table

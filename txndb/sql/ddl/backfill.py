@@ -281,7 +281,7 @@ class NewEntries:
         place = self._seen[index.id].add(keys)
         if sum(map(len, self._seen.values())) > UNIQUE_KEYS_MAX:
             raise LimitError(
-                f"one statement cannot test more than {UNIQUE_KEYS_MAX} keys for uniqueness",
+                f"one statement cannot check more than {UNIQUE_KEYS_MAX} keys for uniqueness",
                 hint="Use CREATE UNIQUE INDEX CONCURRENTLY, or load the rows in parts.",
             )
         return place

@@ -172,7 +172,9 @@ def _listed_extension(database: DatabaseDesc, name: str) -> ExtensionDesc:
 
 
 def _with_listed_extensions(catalog: Catalog) -> Catalog:
-    """Return a catalog with a descriptor for each extension that a database lists, and for no other listed one."""
+    """Return the catalog with its extension descriptors synchronized with the old storage format, in which each
+    database has a list of extension names.
+    """
     plain = catalog.tracking(None)
     wanted = [_listed_extension(one, name) for one in plain.databases() for name in one.extensions]
     found = [one for one in plain.dependents(STORED_AS_TEXT) if isinstance(one, ExtensionDesc)]
@@ -180,7 +182,9 @@ def _with_listed_extensions(catalog: Catalog) -> Catalog:
 
 
 def _write_extension_lists(c: DdlContext, before: Catalog) -> None:
-    """Store the changed extensions as names in their databases, and warn of what a name cannot hold."""
+    """Store changed extensions in the old format, a list of names in the database's descriptor. Warn if an extension
+    has properties that this format cannot store.
+    """
     for old, new in c.catalog.changes_since(before):
         if isinstance(one := new or old, ExtensionDesc):
             c.apply([], [one.id])
@@ -347,7 +351,7 @@ def needs_migration(catalog: Catalog) -> bool:
 
 
 def migrate(c: DdlContext) -> None:
-    """Replace every text that binds by its tree, and warn of the others."""
+    """Convert definitions stored as SQL text to resolved trees, and warn about each one that fails to bind."""
     c.apply(list(map(_without_texts, c.catalog.dependents(STORED_AS_TEXT))))
     for found in c.catalog.descriptors.values():
         if isinstance(found, DatabaseDesc) and found.extensions:

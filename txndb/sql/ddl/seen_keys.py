@@ -24,7 +24,7 @@ class SeenKeys:
         return len(self._ascending) + len(self._others)
 
     def add(self, keys: list[bytes]) -> int | None:
-        """Add keys, and return the position of the first one that was there already, if any."""
+        """Add keys, and return the position of the first duplicate, if any."""
         ascending = self._ascending
         if not self._others:
             joined = ascending[-1:] + keys

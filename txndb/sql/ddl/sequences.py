@@ -113,7 +113,7 @@ async def _restart(c: DdlContext, changed: SequenceDesc, value: int) -> None:
 
 
 async def renew_sequence(c: DdlContext, sequence: SequenceDesc) -> SequenceDesc:
-    """Give a sequence a new id, and so a new counter of which no node has cached a block."""
+    """Give a sequence a new id and counter, so that no node uses values that it cached before."""
     made = replace(sequence, id=await c.new_ids(1))
     sequence_state(c).follow_restart(sequence.id, made.id)
     c.txn.delete(sequence_key(sequence.id))

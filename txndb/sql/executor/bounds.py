@@ -113,8 +113,9 @@ class BoundsCode:
     async def _first_elements(
         self, x: ExecContext, given: list[bytes], reverse: bool
     ) -> AsyncIterator[list[bytes]]:
-        """Yield the choices for the first column. A skip scan reads each from the index, and so a transaction locks
-        the gaps between them."""
+        """Yield the encoded values of the first index column to scan. A skip scan finds each distinct value by
+        reading the index, so a transaction also locks the gaps between the values.
+        """
         if not self.skips:
             yield given
             return

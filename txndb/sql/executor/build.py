@@ -115,7 +115,9 @@ class Builder:
     # --- leaves
 
     def _row_locking(self, node: ph.IndexScan) -> ScanLocking | None:
-        """Count a scan that locks its rows, and return how a locking clause changes its view, if it does."""
+        """Return the `ScanLocking` that applies a scan's locking clause, or None if it needs none. Also count the
+        scan if it locks rows without NOWAIT.
+        """
         self._locking += bool(node.lock) and node.wait_policy != "NOWAIT"
         locking = ScanLocking(self.catalog, node) if node.wait_policy else None
         return locking if locking is not None and locking.is_needed else None

@@ -181,7 +181,9 @@ class Codegen:
             case Col():
                 slot = self.layout.get(expr.id)
                 if slot is None:
-                    raise InternalError(f"column {expr.name} ({expr.id}) is not in the input")
+                    raise InternalError(
+                        f"column {expr.name} ({expr.id}) is missing from the operator's input row"
+                    )
                 self.row_names[f"c{slot}" if self.by_column else "r"] = slot
                 return f"c{slot}" if self.by_column else f"r[{slot}]"
         if self._is_full(expr):
@@ -192,7 +194,7 @@ class Codegen:
         return source
 
     def _is_full(self, expr: Expr) -> bool:
-        """Whether the function has no room left for the expression."""
+        """Whether adding the expression would make the generated Python function too large."""
         if self._depth < FUNCTION_DEPTH and self._nodes < FUNCTION_NODES:
             return False
         return next(islice(walk(expr), SMALL_NODES, None), None) is not None
@@ -249,7 +251,7 @@ class Codegen:
         )
 
     def _later(self, make: Callable[[Expr], str], exprs: Sequence[Expr]) -> list[str]:
-        """Return the sources of expressions of which only the first is sure to be evaluated."""
+        """Return Python source for short-circuited expressions, of which only the first is always evaluated."""
         made = [make(exprs[0])]
         with self.guarded():
             return made + [make(e) for e in exprs[1:]]
@@ -581,7 +583,7 @@ def _of_outer(expr: Expr) -> bool:
 
 
 def _groups(items: Sequence[T]) -> list[tuple[T, ...]]:
-    """Cut a long list into at most LIST_ITEMS_MAX groups, which may be long themselves."""
+    """Split a long list into at most LIST_ITEMS_MAX sublists, which may need to be split again."""
     size = LIST_ITEMS_MAX
     while size * LIST_ITEMS_MAX < len(items):
         size *= LIST_ITEMS_MAX
@@ -589,7 +591,7 @@ def _groups(items: Sequence[T]) -> list[tuple[T, ...]]:
 
 
 def _regrouped(expr: And | Or | Coalesce) -> Sequence[Expr]:
-    """Return a short list of arguments that mean the same: these operations are associative."""
+    """Shorten the argument list of an associative operation by nesting its arguments in groups."""
     if len(expr.args) <= LIST_ITEMS_MAX:
         return expr.args
     return [expr.with_children(group) if len(group) > 1 else group[0] for group in _groups(expr.args)]

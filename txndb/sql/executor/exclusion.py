@@ -82,7 +82,7 @@ class Exclusion:
             )
 
     async def check_table(self, batches: Iterable[Rows], x: ExecContext) -> None:
-        """Like `check`, for all rows of a table whose index may not be readable yet."""
+        """Raise 23P01 if any two rows of the table conflict. The constraint's index need not be readable yet."""
         spans: dict[bytes, list[Entry]] = {}
         for rows in batches:
             await x.yield_to_loop(len(rows))

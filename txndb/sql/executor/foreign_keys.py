@@ -259,7 +259,9 @@ class Reference:
             await self._set(gone, x, "NULL" if action == "n" else "DEFAULT", deleted=not new)
 
     def _keeps_key(self, old: Row, new: Row, key: bytes) -> bool:
-        """Return whether an updated parent has the same key and spelling. A CITEXT 'bob' that becomes 'Bob' has not."""
+        """Whether an update left the parent's key exactly the same. Changing a CITEXT 'bob' to 'Bob' counts as a
+        change.
+        """
         columns = self.key.columns
         if None in [new[p] for p in columns] or self.key.unique_key(new) != key:
             return False
@@ -329,7 +331,9 @@ class Reference:
         return rows
 
     async def _in_partitions(self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool) -> Rows:
-        """Like `_children`, in the root layout (`modify.routing`). All rows are read first, because they may move."""
+        """Return the referencing rows of a partitioned table, in the root table's column layout (`modify.routing`).
+        All rows are read first, because the foreign key's action may move them to other partitions.
+        """
         table = self.child.table
         found = []
         for part in children_of(x.catalog, table):
@@ -446,7 +450,9 @@ class Reference:
     async def _begin_action(
         self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext
     ) -> ModifyTable:
-        """Like `_setter`, but fire the statement triggers, which run even if no row refers to the parent."""
+        """Return the UPDATE or DELETE that carries out a foreign key action, and fire its statement triggers, which
+        run even if no row refers to the parent.
+        """
         setter = self._setter(names, values, x)
         if self.child.table.triggers:
             await setter.run_referential_action([], x)

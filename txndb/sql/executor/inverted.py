@@ -26,7 +26,7 @@ PRESENT: Final = b"\x01"
 
 
 class EntryCodec:
-    """An index whose keys end with what follows the prefix in the row's own key."""
+    """The codec of an index whose keys end with the row's encoded primary key."""
 
     def __init__(
         self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Datum]], bytes]
@@ -40,7 +40,7 @@ class EntryCodec:
         self._skipped = len(index_prefix(table.id, table.primary.id))
 
     def _own_key(self, row: Sequence[Datum]) -> bytes | None:
-        """Return the end of the keys of a row's entries, or None if a partial index leaves the row out."""
+        """Return the encoded primary key that ends a row's index keys, or None if a partial index omits the row."""
         if self.index.where >= 0 and row[self.index.where] is not True:
             return None
         return self._key_of(row)[self._skipped :]

@@ -104,8 +104,9 @@ class StatementView:
         self._wanted[lock].update(pairs)
 
     async def choose(self, read: Awaitable[Rows], keys_of: KeysOf | None) -> Rows:
-        """Return the rows of `read`, and lock all that it has read with a lock. With `keys_of`, only the returned rows
-        are locked. Raise `RestartStatementError` if a locked row has changed since the snapshot."""
+        """Await `read`, then lock the rows for which it requested locks, and return its result. With `keys_of`, only
+        the returned rows are locked. Raise `RestartStatementError` if a locked row has changed since the snapshot.
+        """
         outer = self._wanted
         wanted = self._wanted = {lock: {} for lock in _STRONGEST_FIRST}
         try:

@@ -31,7 +31,7 @@ class ActiveCalls(Protocol):
 
 
 class RoutineRuntime(RoutineCalls, Protocol):
-    """A session's runtime of functions and triggers. See `routines.runtime.Routines`."""
+    """The interface for calling user-defined functions and triggers. `routines.runtime.Routines` implements it."""
 
     watchers: list[StatementSnapshot]
 

@@ -196,7 +196,9 @@ def _uses_collation(expr: Expr) -> bool:
 
 
 def _may_be_unknown(expr: Expr) -> bool:
-    """Whether a leaseholder may be too old for an operation. It knows the types of the columns that it stores."""
+    """Whether an operation uses a type that a leaseholder on an older release may not support. The types of stored
+    columns are known to be supported.
+    """
     nodes = (expr, *expr.children())
     unproven = {one.type.oid for one in nodes} - {one.type.oid for one in nodes if isinstance(one, Col)}
     return len(nodes) > 1 and not unproven.isdisjoint((HSTORE.oid, VECTOR.oid, HALFVEC.oid))

@@ -356,13 +356,13 @@ class SequenceCache:
 
 
 def _as_used(counter: Counter, use: BlockUse | None) -> Counter:
-    """The counter without the unused end of its last block."""
+    """Return the counter moved back to the last value that was actually handed out from its newest block."""
     if use is None or not counter.is_called or use.last_taken != counter.last_value:
         return counter
     return msgspec.structs.replace(counter, last_value=use.last_used)
 
 
 def _turns_back(values: range, counter: Counter, committed: SequenceDesc) -> bool:
-    """Whether a block goes against the direction of a sequence that does not cycle."""
+    """Whether a block of values would move a NO CYCLE sequence backwards, against its committed increment."""
     steps = (values[0] - counter.last_value, values.step)
     return not committed.cycle and any(step * committed.increment < 0 for step in steps)

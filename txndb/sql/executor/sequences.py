@@ -36,13 +36,13 @@ class SequenceState:
         self._replayed = 0
 
     def record(self) -> None:
-        """Remember the values that are drawn from now on, unless that has begun already."""
+        """Start recording the sequence values that are drawn, for reuse by a retry. Do nothing if already recording."""
         if self._drawn is None:
             self._drawn = []
             self._replayed = 0
 
     def rewind(self) -> None:
-        """Hand out the remembered values again."""
+        """Make the next calls return the recorded sequence values again, in the same order."""
         self._replayed = 0
 
     def stop_recording(self) -> None:

@@ -84,7 +84,9 @@ def locking_txn(txn: PointTxn) -> LockingTxn:
 
 
 def full_txn(txn: PointTxn) -> Txn:
-    """Return the transaction as one that can also scan."""
+    """Narrow the transaction's type to one that supports scans, or raise `InternalError`."""
     if not isinstance(txn, Transaction):
-        raise InternalError(f"the statement needs a whole transaction, but runs in a {type(txn).__name__}")
+        raise InternalError(
+            f"the statement needs a transaction that can scan, but got a {type(txn).__name__}"
+        )
     return txn

@@ -477,7 +477,7 @@ def _untouched(before: Row, after: Row, positions: Sequence[int]) -> bool:
 
 
 async def _moved(codec: TableCodec, old: Rows, new: Rows) -> set[int]:
-    """The numbers of the rows whose primary key changes."""
+    """Return the list positions of the updated rows whose primary key changes."""
     primary = codec.table.primary.columns
     key_of = codec.key_of
     moved: set[int] = set()

@@ -206,7 +206,7 @@ class Claim:
         self._registry.failed_count += error is not None
 
     async def release(self, error: TxndbError | None = None) -> None:
-        """Give up the claim. After an error, the job is adopted later the more often it has run."""
+        """Release the claim. After an error, adoption is delayed by a backoff that grows with the number of runs."""
 
         def clear(_txn: Txn, record: JobRecord) -> None:
             record.node = 0

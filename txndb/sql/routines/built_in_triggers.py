@@ -12,8 +12,9 @@ from txndb.sqlstate import SqlState
 
 
 def update_search_column(firing: TriggerEvent) -> Record:
-    """Return the new row with its document computed. The arguments are the document's column, the configuration or
-    its column, and the columns of text."""
+    """Return the new row with its tsvector column computed. The trigger's arguments name the tsvector column, the
+    text search configuration (or a column that holds it), and the source text columns.
+    """
     trigger = firing.trigger
     row = firing.new
     if row is None or trigger.timing != "BEFORE":

@@ -317,7 +317,7 @@ class Block:
         return self.catalog
 
     def bound(self) -> Catalog | None:
-        """Return the current catalog if that needs neither a wait nor a rebase, and otherwise None."""
+        """Return the current catalog, or None if that requires waiting or reapplying the transaction's own DDL."""
         return self.catalog if self.lease is not None and self.lease.catalog is self.base else None
 
     async def catalog_for(self, *uses: LookupKey) -> Catalog:
@@ -509,8 +509,10 @@ class Block:
         await self.released()
 
     async def _split_buckets(self) -> None:
-        """Give the buckets of new indexes their ranges. A split before the commit could restart this transaction, and
-        would outlast a rollback. The leader of range 1 makes up for splits that fail here."""
+        """After the commit, split each bucket of a new hash-sharded index into its own range. A split before the
+        commit could restart this transaction, and a rollback would not undo it. The leader of range 1 retries splits
+        that fail here.
+        """
         assert self.base is not None and self.catalog is not None
         keys = new_bucket_starts(self.base, self.catalog)
         if keys and self.txn is not None:

@@ -96,5 +96,7 @@ class ToCursor(Destination[Cursor]):
 
 
 def _would_delay_effects(execution: Execution) -> bool:
-    """Whether the statement's effects apply only when its own transaction ends, which a reader may put off forever."""
+    """Whether an autocommit statement has side effects that apply only when its transaction ends. If its rows were
+    streamed, a slow client could delay those effects indefinitely.
+    """
     return execution.owns_block and execution.executable.plan.has_effects

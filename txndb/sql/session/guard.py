@@ -159,7 +159,7 @@ class Guard:
         return timer
 
     def _refusal(self, source: Source) -> OverloadedError | None:
-        """Return the error for a statement that its tenant's queue has no room for."""
+        """Return the error that rejects a statement because its tenant's admission queue is full."""
         if not (self._scheduler.is_full(self._job.tenant) and self._may_refuse(source)):
             return None
         self._scheduler.refused_count += 1
@@ -183,7 +183,7 @@ class Guard:
         return self._context.services.plans.get(source.text) is not None or self._is_one_of(source, PLANNED)
 
     def _is_one_of(self, source: Source, kinds: tuple[type, ...]) -> bool:
-        """Test a statement's kind, if it has been parsed before."""
+        """Whether the statement's syntax node is one of `kinds`. Return False if it has not been parsed yet."""
         parsed = self._context.services.syntax.get(source.text)
         return isinstance(source.node or (parsed[0] if parsed else None), kinds)
 

@@ -169,7 +169,7 @@ class Session:
         self.to_client.takes_arrow = True
 
     def charge_for(self, work: Awaitable[None]) -> Awaitable[None]:
-        """Run the caller's work on a result, such as encoding it, in the turns of the session's tenant."""
+        """Run work on a result, such as encoding it, and charge its processor time to the session's tenant."""
         return self.services.scheduler.run(self.context.job, work, waits=False)
 
     async def fail(self, error: TxndbError) -> None:
@@ -207,7 +207,7 @@ class Session:
         return self._submitter.accepts(prepared.source)
 
     def can_batch_query(self, sql: str) -> bool:
-        """Like `can_batch`, for a simple query."""
+        """Whether a statement of the simple query protocol may run in a batch. If so, `submit` starts it."""
         if len(sql) > NORMALIZED_CHARS:
             return False
         self.backend_status.query = sql
@@ -242,7 +242,7 @@ class Session:
         return statements is not None and len(statements) == 1 and type(statements[0]) is kind
 
     async def run_in_block(self, prepared_name: str, params: Sequence[Datum]) -> Result:
-        """Do the work of Bind, Execute and Sync for the unnamed portal, without making it."""
+        """Do the work of Bind, Execute and Sync in one step, without creating the unnamed portal."""
         prepared = self.prepared.by_message[prepared_name]
         queries = self.queries
         self.backend_status.query = prepared.source.text

@@ -150,7 +150,9 @@ def _settable_parameter(name: str) -> Parameter | None:
 
 
 class Settings:
-    """The values of one session. `Transactions` undoes what was set in a transaction that failed, and SET LOCAL."""
+    """The parameter values of one session. `Transactions` reverts SET after a rollback, and SET LOCAL when the
+    transaction ends.
+    """
 
     def __init__(self, overrides: dict[str, str]) -> None:
         self.values: dict[str, str] = {}

@@ -105,7 +105,9 @@ class Transactions:
         return block
 
     def take_age(self, read_only: bool) -> Age | None:
-        """Return the age that a new transaction inherits. A read-only one needs none, and leaves it to the next."""
+        """Return and clear the age (wound-wait priority) that was saved for a retry. A read-only transaction needs no
+        age, so it gets None and the saved age is kept.
+        """
         if read_only:
             return None
         age = self.retry_age
@@ -113,7 +115,7 @@ class Transactions:
         return age
 
     def keep_age(self, block: Block) -> None:
-        """Keep the age of a transaction that the client is expected to retry."""
+        """Save the age (wound-wait priority) of a failed transaction, so that the client's retry inherits it."""
         if block.txn is not None:
             self.retry_age = block.txn.age
 
@@ -130,7 +132,7 @@ class Transactions:
         return self._stream_block
 
     def lend(self, block: Block) -> None:
-        """Keep the snapshot of a query open for its reader, but at most until the session ends."""
+        """Keep a query's snapshot open while its rows are streamed, but at most until the session ends."""
         self._stream_block = block
 
     # --- ending
@@ -140,7 +142,7 @@ class Transactions:
         block = self.current
         self.current = None
         if block is None:
-            raise InternalError("no transaction to end")
+            raise InternalError("cannot commit or roll back: the session has no open transaction")
         self.queries.end()
         if not (keep_settings and block.deferred.waiting):  # deferred triggers still use the settings
             self._end_local()

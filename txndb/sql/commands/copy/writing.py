@@ -20,7 +20,7 @@ _LETTERS: Final = {"\b": "\\b", "\f": "\\f", "\n": "\\n", "\r": "\\r", "\t": "\\
 
 
 def line_writer(layout: Layout, formatters: Sequence[Formatter]) -> Callable[[Sequence[Row]], list[bytes]]:
-    """A function that gives the line of each row."""
+    """Return a function that formats each row as a line of COPY output."""
     writers = _writers(layout, layout.force_quote, len(formatters))
     null = layout.null
     delimiter = layout.delimiter

@@ -70,7 +70,7 @@ def _objects(c: DdlContext, node: Grant) -> Iterator[Owned]:
             yield find_routine(c, node.kind, name, or_aggregate=True)
         elif _is_of_system(c, node, name):
             raise FeatureNotSupportedError(
-                "privileges on the system's objects cannot be changed", position=name.pos
+                "privileges on system objects cannot be changed", position=name.pos
             )
         elif node.in_schemas:
             yield from _all_in(c, node, name.name)

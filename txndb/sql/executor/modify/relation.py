@@ -66,7 +66,7 @@ class ResultRelation:
         return row
 
     def positions(self, root_positions: Collection[int]) -> Collection[int]:
-        """Return the positions here of columns of the table that the statement names."""
+        """Map column positions in the statement's target table to positions in this relation."""
         return root_positions
 
     def updated(self, old: Row, new: Row, assigned: Iterable[int]) -> Row:
@@ -167,7 +167,7 @@ class ResultRelation:
             if not index.primary:
                 (value,) = await txn.get([self.codec.row_key(index, value)], Lock.EXCLUSIVE)
                 if value is None:
-                    raise InternalError(f"index {index.index.name} has an entry without a row")
+                    raise InternalError(f"index {index.index.name} has an entry that points to a missing row")
             return self.codec.decode(value)
         for exclusion in self._exclusions:
             if await exclusion.refuses(row, full_txn(txn)):
@@ -175,8 +175,10 @@ class ResultRelation:
         return None
 
     async def _upsert(self, rows: Rows, x: ExecContext, conflict: OnConflict, error: SqlError | None) -> Rows:
-        """Insert, skip or update each row, which sees those before it. Then raise `error`, which is the next row's.
-        Each returned row ends with whether it was updated."""
+        """Insert, skip or update each row in order, so that each sees the effects of earlier rows. Then raise
+        `error`, if any, which belongs to the row after the batch. Each returned row ends with a flag for whether it
+        was updated.
+        """
         txn = txn_of(x)
         codec = self.codec
         await self._lock_unique_keys(rows, self._unique, txn, conflict)

@@ -81,7 +81,7 @@ class ArrowRows(Sequence[tuple[Datum, ...]]):
 
 
 class ColumnarScan(Operator):
-    """Emits the result of a part. Columns that nothing reads are NULL."""
+    """Emits the result of a subplan that ran on columnar copies. Unused columns are NULL."""
 
     number: int
     layout: dict[int, int]
@@ -187,7 +187,7 @@ async def _translated(x: ExecContext, part: Part, read: ColumnarRead) -> Transla
     try:
         constants = dict(zip(map(id, part.plan.constants), part.constants((), x.params, x.env), strict=True))
     except SqlError as error:
-        raise ColumnarError("a constant expression fails") from error
+        raise ColumnarError("evaluating a constant expression raised an error") from error
     translator = Translator(read.summaries, constants, x.env.zone, is_distributed=read.is_distributed)
     sql, columns = await interruptible(partial(translator.query, part.plan.query))
     return TranslatedPart(part.plan.number, read, sql, translator.fragments, columns)

@@ -39,7 +39,7 @@ def function_rows(
 def lazy_function_rows(
     name: str, args: Callable[[Row, Sequence[Datum], EvalContext], Row], arg_types: list[SqlType]
 ) -> Callable[[Row, Sequence[Datum], EvalContext], Iterator[Row]]:
-    """Like `function_rows` for one function, whose rows are made on demand because there may be millions."""
+    """Compile a call of one set-returning function. Its rows are generated lazily, as there may be millions."""
     return lambda _, p, ctx: iter(_call(name, args((), p, ctx), arg_types, ctx))
 
 

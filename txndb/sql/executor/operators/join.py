@@ -258,7 +258,9 @@ class LoopJoin(Join):
 
 
 async def _marking(right: RowStore, marks: Marks | None, matched: list[set[int]]) -> AsyncIterator[Rows]:
-    """Yield spilled rows. They are new objects at each reading, so their marks become positions in `matched`."""
+    """Yield batches of spilled right rows, and record the positions of the matched rows in `matched`. Object ids
+    cannot track matches across passes, because each pass creates new row objects.
+    """
     number = 0
     async for others in right.batches(PAUSE_ROWS):
         yield others

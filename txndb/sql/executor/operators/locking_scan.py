@@ -40,8 +40,9 @@ def row_is_locked(table: TableDesc) -> LockTimeoutError:
 
 
 def referenced_existence_keys(catalog: Catalog, table: TableDesc) -> ExistenceKeysOf | None:
-    """The existence keys that children of this table's rows lock, other than the primary key's. None if there are
-    none."""
+    """Return a function that gives the existence keys that foreign key checks lock for a row of this table, apart
+    from the one for its primary key. Return None if there are no such keys.
+    """
     keys: list[tuple[IndexCodec, Callable[[Row], Row]]] = []
     above = table
     while True:

@@ -141,7 +141,9 @@ class LookupJoin(Operator):
         return found
 
     async def _listed(self, x: ExecContext, rows: Rows) -> list[list[Span] | None]:
-        """Return the spans of each row, until they are too many for one slice."""
+        """Return the index spans to read for each left row. An entry is None if its spans cannot be listed in
+        advance, or once the total number of spans has reached the limit.
+        """
         listed: list[list[Span] | None] = []
         count = 0
         for row in rows:

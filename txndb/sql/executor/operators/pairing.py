@@ -92,7 +92,9 @@ class Pairing(Struct, eq=False):
         return any(map(self.condition(x.params, x.env), map(left.__add__, others)))
 
     def rest(self, rights: Rows, marks: Marks) -> Rows:
-        """Return the output for right rows, after all left rows were joined."""
+        """Return the output that remains after all left rows were joined: the matched right rows for a right
+        semi-join, and otherwise the unmatched ones, which an outer join pads with NULLs.
+        """
         matched = map(marks.__contains__, map(id, rights))
         rows = list(compress(rights, matched if self.kind == JoinKind.RIGHT_SEMI else map(not_, matched)))
         return rows if self.kind.is_semi_or_anti else list(map(((None,) * self.left_width).__add__, rows))

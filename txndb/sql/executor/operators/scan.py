@@ -47,7 +47,7 @@ GROWTH: Final = 4
 
 
 class Fetcher:
-    """Gets rows by key, about GET_BYTES at a time, judging by the rows that its plan fetched last."""
+    """Fetches rows by key in requests of about GET_BYTES, estimating row size from the plan's previous fetch."""
 
     __slots__ = ("decode_page", "keep", "keys_at_once", "lock")
 
@@ -89,7 +89,7 @@ class Fetcher:
     async def tagged(
         self, x: ExecContext, tags: list[T], keys: list[bytes]
     ) -> AsyncIterator[tuple[list[T], Rows]]:
-        """Like `rows`, but each key has a tag, which is yielded with its row."""
+        """Fetch and filter the rows of keys that each carry a caller's tag, and yield each row with its tag."""
         at = 0
         for piece in self.slices(keys):
             values, rows = await self.get(x, piece)

@@ -76,7 +76,7 @@ class AdvisoryLocks:
     # --- function calls
 
     async def serve(self, request: LockRequest) -> bool:
-        """Acquire or release a lock as `request` requests."""
+        """Carry out a request to acquire or release an advisory lock."""
         self.check_lease()
         return await (self._free(request) if request.action == "free" else self._take(request))
 

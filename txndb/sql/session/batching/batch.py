@@ -123,7 +123,7 @@ class Batch(ABC):
         """End the snapshot or transaction. If this returns, the members' results and errors are final."""
 
     def _remove(self, member: Member) -> None:
-        """Remove a member, which inherits the age of the batch.
+        """Remove a statement from the batch. If it has no age (wound-wait priority), it inherits the batch's.
 
         Ages must be unique (rule K3), so the tiebreaker is derived from this attempt's id. The tiebreaker of the
         batch's age is unsuitable, because several batches may have inherited it from the same member.
@@ -221,7 +221,7 @@ class WriteBatch(Batch):
             waiting = await self._read_round(waiting)
 
     def _advance(self, member: Member) -> bool:
-        """Run a member as far as the known values allow, and return whether it needs more."""
+        """Run a statement with the values that the batch has read so far. Return whether it needs more keys."""
         values = self._values
         locks = self._locks
         unlocked = self._unlocked.pop(member, None) if self._unlocked else None
@@ -279,7 +279,7 @@ class WriteBatch(Batch):
             self._block.count_rows(*counts)
 
     async def _read_round(self, waiting: list[Member]) -> list[Member]:
-        """Read the keys that the members want, and return the members that did not have to leave."""
+        """Read the keys that the statements are waiting for, and return the statements that remain in the batch."""
         locks = self._locks
         values = self._values
         wanted: dict[Lock, dict[bytes, None]] = {}

@@ -37,7 +37,7 @@ def _awaitable(method: Callable[P, Generator[Member, Values, Values]]) -> Callab
 
 
 class MustRunAloneError(Exception):
-    """The statement needs something that a batch does not offer."""
+    """The statement needs an operation that batches do not support, so it must run in its own transaction."""
 
 
 class Holder(Protocol):

@@ -139,7 +139,7 @@ class Planner:
         )
 
     def cached_plan(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
-        """Like `planned`, but return None unless a cached plan can run at once."""
+        """Return the catalog and the cached plan of a statement, or None if it would have to plan or wait."""
         catalog = block.bound()
         executable = self.valid_plan(catalog, source) if catalog is not None else None
         if (
