@@ -84,7 +84,9 @@ class SessionState(msgspec.Struct, kw_only=True):
 
 
 class RowLocks(msgspec.Struct, frozen=True):
-    """The locks that a transaction attempt holds in a table, or waits for behind `blockers`."""
+    """The row locks that a transaction attempt holds or waits for in one table. `blockers` are the attempts that
+    block it.
+    """
 
     attempt: bytes
     table_id: int
@@ -99,7 +101,7 @@ class ClusterActivity(msgspec.Struct):
     locks: list[RowLocks] = []
 
     def by_attempt(self) -> dict[bytes, SessionState]:
-        """The sessions that have a transaction."""
+        """Map the id of each running transaction attempt to its session."""
         return {one.attempt: one for one in self.sessions if one.attempt}
 
     def blocking(self) -> dict[int, list[int]]:
@@ -178,7 +180,7 @@ class StatementCounts(msgspec.Struct, gc=False):
 
 
 class StatementReport(msgspec.Struct):
-    """The statement statistics of one node since `reset_us`, and how often it has discarded some for lack of room."""
+    """One node's statement statistics since `reset_us`, and the number of times that entries were evicted."""
 
     entries: list[tuple[StatementKey, StatementCounts]]
     evictions: int

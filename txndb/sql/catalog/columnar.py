@@ -92,7 +92,9 @@ def columnar_option(table: TableDesc) -> str:
 
 
 class ColumnSummary(msgspec.Struct, frozen=True, array_like=True):
-    """Bounds on all values that a column has had, from which a query learns how wide its arithmetic must be."""
+    """Bounds on all values that a column has ever held. Queries use them to choose numeric types that cannot
+    overflow.
+    """
 
     bits: int = 0
     """Every magnitude is below two to this power. A numeric counts as an integer at the highest scale."""
@@ -123,7 +125,9 @@ class ColumnarSql(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Fragment(msgspec.Struct, frozen=True):
-    """A query over one table that runs on the nodes with its ranges. The main query reads the results as `name`."""
+    """A single-table query that runs on the nodes that hold the table's ranges. The main query reads the results
+    under `name`.
+    """
 
     name: str
     table: CopiedTable
@@ -144,7 +148,7 @@ class Demand(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ColumnarRead(Protocol):
-    """Copies that are known to be current at a snapshot."""
+    """A handle for querying columnar copies that are up to date as of a snapshot."""
 
     summaries: Summaries
     is_distributed: bool
@@ -160,7 +164,7 @@ class ColumnarCopies:
     """The copies of a cluster, as one node's sessions see them. This base class has none."""
 
     def obstacle(self) -> str:
-        """Return why this node cannot use copies at all, or ""."""
+        """Return the reason why this node cannot use columnar copies, or "" if it can."""
         return "this server is no node of a cluster"
 
     async def open(self, demand: Demand) -> ColumnarRead:

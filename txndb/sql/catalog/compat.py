@@ -12,13 +12,14 @@ _SCOPE: Final = re.compile(r"^(schema|function \d+)@\d+")
 
 
 def older_spelling(key: LookupKey) -> LookupKey:
-    """Return the key as nodes before cluster version 5 know it: one for the schemas of that name in all databases, and
-    one for the functions of that name in all schemas."""
+    """Convert a look-up key to the coarser form used before cluster version 5, in which a schema's key omits the
+    database and a function's key omits the schema.
+    """
     return _SCOPE.sub(r"\1", key) if isinstance(key, str) else key
 
 
 def with_older_spellings(version: int, keys: frozenset[LookupKey]) -> frozenset[LookupKey]:
-    """Return a DDL's write set in all the spellings that the read sets of other nodes may use."""
+    """Extend a DDL's write set with the legacy form of each key, which older nodes use in their read sets."""
     if version >= Since.SCOPED_LOOKUP_KEYS:
         return keys
     return keys.union(map(older_spelling, keys))

@@ -82,12 +82,12 @@ class Definition:
 
     @property
     def own_columns(self) -> list[int]:
-        """The positions of the columns that it reads from the table that holds it."""
+        """The positions of the columns that the definition reads from its own table."""
         return [column for object_id, column in self.references if not object_id and column >= 0]
 
     @property
     def used_ids(self) -> set[int]:
-        """The ids of the stored objects that it uses, apart from the table that holds it."""
+        """The ids of the stored objects that the definition references, except its own table."""
         return {one.object_id for one in self.references} - {0, *EXTENSIONS_BY_ID}
 
     def renumbered(self, new_id: Callable[[int], int]) -> Definition:

@@ -41,7 +41,9 @@ STORED_AS_TEXT: Final = 1
 
 
 class PartKind(NamedTuple):
-    """A kind of part: the field of its object that lists it, how messages describe it, and its system catalog."""
+    """A kind of sub-object, such as a column: the descriptor field that lists it, its name in messages, and its
+    system catalog.
+    """
 
     field: str
     description: str

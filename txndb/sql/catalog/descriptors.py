@@ -228,7 +228,7 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """The fingerprints of the libraries that were found to make other keys than the stored ones."""
 
     def spans_buckets(self, known: int) -> bool:
-        """Whether entries with given values in this many leading columns may lie in any bucket."""
+        """Whether a look-up on this many leading index columns has to search all hash buckets."""
         return self.buckets > 0 and known < len(self.columns)
 
     @property
@@ -241,7 +241,7 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def inputs(self) -> tuple[int, ...]:
-        """The positions of the key columns and of the predicate."""
+        """The positions of the key columns and, for a partial index, of the hidden column that holds its predicate."""
         return self.columns if self.where < 0 else (*self.columns, self.where)
 
     @property

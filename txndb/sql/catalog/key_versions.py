@@ -25,7 +25,7 @@ def _local_versions(table: TableDesc, index: IndexDesc) -> tuple[str, ...]:
 
 
 def local_fingerprint(table: TableDesc, index: IndexDesc) -> str:
-    """Identify the keys that this node makes for an index."""
+    """Return a fingerprint of the collation sort keys that this node generates for an index."""
     return ", ".join(collator.fingerprint for collator in _collators(table, index))
 
 
@@ -35,7 +35,7 @@ def has_collated_keys(table: TableDesc, index: IndexDesc) -> bool:
 
 
 def has_outdated_keys(table: TableDesc, index: IndexDesc) -> bool:
-    """Whether this node makes other keys than those in an index, or in the primary index to which it points."""
+    """Whether this node's collation sort keys differ from those stored in an index or in its table's primary index."""
     return _differs(table, index) or _differs(table, table.primary)
 
 
@@ -53,7 +53,7 @@ def _differs(table: TableDesc, index: IndexDesc) -> bool:
 
 
 def needs_key_check(table: TableDesc, index: IndexDesc) -> bool:
-    """Whether only the stored keys can tell if an index is outdated."""
+    """Whether an index's stored keys must be scanned to find out if they match this node's ICU library."""
     is_unknown = has_collated_keys(table, index) and not index.collation_fingerprint
     return is_unknown and not has_outdated_keys(table, index)
 
@@ -64,7 +64,7 @@ def without_key_version(index: IndexDesc) -> IndexDesc:
 
 
 def with_local_key_version(table: TableDesc, index: IndexDesc, cluster_version: int) -> IndexDesc:
-    """Record that all keys of an index are those that this node makes."""
+    """Return the descriptor with a record that the index's sort keys match this node's ICU library."""
     index = replace(without_key_version(index), collation_versions=_local_versions(table, index))
     if cluster_version < Since.COLLATION_FINGERPRINTS:
         return index

@@ -80,7 +80,9 @@ class CatalogLease:
         return self._not_after
 
     def is_usable(self) -> bool:
-        """Return whether no DDL can have committed over the lease yet, so that data just read matches this catalog."""
+        """Return whether the lease is still valid: no conflicting DDL can have committed, so data just read matches
+        this catalog.
+        """
         return True
 
     def note_use(self, at: Timestamp) -> None:

@@ -41,7 +41,9 @@ def relations_of(database_id: int) -> str:
 
 
 def is_list(key: LookupKey) -> bool:
-    """Tell whether the key is that of a whole list, which is written by every change of one of its members."""
+    """Return whether a look-up key stands for a whole list of objects. Changing any object in the list writes that
+    key.
+    """
     return isinstance(key, str) and key[0] == "*"
 
 
@@ -79,8 +81,9 @@ def attributes_of(object_id: int) -> str:
 
 
 def role_attributes(found: Descriptor | None) -> object:
-    """Return the part of a role or a database that decides on privileges. A new password or setting is not in it, and
-    so disturbs no transaction."""
+    """Return the fields of a role or database that affect privilege checks. Passwords and settings are excluded, so
+    changing them conflicts with no running transaction.
+    """
     if isinstance(found, RoleDesc):
         return found.name, found.superuser, found.inherit, found.bypassrls, found.memberships
     if isinstance(found, DatabaseDesc):
@@ -147,7 +150,7 @@ def list_key(found: Descriptor) -> str:
 
 
 def dependency_keys(found: Descriptor) -> set[str]:
-    """Return the keys of the sets of dependents that this object is in."""
+    """Return the look-up keys under which this object is listed as a dependent of other objects."""
     targets = {*referenced_ids(found), *referenced_roles(found), getattr(found, "database_id", 0)}
     keys = {dependents_of(target) for target in targets - {0, found.id, *EXTENSIONS_BY_ID}}
     if not isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc):

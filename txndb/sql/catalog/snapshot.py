@@ -135,7 +135,7 @@ class Catalog:
         )
 
     def tracking(self, noted: set[LookupKey] | None) -> Catalog:
-        """Return the same catalog, which adds the keys that are looked up in it to `noted`."""
+        """Return a view of this catalog that records the key of each look-up in `noted`."""
         made = Catalog.__new__(Catalog)
         made.noted = self.inputs if noted is None else noted
         made.inputs = self.inputs
@@ -151,7 +151,7 @@ class Catalog:
         return made
 
     def recording(self, uses: set[LookupKey]) -> Catalog:
-        """Like `tracking`, for computing a cached value. `CacheInputs` takes all of its look-ups afterwards."""
+        """Return a view of this catalog that records look-ups while a cached value is computed, for `CacheInputs`."""
         made = self.tracking(uses)
         made.inputs = set()
         return made
@@ -162,11 +162,11 @@ class Catalog:
             self.inputs.update(keys)
 
     def entry(self, key: LookupKey) -> object:
-        """Return an object that is replaced whenever the answer to a look-up changes."""
+        """Return the catalog's entry for a look-up key. Its identity changes whenever the look-up's result does."""
         return self._named.get(key) or self._groups.get(key)
 
     def note(self, keys: Iterable[LookupKey]) -> None:
-        """Add keys to the read set, for an answer that was computed earlier."""
+        """Add look-up keys to the read set when a cached result is reused."""
         if self.noted is not None:
             self.noted.update(keys)
 
@@ -327,7 +327,7 @@ class Catalog:
         return self._dependents(members_of(database_id, EXTENSIONS[extension].id))
 
     def dependency_keys(self, found: Descriptor | None) -> set[str]:
-        """Return the keys of the sets of dependents that an object of this catalog is in."""
+        """Return the look-up keys under which an object of this catalog is listed as a dependent of other objects."""
         return (found and self._edges.get(found.id)) or set()
 
     def referencing(self, table_id: int) -> list[TableDesc]:
@@ -468,7 +468,7 @@ def _merged(found: Iterable[Descriptor], changes: Mapping[int, Descriptor | None
 
 
 def write_set(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
-    """Return the keys whose answers differ between two catalogs."""
+    """Return the look-up keys whose results differ between two catalogs."""
     keys: set[LookupKey] = set()
     for was, now in after.changes_since(before):
         keys |= before.dependency_keys(was) ^ after.dependency_keys(now)

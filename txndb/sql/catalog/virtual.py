@@ -101,7 +101,7 @@ class StorageSizes(Protocol):
 
 
 class RoleSwitcher(Protocol):
-    """The means to change a session's current user for a while. See `session.identity.Identity`."""
+    """Temporarily changes a session's current user. See `session.identity.Identity`."""
 
     def acting_as(self, catalog: Catalog | None, role_id: int) -> AbstractContextManager[None]: ...
 
@@ -122,7 +122,7 @@ class EndsWithTransaction(Protocol):
         """Return a savepoint mark for the locks."""
 
     def rollback_to(self, mark: int) -> Awaitable[object] | None:
-        """Release the locks taken since the mark. Returns what to await until other sessions can have them."""
+        """Release the locks taken since the mark. Return an awaitable for the completion of the release, or None."""
 
     def end_transaction(self) -> Awaitable[object] | None:
         """Release all of the transaction's locks. The result is as for `rollback_to`."""

@@ -162,7 +162,7 @@ def cast(given: Arguments, call: Call) -> Value:
 
 
 def _moment(value: Value, type_: t.SqlType) -> Value:
-    """Make sure that a date or timestamp is finite and far from the limits of both calendars."""
+    """Return a date or timestamp as `type_`. Raise `ColumnarError` if it may be infinite or close to overflowing."""
     if value.bound * (DAY_US if type_.oid == t.DATE.oid else 1) > MOMENT_US_MAX:
         raise ColumnarError("arithmetic on infinite or very distant dates is not supported")
     return value._replace(type=type_)
@@ -231,7 +231,7 @@ def _field_and_local(given: Arguments, call: Call, fields: Sequence[str]) -> tup
     field = given.constant(call.args[0])
     local = _wall_clock(given, given.value(call.args[1]))
     if field is not None and field.lower() not in fields:
-        raise ColumnarError(f"this field of {call.name} is not supported")
+        raise ColumnarError(f"the requested date/time field of {call.name}() is not supported")
     return field and fields[fields.index(field.lower())], _moment(local, t.TIMESTAMP)
 
 
@@ -265,7 +265,7 @@ def _date_trunc(given: Arguments, call: Call) -> Value:
 
 
 def _ascii(sql: str) -> str:
-    """Guard a text whose case is changed, because the two systems differ beyond ASCII."""
+    """Wrap a text expression so that it fails on non-ASCII input, whose case DuckDB and txndb convert differently."""
     return f"(CASE WHEN strlen({sql}) > length({sql}) THEN {FAILS} ELSE {sql} END)"
 
 
@@ -280,7 +280,7 @@ def _matches_in_linear_time(pattern: str) -> bool:
 
 
 def _short(sql: str) -> str:
-    """Guard a text that is searched for."""
+    """Wrap a search string so that the DuckDB query fails if it is longer than `SEARCH_BYTES_MAX`."""
     return f"(CASE WHEN strlen({sql}) > {SEARCH_BYTES_MAX} THEN {FAILS} ELSE {sql} END)"
 
 
@@ -298,7 +298,9 @@ def _like(given: Arguments, call: Call) -> Value:
         or pattern.endswith("\\")
         or (ignores_case and not pattern.isascii())
     ):
-        raise ColumnarError("this pattern is not supported")
+        raise ColumnarError(
+            "the LIKE pattern needs backtracking or non-ASCII case folding, or ends in a backslash"
+        )
     if ignores_case:
         text = f"lower({_ascii(text)})"
         pattern = pattern.lower()

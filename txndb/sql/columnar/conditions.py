@@ -51,7 +51,7 @@ class Conditions:
         """Translate the conditions of a filter, or of a join whose left input has the columns `left`."""
         texts = given.conditions(exprs)
         if any(self._count_references(text) > REFERENCES_MAX for text in texts):
-            raise ColumnarError("a condition is too large")
+            raise ColumnarError("a filter or join condition is too large for columnar execution")
         operators = [_linking_operator(expr, left) for expr in exprs]
         has_key = "=" in operators
         if has_key and not is_inner:

@@ -51,7 +51,7 @@ class Parameters:
         if isinstance(expr, ex.Const):
             return expr.value
         if not is_constant(expr):
-            raise ColumnarError("an argument that must be constant is not")
+            raise ColumnarError("an argument is not a constant, but columnar execution requires one")
         self.wanted[id(expr)] = expr
         return None if self._known is None else self._known[id(expr)]
 
@@ -105,7 +105,7 @@ class Expressions:
         value = self._computed(expr)
         _duckdb_type(expr.type)
         if len(value.sql) + len(value.display_scale) > v.TEXT_CHARACTERS_MAX:
-            raise ColumnarError("an expression is too large")
+            raise ColumnarError("an expression is too large to translate for DuckDB")
         return value._replace(type=expr.type)
 
     def conditions(self, exprs: Sequence[ex.Expr]) -> tuple[str, ...]:
@@ -128,7 +128,7 @@ class Expressions:
             case _:
                 found = v.boolean(f"({self._predicate(expr)})")
         if found is None:
-            raise ColumnarError("a value comes from an operator that runs on rows")
+            raise ColumnarError("an expression depends on a value that the row executor computes")
         return found
 
     def _predicate(self, expr: ex.Expr) -> str:

@@ -46,7 +46,7 @@ _DECORRELATED: Final = (lo.Scan, lo.Filter, lo.Project, lo.Aggregation, lo.Apply
 
 
 class Relation(NamedTuple):
-    """An unfinished SELECT."""
+    """The clauses of a SELECT that is being built."""
 
     source: str
     values: dict[int, Value]
@@ -120,7 +120,7 @@ class Translator:
         except RecursionError:
             raise ColumnarError("the statement is nested too deeply") from None
         if any(column.id in self._sets for column in node.columns):
-            raise ColumnarError("the test of an IN subquery runs on rows")
+            raise ColumnarError("the result of an IN subquery cannot be passed to the row executor")
         columns = [column for column in node.columns if column.id in rows.values]
         outputs = [_output(rows.values[column.id]) for column in columns] or ["true"]
         ctes = ", ".join(f"{name} AS MATERIALIZED {one.source}" for name, one in self._ctes.values())
@@ -154,7 +154,7 @@ class Translator:
     def _relation(self, node: lo.Logical) -> Relation:
         translate = _OPERATORS.get(type(node))
         if translate is None:
-            raise ColumnarError("it reads something other than tables")
+            raise ColumnarError("the query reads something other than tables")
         may_correlate = isinstance(node, _DECORRELATED) or (
             isinstance(node, lo.Join) and node.kind == JoinKind.INNER
         )
@@ -194,7 +194,7 @@ class Translator:
         return self.fragments[-1].name
 
     def _closed(self, rows: Relation, tail: str = "", select: SelectList | None = None) -> Relation:
-        """Make a relation a subquery."""
+        """Wrap a relation in a subquery, and return a relation that selects from it."""
         select = select or SelectList(self._column_name)
         values = {column: value.mapped(select.define) for column, value in rows.values.items()}
         order = tuple((select.define(key), direction) for key, direction in rows.order)
@@ -204,7 +204,7 @@ class Translator:
 
     def _scan(self, node: lo.Scan) -> Relation:
         if node.lock or node.wait_policy:
-            raise ColumnarError("it locks rows")
+            raise ColumnarError("the query locks rows")
         own = {column.id for column in node.columns}
         needed = own if node.needed is None else own & node.needed
         read = needed.union(*map(columns_of, node.filters))
@@ -225,7 +225,7 @@ class Translator:
     def _child_scan(self, node: lo.Scan, child: lo.Scan, read: set[int]) -> Relation:
         rows = self._table(child, read)
         if rows.values.keys() != read:
-            raise ColumnarError("a system column of a hierarchy is not supported")
+            raise ColumnarError("a system column of a partitioned or inherited table is not supported")
         early = [one for one in node.filters if not reads_outer(one)] if self._is_distributed else []
         return self._gathered(self._filtered(rows, early))
 
@@ -314,8 +314,10 @@ class Translator:
         keys: dict[int, Value],
         calls: Callable[[Callable[[bool], Accumulate]], dict[int, Value]],
     ) -> Relation:
-        """Group rows. `calls` makes the values of the aggregates, from a function that takes whether one is DISTINCT.
-        If the rows are a fragment, it computes partial aggregates."""
+        """Translate a GROUP BY on `keys`. `calls` builds the aggregates; it receives a factory that maps a DISTINCT
+        flag to an `Accumulate`. If the input is a `Fragment` (a per-node query), each node computes partial
+        aggregates.
+        """
         inputs, groups, merged = (SelectList(self._column_name) for _ in range(3))
 
         def define(sql: str, merge: str) -> str:
@@ -422,7 +424,7 @@ class Translator:
     def _union(self, branches: Sequence[Relation], operator: str) -> Relation:
         """Combine relations that have the same columns."""
         if not branches:
-            raise ColumnarError("a table has no partitions")
+            raise ColumnarError("a partitioned table has no partitions to scan")
         selects: list[list[str]] = [[] for _ in branches]
 
         def define(parts: list[str]) -> str:

@@ -78,7 +78,7 @@ def integer_type(bound: int) -> str:
 
 
 def power_of_ten(exponent: str) -> str:
-    """Return ten to a power that DuckDB computes, or 1 if that is negative."""
+    """Return SQL that computes 10 to the power of `exponent`, or 1 if the exponent is negative."""
     return f"CAST('1' || repeat('0', {exponent}) AS HUGEINT)"
 
 
@@ -93,7 +93,7 @@ def _exactly(symbol: str, a: Value, b: Value, bound: int) -> str:
 
 
 def literal(number: int) -> Value:
-    """Return a number that the translation itself needs."""
+    """Return an inline numeric literal, for a constant that the translator generates itself."""
     if number >= 1 << 126:
         raise ColumnarError("a number has more than 38 digits")
     return Value(str(number), NUMERIC, abs(number))
@@ -115,7 +115,9 @@ def aligned(values: Sequence[Value]) -> list[Value]:
 
 
 def one_of(values: Sequence[Value], type_: SqlType, choose: Callable[[list[str]], str]) -> Value:
-    """Return the value of an expression that picks among others. `choose` makes it from one expression for each."""
+    """Build a conditional expression, such as CASE, whose result is one of `values`. `choose` builds its SQL from the
+    SQL of the alternatives.
+    """
     values = aligned(values)
     is_ragged = any(value.display_scale for value in values)
     return Value(
@@ -160,7 +162,7 @@ def divide_whole(symbol: str, a: Value, b: Value) -> Value:
 
 
 def with_names(values: str, name: str, body: str) -> str:
-    """Evaluate `body` with a name for a struct of values, so that their expressions need not be repeated."""
+    """Return SQL that evaluates `body` with `name` bound to a struct of `values`, to avoid repeating subexpressions."""
     return f"list_transform([{{{values}}}], lambda {name}: {body})[1]"
 
 

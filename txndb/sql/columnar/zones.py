@@ -21,7 +21,9 @@ OffsetAt = Callable[[int], int]
 
 @lru_cache(maxsize=32)
 def _periods(offset_at: OffsetAt, bits: int) -> list[tuple[int, int]]:
-    """Return the start and the offset of each period. No zone has changed its offset twice in one day."""
+    """Return the start and UTC offset of each period between a time zone's transitions. This relies on the fact that
+    no zone has changed its offset twice in one day.
+    """
     found = [(-(1 << bits), offset_at(-(1 << bits)))]
     for day_us in range(-(1 << bits), 1 << bits, DAY_US):
         yield_point()
@@ -41,7 +43,7 @@ def _search(periods: Sequence[tuple[int, int]]) -> str:
 def with_offset(stamp: Value, symbol: str, offset_at: OffsetAt) -> Value:
     """Add the offset that a zone has at a timestamp to it, or subtract it."""
     if stamp.bound.bit_length() > BITS_MAX:
-        raise ColumnarError("converting very distant timestamps in a time zone with rules is not supported")
+        raise ColumnarError("converting far-past or far-future timestamps requires a fixed-offset time zone")
     offset = f"CAST({_search(_periods(offset_at, stamp.bound.bit_length()))} AS BIGINT)"
     sql = with_names(f"'t': CAST({stamp.sql} AS BIGINT)", "z", f"z.t {symbol} {offset} * {SECOND_US}")
     return stamp._replace(sql=sql, bound=stamp.bound + DAY_US)

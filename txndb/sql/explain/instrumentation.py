@@ -44,7 +44,9 @@ class Meter:
         self._now_us = now_us
 
     async def timed(self, work: Awaitable[T], *, is_startup: bool) -> T:
-        """Count the time of a step, and the ranges that it reads outside other measured operators."""
+        """Await `work` and add its duration to this meter. Record the ranges that it reads, except in nested measured
+        operators.
+        """
         outer = RANGES_READ.get()
         began_us = self._now_us()
         RANGES_READ.set(self.actual.ranges)
@@ -73,7 +75,9 @@ class Meter:
             yield batch
 
     def operator(self, operator: OperatorT) -> OperatorT:
-        """Return a measured copy. It runs a plain copy of itself, so that calls between its methods count once."""
+        """Return an instrumented copy of an operator. It delegates to an uninstrumented copy, so that calls between
+        the operator's own methods are not counted twice.
+        """
         kind = type(operator)
         plain = cache(lambda own: kind(**asdict(own)))
         methods: dict[str, Any] = {

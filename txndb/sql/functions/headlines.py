@@ -139,7 +139,7 @@ class _Text:
                     break
 
     def _around(self, first: int, last: int) -> Excerpt:
-        """Fit a cover to the wanted length."""
+        """Extend or trim a run of tokens that matches the query to an excerpt of about MinWords to MaxWords words."""
         least = self._options.minwords
         most = self._options.maxwords
         enough = self._reach(first, least)

@@ -20,7 +20,7 @@ from txndb.sqlstate import SqlState
 
 
 def _gather(state: list[Datum] | None, value: Datum, fraction: Datum = None) -> list[Datum]:
-    """Add a value to the state, which is the fraction followed by the values."""
+    """Append a value to the aggregate's state, a list of the requested percentile followed by the input values."""
     if state is None:
         return [fraction, value]
     state.append(value)

@@ -42,7 +42,9 @@ KeySource = tuple[float, IndexRange | IndexCombination]
 
 
 def stored_positions(table: TableDesc, index: IndexDesc) -> tuple[int, ...]:
-    """The columns held by an entry of a secondary index, in order: its own, then the primary key's others."""
+    """Return the column positions in a secondary index entry: the index columns, then the remaining primary key
+    columns.
+    """
     index_positions = (*index.columns, *index.include)
     return (
         *index_positions,
@@ -81,7 +83,9 @@ class AccessPaths:
             self._matches.append(IndexMatch(scan.table.primary, Bounds(), [], 1.0))
 
     def best(self, wanted: Wanted = ALL_ROWS) -> IndexScan:
-        """Return the cheapest path that provides some of the wanted order or, if there is none, the cheapest of all."""
+        """Return the cheapest path that provides a prefix of the requested sort order, or else the cheapest path
+        overall.
+        """
         if not self._indexes:
             # The primary index is outdated, so it can only be read whole, and has no known order.
             return self._index_path(self._matches[0], self._filters, self._rows, ALL_ROWS)
@@ -342,7 +346,7 @@ class AccessPaths:
         )
 
     def _union(self, condition: Expr) -> KeySource | None:
-        """Return the union of a range for each branch of an OR."""
+        """Return a union of index scans, one for each branch of an OR."""
         if not isinstance(condition, Or) or len(condition.args) > UNION_BRANCHES_MAX:
             return None
         others = [restriction for restriction in self._restrictions if restriction.source is not condition]
@@ -367,7 +371,9 @@ class AccessPaths:
         )
 
     def _intersection(self, unions: list[KeySource]) -> KeySource | None:
-        """Begin with the cheapest range, and add each range on other conditions that saves more than it costs."""
+        """Build an index intersection greedily: start with the cheapest index range, and add each range on other
+        conditions that lowers the total cost.
+        """
         options = [
             (self._key_source(match), {id(restriction.source) for restriction in match.used})
             for match in self._matches

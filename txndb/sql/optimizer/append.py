@@ -64,7 +64,9 @@ def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
 def _plan_children(
     context: PlanContext, scan: Scan, tables: Sequence[Scan], wanted: Wanted
 ) -> tuple[Physical, ...]:
-    """Plan each table. Only the largest keep their probes, since every execution evaluates those."""
+    """Plan the scan of each child table. Only the largest tables keep their parameter-dependent estimates (`Probe`),
+    because these are evaluated on every execution.
+    """
     probed = nlargest(PROBED_TABLES_MAX, tables, key=lambda child: context.statistics(child.table).rows)
     probes = context.estimator.values.probes
     plans = []

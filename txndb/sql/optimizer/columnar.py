@@ -110,7 +110,7 @@ def with_columnar(
 
 
 def _scans_a_table(node: ph.Physical) -> bool:
-    """Whether a plan reads a whole table, so that it must be chosen again when that has grown."""
+    """Whether a plan has a full table scan, so that the statement must be replanned when the table grows."""
     return (isinstance(node, ph.IndexScan) and not node.bounds.exprs()) or any(
         map(_scans_a_table, node.inputs())
     )

@@ -82,7 +82,7 @@ def strip_widening(expr: Expr) -> Expr:
 
 
 def as_column(expr: Expr) -> Col | None:
-    """Return the column that compares as the expression does, if there is one."""
+    """Return the column if the expression is just a column, ignoring order-preserving casts. Otherwise return None."""
     column = strip_widening(expr)
     return column if isinstance(column, Col) and sorts_alike(column.type, expr.type) else None
 
@@ -97,7 +97,7 @@ def is_hashable_pair(a: SqlType, b: SqlType) -> bool:
 
 
 def equal_sides(condition: Expr, *, volatile: bool = False) -> Pair | None:
-    """Return the sides of an equality that a hash table can answer. With `volatile`, they may be volatile."""
+    """Return the two operands of a hashable equality. Volatile operands are accepted only with `volatile`."""
     if isinstance(condition, Call) and condition.operator and condition.name == "=":
         a, b = condition.args
         if is_hashable_pair(a.type, b.type) and (volatile or not is_volatile(condition)):
@@ -138,8 +138,9 @@ def equality(a: Expr, b: Expr) -> Call:
 
 
 def may_fail(expr: Expr) -> bool:
-    """Whether some row may make the expression raise an error. If not, it may run on rows that it would not have seen
-    as the query was written."""
+    """Whether the expression can raise an error for some row. If it cannot, the optimizer may evaluate it on rows
+    that the original query would have filtered out first.
+    """
     if is_volatile(expr):
         return True
     if not columns_of(expr):

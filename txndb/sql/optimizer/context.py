@@ -35,7 +35,7 @@ class Wanted(msgspec.Struct, frozen=True):
     """The requested nearest-neighbor search. Only scans receive one."""
 
     def cost_of(self, plan: Physical) -> float:
-        """Return the cost of reading the wanted fraction."""
+        """Return the cost of reading the fraction of a plan's rows that the consumer expects to need."""
         return costs.for_fraction(plan.startup_cost, plan.cost, self.fraction)
 
 

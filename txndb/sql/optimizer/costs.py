@@ -80,7 +80,7 @@ COLUMNAR_OUTPUT: Final = 0.08
 
 
 def of_columnar(scans: int, values_read: float, row_cost: float, rows: float, width: int) -> float:
-    """Return the cost on columnar copies of a plan that has `row_cost` on rows, and returns `rows` of `width`."""
+    """Estimate the cost of running a plan on columnar copies, from its cost in the row executor and its result size."""
     work = scans * COLUMNAR_SCAN + values_read * COLUMNAR_VALUE + row_cost / COLUMNAR_SPEEDUP
     return COLUMNAR_QUERY + work + rows * (ROW + width * COLUMNAR_OUTPUT)
 
@@ -103,7 +103,7 @@ def of_sort(rows: float, limit: float) -> float:
 
 
 def of_spilling(rows: float, row_bytes: float = 0.0) -> float:
-    """Return the extra cost of holding this many rows."""
+    """Return the extra cost of spilling to disk when this many rows are buffered."""
     return (
         rows * (SPILL + 2 * BYTE * row_bytes)
         if rows * (ROW_OVERHEAD_BYTES + row_bytes) > MEMORY_BYTES

@@ -45,7 +45,7 @@ class PlanChoices:
         return info.planner_settings == self._settings
 
     def refreshed(self, info: SessionInfo, env: EvalContext) -> PlanChoices:
-        """Return the choices under today's statistics and settings."""
+        """Return the plan choices for the current statistics and settings."""
         context = PlanContext(info, env)
         self._replan(context)
         return PlanChoices(self._replan, context)

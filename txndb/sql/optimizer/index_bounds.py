@@ -44,7 +44,7 @@ class IndexMatch(msgspec.Struct, frozen=True):
         return any(part.kind == KeyPartKind.SKIP for part in self.bounds.prefix)
 
     def remaining(self, conditions: Sequence[Expr]) -> tuple[Expr, ...]:
-        """Return the conditions that the bounds do not ensure."""
+        """Return the residual conditions, which the index bounds do not enforce."""
         ensured = {id(restriction.source) for restriction in self.used if restriction.exact}
         return tuple(condition for condition in conditions if id(condition) not in ensured)
 
@@ -112,7 +112,7 @@ def _tightest_bound(
 def _bound_values(
     end: Restriction | None, remaining_key: Sequence[Col], directions: Sequence[bool]
 ) -> tuple[Expr, ...]:
-    """Return the values of a bound, as far as its columns are those of the index and have one direction."""
+    """Return the prefix of a multi-column bound whose columns match the index's and share one sort direction."""
     if end is None:
         return ()
     count = 1

@@ -85,7 +85,7 @@ def _operator_forms(condition: Expr) -> Iterator[tuple[Expr, str, Expr]]:
 
 
 def wants_constants(scan: Scan) -> bool:
-    """Whether an index might be used if parameters were the constants of its expression or condition."""
+    """Whether an expression index or partial index might match once the parameters are replaced by their values."""
     filters = conjuncts(*scan.filters)
     sides = [arg for condition in filters for arg in condition.children()]
     index_exprs = [part for _, expr in scan.expressions for part in (expr, *conjuncts(expr))]

@@ -37,7 +37,7 @@ def is_leakproof(expr: Expr) -> bool:
 
 
 def is_harmless(expr: Expr) -> bool:
-    """Like `is_leakproof`, but without regard to the arguments."""
+    """Whether the top node of an expression cannot fail or have a side effect. Its arguments are not examined."""
     match expr:
         case Col() | Const() | Param() | And() | Or() | Not() | IsTest() | InList():
             return True

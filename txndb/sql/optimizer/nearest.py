@@ -26,7 +26,7 @@ def is_distance(expr: Expr) -> bool:
 
 
 def nearest_search(node: lo.Sort, limit: tuple[Expr, ...]) -> NearestSearch | None:
-    """Return the search if the sort is of a table's rows, and first by their distance from one vector."""
+    """Return a nearest-neighbor search if a table's rows are sorted primarily by their distance from a fixed vector."""
     first = node.items[0]
     if not isinstance(node.input, lo.Scan) or node.input.lock or node.input.wait_policy:
         return None

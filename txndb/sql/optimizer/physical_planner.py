@@ -48,7 +48,9 @@ class PhysicalPlanner:
         return compact(self.choose(node, ALL_ROWS), node.columns)
 
     def choose(self, node: lo.Logical, wanted: Wanted) -> ph.Physical:
-        """Return the cheapest plan that provides some of the wanted order or, if there is none, the cheapest of all."""
+        """Return the cheapest plan that provides a prefix of the requested sort order, or else the cheapest plan
+        overall.
+        """
         yield_point(5)
         if self._context.is_draft:
             wanted = ALL_ROWS
@@ -107,7 +109,7 @@ class PhysicalPlanner:
         return ph.ProjectRows(exprs=exprs, **above(below, costs.ROW + costs.of_exprs(exprs), **fields))
 
     def _order_below(self, order: Order, definitions: dict[int, Expr]) -> Order:
-        """Translate an order to the columns that define its keys, as far as those are columns."""
+        """Map a sort order from output columns to input columns, stopping at the first key that is computed."""
         below = []
         for column_id, descending in order:
             source = self._estimator.column(definitions[column_id]) if column_id in definitions else None
@@ -123,7 +125,7 @@ class PhysicalPlanner:
         return ph.DistinctRows(keys=keys, **above(below, costs.HASH_BUILD, rows=rows))
 
     def _plan_aggregation(self, node: lo.Aggregation, wanted: Wanted) -> ph.Physical:
-        """Choose between hashing, and finishing each group as it ends in sorted input."""
+        """Choose between hash aggregation and streaming aggregation over sorted input."""
         below = self.choose(node.input, ALL_ROWS)
         keys = {column.id: key for column, key in zip(node.columns, node.keys, strict=False)}
         for column, key in zip(node.columns, node.keys, strict=False):

@@ -45,7 +45,7 @@ def unique_keys(scan: lo.Scan) -> list[set[int]]:
 
 
 def is_unique(node: lo.Logical, ids: Collection[int]) -> bool:
-    """Whether at most one row has any given values, none of them NULL, in these columns."""
+    """Whether these columns form a unique key of the plan's rows, ignoring rows with NULL in them."""
     match node:
         case lo.Scan():
             fixed_ids = {*ids, *constant_columns(node.filters)}

@@ -57,7 +57,7 @@ _BOUNDS: dict[str, RestrictionKind] = {
 
 
 class Restriction(msgspec.Struct, frozen=True, eq=False):
-    """A consequence of the condition `source` for one column. With `exact`, it is all that the condition says."""
+    """A test of one column that the condition `source` implies. With `exact`, the two are equivalent."""
 
     column: Col
     kind: RestrictionKind
@@ -78,7 +78,9 @@ class RestrictionFinder:
         self._indexed = indexed
 
     def column(self, expr: Expr) -> Col | None:
-        """Return the column whose keys compare as the expression does. If several indexes match, use the first."""
+        """Return the table column, or the first hidden index column, that an expression matches, ignoring widening
+        casts.
+        """
         stripped = strip_widening(expr)
         if isinstance(stripped, Col):
             return stripped if stripped.id in self._column_ids else None

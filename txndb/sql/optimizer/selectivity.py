@@ -110,7 +110,7 @@ class Estimator:
         return self._distributions.get(column_id)
 
     def distinct(self, expr: Expr, default: float) -> float:
-        """Return the number of values that an expression takes before any filter."""
+        """Estimate the number of distinct values of an expression before any filter."""
         column = self.column(expr)
         if column is None:
             return min(
@@ -195,7 +195,7 @@ class Estimator:
         return self._cache[key][0]
 
     def _cached_selectivity(self, restriction: Restriction, other_bound: Restriction | None) -> float:
-        """Estimate a restriction or a range only once, so that it has one probe."""
+        """Return the selectivity of a restriction or range, cached so that only one `Probe` is registered for it."""
         distribution = self.distribution(restriction.column.id)
         key = (
             id(restriction.source),
@@ -316,7 +316,7 @@ class Estimator:
         return default
 
     def _sampled_selectivity(self, condition: Call, arg_index: int, column: Col, default: float) -> float:
-        """Try an operator on the column's sampled values."""
+        """Estimate an operator's selectivity by evaluating it on the column's sampled values."""
         distribution = self.distribution(column.id)
         if distribution is None or distribution.statistics is None:
             return default

@@ -11,7 +11,8 @@ def output_name(node: ast.Expr) -> str:
 
 
 def _figured_name(node: ast.Expr) -> tuple[str, bool]:
-    """Return an expression's column name, and whether the name is strong.
+    """Return an expression's output column name, and whether it overrides the default name of an enclosing cast or
+    CASE.
 
     A cast takes a strong name from its argument, and a CASE from its ELSE. Otherwise they get a weak name: the type's
     name, or "case".

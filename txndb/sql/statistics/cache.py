@@ -49,7 +49,9 @@ def differ_much(rows: float, other_rows: float) -> bool:
 
 
 class _Served:
-    """The objects that `of` has returned for a table. Transactions may see it with different columns."""
+    """The statistics objects already handed to the planner for a table. There may be several, because transactions
+    may see different versions of its columns.
+    """
 
     __slots__ = ("by_layout", "columns", "is_counted", "last", "planned_rows", "rows", "table")
 

@@ -48,7 +48,7 @@ CLAIM_US_PER_ROW: Final = 20
 
 
 class RefreshHost(Protocol):
-    """The node that runs the rounds."""
+    """The interface to the node on which the background statistics refresh runs."""
 
     @property
     def node(self) -> int: ...
@@ -63,7 +63,7 @@ class _Postponed(NamedTuple):
 
 
 class Refresher:
-    """The background work of one node."""
+    """Counts and analyzes tables in the background on one node."""
 
     def __init__(
         self,
@@ -113,7 +113,9 @@ class Refresher:
         return not all(isinstance(event, Changes) for event in self._cache.pending[table_id])
 
     def _maybe_due(self, now_us: int) -> list[int]:
-        """Return the tables that are written and have passed their thresholds, or whose postponement may be over."""
+        """Return the tables that may need ANALYZE: their changed rows exceed the threshold, or their postponement is
+        over.
+        """
         due = []
         for table_id in {**self._cache.pending, **self._postponed}:
             summary = self._cache.summary(table_id)

@@ -31,7 +31,7 @@ COUNTED_ROWS_MAX: Final = 20_000
 
 
 class Reading(NamedTuple):
-    """A view that takes no locks, with its catalog. `at_us` is a time before the view was taken."""
+    """A lock-free read snapshot with its catalog. `at_us` is a time before the snapshot was taken."""
 
     view: ReadView
     catalog: Catalog
@@ -39,7 +39,7 @@ class Reading(NamedTuple):
 
 
 class StatisticsService:
-    """The operations on statistics that have to wait."""
+    """The asynchronous operations on table statistics: counting, analyzing, storing and loading."""
 
     def __init__(
         self, kv: KV, leases: CatalogLeases, range_sizes: RangeSizes, wall_us: Callable[[], int]
@@ -195,7 +195,7 @@ class StatisticsService:
             await self._catch_up()
 
     async def catch_up(self) -> None:
-        """Load what was stored since the last call."""
+        """Load the statistics that were stored since the last call into this node's cache."""
         if self.is_shared:
             async with self._lock:
                 await self._catch_up()

@@ -55,7 +55,7 @@ Location = tuple[str, int, int]
 
 
 def locate(found: SchemaObject | SchemaDesc) -> Location:
-    """Return where an object is listed. plpgsql keeps its fixed oid."""
+    """Return an object's address in pg_depend: its system catalog, oid and sub-id. plpgsql has a fixed oid."""
     oid = extension_oid(found) if isinstance(found, ExtensionDesc) else found.id
     return found.KIND.system_catalog, found.oid if isinstance(found, TypeDesc) else oid, 0
 

@@ -88,7 +88,7 @@ def attributes(view: View) -> Iterator[Row]:
 
 
 def _typed_parts(view: View) -> Iterator[tuple[Row, int, ColumnDesc | ArgumentDesc]]:
-    """Yield each column, attribute, domain, parameter and result, with its object and its number there."""
+    """Yield (owning object, ordinal position, descriptor) for each column, attribute, domain, parameter and result."""
     catalog = view.catalog
     here = view.info.database_id
     tables = [table for table in catalog.tables(here) if not table.query]

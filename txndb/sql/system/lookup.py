@@ -32,13 +32,13 @@ def namespace_name(context: CatalogContext, oid: int) -> str:
 
 
 def full_path(context: CatalogContext) -> tuple[str, ...]:
-    """Return the search path, with pg_catalog where it is searched."""
+    """Return the search path, with pg_catalog prepended unless it is listed explicitly."""
     path = context.info.search_path
     return path if "pg_catalog" in path else ("pg_catalog", *path)
 
 
 def is_visible(relation: str, prefix: str, context: CatalogContext, oid: int) -> bool | None:
-    """Whether the unqualified name of an object finds it. `prefix` begins the names of the relation's columns."""
+    """Whether an object is visible on the search path. `prefix` is the column prefix of its catalog, such as "opr"."""
     row = rows_by(context, relation).get(oid)
     if row is None:
         return None

@@ -34,7 +34,7 @@ _COUNTERS: Final = {
 
 
 def _reader(info: SessionInfo) -> object:
-    """Return the session's uncommitted events, by which it sees its own analyses, or None if it has none."""
+    """Return the transaction's uncommitted statistics events, which let it see its own ANALYZE results, or None."""
     return (info.running and info.running.table_events) or None
 
 

@@ -47,7 +47,7 @@ def _triggers(source: View | CatalogContext) -> Iterator[tuple[TableDesc | ViewD
 
 
 def _disabled_keys(source: View | CatalogContext) -> Iterator[tuple[int, TableDesc, ForeignKeyDesc]]:
-    """Yield the oid of a trigger, the table and the foreign key, for each table in which a key is disabled."""
+    """Yield (trigger oid, table, foreign key) for each foreign key whose enforcement is disabled on a table."""
     tables = source.catalog.tables(source.info.database_id)
     keys = {key.id: key for table in tables for key in table.foreign_keys}
     for table in tables:

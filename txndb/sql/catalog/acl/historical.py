@@ -79,13 +79,13 @@ def _is_outdated(was: Descriptor, now: Descriptor | None) -> bool:
 
 
 def _source(found: Descriptor | None) -> object:
-    """Return the query of a view or the body of a function, whether it has been migrated or not."""
+    """Return a view's query or a function's body: its resolved tree if one is stored, and otherwise its source text."""
     definition = getattr(found, "query", None) or getattr(found, "sql_body", None)
     return definition.tree if definition else getattr(found, "body", None)
 
 
 def _may_use(above: ViewDesc | FunctionDesc, below: TableDesc | ViewDesc | FunctionDesc) -> bool:
-    """Return whether `above` might depend on `below`.
+    """Return whether the view or function `above` might depend on the object `below`.
 
     A quoted function body is searched for the name as a word. A body that contains EXECUTE might depend on anything.
     """

@@ -112,7 +112,9 @@ class JoinGraph:
         return join.kind == JoinKind.FULL or join.keeps_order or not self._context.settings.reorders_joins
 
     def _add(self, node: lo.Logical) -> int:
-        """Add an input of an inner join, or the left input of another, and return its relations."""
+        """Add an input of an inner join, or the left input of any other kind of join, to the graph. Return its
+        relations.
+        """
         join = node.input if isinstance(node, lo.Filter) else node
         if self.is_rigid or not isinstance(join, lo.Join) or self._is_rigid(join):
             return self._add_relation(node).bit
@@ -211,7 +213,7 @@ class JoinGraph:
     # --- estimates
 
     def distinct(self, expr: Expr) -> float:
-        """Return the number of values that an expression over the relations takes."""
+        """Estimate the number of distinct values of an expression over the joined relations."""
         plans = [self.relations[self._relation_of_column[column]].plan for column in columns_of(expr)]
         if all(column in plan.fixed for column, plan in zip(columns_of(expr), plans, strict=True)):
             return 1.0
@@ -359,7 +361,7 @@ class JoinGraph:
 
 
 def equalities(pairs: Sequence[Pair]) -> list[Expr]:
-    """Return the conditions that the pairs stand for."""
+    """Return the condition `a = b` for each pair of join keys."""
     return [equality(a, b) for a, b in pairs]
 
 

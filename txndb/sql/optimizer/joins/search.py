@@ -64,7 +64,9 @@ class JoinSearch:
                 best = self._cheapest[both] = path
 
     def best(self, wanted: Wanted) -> Physical:
-        """Return the cheapest plan that provides some of the wanted order or, if there is none, the cheapest of all."""
+        """Return the cheapest plan that provides a prefix of the requested sort order, or else the cheapest plan
+        overall.
+        """
         best = self._cheapest[self._graph.all]
         if wanted.order or wanted.fraction < 1.0:
             streaming = self._best_streaming_path(wanted)

@@ -84,7 +84,9 @@ def _equalities(ctid: Call, value: Expr) -> list[Expr]:
 
 
 def _in_array(ctid: Call, array: Expr, condition: Expr) -> list[Expr]:
-    """Restrict the first key column to its values. Lists for several columns would multiply."""
+    """Rewrite `ctid = ANY (array)` as a condition on the first primary key column. Restricting several columns would
+    scan the cross product of their values.
+    """
     if is_volatile(array):
         return [condition]
     first = ctid.args[0]

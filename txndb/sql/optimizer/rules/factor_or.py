@@ -29,7 +29,9 @@ def _visit(node: Logical) -> Logical:
 
 
 def _factors(condition: Expr) -> list[Expr]:
-    """Return conjuncts that mean the same. A factor that may fail stays, because another term may guard it."""
+    """Split a condition into equivalent conjuncts by factoring common terms out of OR. A term that may raise an error
+    is not moved, because another term may guard it.
+    """
     if not isinstance(condition, Or):
         return [condition]
     branches = [conjuncts(arg) for arg in condition.args]

@@ -22,7 +22,7 @@ JOINS_MAX: Final = 20
 
 
 def lateral_joins(plan: lo.Logical) -> lo.Logical:
-    """Turn correlated subqueries into joins, and push down the conditions that they held back."""
+    """Turn correlated subqueries into joins, and then repeat predicate pushdown."""
     count = 0
 
     def visit(node: lo.Logical) -> lo.Logical:

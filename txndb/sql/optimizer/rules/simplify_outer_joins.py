@@ -29,7 +29,7 @@ _KINDS: Final[dict[tuple[bool, bool], JoinKind]] = {
 
 
 def simplify_outer_joins(plan: lo.Logical) -> lo.Logical:
-    """Reduce outer joins, and push down the conditions that they held back."""
+    """Reduce outer joins where a condition rejects their NULL rows, and then repeat predicate pushdown."""
     while (reduced := _reduce(plan, [])) is not plan:
         plan = push_filters(reduced)
     return plan
