@@ -45,7 +45,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(autouse=True, scope="module")
 def freeze_existing_objects() -> None:
-    """Exclude existing objects from garbage collection, which simulated clusters run often."""
+    """Exclude existing objects from garbage collection, to speed up the frequent collections in simulations."""
     gc.collect()
     gc.freeze()
 

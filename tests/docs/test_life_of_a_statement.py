@@ -59,7 +59,7 @@ class Client(asyncio.Transport):
         return False
 
     def close(self):
-        """There is no socket to close."""
+        """Do nothing, because a simulated connection has no socket."""
 
 
 def trace_calls(statements):

@@ -77,7 +77,9 @@ def test_comparison_tolerates_only_differences_that_sql_leaves_unspecified() -> 
 
 
 def test_shrinker_reduces_a_failing_script_to_the_relevant_statements() -> None:
-    """Here a script fails if it creates a table and its last statement calls `upper`."""
+    """The failure is simulated: a script counts as failing if it creates a table and its last statement calls
+    `upper`.
+    """
     table = Table("t", (Column("a", "text"), Column("b", "int")))
     queries = (Queries([table], Random(shape), Random(1)).query() for shape in itertools.count())
     long = next(query for query in queries if "upper" in str(query) and len(str(query)) > 800)

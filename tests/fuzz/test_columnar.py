@@ -169,7 +169,10 @@ class QueryGenerator:
         )
 
     def query(self):
-        """Return a query, and whether both engines must raise the same error because every expression is evaluated."""
+        """Return a random query, and whether the row and columnar engines must also agree on errors.
+
+        They must agree if the query evaluates every expression for every row.
+        """
         rng, self.aliases = self.rng, ["t"]
         form, kind, same = rng.randrange(10), rng.choice(list(VALUES)), self.expr(*IDENTICAL)
         where = f"WHERE {self.expr('bool')}" * (rng.random() < 0.4)

@@ -50,7 +50,10 @@ def record_frames() -> tuple[LeaseWorld, list[Frame]]:
 
 
 def is_split(item: object) -> bool:
-    """Return whether this is a split request. With a corrupt range id it would still be valid, and enter the log."""
+    """Return whether this is a range split request.
+
+    A split request with a corrupt range id would still be valid, and would be appended to the Raft log.
+    """
     return isinstance(item, KvRequest) and isinstance(item.request, api.SplitAt)
 
 

@@ -142,7 +142,9 @@ def test_corrupt_snapshot_does_not_crash_the_node_or_change_data(seed: int) -> N
 def test_snapshot_with_an_inconsistent_header_is_rejected(
     corrupt_header: Callable[[SnapshotHeader], SnapshotHeader],
 ) -> None:
-    """Otherwise an old snapshot with the wrong range id could overwrite the current data of its own range."""
+    """If accepted, a stale snapshot with a corrupt range id could overwrite newer data of the range that it was taken
+    from.
+    """
     recorder = Recorder()
     number, sender, (header, *chunks) = recorder.snapshots[0]
     changed = msgspec.msgpack.encode(corrupt_header(msgspec.msgpack.decode(header, type=SnapshotHeader)))

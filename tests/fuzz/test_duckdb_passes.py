@@ -124,7 +124,7 @@ SEED_STEP = 6 if EXAMPLES else 1
 
 
 class QueryGenerator:
-    """Fills in the templates above, for columns of one type."""
+    """Generates queries from this module's templates, for columns of one SQL type."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)

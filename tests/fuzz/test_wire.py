@@ -159,7 +159,7 @@ def read_until_eof(sock: socket.socket) -> int:
 
 
 def resident_bytes(pid: int) -> int:
-    """The resident set of a process."""
+    """Return the resident set size (RSS) of a process in bytes."""
     text = Path(f"/proc/{pid}/statm").read_text()
     return int(text.split()[1]) * os.sysconf("SC_PAGE_SIZE")
 

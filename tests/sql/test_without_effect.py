@@ -94,7 +94,10 @@ def modules() -> dict[Path, ast.Module]:
 
 
 def dropped_by_the_parser() -> Iterator[str]:
-    """Yield the arguments that an action does not use, and the rules whose values go to the action `none`."""
+    """Yield the names of the syntax elements that the parser accepts but discards.
+
+    These are the unused arguments of grammar actions, and the grammar rules that use the action `none`.
+    """
     for path, module in modules().items():
         for node in module.body if path.parent.name == "actions" else ():
             if isinstance(node, ast.FunctionDef) and node.name in ACTIONS:

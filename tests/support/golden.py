@@ -63,7 +63,7 @@ class Command:
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Input lines, and the output expected of them."""
+    """One case of a golden script: its input lines and their expected output."""
 
     input: tuple[str, ...]
     output: tuple[str, ...]

@@ -1,6 +1,7 @@
 """The pytest option `--strict-skips`, with which a skipped test fails the run.
 
-The only excuse is a capability that no package can provide, and that the run has itself found missing at its start.
+A skip is allowed only if the test needs a capability that cannot be installed as a package, and a probe at the start
+of the run found that capability missing.
 """
 
 from __future__ import annotations

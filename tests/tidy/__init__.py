@@ -1,1 +1,1 @@
-"""Tests of the source text itself."""
+"""Lint-style checks of the source code and the documentation."""

@@ -42,7 +42,10 @@ def stated_rules() -> set[tuple[str, str]]:
 
 
 def cited_ids(path: Path) -> set[str]:
-    """Return the rule ids that a file cites. Test data often looks like an id, so tests need the word "rule"."""
+    """Return the ids of the protocol rules that a file cites.
+
+    In test files an id counts only after the word "rule", because test data often looks like an id.
+    """
     text = path.read_text("utf-8")
     if path.is_relative_to(ROOT / "tests"):
         return set(EXPLICIT_CITATION.findall(text))

@@ -1,4 +1,4 @@
-"""Runs a script on a new cluster of three nodes in virtual time, so that it always has the same history."""
+"""Runs a fuzzer script on a new simulated cluster of three nodes. Virtual time makes the run deterministic."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ def rivals(history: History, session: str, start_us: int, end_us: int) -> list[l
 def cause_of_conflict(
     oracle: Oracle, script: Script, history: History, transaction: list[Event]
 ) -> str | None:
-    """Return why the transaction's last statement was allowed to fail, or None if it was not."""
+    """Return the documented cause that justifies the conflict error of the transaction's last statement, or None."""
     failed = transaction[-1]
     session = failed.step.session
     if failed.reply.sqlstate == LOCK_NOT_AVAILABLE:

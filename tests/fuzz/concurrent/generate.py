@@ -129,7 +129,10 @@ class _Generator:
         return [*steps, Step(client, number, "COMMIT" if rng.random() < 0.9 else "ROLLBACK")]
 
     def _statement(self, client: str, number: int) -> list[Step]:
-        """Return a statement. If it pauses after it has taken its snapshot, the step that resumes it follows."""
+        """Return the steps for one random statement.
+
+        Some statements block on an advisory lock after taking their snapshot. A second step then releases that lock.
+        """
         rng = self._rng
         template = rng.choice(statements.FAMILIES[rng.choice(self._families)])
         where = self._fill(rng.choice(statements.CONDITIONS))
@@ -158,7 +161,10 @@ class _Generator:
         ).strip()
 
     def _interleave(self, sessions: list[list[Step]]) -> list[Step]:
-        """Merge the sessions' steps. Commits and resumptions tend to come late, so that more happens before them."""
+        """Interleave the sessions' steps randomly.
+
+        Steps that commit or that resume a paused statement are chosen less often, so that transactions overlap more.
+        """
         steps = []
         while sessions := [session for session in sessions if session]:
             weights = [1 if session[0].resumes or session[0].sql == "COMMIT" else 5 for session in sessions]

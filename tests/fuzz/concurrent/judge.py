@@ -96,8 +96,11 @@ def _compare(oracle: Oracle, script: Script, transactions: list[list[Event]]) ->
 
 
 def _as_block(transaction: list[Event]) -> list[Event]:
-    """Drop BEGIN, which the oracle sends itself. Add a COMMIT to an autocommit statement, because one that waits
-    commits later than it takes its snapshot."""
+    """Convert a transaction's events to a transaction block for replay on PostgreSQL.
+
+    BEGIN is dropped, because the oracle sends its own. An autocommit statement gets a separate COMMIT event, because
+    it may wait for a lock between taking its snapshot and committing.
+    """
     first = transaction[0]
     if first.reply.sqlstate or first.step.session == CONTROL:
         return transaction
@@ -135,11 +138,12 @@ def _original_moment_us(unit: Unit) -> int:
 
 
 def _pin_chosen_rows(script: Script, history: History, transaction: list[Event]) -> Iterator[Event]:
-    """Restrict each SKIP LOCKED statement to the keys that it returned, if another transaction was open meanwhile.
+    """Rewrite each SKIP LOCKED statement that overlapped another transaction to select only the keys txndb returned.
 
-    That transaction may have locked more than in PostgreSQL, or be absent from the replay. At SERIALIZABLE it may also
-    write later, because only the returned rows are locked. These still have to be free, match the condition and come
-    from one snapshot."""
+    PostgreSQL could otherwise choose different rows: the other transaction may have locked more rows in txndb, or be
+    absent from the replay. At SERIALIZABLE it may also write after the statement, which locks only the returned rows.
+    The replay still checks that the returned rows are unlocked, match the condition and come from one snapshot.
+    """
     for event in transaction:
         step = event.step
         end_us = transaction[-1].end_us if script.isolation == SERIALIZABLE else event.end_us

@@ -94,7 +94,9 @@ class _Replay:
         return None
 
     def _overdue(self, unit: Unit) -> list[Unit]:
-        """Return the units that are still blocked although they must finish before `unit` continues."""
+        """Return the units that are still blocked in PostgreSQL although session or real-time order puts them before
+        `unit`.
+        """
         blocked = [self._latest[session] for session in self._oracle.waiting]
         return [other for other in blocked if other.session == unit.session or other.end_us < unit.start_us]
 
@@ -121,7 +123,10 @@ def search(oracle: Oracle, script: Script, units: Sequence[Unit]) -> Mismatch | 
 
 
 def _likely_orders(units: list[Unit]) -> Iterator[tuple[Unit, ...]]:
-    """Yield orders sorted by end time, in which a few of the units that waited use their start time instead."""
+    """Yield the execution orders that are most likely to reproduce txndb's replies.
+
+    Units are sorted by end time, except that each order places a few units that blocked at their start time.
+    """
     waited = [unit for unit in units if unit.end_us - unit.start_us > REPLY_DELAY_US]
     for count in range(_EARLY_UNITS_MAX + 1):
         for early in itertools.combinations(waited, count):

@@ -86,7 +86,9 @@ class Reply:
 
 @dataclass(frozen=True)
 class Event:
-    """A step that txndb ran. After an error, the client rolled back before `end_us`."""
+    """An executed script step, with txndb's reply and its timing. If it failed, `end_us` includes the client's
+    rollback.
+    """
 
     step: Step
     reply: Reply

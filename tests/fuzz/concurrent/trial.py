@@ -1,4 +1,4 @@
-"""Runs and judges a script, and shrinks it if it fails."""
+"""Runs a fuzzer script, checks its history against PostgreSQL, and minimizes the script if the check fails."""
 
 from __future__ import annotations
 

@@ -148,8 +148,9 @@ class Ddl(Dml):
         return sql("CREATE SEQUENCE numbers{}", listed(map(clause, self.some(options, 4)), " "))
 
     def use_sequence(self) -> Node:
-        """Return a statement that advances or resets the sequence. Other changes may leave gaps, so they are not
-        tested.
+        """Return a statement that advances or resets the test sequence.
+
+        Other forms of ALTER SEQUENCE than RESTART are not generated, because they may skip sequence values.
         """
         number = self.word("small")
         return self.pick(

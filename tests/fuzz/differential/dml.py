@@ -85,7 +85,9 @@ class Dml(Queries):
         return sql(f"{column.name} = {{}}", self.expression(self.comparable(column.family), scope))
 
     def _selection(self, table: Table, word: str) -> Node:
-        """Return the clauses that select the rows to change. `word` introduces a joined table."""
+        """Return the clauses that select the rows to update or delete. `word` is the keyword for a join: FROM or
+        USING.
+        """
         scope = scope_of(table, table.name)
         if self.chance(0.2):
             other, more = self.table()
@@ -114,7 +116,7 @@ class Dml(Queries):
         return Statement(node, lazy=True)
 
     def _merge(self, table: Table) -> Statement:
-        """Merge one source row, so that the order of inserts and updates does not matter."""
+        """Return a MERGE with a single source row, so that its result does not depend on the order of rows."""
         own = scope_of(table, table.name)
         row = sql("SELECT {}", listed(self.constant(column.family) for column in table.writable))
         names = ", ".join(column.name for column in table.writable)

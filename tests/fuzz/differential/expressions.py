@@ -31,7 +31,7 @@ class Scope:
         return [column for column in self.columns if column.kind == family]
 
     def plain(self) -> Scope:
-        """Return the same columns without subqueries."""
+        """Return a copy of this scope that does not allow subqueries."""
         return Scope(self.columns, subqueries=False)
 
 
@@ -124,7 +124,7 @@ class Expressions:
         return self._choice(family, scope, depth + 1)
 
     def _useful(self, calls: Sequence[Call], scope: Scope) -> Call:
-        """Pick a call, preferring those that accept a column in scope."""
+        """Pick a function or operator template, preferring those that accept the type of a column in scope."""
         families = {column.kind for column in scope.columns}
         useful = [call for call in calls if families.intersection(call.arguments)]
         return self.pick(useful if useful and self.chance(0.85) else calls)
@@ -134,14 +134,14 @@ class Expressions:
         return Node(call.family, call.text, tuple(parts))
 
     def call_on(self, column: Node, scope: Scope, calls: dict[str, list[Call]] = TOTAL) -> Node:
-        """Return a call that has a column among its arguments."""
+        """Return a random function or operator call with `column` as one of its arguments."""
         call = self.pick([call for some in calls.values() for call in some if column.kind in call.arguments])
         parts = list(self._call(call, scope, DEPTH_MAX).parts)
         parts[self.pick([i for i, family in enumerate(call.arguments) if family == column.kind])] = column
         return Node(call.family, call.text, tuple(parts))
 
     def partial(self, family: str, scope: Scope) -> Node:
-        """Return a call that fails for some arguments."""
+        """Return a function or operator call that may raise an error, depending on its arguments."""
         return self._call(self._useful(PARTIAL[family], scope), scope, DEPTH_MAX - 1)
 
     def _choice(self, family: str, scope: Scope, depth: int) -> Node:
@@ -154,7 +154,7 @@ class Expressions:
         return Node(family, self.pick(names) + "({}, {})", (one, two))
 
     def _correlated(self, scope: Scope, depth: int) -> tuple[Node, Scope]:
-        """Return the FROM and WHERE of a subquery, and its own columns."""
+        """Return the FROM and WHERE clauses of a possibly correlated subquery, and the columns of its table."""
         table, inner = self.table()
         pairs = self.pairs(scope, inner, "=")
         if pairs and self.chance(0.35):
@@ -228,7 +228,7 @@ class Expressions:
         return self.restrict(value, self.pick(COMPARISONS))
 
     def restrict(self, value: Node, operator: str) -> Node:
-        """Compare a value with a constant, or with several by IN."""
+        """Return a condition that compares a value with a constant or with an IN list of constants."""
         other = self.comparable(value.kind)
         typed = other != value.kind or other in ("int", "inet", "pair") or self.chance(0.5)
         constants = [self.constant(other, typed=typed) for _ in range(3 if operator == "IN" else 1)]
@@ -258,7 +258,7 @@ class Expressions:
         return Node("bool", f"({{}} IS {self._not()}NULL)", (value,))
 
     def _rows(self, scope: Scope, depth: int) -> Node:
-        """Compare two rows, or look for a row in a list."""
+        """Return a comparison of row constructors, such as `(a, b) < (c, d)` or `(a, b) IN ((1, 2))`."""
         families = [self.family(scope) for _ in range(self.pick((2, 2, 3)))]
         left = listed([self.expression(family, scope, depth + 1) for family in families])
         if self.chance(0.3):

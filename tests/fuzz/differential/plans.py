@@ -135,7 +135,7 @@ class PlanQueries:
         return sql(f"{'LATERAL ' * bool(outer)}({rng.choice(forms)}) {alias}", rows), alias
 
     def rows(self, depth: int, outer: list[str], most: int = 2) -> tuple[Node, list[str]]:
-        """Return FROM and WHERE, and the aliases."""
+        """Return random FROM and WHERE clauses, and the aliases of the relations in the FROM clause."""
         rng = self.rng
         joined, alias = self.relation(depth, [])
         aliases = [alias]

@@ -130,7 +130,7 @@ class Queries(Expressions):
         return listed((clause("{}", condition) for condition in conditions), " AND ")
 
     def _index_order(self) -> Statement:
-        """Read one table in the order of an index."""
+        """Return a single-table query whose ORDER BY usually matches the columns of an index."""
         table = self.pick(self.tables)
         columns = self.pick([table.columns[:2], *(index.columns for index in table.indexes)])
         keys = [Node(c.family, f"a.{c.name}") for c in columns if FAMILIES[c.family].ordered]
@@ -140,7 +140,9 @@ class Queries(Expressions):
         return self._sorted(keys, sql(f"{table.name} a{{}}", where), self.pick(DIRECTIONS))
 
     def _calculation(self) -> Statement:
-        """Evaluate a call that may fail, for constants or for every row that a condition selects."""
+        """Return a SELECT of a function or operator that may raise an error, applied to constants or to a table's
+        rows.
+        """
         if self.chance(0.4):
             node = sql(
                 "SELECT {}", self.partial(self.family(Scope(), ordered=False), Scope(subqueries=False))
@@ -152,7 +154,7 @@ class Queries(Expressions):
         return Statement(node, reads_only=True)
 
     def _nested_calls(self) -> Node:
-        """Return a query with nested calls, so that functions receive the NULLs and edge cases that others return."""
+        """Return a query with nested calls, so that outer functions receive NULLs and edge cases from inner ones."""
         table, scope = self.table()
         columns = []
         for _ in range(8):
@@ -282,7 +284,7 @@ class Queries(Expressions):
         return self._canonical(Query(node, families))
 
     def _cte(self) -> Query:
-        """Join a common table expression with itself."""
+        """Return a query that joins a common table expression with itself."""
         query = self.select(depth=1)
         names = [f"x{i}" for i in range(len(query.families))]
         one, two = (Scope(tuple(Node(f, f"{a}.x{i}") for i, f in enumerate(query.families))) for a in "pq")

@@ -86,7 +86,7 @@ class Verdict:
 
 
 def exclusion(patterns: dict[str, str], text: str, reply: Reply) -> str:
-    """Return why a reply excludes its statement from the comparison, or ""."""
+    """Return why a statement with this reply is not compared between the servers, or "" if it is compared."""
     line = f"{text.lstrip('(').split()[0]} {reply}"
     return next(
         (reason for reason, pattern in patterns.items() if reply.error and re.match(pattern, line)), ""
@@ -179,7 +179,7 @@ class Session:
 
 
 class Servers:
-    """A database on each of the two servers."""
+    """A pair of test databases, one on PostgreSQL and one on txndb, that receive the same statements."""
 
     def __init__(self, postgres_url: str, txndb_url: str) -> None:
         self._urls = (postgres_url, txndb_url)

@@ -67,17 +67,17 @@ NOTHING: Final = Node("", "")
 
 
 def sql(text: str, *parts: Node) -> Node:
-    """Return a node that shrinking cannot replace."""
+    """Return a SQL fragment that the shrinker never replaces as a whole. `text` has `{}` for each of `parts`."""
     return Node("", text, parts)
 
 
 def clause(text: str, *parts: Node, column: str = "") -> Node:
-    """Return a node that shrinking may remove."""
+    """Return an optional SQL fragment, which the shrinker may remove when it minimizes a failing statement."""
     return Node(CLAUSE, text, parts, column=column)
 
 
 def listed(parts: Iterable[Node], separator: str = ", ") -> Node:
-    """Return a list of nodes."""
+    """Return a SQL fragment that joins `parts` with `separator`."""
     return Node("", "", tuple(parts), separator)
 
 

@@ -85,7 +85,7 @@ class Trial:
         self.script: list[Statement] = []
 
     def run(self) -> Difference | None:
-        """Return the first difference, if there is one."""
+        """Run the seed's statements, and return the first difference between txndb and PostgreSQL, if any."""
         self.servers.reset()
         try:
             self._run()
@@ -146,7 +146,7 @@ class Trial:
             self._add_table()
 
     def _add_table(self) -> None:
-        """Create a table and its rows. Some indexes are built before the rows, and some after."""
+        """Create and fill a table. Some indexes are created before the rows are inserted, and some afterwards."""
         known = {table.name for table in self.writer.tables}
         while not (new := [t for t in self.writer.tables if t.name not in known and not t.is_partition]):
             self._define(*self.writer.create_table())

@@ -38,7 +38,10 @@ async def write_as_older_node(db, descriptor):
 
 
 async def run_migration(db, log):
-    """Run the periodic migration. It looks at the leased catalog, so a catalog query first renews that."""
+    """Run the background migration of definitions that are stored as SQL text.
+
+    The migration reads the node's leased catalog, so a catalog query runs first to renew the lease.
+    """
     await rows(await db.session(), "SELECT FROM pg_namespace")
     await migrate_definitions(db.services, log)
 
@@ -116,7 +119,7 @@ def test_migration_logs_and_keeps_an_invalid_view_without_blocking_ddl():
 
 
 def test_stored_format_of_a_view_definition_is_stable():
-    """A change of this tree needs a new format version, and a migration."""
+    """Changing the stored form of a view's query tree requires a new format version and a migration."""
 
     async def run():
         db = Database(version=5)

@@ -116,7 +116,7 @@ def test_rebase_applies_uncommitted_ddl_to_a_newer_catalog() -> None:
 def test_transaction_records_its_catalog_lookups(
     sql: str, used: set[LookupKey], unused: set[LookupKey], again: bool
 ) -> None:
-    """The lookups are recorded both when the plan is new and when it comes from the cache."""
+    """A statement's catalog lookups enter the read set whether it is planned anew or uses a cached plan."""
 
     async def run() -> tuple[bool, bool]:
         database = Database()

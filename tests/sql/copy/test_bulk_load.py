@@ -85,7 +85,10 @@ def test_error_reports_the_first_line_that_violates_a_constraint(client, more, c
 
 @pytest.mark.parametrize(("end", "left"), [("rollback", 10), ("commit", 1500)])
 def test_copy_does_not_write_to_a_preexisting_index_before_commit(client, url, end, left):
-    """Creating an expression index can give the table's rows a new index id, while the other indexes keep their ids."""
+    """Creating an expression index can move the rows to a new primary index, so the table looks newly created.
+
+    Its existing secondary indexes keep their ids, so COPY must not bulk-load into them.
+    """
     lines = LINES.splitlines(True)
     load(client, "".join(lines[:10]))
     client.commit()

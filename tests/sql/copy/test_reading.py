@@ -475,7 +475,7 @@ def test_lines_may_end_in_cr(options: str) -> None:
 
 
 def test_a_quoted_field_of_many_lines_takes_linear_time() -> None:
-    """The field has 2 MB. Rescanning it from the start for each line or piece would take more than an hour."""
+    """Rescanning a 2 MB quoted field from its start for each line or input chunk would take more than an hour."""
     line = b"line of a report that nobody will read to its end\n"
     body = line * 40_000
 

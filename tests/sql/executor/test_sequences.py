@@ -87,7 +87,7 @@ async def _value(session: Session, sql: str) -> str | None:
 
 @pytest.mark.parametrize(("sql", "value", "drawn"), [p[1:] for p in PLACES], ids=[p[0] for p in PLACES])
 def test_sequence_cache_is_refilled_in_every_clause(sql: str, value: int | str, drawn: int | None) -> None:
-    """A refill neither changes the result nor skips sequence values."""
+    """Refilling the sequence cache in the middle of a statement neither changes the result nor skips values."""
 
     async def run() -> None:
         session = await _session()
@@ -132,7 +132,9 @@ def test_sequence_cache_is_refilled_during_a_cursor_fetch() -> None:
 
 
 def test_nextval_in_split_at_fails_only_the_statement() -> None:
-    """SPLIT AT evaluates its values where it cannot wait for a refill."""
+    """SPLIT AT evaluates its expressions synchronously, so nextval() cannot wait for the sequence cache to be
+    refilled.
+    """
 
     async def run() -> None:
         session = await _session()

@@ -46,7 +46,7 @@ QUERIES = {
 
 
 class FileScratch:
-    """A scratch file, whose contents do not count as memory."""
+    """Spill storage backed by a real file, so that spilled rows do not count toward measured memory use."""
 
     def __init__(self, path: Path) -> None:
         self._file = path.open("w+b")

@@ -1,4 +1,4 @@
-"""Normalization lifts constants into parameters. Substituting them back must give the original syntax tree."""
+"""Normalization replaces constants with parameters. Substituting them back must give the original syntax tree."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from txndb.sql.parse.precedence import number
 
 
 def restore_constants(node: Any, normalized: Normalized) -> Any:
-    """The tree with the lifted parameters replaced by their constants."""
+    """Return the syntax tree with each parameter that normalization introduced replaced by its original constant."""
     if isinstance(node, tuple):
         return tuple(restore_constants(item, normalized) for item in node)
     if isinstance(node, ast.Param) and normalized.literals and node.index >= normalized.first:

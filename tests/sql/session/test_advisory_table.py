@@ -11,7 +11,7 @@ from txndb.sql.session.advisory.table import LEASE_US, AdvisoryLockTable, Holder
 
 
 class Host:
-    """Lets one real node stand in for the node with the given id."""
+    """A fake host that reports the given node id, so that a single real node can simulate several."""
 
     incarnation = 1
 

@@ -249,7 +249,7 @@ _LONG: dict[str, tuple[str, list[tuple[object, ...]]]] = {
 def test_long_statement_compiles_to_short_functions_and_returns_correct_rows(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Python's compiler cannot be interrupted, and takes more than linear time."""
+    """Generated functions must be short, because Python's compiler takes superlinear time and cannot be interrupted."""
     sql, expected = _LONG[name]
     lengths = [0]
 

@@ -171,7 +171,10 @@ def test_plan_based_on_uncommitted_ddl_is_discarded_on_rollback():
 
 
 def test_new_foreign_key_invalidates_a_for_update_plan_on_the_referenced_table(monkeypatch):
-    """The plan locks the referenced keys, although the referencing tables are not in its catalog read set."""
+    """FOR UPDATE locks the keys that foreign keys reference, so a new foreign key requires a new plan.
+
+    The plan must be invalidated although the referencing table is not in its catalog read set.
+    """
     calls = []
 
     async def run():

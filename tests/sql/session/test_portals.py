@@ -95,7 +95,7 @@ def test_portal_does_not_see_writes_made_after_bind(write: str, max_rows: int) -
 
 
 def test_read_only_portal_sees_data_as_of_bind_and_writing_portal_as_of_execute() -> None:
-    """A portal with FOR UPDATE behaves like one that writes."""
+    """SELECT FOR UPDATE counts as a writing portal, so it sees the data as of the Execute message."""
 
     async def run() -> list[Any]:
         session = await _session()
@@ -249,8 +249,9 @@ def test_write_fails_if_an_open_portal_is_too_large_to_materialize(monkeypatch: 
 def test_transaction_with_a_suspended_portal_commits_under_its_catalog_lease(
     change: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The lease bounds the commit timestamp, and DDL needs it to revoke the leases on the old catalog (rules D1 and
-    D2).
+    """The transaction must keep its catalog lease until it commits (rules D1 and D2).
+
+    The lease bounds the commit timestamp, and a DDL commit needs it to revoke the leases on the old catalog.
     """
 
     async def run() -> tuple[bool, list[bool]]:

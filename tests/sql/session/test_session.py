@@ -86,7 +86,7 @@ def test_wounded_transaction_fails_with_40001_and_its_retry_keeps_its_age() -> N
     ],
 )
 def test_retry_keeps_the_transaction_age_however_it_begins(begin, end, retry):
-    """Keeping its age keeps a retried transaction's priority in lock conflicts (rule K3)."""
+    """Older transactions win lock conflicts, so a retry must inherit the age of the aborted transaction (rule K3)."""
 
     async def run():
         db, session = await _with_table()
@@ -106,7 +106,9 @@ def test_retry_keeps_the_transaction_age_however_it_begins(begin, end, retry):
 
 
 def test_error_in_a_wounded_transaction_is_reported_as_40001() -> None:
-    """The original error could result from reads that are no longer protected by locks (rule K4)."""
+    """A wounded transaction has lost its locks, so its statement's error may result from inconsistent reads (rule
+    K4).
+    """
 
     async def run() -> str:
         db, session = await _with_table()
@@ -166,7 +168,10 @@ def test_transaction_block_is_never_retried_transparently(switched_off: bool) ->
 
 @pytest.mark.parametrize("failing", ["SELECT 1 / 0", ""])
 def test_rollback_to_savepoint_reports_lost_locks_with_40001(failing: str) -> None:
-    """The error is reported once, even if the block had already failed, and the savepoints stay unchanged (rule K7)."""
+    """The first ROLLBACK TO after the locks are lost fails with 40001, even in an already failed transaction block.
+
+    It leaves the savepoints unchanged, and later statements do not repeat the error (rule K7).
+    """
 
     async def run() -> list[Any]:
         db, session = await _with_table()
@@ -231,7 +236,10 @@ def test_prepared_statement_can_be_described_bound_and_fetched_in_parts() -> Non
 
 @pytest.fixture
 def unreachable(monkeypatch: pytest.MonkeyPatch) -> list[Transaction]:
-    """Make the check for lost locks (rule K4) fail as unavailable, and record the transactions that attempt it."""
+    """Make `Transaction.check`, which detects lost locks (rule K4), raise `UnavailableError`.
+
+    Return a list that collects the transactions on which it is called.
+    """
     asked: list[Transaction] = []
 
     async def check(txn: Transaction) -> None:
@@ -363,7 +371,7 @@ def test_multi_statement_query_is_one_transaction() -> None:
 
 
 class _Stalled:
-    """A key-value store whose snapshots never answer."""
+    """A key-value store whose snapshot reads block forever."""
 
     def __init__(self, kv: Any, reached: asyncio.Event) -> None:
         self.kv = kv

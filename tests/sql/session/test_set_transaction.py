@@ -117,7 +117,7 @@ def test_read_only_set_mid_transaction_is_shown_and_rejects_later_writes() -> No
 
 
 def test_read_only_set_inside_a_savepoint_ends_with_the_savepoint() -> None:
-    """As in PostgreSQL, this holds for both ROLLBACK TO and RELEASE."""
+    """As in PostgreSQL, both ROLLBACK TO and RELEASE undo a READ ONLY mode that was set after the savepoint."""
 
     async def run() -> list[Any]:
         session = await _session()
@@ -212,7 +212,7 @@ def test_transaction_settings_behave_like_set_transaction(
     ],
 )
 def test_transaction_modes_apply_to_a_multi_statement_query(sql: str, code: str) -> None:
-    """A refused BEGIN opens no block, and what ran before it is rolled back."""
+    """A BEGIN that fails opens no transaction block, and the query's earlier statements are rolled back."""
 
     async def run() -> tuple[str, str]:
         session = await _session()
@@ -271,7 +271,9 @@ def test_show_transaction_read_only_reports_the_effective_mode() -> None:
 
 
 def test_set_transaction_as_of_uses_the_historical_catalog(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With the current catalog, any DDL since that time would make every statement fail with 40001 (rule S2)."""
+    """If the current catalog were used, any DDL after the AS OF timestamp would fail every statement with 40001 (rule
+    S2).
+    """
 
     async def run() -> list[Any]:
         session = await _session()

@@ -92,7 +92,10 @@ def test_small_result_is_not_streamed() -> None:
 
 
 def _failing_scan(kind: Any, after: int, failures: list[Exception]) -> Any:
-    """Wrap `kind.scan` so that it raises one of the remaining `failures` after `after` batches."""
+    """Return a replacement for the method `kind.scan` that injects errors.
+
+    Each scan yields `after` batches, and then pops and raises an exception from `failures`, if any is left.
+    """
     whole = kind.scan
 
     async def scan(self: Any, *args: Any, **named: Any) -> AsyncIterator[Any]:

@@ -1,4 +1,4 @@
-"""Helpers that follow backup jobs in a simulated cluster."""
+"""Helpers that monitor backup jobs in a simulated cluster."""
 
 KEY = f"encryption_key = '{'ab' * 32}'"
 

@@ -1,4 +1,4 @@
-"""A clock and a join request for tests of clock checks."""
+"""A simulated clock and a join request, for testing how nodes validate clock error bounds."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from txndb.versions import BINARY_VERSION
 
 
 class AutoClock(SimClock):
-    """Simulates `--clock auto`: it reports no error while the clock is shared, and the kernel's error otherwise."""
+    """Simulates `--clock auto`. The error bound is zero while all nodes share a host, and otherwise the kernel's
+    estimate.
+    """
 
     def __init__(self, host: SimHost, kernel_us: int) -> None:
         super().__init__(host.shared.loop, derive(1, "auto", host.machine), host.shared.clock)

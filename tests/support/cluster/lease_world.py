@@ -35,7 +35,7 @@ _live_worlds: list[tuple[VirtualLoop, ExitStack]] = []
 
 
 def dispose_worlds() -> None:
-    """Dispose of all worlds, so that the garbage collector does not finalize their tasks during a later test."""
+    """Shut down all simulated clusters, so that the garbage collector does not finalize their tasks in a later test."""
     while _live_worlds:
         loop, rules = _live_worlds.pop()
         loop.dispose()
@@ -186,7 +186,10 @@ class LeaseWorld:
 def leased(
     *canaries: str, tables: Sequence[str] = ("t",), binary_version: int = BINARY_VERSION
 ) -> LeaseWorld:
-    """Return a cluster with one-row tables, whose nodes all hold a catalog lease. `canaries` disables rules."""
+    """Return a cluster with one-row tables, in which every node holds a catalog lease.
+
+    `canaries` lists the ids of the protocol rules to disable.
+    """
     world = LeaseWorld(*canaries, binary_version=binary_version)
     for table in tables:
         world.at(1, f"CREATE TABLE {table} (k INT PRIMARY KEY, v INT)", f"INSERT INTO {table} VALUES (1, 10)")

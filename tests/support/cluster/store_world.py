@@ -95,7 +95,7 @@ class ManualIo:
 
 
 class LoopTime:
-    """A `TimeSource` that shows the loop's time."""
+    """A `TimeSource` that reads the event loop's virtual clock."""
 
     def __init__(self, loop: VirtualLoop) -> None:
         self._loop = loop
@@ -251,7 +251,10 @@ class StoreWorld:
             self.turn()
 
     def until_waiting(self, io: ManualIo) -> None:
-        """Finish the other executor's calls until `io` has a queued call."""
+        """Run the store until an I/O call is queued on `io`.
+
+        `io` is either `engine_calls` or `log_calls`. Calls on the other of these two queues are completed meanwhile.
+        """
         other = self.log_calls if io is self.engine_calls else self.engine_calls
         self.turn()
         while not io.waiting:
@@ -335,7 +338,7 @@ class StoreWorld:
             self.granted.append((item.range_id, item.message.term, item.message.to))
 
     def send_queued(self) -> None:
-        """Nothing is queued: `send` records at once."""
+        """Do nothing, because `send` records messages immediately instead of queueing them."""
 
     def answer_remote(self, handle: Any, response: api.Response) -> None:
         raise AssertionError("unexpected response to a remote request")

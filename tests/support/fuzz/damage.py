@@ -1,4 +1,4 @@
-"""Random damage to encoded messages."""
+"""Randomly corrupts the bytes of encoded messages."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ BOUND_S = 1.0
 
 
 class Pumped(NamedTuple):
-    """A family of texts in which the middle part is repeated."""
+    """A template for input strings of any length: a prefix, a repeated middle part and a suffix."""
 
     prefix: str
     middle: str
@@ -28,7 +28,7 @@ class Pumped(NamedTuple):
 
 
 class _TooSlowError(BaseException):
-    """Interrupts the measured function, even if that catches `Exception`."""
+    """Raised to interrupt a function that exceeds its CPU time limit. `except Exception` does not catch it."""
 
 
 def _interrupt(*_: object) -> None:
@@ -46,7 +46,10 @@ def _seconds(function: Callable[[str], object], text: str) -> float:
 
 
 def is_superlinear(function: Callable[[str], object], family: Pumped, repeats: int = REPEATS) -> bool:
-    """Return whether the time exceeds the bound, or grows much faster than the text in each of three measurements."""
+    """Return whether the CPU time of `function` grows faster than linearly with the length of its input.
+
+    The growth must show in three consecutive measurements. A call that exceeds the time limit also counts.
+    """
     was_collecting = gc.isenabled()
     gc.disable()  # The time of a collection depends on what other tests have left in memory.
     previous = signal.signal(signal.SIGVTALRM, _interrupt)

@@ -80,7 +80,7 @@ def _evaluate(call: ast.Call, variables: dict[str, Any]) -> re.Pattern | None:
 
 
 def _parts(kind: str, argument: Any) -> list[Any]:
-    """Return the sequences that a node of a parsed pattern contains."""
+    """Return the subpatterns of a node of a parsed regular expression."""
     if kind == "BRANCH":
         return argument[1]
     if kind == "ATOMIC_GROUP":
@@ -103,7 +103,10 @@ def _node_examples(node: Any) -> list[str]:
 
 
 def _examples(sequence: Any) -> list[str]:
-    """Return a short text that the sequence matches, followed by those that differ from it in one choice."""
+    """Return short strings that match a parsed regular expression.
+
+    The first uses the first alternative of every element. Each further string varies one element.
+    """
     choices = [_node_examples(node) for node in sequence]
     usual = [texts[0] for texts in choices]
     varied = (
@@ -113,7 +116,10 @@ def _examples(sequence: Any) -> list[str]:
 
 
 def _loops(sequence: Any, prefix: str) -> Iterator[tuple[str, str]]:
-    """Yield (prefix, body) for each repetition in a pattern: text that reaches it, and text that it can repeat."""
+    """Yield (prefix, body) for each quantifier in a regular expression.
+
+    `prefix` matches the pattern before the quantified part, and `body` matches one repetition of that part.
+    """
     for at, node in enumerate(sequence):
         kind = node[0].name
         if kind in _REPEATS and node[1][1] > 100:
@@ -129,7 +135,7 @@ def _loops(sequence: Any, prefix: str) -> Iterator[tuple[str, str]]:
 
 
 def hard_texts(pattern: re.Pattern) -> Iterator[Pumped]:
-    """Yield texts that run through a loop many times, and then fail to match."""
+    """Yield inputs that provoke regex backtracking: many repetitions of a quantified part, followed by a mismatch."""
     source = pattern.pattern
     if not isinstance(
         pattern, re.Pattern

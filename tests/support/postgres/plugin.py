@@ -46,7 +46,7 @@ def postgres_url() -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def recording_server_url() -> Iterator[str]:
-    """The URL of the server from which answers are recorded. It is separate, so that other tests cannot affect it."""
+    """The URL of a dedicated PostgreSQL server for recording expected results, which other tests cannot affect."""
     with temporary_postgres(autovacuum=False) as url:  # An ANALYZE at a random time could reorder rows.
         yield url
 

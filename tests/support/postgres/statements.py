@@ -66,8 +66,11 @@ def _question(statement: wire.Statement) -> object:
 
 
 def _repeatable(statement: wire.Statement, outcome: wire.Outcome) -> wire.Outcome:
-    """Remove the parts that vary between runs and are never compared: the numbers of generated names in the message,
-    and the rows of a statement that txndb refuses."""
+    """Return the outcome without the parts that vary between runs and are never compared.
+
+    These are the numeric suffixes of generated names in the error message, and the rows of a statement that txndb
+    does not support.
+    """
     answers = outcome.answers
     if statement.known == "refused":
         answers = tuple(replace(answer, rows=()) for answer in answers)

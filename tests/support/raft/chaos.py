@@ -26,7 +26,7 @@ LATENCY_MAX_US = 30_000
 
 
 class Violation(AssertionError):
-    """A property of Raft does not hold."""
+    """Raised when a run violates one of Raft's correctness properties."""
 
 
 class ChaosCluster(Cluster):
@@ -176,7 +176,7 @@ class ChaosCluster(Cluster):
         self.check_leaders_and_leases()
 
     def work_disks(self, slow: float = 0.3) -> None:
-        """Process each member's Readies. With probability `slow`, a Ready stays outstanding until a later step."""
+        """Persist each member's `Ready` batches. With probability `slow`, a disk write is delayed to a later step."""
         for member in list(self.members.values()):
             if member.raft is None:
                 continue

@@ -62,7 +62,7 @@ class MemoryLog:
         self.items[position:] = entries
 
     def truncate(self, index: int) -> None:
-        """Drop everything up to `index` from the front."""
+        """Discard the log entries up to and including `index`."""
         term = self.term(index)
         del self.items[: index - self.point[0]]
         self.point = (index, term)
@@ -102,7 +102,7 @@ class Image:
 
 
 class Member:
-    """One replica and its driver."""
+    """One Raft replica, with the code that persists its state, sends its messages and applies its entries."""
 
     def __init__(
         self, options: Options, config: Config, randrange: Callable[[int], int], cluster: Cluster
@@ -125,7 +125,7 @@ class Member:
 
     @property
     def now_us(self) -> int:
-        """This member's own clock."""
+        """The current time on this member's clock, in microseconds."""
         return self.cluster.clock_us(self.id)
 
     @property
@@ -169,7 +169,7 @@ class Member:
         return self.outstanding
 
     def finish(self) -> None:
-        """Persist the outstanding Ready, then send, apply, advance."""
+        """Finish the outstanding `Ready`: persist it, send its messages, apply its entries and call `Raft.advance`."""
         ready, raft = self.outstanding, self.up
         assert ready is not None
         self.outstanding = None
@@ -273,7 +273,7 @@ class Cluster:
         """Called when a member has applied an entry."""
 
     def on_snapshot_wanted(self, leader: Member, replica: ReplicaId) -> None:
-        """By default a snapshot is sent at once and never lost."""
+        """Called when a replica needs a snapshot. Unless overridden, this delivers the snapshot immediately."""
         self.send_snapshot(leader, replica)
 
     def send_snapshot(self, leader: Member, replica: ReplicaId) -> None:
@@ -321,7 +321,7 @@ class Cluster:
             self.pump_all()
 
     def advance_to(self, now_us: int, settle: bool = True) -> None:
-        """Let time pass to `now_us`, ticking each member at its deadline and delivering without delay."""
+        """Advance virtual time to `now_us`, firing each member's timers when due and delivering messages at once."""
         while True:
             due = min(
                 (m.raft.deadline_us for m in self.members.values() if m.raft is not None), default=now_us
@@ -346,7 +346,7 @@ class Cluster:
         ]
 
     def isolate(self, number: int) -> None:
-        """Cut a member off in both directions."""
+        """Block all messages to and from a member."""
         for other in self.members:
             if other != number:
                 self.cut |= {(number, other), (other, number)}

@@ -74,7 +74,7 @@ class Rig:
         return found
 
     def elect(self, now_us: int = LATE_US) -> Raft:
-        """Win an election with the votes of all others."""
+        """Make this Raft instance the leader by delivering votes from all its peers."""
         raft = self.raft
         raft.campaign(now_us)
         self.run()

@@ -1,4 +1,4 @@
-"""Finds the canaries that a golden script must catch."""
+"""Finds the canaries (deliberately injected protocol bugs) that a golden script must detect."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ class Transaction:
 
 
 class Snapshot(Transaction):
-    """A read-only transaction: some keys, or all, as of one timestamp (S1)."""
+    """A read-only transaction that reads some or all keys at one timestamp (rule S1)."""
 
     def run(self) -> Procedure[None]:
         """Read the keys range by range."""
@@ -83,7 +83,9 @@ class Snapshot(Transaction):
 
 
 class Writer(Transaction):
-    """One attempt of a read-write transaction: locks in any order, then a commit in one phase or two."""
+    """One attempt of a read-write transaction. It takes locks in any order, and then runs a one-phase or two-phase
+    commit.
+    """
 
     def __init__(self, number: int, world: GatewayEnvironment) -> None:
         super().__init__(number, world)
@@ -152,7 +154,9 @@ class Writer(Transaction):
                 require_redirect(response)
 
     def _first_part(self, todo: list[bytes]) -> list[bytes]:
-        """Return a random number of keys that lie in the same range as the first key."""
+        """Return the keys for the next request: a randomly sized batch from `todo`, all in the range of its first
+        key.
+        """
         here = self.world.descriptor_of(todo[0])
         return [key for key in todo if here.contains(key)][: self.world.rng.randint(1, PART_KEYS_MAX)]
 
@@ -262,7 +266,7 @@ class Writer(Transaction):
 
 
 def require_redirect(response: api.Response) -> None:
-    """Raise `AttemptAborted` unless the response asks for a resend."""
+    """Raise `AttemptAborted` unless the response is a `Redirect`, which means that the request can be retried."""
     if not isinstance(response, Redirect):
         raise AttemptAborted
 
@@ -271,7 +275,7 @@ def require_redirect(response: api.Response) -> None:
 
 
 def ask_outcome(attempt: AttemptId, anchor: bytes) -> Procedure[api.Outcome]:
-    """Return the attempt's recorded outcome. If there is none, the anchor records ABORTED (M7)."""
+    """Ask the range of the `anchor` key whether the attempt committed. An undecided attempt is aborted (rule M7)."""
     while True:
         response = yield anchor, api.Recover(attempt, anchor)
         if isinstance(response, api.Outcome):
@@ -305,7 +309,9 @@ def finish(
 
 
 def recover(attempt: AttemptId, anchor: bytes, own: SpanPair) -> Procedure[None]:
-    """Finish the attempt of a dead gateway, on behalf of the participant that has prepared the span `own` (M7)."""
+    """Recover a transaction attempt whose gateway crashed, on behalf of the range that prepared the span `own` (rule
+    M7).
+    """
     outcome = yield from ask_outcome(attempt, anchor)
     if outcome.status == api.OutcomeStatus.COMMITTED:
         yield from finish(attempt, anchor, outcome.at, unflatten(outcome.participants) or [own])

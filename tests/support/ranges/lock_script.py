@@ -24,8 +24,9 @@ from txndb.ranges.locks import EntryState, LockEntry, LockTable
 
 
 def make_txn(name: str, age: int) -> TxnMeta:
-    """Create an attempt with a name of up to 16 characters. A trailing dash marks a retry: `A-` has the age id of
-    `A`.
+    """Create the metadata of a transaction attempt whose id is `name`, of up to 16 characters.
+
+    A trailing dash marks a retry: `A-` has the same `age_id` as `A`.
     """
     age_id = name.rstrip("-").encode()
     return TxnMeta(AttemptId(name.encode().ljust(16, b".")), Timestamp(age), age_id, NodeId(1), 1)
@@ -55,7 +56,7 @@ def items_of(entry: LockEntry) -> list[str]:
 
 
 class LockScript:
-    """One lock table and the names of its attempts."""
+    """Runs the commands of a golden script on one lock table, and tracks transaction attempts by name."""
 
     def __init__(self) -> None:
         self.table = LockTable(RangeId(1), 1)

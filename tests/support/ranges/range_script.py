@@ -88,14 +88,14 @@ class VirtualTime:
         return self.now_us
 
     def leave_host(self) -> None:
-        """Do nothing: this clock is not shared with a host."""
+        """Do nothing, because this clock is never shared with other nodes."""
 
     def error_us(self, off_host: bool = False) -> int:
         return self.own_error_us
 
 
 def stamp(at: int) -> Timestamp:
-    """A timestamp from microseconds after the start; 0 stays 0."""
+    """Convert microseconds since the start of the script to a timestamp. Zero maps to the zero timestamp."""
     return make_timestamp(START_US + at) if at else Timestamp(0)
 
 
@@ -257,7 +257,7 @@ def format_response(response: api.Response) -> str:
 
 
 class RangeScript:
-    """The ranges of one node, one clock, and the gateway's memory of each transaction."""
+    """Runs golden script commands on one node's ranges, with a virtual clock and each transaction's gateway state."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []

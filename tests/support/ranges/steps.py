@@ -1,4 +1,4 @@
-"""Counts the steps that a function executes."""
+"""Counts the bytecode instructions that a function executes, as a deterministic measure of its cost."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ def start_range() -> RangeScript:
 
 
 def write(script: RangeScript, key: bytes, value: bytes | None, at: Timestamp) -> None:
-    """Write one version in the same way as an applied command does."""
+    """Write an MVCC version of `key` at timestamp `at` directly to the engine, as applying a Raft command would."""
     batch = WriteBatch()
     script.at.state.write_versions(batch, [(key, value)], at)
     script.engine.write(batch)

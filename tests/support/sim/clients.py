@@ -17,7 +17,10 @@ from txndb.sim.trace import Trace
 
 
 class Scripted(Rangeless):
-    """A stub that is both core and session. It logs statements, and runs the hooks that `on` lists for each."""
+    """A stub that acts as both a node and its SQL sessions, and logs the statements that it receives.
+
+    `on` maps a statement's text to a queue of callbacks. Each execution of the statement runs the next callback.
+    """
 
     def __init__(self, log: list[str], on: dict[str, list[Callable[[], None]]]) -> None:
         self.log = log
@@ -49,7 +52,7 @@ class Scripted(Rangeless):
 
 
 class Setting:
-    """One host with a scripted core, and one client."""
+    """A test setup with one simulated host that runs the `Scripted` stub, and one workload client."""
 
     def __init__(self) -> None:
         self.loop = VirtualLoop()

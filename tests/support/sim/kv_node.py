@@ -214,7 +214,7 @@ async def run_statement(view: ReadView, sql: str, params: tuple[Any, ...]) -> To
 
 
 class KvCore(NodeCore):
-    """The real node with `KvSession`s."""
+    """A real node that opens a `KvSession` instead of a SQL session for each client."""
 
     async def new_session(self, user: str, database: str) -> SqlSession:
         return KvSession(self.node)

@@ -6,6 +6,8 @@ from txndb.client import Connection
 
 
 def transfer(connection: Connection) -> None:
-    """Move 1 from account 1 to account 2. This takes two statements, so the caller's COMMIT is the third."""
+    """Transfer an amount of 1 from account 1 to account 2 in two statements. The caller's COMMIT is the third
+    statement.
+    """
     connection.execute("UPDATE account SET balance = balance - 1 WHERE id = 1")
     connection.execute("UPDATE account SET balance = balance + 1 WHERE id = 2")

@@ -49,7 +49,9 @@ PGBENCH_RUNS = (
 
 
 def _statements_of(program: str, *arguments: str) -> list[str]:
-    """Run a client, and return its statements, which the server logs back to it."""
+    """Run a client program, and return the SQL that it sent, taken from the log messages that PostgreSQL echoes to
+    it.
+    """
     variables = {"PGOPTIONS": "-c log_statement=all -c client_min_messages=log", "PGCLIENTENCODING": "UTF8"}
     run = subprocess.run(
         [postgres_program(program), *arguments], env=os.environ | variables, capture_output=True, text=True

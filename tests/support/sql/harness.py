@@ -33,7 +33,7 @@ def short_pages(rows: int = PAGE_ROWS) -> AbstractContextManager[object]:
 
 
 def run_async(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine on a new event loop, with short pages."""
+    """Run a coroutine on a new event loop, with a small scan page size (see `short_pages`)."""
     with short_pages():
         return asyncio.run(work)
 

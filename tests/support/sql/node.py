@@ -54,7 +54,7 @@ class MemoryNode(Node):
         self._closer: asyncio.Task[None] | None = None
 
     async def ensure_started(self) -> None:
-        """Start the node unless it runs. It closes when `asyncio.run` cancels the remaining tasks."""
+        """Start the node if it is not yet running. It shuts down when `asyncio.run` cancels the remaining tasks."""
         if self._closer is None:
             asyncio.get_running_loop().set_exception_handler(exception_handler(fatal_errors.append))
             self._closer = asyncio.create_task(self._close_when_cancelled())
@@ -72,7 +72,9 @@ class MemoryNode(Node):
 
 
 class _WoundableTransaction(Transaction):
-    """A transaction that obeys `MemoryNode.commits_to_fail`."""
+    """A transaction that is wounded (aborted) at commit if it wrote table data and `MemoryNode.commits_to_fail` is
+    positive.
+    """
 
     def __init__(self, node: MemoryNode, age: tuple[Timestamp, bytes] | None) -> None:
         super().__init__(node, age)

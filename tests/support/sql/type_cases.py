@@ -198,7 +198,7 @@ def _call(resolved: Any, types: list[SqlType], values: list[Any], ctx: Context) 
 
 
 def _evaluate_both_ways(computed: Any, values: list[Any], ctx: Context) -> Any:
-    """Evaluate a function, operator or cast, and check that its code template gives the same result."""
+    """Evaluate a function, operator or cast directly, and check that its inlined Python code gives the same result."""
     expected = _outcome(lambda: computed.fn(ctx, *values) if computed.needs else computed.fn(*values))
     if computed.source is not None:
         with ctx.repeating():
@@ -218,7 +218,7 @@ def _outcome(compute: Callable[[], Any]) -> Any:
 
 
 def from_source(source: str, values: list[Any], ctx: EvalContext) -> Any:
-    """Compile a code template as a plan would, and evaluate it."""
+    """Compile a built-in's Python expression template, as the query compiler would, and evaluate it on `values`."""
     names = [f"v{n}" for n in range(len(values))]
     namespace: dict[str, Any] = {}
     code = f"def run(ctx, {', '.join(names)}):\n    return {source.format(*names)}\n"

@@ -47,7 +47,7 @@ class ManualClock:
         return self.now_us
 
     def leave_host(self) -> None:
-        """Do nothing: this clock is not shared with a host."""
+        """Do nothing, because this clock is never shared with other nodes."""
 
     def error_us(self, off_host: bool = False) -> int:
         return 0
@@ -92,7 +92,7 @@ class Leaseholders:
         self.ranges[RangeId(right_id)] = descriptor(right_id, cut, left.end, generation)
 
     def ask_descriptors(self) -> None:
-        """Count the call. There are no other nodes to ask."""
+        """Count the request for range descriptors without sending it, because the fake cluster has no other nodes."""
         self.asked += 1
 
     def call_local(
