@@ -88,7 +88,9 @@ def _row(op: Op, value: Any) -> _Row:
         val = value
         sts = None
     if isinstance(val, bool) or not isinstance(val, int):
-        raise HistoryError(f"operation {op.index}: {short(value)} is neither a number nor a row with one")
+        raise HistoryError(
+            f"operation {op.index}: {short(value)} is neither a number nor a row containing a number"
+        )
     try:
         return _Row(val, None if sts is None else Decimal(str(sts)))
     except InvalidOperation as error:

@@ -41,7 +41,7 @@ def judge(ops: Sequence[Op], kind: Object, initial: Hashable, steps_max: int = S
 def judge_calls(
     ops: Sequence[Op], calls: Sequence[Call], kind: Object, initial: Hashable, steps_max: int = STEPS_MAX
 ) -> Verdict:
-    """Like `judge`, for calls that are already prepared. Their positions are indexes into `ops`."""
+    """Check already paired calls for linearizability. Their positions are indexes into `ops`."""
     found = check(calls, initial, kind.step, steps_max, kind.pure, kind.blur)
     if found.valid is None:
         return Verdict(None, kind.model, note=f"undecided after {steps_max} steps with {len(calls)} calls")

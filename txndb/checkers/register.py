@@ -48,7 +48,7 @@ def pure(call: Call) -> bool:
 
 
 class _Unseen:
-    """A placeholder for all values that no result depends on."""
+    """A placeholder for written values that no operation in the history observed."""
 
     def __repr__(self) -> str:
         return "a value that was never observed"

@@ -36,7 +36,7 @@ def _seeds(context: click.Context, parameter: click.Parameter, value: str | None
         return None
     first, _, last = value.partition("-")
     if not first.isdecimal() or not last.isdecimal() or int(last) < int(first):
-        raise click.BadParameter("A-B with A <= B")
+        raise click.BadParameter("expected a range of seeds A-B, with A <= B")
     return range(int(first), int(last) + 1)
 
 

@@ -34,7 +34,7 @@ _RARELY: Final = 0.05
 
 
 class ClientOptions(msgspec.Struct, frozen=True):
-    """How clients behave in one run. Shares are per statement."""
+    """How clients behave in one run. Each share is a probability per statement."""
 
     hang_up: float = 0.0
     """Share of COMMITs during which the client hangs up, before or after the node has answered."""
@@ -181,7 +181,7 @@ class SimConnection:
     def _begin(self, work: Callable[[], Awaitable[T]], answer: asyncio.Future[T]) -> None:
         async def run() -> T:
             if self._gone:  # the request and the disconnect both arrived while the node was paused
-                raise QueryCanceledError("the client has hung up")
+                raise QueryCanceledError("statement canceled because the client disconnected")
             return await work()
 
         task = self._running = self._incarnation.spawn(run())

@@ -113,7 +113,7 @@ class ExtendedSession:
         if sql == "ROLLBACK":
             return await self._end("ROLLBACK")
         if self._batch == "E":
-            raise InFailedTransactionError("a message of the batch has failed")
+            raise InFailedTransactionError("the transaction is aborted: an earlier pipelined message failed")
         return await self._statement(sql, params)
 
     def cancel(self, *, client_gone: bool = False) -> None:
@@ -130,7 +130,7 @@ class ExtendedSession:
     def _next(self) -> Session:
         """Return the session for the next message. As in the wire server, none starts after a disconnect."""
         if self._gone:
-            raise QueryCanceledError("the client has hung up")
+            raise QueryCanceledError("statement canceled because the client disconnected")
         return self._session
 
     async def _run(self, sql: str, params: tuple[Any, ...], portal: str = "", max_rows: int = 0) -> Any:

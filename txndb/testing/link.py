@@ -118,7 +118,7 @@ class Link:
             raise TimeoutError(errno.ETIMEDOUT, "timed out in virtual time while waiting for the node")
         if not self._received:
             if flags and not self._ended:
-                raise BlockingIOError(errno.EAGAIN, "nothing has arrived")
+                raise BlockingIOError(errno.EAGAIN, "no data is available to read")
             return b""
         data = bytes(self._received[:size])
         del self._received[:size]

@@ -64,7 +64,7 @@ def seed_of(base: int, nodeid: str) -> int:
 
 
 def _asked(request: pytest.FixtureRequest) -> tuple[int, bool]:
-    """The marker's `nodes` and `clocks`."""
+    """Return the `nodes` and `clocks` arguments of the test's `txndb` marker."""
     marker = request.node.get_closest_marker("txndb")
     asked = marker.kwargs if marker is not None else {}
     return int(asked.get("nodes", NODES)), bool(asked.get("clocks", False))
@@ -117,7 +117,7 @@ def pytest_runtest_makereport(
 
 
 def _story_so_far(item: pytest.Item) -> list[str]:
-    """Return the end of the story from the test's fixture, which is still open while the test is reported."""
+    """Return the recent events of the test's cluster fixture, which is still open while pytest builds the report."""
     arguments: dict[str, Any] = getattr(item, "funcargs", {})
     for name in ("txndb_world", "txndb_cluster"):
         if name in arguments:

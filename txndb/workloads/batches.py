@@ -96,7 +96,7 @@ class Batches:
             except TxndbError as error:
                 if error.code != SqlState.FOREIGN_KEY_VIOLATION:
                     raise
-            raise RefusedError("the parent or the row is missing")
+            raise RefusedError("the update had no effect: it violated the foreign key or matched no row")
 
         async def compare_and_set() -> bool:
             return (await client.single(update, (key, new, old), writes=True)).tag == "UPDATE 1"

@@ -100,7 +100,7 @@ class G2:
 
         async def perform() -> object:
             if not await client.transaction(insert_if_none):
-                raise RefusedError("the key already has a row")
+                raise RefusedError("insert skipped: a row with this key already exists")
             return value
 
         await client.operation("insert", None, value, perform)

@@ -81,7 +81,7 @@ class Locks:
         async def perform() -> int:
             try:
                 if _KINDS[key] is _SESSION and not await client.transaction(take, READ_COMMITTED):
-                    raise RefusedError("the lock is held")
+                    raise RefusedError("could not acquire the lock: it is already held")
                 number = await client.transaction(
                     increment_if_held if _KINDS[key] is _SESSION else increment, READ_COMMITTED
                 )
@@ -91,7 +91,7 @@ class Locks:
                 await client.leave()
                 raise RefusedError(error.message) from None
             if not number:
-                raise RefusedError("the lock is held")
+                raise RefusedError("could not acquire the lock: it is already held")
             return number
 
         async def increment_if_held() -> int:

@@ -112,7 +112,7 @@ class Mutex:
             else:
                 got = (await client.single(update, (key, token), writes=True)).tag == "UPDATE 1"
             if not got:
-                raise RefusedError("the lock is held")
+                raise RefusedError("could not acquire the lock: it is already held")
 
         if await client.operation("acquire", key, None, perform):
             self._held[client] = (key, token)

@@ -96,7 +96,7 @@ class Paths:
 
         async def perform() -> object:
             if not await client.transaction(insert_if_absent):
-                raise RefusedError("the key is present")
+                raise RefusedError(f"insert skipped: a row with key {key} already exists")
             return value
 
         await client.operation("insert", None, value, perform)

@@ -62,7 +62,7 @@ class Queue:
 
         async def perform() -> int:
             if not (job := await client.transaction(take, begin)):
-                raise RefusedError("no job is free")
+                raise RefusedError("the queue has no job available to claim")
             self._answered.add(number)
             return job
 

@@ -126,7 +126,7 @@ class RecordingClient(ABC):
                 self._commit_sent = True
                 if (await connection.execute("COMMIT")).tag != "COMMIT":
                     self._commit_sent = False
-                    raise GaveUpError("COMMIT rolled back")
+                    raise GaveUpError("the server rolled the transaction back at COMMIT")
                 return result
             except (RetryError, OverloadedError) as error:
                 self._commit_sent = False
@@ -158,7 +158,7 @@ class RecordingClient(ABC):
     async def statement(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
         """Run one statement of the open transaction. This never reconnects."""
         if self._connection is None:
-            raise ConnectionLostError("the transaction's connection is gone")
+            raise ConnectionLostError("the connection was lost during the transaction")
         return await self._connection.execute(sql, params)
 
     async def leave(self) -> None:

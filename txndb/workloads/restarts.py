@@ -66,7 +66,7 @@ class Restarts:
             self._moves_due += self.moves
 
     async def read_all(self, client: SqlClient) -> None:
-        """Read the numbers that occur in two rows. There must be none."""
+        """Query for duplicate sequence values in the stored rows. There must be none."""
 
         async def perform() -> list[int]:
             rows = (await client.single("SELECT id FROM draws GROUP BY id HAVING count(*) > 1")).rows

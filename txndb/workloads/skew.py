@@ -73,7 +73,7 @@ class Skew:
             if not await client.transaction(
                 insert_if_absent, READ_COMMITTED if way == _LOCK_TABLE else "BEGIN"
             ):
-                raise RefusedError("the key may be present")
+                raise RefusedError(f"insert skipped: a row with key {key} may already exist")
             return value
 
         await client.operation("insert", None, value, perform)

@@ -1,4 +1,4 @@
-"""Admission control without one of its rules."""
+"""Admission control: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _run = Scheduler.run
 
 
 async def _run_in_slot(self: Scheduler, job: Job, work: Awaitable[Any], *, waits: bool) -> Any:
-    """Q2: a job keeps its node's only slot until it ends, even while it waits for a lock."""
+    """Break rule Q2: a job keeps its node's only slot until it ends, even while it waits for a lock."""
     try:
         async with vars(self).setdefault("slot", asyncio.Lock()):
             return await _run(self, job, work, waits=waits)
@@ -25,7 +25,7 @@ async def _run_in_slot(self: Scheduler, job: Job, work: Awaitable[Any], *, waits
 
 
 async def _refuse_afterwards(self: Guard, work: Awaitable[Any], since_s: float = 0.0, **options: Any) -> Any:
-    """Q3: a statement gets its refusal after it has run."""
+    """Break rule Q3: admission control rejects a statement after it has already run."""
     new = options.pop("new", None)
     refusal = None if new is None else _refusal(self, new)
     result = await _guard_run(self, work, since_s, **options)
@@ -35,7 +35,7 @@ async def _refuse_afterwards(self: Guard, work: Awaitable[Any], since_s: float =
 
 
 def _first_tenant(self: Scheduler, now_us: int) -> Tenant | None:
-    """Q5: a tenant is served until its queue is empty."""
+    """Break rule Q5: a tenant is served until its queue is empty."""
     self._waiting = {one: None for one in self._waiting if one.others or one.lock_holders}
     return next(iter(self._waiting), None)
 

@@ -1,4 +1,4 @@
-"""Batches of statements without one of their rules."""
+"""Batches of statements: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _advance = WriteBatch._advance
 
 
 async def _read_at_earlier_timestamp(self: ReadBatch) -> None:
-    """B1: queries that arrive within a tenth of a second after a batch read at its timestamp."""
+    """Break rule B1: queries that arrive within a tenth of a second after a batch read at its timestamp."""
     block = self._block
     now_s = asyncio.get_running_loop().time()
     since_s, snapshot = vars(block.services).get("last_batch", (0.0, None))
@@ -29,7 +29,7 @@ async def _read_at_earlier_timestamp(self: ReadBatch) -> None:
 
 
 async def _answer_before_commit(self: WriteBatch) -> None:
-    """B2: the members are answered without waiting for the commit."""
+    """Break rule B2: acknowledge the statements of a batch before the batch commits."""
     await _write(self)
     for member in list(self._members):
         self._remove(member)
@@ -37,7 +37,7 @@ async def _answer_before_commit(self: WriteBatch) -> None:
 
 
 def _keep_failed_writes(self: WriteBatch, member: Member) -> bool:
-    """B3: a member that fails leaves its writes in the batch."""
+    """Break rule B3: keep the writes of a failed statement in its batch."""
     waits = _advance(self, member)
     if member.error is not None and member in self._members:
         self._take_effect(member)
@@ -45,7 +45,7 @@ def _keep_failed_writes(self: WriteBatch, member: Member) -> bool:
 
 
 def _cancel_without_abort(self: Batch, member: Member) -> None:
-    """B4: a cancelled member is told so at once, and its writes stay."""
+    """Break rule B4: report a batched statement as cancelled at once, but keep its writes."""
     if member.wanted is None:
         self._send_alone(member)
     else:

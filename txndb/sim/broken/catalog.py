@@ -1,4 +1,4 @@
-"""Catalog leases without one of their rules."""
+"""Catalog leases: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ _lift_lease_deadline = Transaction.lift_lease_deadline
 
 
 async def _skip_read_set_check(self: Revoker, ddl: Transaction, lease: CatalogLease, version: int) -> None:
-    """D2: DDL commits on top of a version that it did not see."""
+    """Break rule D2: DDL commits on top of a version that it did not see."""
 
 
 async def _end_only_own_lease(
     self: Revoker, revocation: Revocation, holder: NodeId, row: LeaseRow
 ) -> Timestamp:
-    """D4: DDL does not wait for a lease that has not been returned."""
+    """Break rule D4: DDL does not wait for a lease that has not been returned."""
     if is_own_lease(self._node, holder, row):
         return await revocation.end_own_lease(row)
     return Timestamp(0)
@@ -40,13 +40,15 @@ async def _ignore_older_users(self: ObjectRevocation, holder: NodeId, row: Lease
 
 
 def _carry_all_over(self: LeaseTable, before: HeldLease, after: HeldLease) -> None:
-    """D9: every user moves to a newer version, whatever has changed in it."""
+    """Break rule D9: move all transactions that use a catalog lease to the newer catalog version, even if objects
+    that they use have changed.
+    """
     for user in list(before.users):
         user.move(after, frozenset())
 
 
 def _extend_any_version(self: Installer, row: LeaseRow, version: int) -> bool:
-    """D3: a renewal prolongs a lease of another version too."""
+    """Break rule D3: a renewal prolongs a lease of another version too."""
     held = self._table.current
     if held is not None and not held.ended:
         version = held.catalog.version
@@ -54,7 +56,7 @@ def _extend_any_version(self: Installer, row: LeaseRow, version: int) -> bool:
 
 
 def _end_nothing(self: LeaseTable, lease: HeldLease) -> None:
-    """D5: a lease that was being acquired is not ended for the objects that a DDL changes."""
+    """Break rule D5: a lease that was being acquired is not ended for the objects that a DDL changes."""
     lease.ended = {}
 
 

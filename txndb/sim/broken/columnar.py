@@ -1,4 +1,4 @@
-"""Columnar copies without one of their rules."""
+"""Columnar copies: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ _applied = LocalReads._applied
 
 
 def _record_once_built(self: Copy, op: Op) -> None:
-    """V2: what is written during the build is not recorded."""
+    """Break rule V2: do not track writes that happen while a columnar copy is being built."""
     if self.is_built:
         _record(self, op)
 
 
 def _read_index_at_once(self: SnapshotReads, request: api.ReadIndex, handle: Handle) -> api.Response:
-    """V3: the leaseholder names its applied index without waiting for transactions that are committing."""
+    """Break rule V3: the leaseholder names its applied index without waiting for transactions that are committing."""
     moved = self._boundaries.check_span(request.start, request.end)
     return moved or api.AppliedIndex(self._state.range_id, self._state.applied_index)
 
 
 def _any_index(self: LocalReads, range_id: RangeId, index: int) -> object:
-    """V3: a follower does not wait until it has applied the read index."""
+    """Break rule V3: a follower does not wait until it has applied the read index."""
     return _applied(self, range_id, 0)
 
 

@@ -1,4 +1,4 @@
-"""Jobs without one of their rules."""
+"""Jobs: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ _new_writer = BackupWriter.__init__
 
 
 def _always_holds(self: Claim, record: JobRecord | None) -> JobRecord:
-    """J1: a run goes on whatever has become of its job."""
+    """Break rule J1: keep executing a job without checking that this node still holds its claim on the job."""
     return record or replace(self.record)
 
 
 def _writer_of_first_run(self: BackupWriter, archive: Any, backup: Any, _run: int, random_bytes: Any) -> None:
-    """J3: all runs write files of the same names."""
+    """Break rule J3: every attempt of a backup job uses the same file names."""
     _new_writer(self, archive, backup, 1, random_bytes)
 
 
 async def _any_timestamp(self: Claim) -> Timestamp:
-    """J4: a run writes rows at the current time."""
+    """Break rule J4: a job writes rows at the current time, without checking that its claim is valid then."""
     return self._kv.snapshot().fix()
 
 

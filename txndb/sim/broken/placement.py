@@ -1,4 +1,4 @@
-"""Changes of replicas, merges and reads at followers without one of their rules."""
+"""Changes of replicas, merges and reads at followers: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ _view = OutgoingSnapshot.__init__
 
 
 def _incoming_only(config: Config, values: Mapping[ReplicaId, int]) -> int:
-    """G1: the outgoing voters are not counted."""
+    """Break rule G1: ignore the outgoing voters of a joint Raft configuration when counting a quorum."""
     return quorum.majority_value([values[voter] for voter in config.voters])
 
 
 async def _silence_is_proof(self: ReplicaGC, slot: Any, known: Any) -> bool:
-    """G5: a replica assumes that it was removed, without asking."""
+    """Break rule G5: a replica assumes that it was removed, without asking."""
     return True
 
 
@@ -57,7 +57,7 @@ class _Resumed:
 
 
 def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to: ReplicaId) -> None:
-    """G8: a snapshot's chunks come from different applied indexes."""
+    """Break rule G8: a snapshot's chunks come from different applied indexes."""
     resumed: Any = _Resumed(engine)
     _view(self, resumed, replica, to)
 
@@ -65,7 +65,7 @@ def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to:
 def _remove_first(
     voters: Sequence[allocator.NodeView], *rest: Any, balance: bool
 ) -> allocator.ReplicaChange | None:
-    """G10: a dead voter is removed before its replacement is added."""
+    """Break rule G10: a dead voter is removed before its replacement is added."""
     for one in voters:
         if one.dead:
             return allocator.ReplicaChange(allocator.Reason.REPAIR, allocator.NO_NODE, one.node)
@@ -73,7 +73,7 @@ def _remove_first(
 
 
 async def _stay_frozen(self: MergeQueue, replica: Any, holder: Any) -> None:
-    """G14: a frozen range does not ask what became of its merge."""
+    """Break rule G14: a range that is frozen for a merge never checks whether the merge committed or aborted."""
 
 
 _on_report = StorePool.on_report
@@ -81,12 +81,12 @@ _next_round = FailureDetector.next_round
 
 
 def _never_answer(self: StorePool, sender: NodeId, report: Report) -> bool:
-    """F1: a node reports only to the members that it probes itself."""
+    """Break rule F1: a node reports only to the members that it probes itself."""
     return _on_report(self, sender, replace(report, is_probe=False))
 
 
 def _believe_rumours(self: FailureDetector, others: Collection[NodeId], *rest: Any) -> None:
-    """F2: the suspects of others become suspects here, whether or not they answer."""
+    """Break rule F2: suspect any node that a peer reports as failed, even if it responds to this node."""
     _next_round(self, others, *rest)
     self.suspects |= {
         one: self._now_us - since_us for one, since_us in self._rumours_being_checked.items() if one in others

@@ -1,4 +1,4 @@
-"""Raft without one of its rules."""
+"""Raft: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _ready_without_fsync(raft: Raft) -> Ready:
 
 
 def _ready_as_if_durable(raft: Raft) -> Ready:
-    """A leader counts itself, and applies, as soon as it has sent."""
+    """Let a leader treat its log entries as durable once it has sent them, before they are synced to disk."""
     ready = _ready(raft)
     if ready.sends_early:
         raft.stable = raft.last_index
@@ -36,13 +36,13 @@ def _forget_the_vote(raft: Raft) -> HardState:
 
 
 def _count_the_farthest(raft: Raft) -> dict[ReplicaId, int]:
-    """Count every voter as holding what the most advanced one holds."""
+    """Treat every voter as if it had replicated as much of the log as the most up-to-date voter."""
     held = _durable_indexes(raft)
     return dict.fromkeys(held, max(held.values()))
 
 
 def _lease_by_hope(raft: Raft) -> int:
-    """A lease as long as the leader has not stepped down, regardless of which followers answered."""
+    """Treat the leader's lease as valid until it steps down, even without acknowledgements from a quorum."""
     if raft.role is not Role.LEADER or raft.commit < raft._term_start or raft.quiesced:
         return 0
     return raft._heartbeat_us + raft.options.election_max_us

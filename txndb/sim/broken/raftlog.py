@@ -1,4 +1,4 @@
-"""The Raft log without one of its rules."""
+"""The Raft log: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _during(function: Callable[P, T], variant: Variant) -> Callable[P, T]:
 
 
 def _no_sync(pending: PendingFlush, file: File) -> None:
-    """The bytes stay in the page cache."""
+    """Skip the file sync, so that written data stays in the page cache and is not durable."""
 
 
 def _begin_flush_without_sync(log: RaftLog, *, attest: bool = False) -> PendingFlush | None:

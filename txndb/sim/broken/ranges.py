@@ -1,4 +1,4 @@
-"""Leaseholders, lock tables and replicated state without one of their rules."""
+"""Leaseholders, lock tables and replicated state: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _put_right_half = splits_merges._put_right_half
 
 
 def _snapshot_leaves_no_trace(self: Timestamps, request: api.SnapshotRequest, handle: Handle) -> Reply | None:
-    """S1: `read_ts` stays where it was."""
+    """Break rule S1: a snapshot read does not advance the range's read timestamp, `read_ts`."""
     before = self.read_ts
     answer = _admit_snapshot(self, request, handle)
     self.read_ts = before
@@ -52,13 +52,13 @@ def _snapshot_leaves_no_trace(self: Timestamps, request: api.SnapshotRequest, ha
 
 
 def _shows_at_once(self: SnapshotReads, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
-    """M3: readers do not wait for a transaction that is prepared in parts, with or without a bound."""
+    """Break rule M3: readers do not wait for a transaction that is prepared in parts, with or without a bound."""
     prepared = self._state.prepares.get(entry.attempt)
     return start if prepared is None or not prepared.is_complete else None
 
 
 def _validate_without_looking(self: LockingReads, request: api.Validate, handle: Handle) -> Reply:
-    """M4: lost read locks are ignored, and `read_ts` stays where it was."""
+    """Break rule M4: lost read locks are ignored, and `read_ts` stays where it was."""
     before = self._timestamps.read_ts
     answer = _on_validate(self, request, handle)
     self._timestamps.read_ts = before
@@ -66,7 +66,7 @@ def _validate_without_looking(self: LockingReads, request: api.Validate, handle:
 
 
 def _prepare_at_any_time(self: Commits, request: api.Prepare, handle: Handle) -> Reply:
-    """M8: the prepare of a parallel commit may fix its bound after the end of the catalog lease."""
+    """Break rule M8: the prepare of a parallel commit may fix its bound after the end of the catalog lease."""
     return _on_prepare(self, msgspec.structs.replace(request, not_after=TIMESTAMP_MAX), handle)
 
 
@@ -82,19 +82,19 @@ def _outcomes_hidden(state: RangeState) -> Iterator[None]:
 def _reply_ignoring_outcome(
     self: Outcomes, attempt: AttemptId, anchor: bytes, handle: Handle
 ) -> Reply | None:
-    """C2: the leaseholder does not find a recorded outcome."""
+    """Break rule C2: the leaseholder does not find a recorded outcome."""
     with _outcomes_hidden(self._state):
         return _reply_if_decided(self, attempt, anchor, handle)
 
 
 def _apply_ignoring_outcome(state: RangeState, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
-    """C2: a command applies although its attempt has a recorded outcome."""
+    """Break rule C2: a command applies although its attempt has a recorded outcome."""
     with _outcomes_hidden(state):
         return _apply_command(state, batch, entry, command)
 
 
 def _still_wounded(self: Locking, entry: LockEntry, bound: Timestamp, request: api.CommitRequest) -> None:
-    """C3: proposing a command for a lock entry does not mark it as prepared."""
+    """Break rule C3: proposing a command for a lock entry does not mark it as prepared."""
     state = entry.state
     before = entry.bound
     _begin_commit(self, entry, bound, request)
@@ -103,26 +103,26 @@ def _still_wounded(self: Locking, entry: LockEntry, bound: Timestamp, request: a
 
 
 def _open_ignoring_token(self: LockTable, txn: api.TxnMeta, token: bytes) -> LockEntry | None:
-    """K1: a lost token is answered with whatever entry there is, or a new one."""
+    """Break rule K1: a lost token is answered with whatever entry there is, or a new one."""
     return self.entries.get(txn.attempt) or _open(self, txn, b"")
 
 
 def _wound_at_first_only(self: LockTable, request: Waiter) -> bool:
-    """K3: a transaction that is already waiting does not wound one that got the lock meanwhile."""
+    """Break rule K3: a transaction that is already waiting does not wound one that got the lock meanwhile."""
     if not any(waiter is request for waiter in self.waiters()):
         return _wound_conflicting(self, request)
     return any(holder is not request.entry for holder, _ in self._holders(request))
 
 
 def _apply_anything(state: RangeState, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
-    """C1: a command is applied whatever its term and generation."""
+    """Break rule C1: a command is applied whatever its term and generation."""
     return apply._HANDLERS[type(command)](state, batch, entry, command)
 
 
 def _right_half_knows_nothing(
     state: RangeState, batch: WriteBatch, right: RangeDescriptor, replica_id: ReplicaId
 ) -> None:
-    """T4: the right half of a split begins without `max_applied_ts`."""
+    """Break rule T4: the right half of a split begins without `max_applied_ts`."""
     known = state.max_applied_ts
     state.max_applied_ts = Timestamp(0)
     _put_right_half(state, batch, right, replica_id)
@@ -130,7 +130,7 @@ def _right_half_knows_nothing(
 
 
 def _lock_rows_only(start: bytes, end: bytes, page: api.Rows, mode: int) -> list[Item]:
-    """K2: no lock keeps others from adding rows between those that were found."""
+    """Break rule K2: a scan locks the rows that it finds but not the gaps between them, which allows phantoms."""
     return [(key, None, max(mode, SHARED)) for key, _ in page.rows]
 
 

@@ -1,4 +1,4 @@
-"""SQL sessions and statements without one of their rules."""
+"""SQL sessions and statements: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -35,7 +35,9 @@ _choose = LockRows._choose
 async def _run_in_any_attempt(
     session: Session, source: Source, params: Sequence[object], block: Block | None
 ) -> Result:
-    """A block that lost goes on in a new attempt, although its client saw rows of the old one."""
+    """Continue an aborted transaction block in a new attempt, although the client has already seen rows from the
+    aborted attempt.
+    """
     while True:
         try:
             return await _dispatch(session, source, params, block)
@@ -65,12 +67,12 @@ async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDes
 
 
 def _reading_all_unlocked(self: LockRows, x: ExecContext, txn: Txn, *rest: Any) -> Any:
-    """K8: the subqueries and joined tables of a SKIP LOCKED statement are read without locks."""
+    """Break rule K8: the subqueries and joined tables of a SKIP LOCKED statement are read without locks."""
     return _choose(self, x.with_view(txn.unlocked_view()), txn, *rest)
 
 
 async def _absent_unlocked(places: list[bytes], txn: Txn) -> list[bytes | None]:
-    """K8: the key of a missing parent is not locked."""
+    """Break rule K8: the key of a missing parent is not locked."""
     return [None] * len(places)
 
 

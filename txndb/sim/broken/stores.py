@@ -1,4 +1,4 @@
-"""A node's store without one of its rules."""
+"""A node's store: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _snapshot_batch = SnapshotInstaller._snapshot_batch
 
 
 async def _skip_sync(*arguments: object) -> None:
-    """Nothing is made durable first."""
+    """Skip the sync that should make the store's earlier writes durable."""
 
 
 def _write_over(self: SnapshotInstaller, replica: Replica, incoming: IncomingSnapshot) -> WriteBatch:

@@ -1,4 +1,4 @@
-"""Transactions' gateways without one of their rules."""
+"""Transactions' gateways: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ def _fix_every_read(self: SnapshotReads) -> Timestamp:
 def _accept_any_token(
     self: Locker, descriptor: RangeDescriptor, token: bytes, spans: Iterable[api.Span]
 ) -> None:
-    """K1: a token that differs from the previous one goes unnoticed."""
+    """Break rule K1: a token that differs from the previous one goes unnoticed."""
     self.attempt.footprint.add(descriptor, Token(token), spans)
 
 
 def _forget_wound(self: Transaction, savepoint: int) -> None:
-    """K7: a rollback to a savepoint forgets the wound, and what was read."""
+    """Break rule K7: a rollback to a savepoint forgets the wound, and what was read."""
     self.attempt.wound = None
     self.attempt.footprint.spans.clear()
     self.attempt.footprint.forget_empty_entries()
@@ -51,7 +51,7 @@ def _forget_wound(self: Transaction, savepoint: int) -> None:
 
 
 async def _lock_shared(self: Locker, keys: Sequence[bytes]) -> None:
-    """K2: keys to be written are locked shared, so other transactions can read them until the write."""
+    """Break rule K2: keys to be written are locked shared, so other transactions can read them until the write."""
     self.attempt.check_not_wounded()
     await self.lock_keys(self.attempt.footprint.not_exclusive(keys), Lock.SHARED)
 
@@ -64,12 +64,12 @@ def _candidate_by_clock(gateway: Gateway, attempt: Attempt) -> Timestamp:
 async def _drop_prepared(
     sender: Sender, attempt: AttemptId, anchor: bytes, own: recovery.SpanPair, deadline_us: int
 ) -> None:
-    """M7: the prepared writes of a dead gateway are dropped without asking the anchor."""
+    """Break rule M7: the prepared writes of a dead gateway are dropped without asking the anchor."""
     await recovery.drop_prepared(sender, attempt, [own], deadline_us)
 
 
 def _resolve_at_once(self: Finisher, commit: Unfinished) -> None:
-    """M8: the participants of a parallel commit resolve while its decision is being recorded."""
+    """Break rule M8: the participants of a parallel commit resolve while its decision is being recorded."""
     self._enqueue(commit, None)
     for span in commit.spans:
         if not span[0] <= commit.anchor <= span[1]:
@@ -80,12 +80,14 @@ def _resolve_at_once(self: Finisher, commit: Unfinished) -> None:
 async def _fence_first_key(
     sender: Sender, attempt: AttemptId, keys: list[bytes], deadline_us: int
 ) -> Timestamp | None:
-    """M8: recovery takes one prepared key for all."""
+    """Break rule M8: recovery of a parallel commit checks only the first key, instead of checking that all keys are
+    prepared.
+    """
     return await _fence(sender, attempt, keys[:1], deadline_us)
 
 
 async def _answer_at_once(self: Committer, at: Timestamp) -> api.Outcome:
-    """M8: a parallel commit is answered without commit wait."""
+    """Break rule M8: a parallel commit is answered without commit wait."""
     return api.Outcome(api.OutcomeStatus.COMMITTED, at, [])
 
 

@@ -332,7 +332,7 @@ class SimDisk:
             raise PowerLostError
 
     def lose_power(self) -> None:
-        """Cut the power in the middle of the current operation."""
+        """Simulate a power loss in the middle of the current disk operation."""
         self._powerless = True
 
     def take_crash(self) -> bool:
@@ -343,7 +343,7 @@ class SimDisk:
         return self._powerless
 
     def take_fault(self, sort: str) -> bool:
-        """Whether this operation fails."""
+        """Decide whether to inject a fault into the current disk operation."""
         if self.take_ordered(sort):
             return True
         return self.fault_rate > 0 and self.rng.random() < self.fault_rate

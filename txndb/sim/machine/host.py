@@ -340,8 +340,10 @@ class SimHost:
         return copy
 
     def _judge_misdirected(self) -> None:
-        """Handle a misdirected write. Opening must detect it if its place is attested. Otherwise it may look like a
-        torn write, the one undetectable kind of corruption (rule P6), and the machine is replaced."""
+        """Handle a log write that went to the wrong disk location. If the log's headers mark the intended location as
+        synced, recovery must detect the corruption. Otherwise it may be indistinguishable from a torn write, the one
+        undetectable kind of corruption (rule P6), so the machine is wiped.
+        """
         if is_found_at_open(self.disk):
             self.damage = "with a misdirected write in its log"
         else:

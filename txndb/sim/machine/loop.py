@@ -263,7 +263,9 @@ class VirtualLoop(base_events.BaseEventLoop):
     def run_forever(self) -> None:
         """Run until `stop()`. Running out of work before that is a deadlock."""
         if not self._drive(None):
-            raise DeadlockError(f"nothing left to run at {self.now_us} us")
+            raise DeadlockError(
+                f"deadlock: no callback or timer is scheduled at virtual time {self.now_us} us"
+            )
 
     # --- controlling the simulation ---------------------------------------------------------------------------------
 

@@ -34,7 +34,7 @@ class Scene:
         return Scene(self.loop, self.hosts, self.network, self.options, rng)
 
     def note(self, text: str) -> None:
-        """Add a line to the run's story."""
+        """Add a line to the simulation's trace."""
         self.trace.note(self.loop.now_us, f"fault: {text}")
 
     async def wait(self, mean_us: int) -> None:

@@ -87,7 +87,7 @@ class BackupActor:
             with suppress(ConnectionLostError):
                 return await self._run_on_any_node(rng, sql, database)
             await asyncio.sleep(0.2)
-        raise ConnectionLostError("no gateway has answered")
+        raise ConnectionLostError(f"no gateway node answered the statement in {_GATEWAYS_TRIED} attempts")
 
     async def _run_on_any_node(self, rng: Random, sql: str, database: str) -> dict[str, list[Any]]:
         ready = [host for host in self._hosts if host.ready]

@@ -1,4 +1,4 @@
-"""Two concurrent changes of one table from two gateways, one of which is away meanwhile. Neither may undo the other.
+"""Two concurrent changes of one table from two gateways, one paused or isolated. Neither change may be lost.
 
 While all nodes are connected, a committing DDL wounds younger transactions and waits for older ones (rule D2). It stops
 waiting only for a node that is paused or partitioned past the end of its catalog lease. That node's own DDL, bound

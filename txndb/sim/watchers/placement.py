@@ -27,7 +27,7 @@ def judge_change(raft: Raft, before: Config) -> Iterator[str]:
 
 
 def judge_commit(raft: Raft, entries: Sequence[Entry]) -> Iterator[str]:
-    """Check that a joint configuration that its leader applies is held by most of the outgoing voters (G1)."""
+    """Check that a joint configuration that its leader applies has reached a majority of the old voters (rule G1)."""
     for entry in entries if raft.config.outgoing and raft.role is Role.LEADER else ():
         if entry.kind == KIND_CONFIG and entry.term == raft.term and Config.decode(entry.data) == raft.config:
             holders = {raft.id, *(peer.replica for peer in raft.status().peers if peer.match >= entry.index)}

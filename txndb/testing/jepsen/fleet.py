@@ -177,7 +177,9 @@ class Fleet:
         disk.release()
 
     def excuse(self, number: int, why: str) -> None:
-        """Allow a node to exit by itself for this reason, or forbid it with ""."""
+        """Record why a node is expected to exit, so that its exit is not reported as a failure. An empty reason
+        clears this.
+        """
         self._members[number].excuse = why
 
     def restart_down_nodes(self) -> bool:
