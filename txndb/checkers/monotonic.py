@@ -98,7 +98,7 @@ def _row(op: Op, value: Any) -> _Row:
 
 
 def _is_object(value: Any) -> bool:
-    """Whether the value was a JSON object before it was frozen."""
+    """Return whether the value is the hashable form of a JSON object: a tuple of (name, value) pairs."""
     return isinstance(value, tuple) and all(
         isinstance(part, tuple) and len(part) == 2 and isinstance(part[0], str) for part in value
     )

@@ -58,7 +58,7 @@ _UNSEEN: Final = _Unseen()
 
 
 def blur(calls: Sequence[Call]) -> list[Call]:
-    """Merge the values of unknown calls that no result depends on, so that many of those calls become alike.
+    """In calls with unknown outcomes, replace values that no result depends on with one shared placeholder.
 
     A result depends on the values that were read, looked up or compared against. If a compare-and-set with an unknown
     outcome may have written such a value, its expected value counts too.

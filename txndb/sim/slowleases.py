@@ -19,7 +19,7 @@ _install = Installer.install
 
 
 async def _install_late(self: Installer, row: LeaseRow, version: int, at: Timestamp) -> None:
-    """Delay every third acquisition of a node, and different ones at different nodes."""
+    """Delay every third catalog lease acquisition on each node, staggered by node id."""
     if (row.number + self._node.node) % 3 == 0:
         await asyncio.sleep(_DELAY_S)
     await _install(self, row, version, at)

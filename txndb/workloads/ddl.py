@@ -142,8 +142,9 @@ class Ddl:
         return self._values
 
     def _dawdling(self, client: SqlClient) -> Callable[[], Awaitable[None]]:
-        """Return a step that sometimes binds the catalog and then idles until leases expire, in the first attempt
-        only."""
+        """Return an async function that, in a tenth of transactions, runs a query and then sleeps so that the
+        transaction's catalog lease may expire. It does nothing when the transaction is retried.
+        """
         idle = [client.rng.random() * DAWDLE_S] if client.rng.random() < 0.1 else []
 
         async def dawdle() -> None:

@@ -69,7 +69,7 @@ class Shelves:
         await client.operation("shelve", None, steps[0].format(**drawn), perform)
 
     async def compare(self, client: SqlClient) -> None:
-        """Search for each partition key value in its own partition."""
+        """Look up every partition key value, and check that each item is found exactly once."""
         sql = f"SELECT item FROM generate_series(0, {_PLACES}) i, LATERAL (SELECT * FROM shelves WHERE place = i) s"
 
         async def read() -> list[Any]:

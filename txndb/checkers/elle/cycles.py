@@ -243,7 +243,9 @@ def _merge_order_edges(edges: list[Edge], reasons: Reasons) -> tuple[list[Edge],
 
 
 def _simple(edges: list[Edge], reasons: Reasons) -> Cycle:
-    """Return the walk as a cycle. If it visits a transaction twice, return the better of its two halves."""
+    """Reduce a closed walk to a simple cycle. If it visits a transaction twice, split it there into two cycles, and
+    prefer one that is not a G2 anomaly, then the shorter one.
+    """
     seen: dict[int, int] = {}
     for place, (a, _, _) in enumerate(edges):
         if a in seen:

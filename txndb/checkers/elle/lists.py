@@ -256,7 +256,7 @@ def _g1a(facts: Facts, key: Hashable, element: Hashable, writer: int, read: Read
 
 
 def _top(facts: Facts, at: ListKey, read: Read) -> tuple[Hashable, Writer | None]:
-    """The last element of the version a read shows, and its writer."""
+    """Return the last element of the list version that a read observed, and the transaction that appended it."""
     length = read.below if read.below >= 0 else len(read.value)
     if length == 0:
         return None, None

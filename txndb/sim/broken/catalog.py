@@ -22,7 +22,7 @@ _lift_lease_deadline = Transaction.lift_lease_deadline
 
 
 async def _skip_read_set_check(self: Revoker, ddl: Transaction, lease: CatalogLease, version: int) -> None:
-    """Break rule D2: DDL commits on top of a version that it did not see."""
+    """Break rule D2: DDL commits without checking whether the catalog objects that it read have changed."""
 
 
 async def _end_only_own_lease(

@@ -41,7 +41,7 @@ _sent: Final[WeakKeyDictionary[Engine, dict[tuple[bytes, bytes], Pairs]]] = Weak
 
 
 class _Resumed:
-    """An engine that gives the first half of a span as it was in the previous snapshot."""
+    """An engine wrapper that returns stale data, from the previous Raft snapshot, for the first half of a key span."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine

@@ -103,7 +103,9 @@ def _still_wounded(self: Locking, entry: LockEntry, bound: Timestamp, request: a
 
 
 def _open_ignoring_token(self: LockTable, txn: api.TxnMeta, token: bytes) -> LockEntry | None:
-    """Break rule K1: a lost token is answered with whatever entry there is, or a new one."""
+    """Break rule K1: ignore the token that reveals lost locks, and use the transaction's current lock table entry or
+    create one.
+    """
     return self.entries.get(txn.attempt) or _open(self, txn, b"")
 
 

@@ -43,7 +43,9 @@ def _accept_any_token(
 
 
 def _forget_wound(self: Transaction, savepoint: int) -> None:
-    """Break rule K7: a rollback to a savepoint forgets the wound, and what was read."""
+    """Break rule K7: rolling back to a savepoint clears the transaction's read spans and the record that an older
+    transaction wounded (aborted) it.
+    """
     self.attempt.wound = None
     self.attempt.footprint.spans.clear()
     self.attempt.footprint.forget_empty_entries()

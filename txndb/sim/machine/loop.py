@@ -401,7 +401,7 @@ def stack_of(error: BaseException) -> str:
 
 
 def settle(answer: asyncio.Future[Any], error: BaseException | None, result: Any) -> None:
-    """Give a future its outcome unless it has one (its waiter may have been cancelled)."""
+    """Set a future's result or exception, unless the future is already done or cancelled."""
     if answer.done():
         return
     if error is not None:

@@ -36,7 +36,7 @@ class Attested(msgspec.Struct, frozen=True):
 
 
 def attested(disk: SimDisk) -> Attested | None:
-    """Return the attested part of the log on a disk, or None if there is none yet."""
+    """Return the part of the Raft log on `disk` that its headers record as synced, or None if there is none yet."""
     segments = {n: name for name in disk.list() if (n := segment_number(name)) is not None}
     floor = 1
     end = Position(0, 0)
@@ -84,7 +84,9 @@ def damage(disk: SimDisk, rng: Random) -> str:
 
 
 def is_found_at_open(disk: SimDisk) -> bool:
-    """Return whether the misdirected write is missing from an attested part of the log."""
+    """Return whether recovery must detect the misdirected write, because it is missing from a part of the log that
+    the headers record as synced.
+    """
     if disk.misdirected is None:
         return False
     name, offset, end = disk.misdirected

@@ -69,7 +69,7 @@ class Scene:
         return max(ready, key=lambda host: len(host.core.leads()) if host.core is not None else 0)
 
     def has_victim(self) -> bool:
-        """Whether a machine has lost synced data."""
+        """Return whether a machine has already been chosen to lose synced data in this run."""
         return any(host.may_lose_data for host in self.hosts)
 
     def victim(self) -> SimHost:

@@ -84,7 +84,9 @@ def misplaced(nodes: list[Node], *, repairs: bool) -> str:
 
 
 def false_suspicion(nodes: list[Node]) -> str:
-    """Describe a suspicion of a running member, which must end once the network has healed (F1, F2)."""
+    """Return a message if a failure detector suspects a running node, or "" otherwise. Such suspicions must end once
+    the network has healed (rules F1 and F2).
+    """
     running = {node.node for node in nodes}
     for node in nodes:
         if suspects := running.intersection(node.placement.store_pool.detector.suspects):

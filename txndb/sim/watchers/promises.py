@@ -131,7 +131,9 @@ class Promises:
     def on_split(
         self, name: str, left: RangeId, right: RangeId, known: Timestamp, applied: Timestamp
     ) -> None:
-        """Check a split: the right half's `applied` must not be below the left half's earlier `known` (promise 6)."""
+        """Check that the new right-hand range's `max_applied_ts` (`applied`) is at least the value that the original
+        range had before the split (`known`). This is promise 6.
+        """
         if applied < known:
             self._problem(
                 f"promises: range {right} starts on {name} with max_applied_ts {applied}, but range {left} had "
@@ -140,7 +142,7 @@ class Promises:
         self._read_ts.setdefault(right, self._read_ts.get(left, Timestamp(0)))
 
     def on_merge(self, left: RangeId, right: RangeId) -> None:
-        """Carry the right range's reads over to the left one (promise 2)."""
+        """Raise the merged range's recorded read timestamp to cover the right-hand range's reads (promise 2)."""
         self._read_ts[left] = max(
             self._read_ts.get(left, Timestamp(0)), self._read_ts.pop(right, Timestamp(0))
         )
