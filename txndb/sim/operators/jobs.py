@@ -109,7 +109,8 @@ class JobActor:
         try:
             if (found := await self._find_claim(job, statement)) is not None:
                 job.is_protected = loop.time() < began_s + 2
-                await asyncio.sleep(rng.random() * (0.02 if kind == "index" else 0.15))
+                # A stalled restore does harm only while it copies the older backups of its chain, which come first.
+                await asyncio.sleep(rng.random() * (0.15 if kind == "backup" else 0.02))
                 await self._wait_for_write(job)
                 await self._disturb(rng, job, *found, statement)
         finally:
