@@ -458,7 +458,7 @@ def test_queue_must_deliver_each_element_exactly_once() -> None:
             "0 invoke transfer; 0 ok transfer 5; 0 invoke read; 0 ok read [[0, 1, 1]]",
             "expected two rows",
         ),
-        ("schema", "0 invoke look; 0 ok look 5", "must have four parts"),
+        ("schema", "0 invoke look; 0 ok look 5", "must return four values"),
         ("total-queue", "0 invoke drain; 0 ok drain 5", "did not return a list"),
     ],
 )

@@ -85,7 +85,7 @@ def test_old_binary_refuses_a_store_with_a_newer_cluster_version() -> None:
     host = world.hosts[2]
     host.kill()
     host.binary_version = 1
-    assert startup_error(world, host) == "the data directory needs cluster version 2; this program speaks 1"
+    assert startup_error(world, host) == "the data directory needs cluster version 2; this release supports 1"
 
 
 def test_identity_of_a_newer_store_is_unreadable_by_the_first_release() -> None:

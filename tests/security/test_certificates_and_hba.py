@@ -36,8 +36,8 @@ def test_cert_command_rejects_bad_arguments_and_overwrites_only_with_renew(certs
         "node": "--renew",
         "node a:1": "without a port",
         "node --ca none": "cert ca first",
-        "client txndb-node": "cannot be the role",
-        "node --renew --ca second": "another authority",
+        "client txndb-node": "not a valid role name",
+        "node --renew --ca second": "another certificate authority",
         "node --out certs/ca.crt/x": "cannot write",
     }.items():
         done = cert(*line.split())

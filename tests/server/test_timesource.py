@@ -27,7 +27,7 @@ def test_fixed_and_auto_time_sources_report_their_error_bounds() -> None:
 
 def test_kernel_time_source_requires_a_synchronized_clock() -> None:
     if KernelClock().error_us() == UNBOUNDED_US:
-        with pytest.raises(StoreError, match="does not say that its clock is synchronised"):
+        with pytest.raises(StoreError, match="reports an unsynchronized clock"):
             make_time_source("kernel")
     else:
         assert make_time_source("kernel").error_us() < UNBOUNDED_US

@@ -84,7 +84,7 @@ def test_script_prints_the_expected_output(run: Run, script: str, output: str) -
         ("\\restrict k\n\\unrestrict j", "a.sql:2: \\unrestrict: wrong key"),
         ("\\copy people from no.csv", "a.sql:1: \\copy: no.csv: No such file"),
         ("\\copy people to no/no.csv", "a.sql:1: no/no.csv: No such file"),
-        ("\\echo 'open", "a.sql:1: \\echo: a quote is not closed"),
+        ("\\echo 'open", "a.sql:1: \\echo: unterminated quoted string"),
         ("\\i a.sql", "a.sql:1: \\i: included script files are nested"),
     ],
 )

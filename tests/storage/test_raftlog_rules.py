@@ -480,7 +480,7 @@ def test_p7_missing_log_or_log_of_another_store_is_rejected() -> None:
     disk.kill()
     with pytest.raises(StoreError, match="another store"):
         open_log(disk, store_id=b"fedcba9876543210")
-    with pytest.raises(StoreError, match="no store that belongs to it"):
+    with pytest.raises(StoreError, match="data is missing"):
         open_log(disk, create=True, store_id=b"fedcba9876543210")
     assert open_log(disk).replica(1, 1).last_index() == 1
 

@@ -48,7 +48,7 @@ def check(ops: Sequence[Op]) -> Verdict:
     for look in looks:
         if not _is_look(look.result):
             raise HistoryError(
-                f"operation {ops[look.returned or 0].index}: the result of look must have four parts"
+                f"operation {ops[look.returned or 0].index}: a 'look' operation must return four values"
             )
     puts = [call for call in calls if call.f == "put"]
     for put in puts:

@@ -62,7 +62,7 @@ def open_socket(address: tuple[str, int], target: Target) -> socket.socket:
     with ExitStack() as on_failure:
         if host.startswith("/"):
             if platform.WINDOWS:
-                raise ConnectionError("Windows has no Unix sockets: name a host")
+                raise ConnectionError("Windows has no Unix sockets: specify a host")
             made = on_failure.enter_context(socket.socket(socket.AF_UNIX))
             made.settimeout(target.connect_timeout_s)
             made.connect(f"{host}/.s.PGSQL.{port}")

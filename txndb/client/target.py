@@ -58,7 +58,7 @@ def parse_target(target: str | os.PathLike[str] | None) -> Target:
             return _parse_url(text[len(scheme) :], scheme)
     if "://" in text:
         raise InterfaceError(
-            f"unknown kind of target {text!r}: use txndb://host:port/database or a directory"
+            f"invalid connection target {text!r}: use txndb://host:port/database or a directory"
         )
     try:
         return Target(path=os.path.realpath(text))

@@ -98,7 +98,7 @@ class TlsOptions(msgspec.Struct, frozen=True):
         elif roots := _file(self.sslrootcert, "root.crt"):
             context.load_verify_locations(cadata=as_pem(read_certificates(roots)).decode())
         elif self.sslmode.startswith("verify"):
-            raise FileError(f"sslmode={self.sslmode} needs sslrootcert: the authority's ca.crt, or system")
+            raise FileError(f"sslmode={self.sslmode} needs sslrootcert: a CA certificate file, or 'system'")
         else:
             context.verify_mode = ssl.CERT_NONE
         if (revoked := _file(self.sslcrl, "root.crl")) or self.sslcrldir:

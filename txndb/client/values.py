@@ -47,7 +47,7 @@ def text_bytes(text: str) -> bytes:
         ) from None
     if 0 in raw:
         raise DataError(
-            "PostgreSQL text cannot contain a zero character", sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE
+            "PostgreSQL text cannot contain a NUL character", sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE
         )
     return raw
 

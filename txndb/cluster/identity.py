@@ -81,7 +81,7 @@ def load_identity(engine: Engine, binary_version: int = BINARY_VERSION) -> Ident
         newer = _decode_newer(value)
         if newer.version > binary_version:
             raise StoreError(
-                f"the data directory needs cluster version {newer.version}; this program speaks {binary_version}",
+                f"the data directory needs cluster version {newer.version}; this release supports {binary_version}",
                 hint="Start it with the release that wrote it, or a later one.",
             )
         value = bytes(newer.identity)

@@ -283,7 +283,7 @@ class Node:
         own_clock = self.env.time.error_us() > 0
         bound_us = max(self.options.error_bound_us, self.env.time.error_us(off_host=own_clock))
         if bound_us > BOUND_MAX_US:
-            raise StoreError("the node's clock cannot be bounded", hint="See --clock.")
+            raise StoreError("the node's clock error cannot be bounded", hint="See --clock.")
         binary_version = self.version.binary_version  # no older member exists
         identity = Identity(
             store_id=self._random_bytes(16),
@@ -736,7 +736,7 @@ class Node:
         return await self.sql.new_session(user, database, options or {})
 
     def metrics(self) -> dict[str, float]:
-        """Figures for /metrics."""
+        """Return the metrics that the page /metrics shows."""
         store = self.store
         leaders = list(store.leaders())
         return {

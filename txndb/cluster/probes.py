@@ -22,7 +22,7 @@ def send_probe(node: NodeRole, to: NodeId, envelope: ProbeEnvelope) -> None:
 
 
 def on_probe(node: NodeRole, sender: NodeId, envelope: ProbeEnvelope) -> None:
-    """Handle a probe as a leaseholder, or as a gateway."""
+    """Handle a deadlock detection probe, addressed to a range of this node or to a transaction."""
     probe = envelope.probe
     if envelope.range_id != RangeId(0):
         slot = node.store.slots.get(envelope.range_id)

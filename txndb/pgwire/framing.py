@@ -68,7 +68,7 @@ def zstring(text: str) -> bytes:
     if 0 in raw:
         raise sql_error(
             SqlState.CHARACTER_NOT_IN_REPERTOIRE,
-            "a text sent to a PostgreSQL peer cannot contain a zero character",
+            "a text sent to a PostgreSQL peer cannot contain a NUL character",
         )
     return raw + b"\0"
 

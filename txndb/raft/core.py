@@ -1307,7 +1307,7 @@ class Raft:
     def ready(self) -> Ready:
         """Return the driver's next batch of work. The driver handles its fields in order, and then calls `advance`."""
         if self._outstanding:
-            raise InternalError(f"Ready {self._ready_number} is still outstanding")
+            raise InternalError(f"Ready {self._ready_number} has not been advanced yet")
         self._outstanding = True
         self._ready_number += 1
         self._sync_log()

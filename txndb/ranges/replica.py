@@ -148,7 +148,7 @@ class Replica:
         if (not room.for_proposals or (room.full_peers and self._peers_are_full())) and brings_data(command):
             # Commands that end a running transaction must still get through.
             whose = "the disks of most replicas are" if self._room.for_proposals else "the node's disk is"
-            raise DiskFullError(f"{whose} full: no writes are taken until there is room again")
+            raise DiskFullError(f"{whose} full: writes are refused until space is freed")
         data = encode_command(command)
         now_us = self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)

@@ -74,7 +74,7 @@ def make_time_source(spec: str) -> SystemTime:
         kernel = KernelClock()
         if kernel.error_us() == UNBOUNDED_US:
             raise StoreError(
-                "--clock kernel: the kernel does not say that its clock is synchronised",
+                "--clock kernel: the kernel reports an unsynchronized clock",
                 hint="Run a time daemon, or set the maximum clock error with --clock fixed:MICROSECONDS.",
             )
         return SystemTime(None, kernel)

@@ -48,7 +48,7 @@ def words(text: str, variables: Mapping[str, str]) -> list[str]:
 
     found = list(_WORD.finditer(text))
     if any(word[1] for word in found):
-        raise CommandError("a quote is not closed")
+        raise CommandError("unterminated quoted string")
     return [_PART.sub(meaning, word[0]) for word in found]
 
 

@@ -49,7 +49,7 @@ def _parse(argument: str) -> tuple[str, bool, str, str]:
         depth += (word == "(") - (word == ")")
         if not depth and word in ("from", "to") and (rest := _FILE.match(argument, piece.end)):
             return argument[: piece.start], word == "from", rest[1], rest[2]
-    raise CommandError("expected TABLE FROM FILE, TABLE TO FILE or (QUERY) TO FILE")
+    raise CommandError("expected <table> FROM <file>, <table> TO <file> or (<query>) TO <file>")
 
 
 def _save(chunks: Iterable[bytes], path: str) -> None:

@@ -119,7 +119,7 @@ def command(
     )
     page = Path(trace) if trace and trace != "-" else None
     if page and seeds:
-        raise click.UsageError("--trace FILE draws one run: give --seed or --replay.")
+        raise click.UsageError("--trace FILE records a single run: give --seed or --replay.")
     show = ResultPrinter(as_json=as_json, trace=trace == "-", shrink=shrink, save=save)
     if replay is not None:
         failed = _replay(replay, page, show, debug)

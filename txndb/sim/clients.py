@@ -211,7 +211,7 @@ class SimConnection:
 
     def _time_out(self, answer: asyncio.Future[Any]) -> None:
         if not answer.done():
-            answer.set_exception(ConnectionLostError("no answer in time"))
+            answer.set_exception(ConnectionLostError("timed out waiting for the node's response"))
             self.close()
 
     def _hang_up(self) -> None:

@@ -40,7 +40,7 @@ def new_node(authority: CertificateChain, hosts: Sequence[str], days: int) -> Ce
 
 def new_client(authority: CertificateChain, role: str, days: int) -> CertificateChain:
     if not role.isprintable() or not 0 < len(role.encode()) <= _ROLE_BYTES_MAX or role.lower() == NODE_NAME:
-        raise FileError(f"{role!r} cannot be the role of a client's certificate")
+        raise FileError(f"{role!r} is not a valid role name for a client certificate")
     return _issue(authority, role, days, x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]))
 
 
@@ -62,12 +62,12 @@ def _issue(
     key = ec.generate_private_key(ec.SECP256R1())
     signer = authority.key if authority else key
     if not isinstance(signer, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
-        raise FileError("the authority's key is neither RSA nor ECDSA")
+        raise FileError("the certificate authority's key is neither RSA nor ECDSA")
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     now = datetime.now(UTC)
     signs = authority is None
     if authority and authority.chain[0].not_valid_after_utc < now:
-        raise FileError("the authority's certificate has expired")
+        raise FileError("the CA certificate has expired")
     usage = x509.KeyUsage(
         True,
         False,

@@ -70,7 +70,8 @@ def _write_certificate(authority: CertificateChain, files: dict[str, bytes], out
         files = {"ca.crt": as_pem(authority.chain), **files}
     elif authority.chain[0] not in read_certificates(trusted):
         raise FileError(
-            f"{trusted} belongs to another authority", hint="Append this authority's ca.crt to it first."
+            f"{trusted} belongs to another certificate authority",
+            hint="Append this authority's ca.crt to it first.",
         )
     _write(out, files)
 

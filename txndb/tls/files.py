@@ -46,7 +46,7 @@ def read_key(path: Path, password: str = "") -> PrivateKeyTypes:
         raise FileError(f"{path} holds no private key in PEM or DER") from None
     except TypeError:
         if not password:
-            raise FileError(f"{path} is locked with a password") from None
+            raise FileError(f"{path} is encrypted with a password") from None
     try:
         return load(data, password.encode())
     except (ValueError, UnsupportedAlgorithm):

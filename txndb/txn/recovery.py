@@ -110,7 +110,7 @@ async def ask_outcome(
         if isinstance(response, api.Outcome):
             return response
         if not isinstance(response, api.Moved):
-            raise UnavailableError(f"the anchor answered {type(response).__name__} to an outcome query")
+            raise UnavailableError(f"unexpected response to an outcome query: {type(response).__name__}")
 
 
 async def fence(sender: Sender, attempt: AttemptId, keys: list[bytes], deadline_us: int) -> Timestamp | None:
@@ -126,7 +126,7 @@ async def fence(sender: Sender, attempt: AttemptId, keys: list[bytes], deadline_
             commit_ts = max(commit_ts, response.bound)
             keys = keys[count:]
         elif not isinstance(response, api.Moved):
-            raise UnavailableError(f"a participant answered {type(response).__name__} to a fence")
+            raise UnavailableError(f"unexpected response to a Fence request: {type(response).__name__}")
     return commit_ts
 
 

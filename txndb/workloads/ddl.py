@@ -207,7 +207,7 @@ class Ddl:
                 self._problems.append(
                     f"put {key} {value}: expected exactly one row with key -1, found {rows}"
                 )
-                raise GaveUpError("the epoch row -1 is missing or duplicated")
+                raise GaveUpError("the row with key -1, which stores the epoch, is missing or duplicated")
             await client.statement(_PUT, (key, value, rows[0][0]))
             return value
 

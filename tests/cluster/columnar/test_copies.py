@@ -135,7 +135,7 @@ def test_unrepresentable_value_excludes_only_its_column_from_the_columnar_copy()
     world.at(1, "UPDATE t SET n = 'NaN', f = '-0' WHERE k = 1")
     for column in "nf":
         reason = outcome(world, reader, f"SELECT sum({column}) FROM t")
-        assert reason == f'column "{column}" of "t" has a value that a copy cannot hold'
+        assert reason == f'column "{column}" of "t" has a value that DuckDB cannot store'
     on_columns(world, reader)
 
 

@@ -141,7 +141,7 @@ def test_query_falls_back_to_the_row_engine_when_duckdb_is_busy(monkeypatch):
     assert outcome(world, connection, TOTAL) == [1]
     while not idle.empty():
         idle.get_nowait()
-    assert outcome(world, connection, TOTAL) == "other queries keep DuckDB busy"
+    assert outcome(world, connection, TOTAL) == "DuckDB is busy with other queries"
 
 
 def test_explain_reports_an_old_cluster_version_or_missing_duckdb(monkeypatch):

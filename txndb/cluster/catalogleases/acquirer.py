@@ -173,7 +173,7 @@ class Acquirer:
         try:
             await run(node, shorten, attempts_max=1)
         except (UnavailableError, RetryError, OutcomeUnknownError) as error:
-            node.env.event(f"could not give up the catalog lease, so it will expire: {error.message}")
+            node.env.event(f"could not release the catalog lease, so it will expire: {error.message}")
 
     def validate(self) -> None:
         """Raise `InternalError` if a transaction waits for a lease that a younger one is acquiring (invariant 3)."""

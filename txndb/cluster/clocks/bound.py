@@ -320,6 +320,6 @@ class ClockBound:
 def _check_bounded(error_us: int) -> None:
     if error_us > BOUND_MAX_US:
         raise StoreError(
-            "the clocks of the members cannot be bounded: some kernel does not say that its clock is synchronised",
+            "the clocks of the members cannot be bounded: a node's kernel reports an unsynchronized clock",
             hint="Run a time daemon on every host, or vouch for a bound with --clock fixed:MICROSECONDS.",
         )

@@ -113,7 +113,7 @@ class DuckWorkers:
             async with asyncio.timeout(patience_s):
                 return await self._idle.get()
         except TimeoutError:
-            raise ColumnarError("other queries keep DuckDB busy") from None
+            raise ColumnarError("DuckDB is busy with other queries") from None
 
     async def _query(
         self, worker: IoExecutor, statement: Statement, inputs: Mapping[str, pa.Table], bytes_max: int

@@ -167,7 +167,7 @@ class SplitQueue:
             if isinstance(response, api.Ok):
                 return
             if not isinstance(response, api.Moved):
-                raise UnavailableError(f"the leaseholder answered {type(response).__name__} to a split")
+                raise UnavailableError(f"unexpected response to a split request: {type(response).__name__}")
             if any(right_id <= descriptor.merged_id_max for descriptor in response.descriptors):
                 right_id = await self._new_range_id()
 

@@ -183,7 +183,7 @@ class Placement:
         )
 
     def metrics(self) -> dict[str, float]:
-        """Figures for /metrics."""
+        """Return the metrics that the page /metrics shows."""
         return {
             "txndb_members_dead": sum(
                 self.store_pool.is_dead(member.node) for member in self._node.all_members()

@@ -50,7 +50,7 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
             continue
         replica = engine.get(keys.replica_key(range_id))
         if replica is None:
-            raise CorruptionError(f"the engine holds range {range_id} without its replica id")
+            raise CorruptionError(f"range {range_id} is in the storage engine, but has no replica id")
         state = read_applied(value)
         applied[range_id] = AppliedState(int.from_bytes(replica, "big"), state.index, state.term)
     actions = reconcile(log, applied, uninitialized)

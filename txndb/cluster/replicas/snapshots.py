@@ -156,7 +156,7 @@ def read_header(header: bytes) -> tuple[SnapshotHeader, IncomingSnapshot]:
         descriptor = read_settings(head.settings).descriptor
         applied = read_applied(head.applied)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise ProtocolError(f"not a snapshot stream: {error}") from error
+        raise ProtocolError(f"invalid snapshot stream: {error}") from error
     declared = (head.range_id, head.message.index, head.message.index_term, head.message.config)
     if declared != (descriptor.range_id, applied.index, applied.term, descriptor.config):
         raise ProtocolError(

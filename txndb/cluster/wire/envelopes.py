@@ -96,7 +96,7 @@ def decode_call(request: bytes) -> UnaryCall:
     try:
         return _decode_call(Chain().open(request))
     except (msgspec.DecodeError, UnicodeDecodeError) as e:
-        raise ProtocolError(f"malformed call: {e}") from None
+        raise ProtocolError(f"malformed RPC request: {e}") from None
 
 
 def encode_answer(payload: bytes) -> bytes:
@@ -114,7 +114,7 @@ def decode_answer(answer: bytes) -> bytes:
     if body.startswith(_ERROR):
         raise from_wire(body[1:])
     if not body.startswith(_ANSWER):
-        raise ProtocolError("malformed answer to a call")
+        raise ProtocolError("malformed RPC response")
     return body[1:]
 
 

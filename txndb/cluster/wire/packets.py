@@ -90,6 +90,6 @@ class PacketReader:
             (length,) = _FRAME_HEADER.unpack_from(data, start)
             start += 4
             if length > end - start:
-                raise ProtocolError("a peer's frame reaches beyond its packet")
+                raise ProtocolError("a peer's frame is longer than the packet that contains it")
             frames.append(data[start : start + length])
             start += length

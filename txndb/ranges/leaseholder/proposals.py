@@ -96,7 +96,7 @@ class Proposals:
             if self.by_attempt.get(attempt) is proposal:
                 del self.by_attempt[attempt]
         if effect.term != self.term or effect.verdict is Verdict.OTHER_TERM:
-            raise InternalError("a proposal of this term was replaced while the leader still leads")
+            raise InternalError("a leader's proposed log entry was overwritten during its own term")
         return proposal
 
     def handles(self) -> list[Handle]:

@@ -82,7 +82,7 @@ def apply_entries(state: RangeState, entries: Sequence[Entry]) -> list[Effect]:
     for entry in entries:
         if entry.index != state.applied_index + 1:
             raise InternalError(
-                f"range {state.range_id}: applied {state.applied_index}, next entry {entry.index}"
+                f"range {state.range_id}: cannot apply entry {entry.index} after entry {state.applied_index}"
             )
         state.applied_index = entry.index
         state.applied_term = entry.term

@@ -119,7 +119,7 @@ def _fields(line: str) -> Iterator[str]:
             yield found[1]
         elif not found[2]:
             raise ValueError(
-                "a quote is not closed" if found[0] == '"' else "a comma must stand between names"
+                "unterminated quoted string" if found[0] == '"' else "a comma must stand between names"
             )
 
 
@@ -142,7 +142,7 @@ def _rule(fields: list[str]) -> Rule:
             )
         clientcert = option.partition("=")[2]
     if (clientcert or method == "cert") and kind != "hostssl":
-        raise ValueError("only a hostssl line can demand a certificate")
+        raise ValueError("only a hostssl line can require a client certificate")
     return Rule(_KINDS[kind], _names(databases), _names(users), network, method, clientcert)
 
 
@@ -150,7 +150,7 @@ def _names(field: str) -> list[str]:
     names: list[str] = re.findall(_NAME, field)
     for name in names:
         if name.startswith(("@", "/", '"/')):
-            raise ValueError(f"{name}: files of names and regular expressions are not supported")
+            raise ValueError(f"{name}: @file references and regular expressions are not supported")
     return names
 
 

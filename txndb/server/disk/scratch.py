@@ -38,7 +38,7 @@ class FileScratch:
         fd = self._fd
         room = os.fstatvfs(fd)
         if room.f_bavail * room.f_frsize < ROOM_BYTES_MIN:
-            raise DiskFullError("no room is left for temporary files")
+            raise DiskFullError("no disk space is left for temporary files")
         try:
             while data:
                 written = os.pwrite(fd, data, at)

@@ -60,7 +60,7 @@ def decode_hello(frame: bytes) -> Hello:
     try:
         return _HELLO.decode(frame)
     except (msgspec.DecodeError, UnicodeDecodeError) as e:
-        raise ProtocolError(f"malformed peer hello: {e}") from None
+        raise ProtocolError(f"malformed peer handshake: {e}") from None
 
 
 def decode_welcome(frame: bytes) -> Welcome:
@@ -68,4 +68,4 @@ def decode_welcome(frame: bytes) -> Welcome:
     try:
         return _WELCOME.decode(frame)
     except (msgspec.DecodeError, UnicodeDecodeError) as e:
-        raise ProtocolError(f"malformed answer to a peer hello: {e}") from None
+        raise ProtocolError(f"malformed reply to a peer handshake: {e}") from None

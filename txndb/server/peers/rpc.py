@@ -321,7 +321,7 @@ class RpcClient:
         detail = str(error.details() or "")[:500]
         if "CERTIFICATE_VERIFY_FAILED" in detail:
             return UnavailableError(
-                f"the certificate of {address} has expired or was issued by another authority", detail=detail
+                f"the certificate of {address} has expired or was issued by another CA", detail=detail
             )
         how = " with TLS" if self._certificates else ""
         return UnavailableError(f"{_NO_ANSWER} at {address}{how}", detail=detail)

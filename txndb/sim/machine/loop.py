@@ -245,7 +245,7 @@ class VirtualLoop(base_events.BaseEventLoop):
     def run_in_executor(  # type: ignore[override]
         self, executor: object, func: Callable[..., Any], *args: Any
     ) -> Any:
-        raise RuntimeError("no threads in virtual time: use the environment's IoExecutor")
+        raise RuntimeError("threads cannot run in the simulator: use the environment's IoExecutor")
 
     def _process_events(self, event_list: list[Any]) -> None:
         """Do nothing, because this loop has no selector."""

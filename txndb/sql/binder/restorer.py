@@ -179,7 +179,9 @@ class Restorer:
     def find(self, object_id: int) -> Any:
         found = self.catalog.by_id(object_id)
         if found is None:
-            raise InternalError(f"a stored definition refers to the object {object_id}, which does not exist")
+            raise InternalError(
+                f"a view, function or expression refers to the object {object_id}, which does not exist"
+            )
         return found
 
     def object_name(self, found: TableDesc | ViewDesc | TypeDesc | FunctionDesc) -> tuple[str, ...]:
@@ -219,7 +221,9 @@ class Restorer:
         for column in columns:
             if column.position == position:
                 return column.name
-        raise InternalError(f"a stored definition refers to a dropped column of the object {owner_id}")
+        raise InternalError(
+            f"a view, function or expression refers to a dropped column of the object {owner_id}"
+        )
 
     def _assigned(self, name: Node) -> ast.ColumnRef:
         return ast.ColumnRef((self._load(name),))

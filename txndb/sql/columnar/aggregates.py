@@ -105,7 +105,7 @@ def _frame(given: Expressions, call: WindowCall) -> str:
         amount = "" if offset is None else count_of(given, offset, 0) or v.FAILS
         bounds.append("CURRENT ROW" if kind == "current" else f"{amount} {kind}")
     if frame.exclude:
-        raise ColumnarError("a frame with EXCLUDE is not supported")
+        raise ColumnarError("a window frame with EXCLUDE is not supported")
     return f"{frame.mode} BETWEEN {bounds[0]} AND {bounds[1]}"
 
 

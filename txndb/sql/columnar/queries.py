@@ -255,7 +255,7 @@ class Translator:
         )
         if summary is None:
             raise ColumnarError(
-                f'column "{column.name}" of "{table.name}" has a value that a copy cannot hold'
+                f'column "{column.name}" of "{table.name}" has a value that DuckDB cannot store'
             )
         lowest, scale = summary.scales or (0, 0)
         value = Value(f"{alias}.c{column.position}", col.type, (1 << summary.bits) - 1, scale)
@@ -448,7 +448,7 @@ class Translator:
         for side in node.inputs():
             rows = self._local(side)
             if rows.order and node.all:
-                raise ColumnarError("UNION ALL of sorted queries is not supported")
+                raise ColumnarError("UNION ALL of queries with ORDER BY is not supported")
             pairs = zip(node.columns, side.columns, strict=True)
             sides.append(
                 rows._replace(values={own.id: self._over(rows).value(column) for own, column in pairs})

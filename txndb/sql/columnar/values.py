@@ -217,7 +217,7 @@ def numeric_text(value: Value) -> str:
 def as_float(sql: str, bound: int, scale: int) -> Value:
     """Return a computed float. Raise `ColumnarError` if its bounds allow an overflow or underflow."""
     if max(bound.bit_length(), scale) > FLOAT_BITS_MAX:
-        raise ColumnarError("floating-point values may overflow or underflow")
+        raise ColumnarError("floating-point arithmetic that may overflow or underflow is not supported")
     return Value(sql, FLOAT8, 2 * bound, scale)
 
 

@@ -162,7 +162,7 @@ class DdlContext:
         objects, or would not enforce their rules."""
         if self.kv.version_in_use < version:
             raise FeatureNotSupportedError(
-                f"{what} cannot be made before all members of the cluster run this release",
+                f"{what} cannot be created before all members of the cluster run this release",
                 hint="See txndb_cluster_version in /metrics.",
                 position=position,
             )

@@ -223,7 +223,7 @@ class QueryRunner:
 
 def _as_of_in_block_error(as_of: ast.Expr) -> FeatureNotSupportedError:
     return FeatureNotSupportedError(
-        "AS OF SYSTEM TIME on a statement inside a transaction block",
+        "AS OF SYSTEM TIME is not supported on a statement inside a transaction block",
         hint="Begin the block with BEGIN AS OF SYSTEM TIME.",
         position=as_of.pos,
     )

@@ -225,7 +225,9 @@ class RaftLog:
             recovered = recovery.read(disk, None if create else store_id, replay)
             if create:
                 if recovered is not None and recovered.record_count:
-                    raise StoreError("the data directory holds a raft log but no store that belongs to it")
+                    raise StoreError(
+                        "the data directory has a raft log, but the storage engine's data is missing"
+                    )
                 recovered = None  # a crash during creation leaves an empty log
             elif recovered is None:
                 raise StoreError("the raft log is missing from the data directory")

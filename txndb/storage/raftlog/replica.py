@@ -417,7 +417,7 @@ class ReplicaLog:
         name = f"the raft log of range {self.range_id}"
         if self._start != self.truncation[0] + 1:
             raise CorruptionError(
-                f"{name} begins at {self._start} above its truncation point {self.truncation[0]}"
+                f"{name} lacks the entries between index {self._start} and its truncation point {self.truncation[0]}"
             )
         if len(self._spot) != len(self._terms) or len(self._at) > len(self._terms):
             raise CorruptionError(f"{name} has {len(self._terms)} terms for {len(self._spot)} entries")

@@ -356,7 +356,7 @@ class Committer:
             raise self._attempt.fail("it was aborted while its commit was under way")
         state.enter(Phase.UNKNOWN)
         self._gateway.unregister(self._attempt)
-        raise OutcomeUnknownError("the outcome of the commit is no longer recorded")
+        raise OutcomeUnknownError("the commit's outcome is unknown: its record has been garbage-collected")
 
     def _cleanup(self) -> Cleanup:
         return Cleanup(self._gateway, self._attempt, self._write_set, self._participants)

@@ -97,8 +97,10 @@ class Capacity:
             room.for_proposals = for_proposals
             room.for_entries = for_entries
             if for_proposals:
-                self._env.event("disk: there is room again")
+                self._env.event("disk: space is available again")
             elif for_entries:
-                self._env.event("disk: nearly full; no new data is taken, and leases go to nodes with room")
+                self._env.event(
+                    "disk: nearly full; new data is refused, and leases move to nodes with free space"
+                )
             else:
-                self._env.event("disk: full; this node's replicas fall behind until there is room")
+                self._env.event("disk: full; this node's replicas fall behind until space is freed")

@@ -333,7 +333,7 @@ class Store:
         """Raise `InternalError` if an invariant does not hold."""
         for slot in self.slots.values():
             if slot not in self.flush_loop.awake and not slot.replica.raft.quiesced:
-                raise InternalError(f"range {slot.replica.range_id} is neither quiescent nor ticked")
+                raise InternalError(f"range {slot.replica.range_id} is not quiescent, but gets no Raft ticks")
             if slot.installing is None:
                 slot.replica.validate()
         spans = sorted((descriptor.start, descriptor.end) for descriptor in self.descriptors())

@@ -25,7 +25,7 @@ from txndb.sql.session.queries.prepared import PreparedStatement
 
 
 class Portal(msgspec.Struct, eq=False):
-    """A bound statement, perhaps half read."""
+    """A bound statement, whose rows may have been partly fetched."""
 
     name: str
     prepared: PreparedStatement
