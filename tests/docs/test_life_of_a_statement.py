@@ -1,4 +1,4 @@
-"""The page "The life of a statement" is compared with the calls that a simulated cluster of three nodes makes."""
+"""The docs page "The life of a statement" must match the function calls in a simulated three-node cluster."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ GATEWAY = 2
 
 
 class Client(asyncio.Transport):
-    """The client's end of a connection to the gateway, since the simulator has no sockets."""
+    """A fake client connection to the gateway node. It replaces a socket, which the simulator does not have."""
 
     def __init__(self, world):
         super().__init__({"peername": ("127.0.0.1", 1), "sockname": ("127.0.0.1", 2)})
@@ -63,7 +63,10 @@ class Client(asyncio.Transport):
 
 
 def trace_calls(statements):
-    """Return the name and file of each function that starts or resumes while the statements run with cached plans."""
+    """Run the statements once to cache their plans, and then again with tracing.
+
+    Return the name and file of each Python function that started or resumed during the second run.
+    """
     world = LeaseWorld()
     world.at(
         1,
@@ -90,7 +93,7 @@ def trace_calls(statements):
 
 
 @pytest.mark.parametrize("title", SECTIONS)
-def test_numbered_steps_name_the_functions_that_run_in_their_order(title):
+def test_functions_in_the_documented_steps_run_in_the_documented_order(title):
     section = SECTIONS[title]
     statements = re.search(r"```sql\n(.*?)```", section, re.DOTALL)[1].splitlines()
     steps = "".join(re.findall(r"^\d+\. .*\n(?:   .*\n)*", section, re.MULTILINE))

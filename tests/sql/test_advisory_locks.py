@@ -1,5 +1,6 @@
-"""Advisory locks are exclusive across nodes, a transaction that lost one cannot commit, and releases take effect
-promptly.
+"""Advisory locks are exclusive across nodes, and a released lock is promptly available to other sessions.
+
+A transaction that has lost an advisory lock cannot commit.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ def world():
         yield made
 
 
-def test_lock_taken_just_before_an_idle_lease_expires_stays_held(world) -> None:
+def test_advisory_lock_stays_held_if_taken_just_before_the_idle_lease_of_its_node_expires(world) -> None:
     with clients(world, 1, 2) as (a, b):
         for idle_s in (10, 11.5, 13.5, 14.5):
             a("SELECT pg_advisory_lock(1)", "SELECT pg_advisory_unlock(1)")
@@ -27,7 +28,7 @@ def test_lock_taken_just_before_an_idle_lease_expires_stays_held(world) -> None:
             assert a("SELECT pg_advisory_unlock(1)") == [True]
 
 
-def test_a_transaction_that_has_lost_its_lock_cannot_unlock_and_commit(world) -> None:
+def test_a_transaction_that_has_lost_its_advisory_lock_cannot_unlock_and_commit(world) -> None:
     with clients(world, 3, 2) as (a, b):
         b.prepare("CREATE TABLE t (v int)")
         a("SELECT pg_advisory_lock(1)", "BEGIN")
@@ -39,7 +40,7 @@ def test_a_transaction_that_has_lost_its_lock_cannot_unlock_and_commit(world) ->
         assert b("TABLE t") == []
 
 
-def test_transaction_can_commit_long_after_releasing_its_lock(world) -> None:
+def test_transaction_can_commit_long_after_releasing_its_advisory_lock(world) -> None:
     with clients(world, 1) as (a,):
         a.prepare("CREATE TABLE t (v int)")
         a("BEGIN", "SELECT pg_advisory_lock(1)", "INSERT INTO t VALUES (1)", "SELECT pg_advisory_unlock(1)")
@@ -47,7 +48,7 @@ def test_transaction_can_commit_long_after_releasing_its_lock(world) -> None:
         assert a("COMMIT", "TABLE t") == [1]
 
 
-def test_transaction_lock_is_free_as_soon_as_commit_or_rollback_returns(world) -> None:
+def test_transaction_level_advisory_lock_is_free_as_soon_as_commit_or_rollback_returns(world) -> None:
     take = "SELECT pg_try_advisory_xact_lock(1)"
     ends = [
         (take,),

@@ -1,6 +1,6 @@
-"""The conformance scripts in `sql/`, against the SQL layer and, where it is installed, against PostgreSQL 15.
+"""Runs the conformance scripts in `sql/` on txndb's SQL layer, and also on PostgreSQL 15 if PostgreSQL is installed.
 
-`make records` rewrites the scripts' expectations from PostgreSQL's answers.
+`make records` rewrites the expected results in the scripts from PostgreSQL's results.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ def connections(tmp_path) -> Iterator[tuple[txndb.Connection, txndb.Connection]]
         yield a, b
 
 
-def test_delete_of_a_parent_waits_for_an_uncommitted_child_and_then_fails(connections) -> None:
+def test_deleting_a_parent_row_waits_for_an_uncommitted_child_row_and_then_fails(connections) -> None:
     a, b = connections
     run(a, "INSERT INTO c VALUES (1, 1)")
     run(b, "SET lock_timeout = '50ms'")
@@ -117,8 +117,10 @@ def test_ddl_on_one_referencing_table_does_not_conflict_with_writes_to_another(c
     assert run(a, "SELECT v FROM p WHERE id = 5") == [(7,)]
 
 
-def test_parent_can_be_updated_while_another_transaction_inserts_a_child(connections) -> None:
-    """Two transactions each insert a child and then increment a counter in the same parent. Both commit."""
+def test_parent_row_can_be_updated_while_another_transaction_inserts_a_child_row(connections) -> None:
+    """Two transactions each insert a row that references the same parent row, and then increment a counter in that
+    parent row. Both transactions must commit.
+    """
     a, b = connections
     run(a, "INSERT INTO c VALUES (1, 1)")
     run(b, "INSERT INTO c VALUES (2, 1)")

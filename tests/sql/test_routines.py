@@ -1,4 +1,6 @@
-"""Concurrency, retries and limits of functions and procedures, which comparisons with PostgreSQL do not cover."""
+"""Tests of user-defined functions and procedures that run on txndb only: concurrent transactions, retries, timeouts
+and recursion limits.
+"""
 
 from __future__ import annotations
 

@@ -43,7 +43,9 @@ def pair(world):
 
 
 def run_overlapping(pair, first: str, second: str, begin: str = COMMITTED, *, second_is_older: bool = False):
-    """Run `first` in one transaction, and return the result of `second` in another while the first is still open."""
+    """Run the statement `first` in a transaction. While that transaction is open, run the statement `second` in
+    another transaction, and return its result.
+    """
     a, b = pair
     for client in (b, a) if second_is_older else (a, b):
         client(begin, "SELECT 1")
@@ -93,7 +95,9 @@ def test_row_lock_strengths_conflict_as_in_postgres(pair, postgres_records, wait
 
 @pytest.mark.parametrize("wait", ["NOWAIT", "SKIP LOCKED"])
 @pytest.mark.parametrize("second_is_older", [False, True])
-def test_plain_serializable_read_conflicts_like_for_share(pair, wait, second_is_older) -> None:
+def test_plain_serializable_read_has_the_same_lock_conflicts_as_select_for_share(
+    pair, wait, second_is_older
+) -> None:
     held = ["SELECT k FROM plain WHERE k = 1", *(locking("plain", strength) for strength in STRENGTHS)]
     for first, strength in product(held, STRENGTHS):
         conflict = "UPDATE" in first or "UPDATE" in strength
@@ -107,7 +111,9 @@ def test_plain_serializable_read_conflicts_like_for_share(pair, wait, second_is_
 @pytest.mark.parametrize(
     ("table", "column"), [("parent", "k"), ("parent", "u"), ("parts", "p"), ("part", "p")]
 )
-def test_only_for_update_conflicts_with_inserting_a_referencing_row(pair, begin, table, column) -> None:
+def test_for_update_is_the_only_lock_strength_that_conflicts_with_inserting_a_referencing_row(
+    pair, begin, table, column
+) -> None:
     insert = f"INSERT INTO child ({column}) VALUES (1)"
     for strength, wait in product(STRENGTHS, ("", "NOWAIT", "SKIP LOCKED")):
         lock, conflict = locking(table, strength, wait), strength == "UPDATE"
@@ -189,7 +195,7 @@ def test_nowait_with_limit_does_not_lock_later_rows(pair, begin, table) -> None:
 
 @pytest.mark.parametrize("begin", [COMMITTED, SERIALIZABLE])
 @pytest.mark.parametrize("table", ["unindexed", "prefixed"])
-def test_a_cascade_locks_the_rows_that_it_changes(pair, begin, table) -> None:
+def test_cascading_foreign_key_action_locks_the_rows_that_it_changes(pair, begin, table) -> None:
     cascade, share = "DELETE FROM top", locking(table, "SHARE", "SKIP LOCKED")
     assert run_overlapping(pair, cascade, share, begin) == []
     assert run_overlapping(pair, share, cascade, begin) == "55P03"
@@ -213,7 +219,7 @@ def test_skip_locked_with_limit_does_not_lock_the_rest_of_the_table(pair) -> Non
         "DELETE FROM plain WHERE k > 1",
     ],
 )
-def test_rollback_to_savepoint_releases_only_the_locks_taken_after_it(pair, lock) -> None:
+def test_rollback_to_savepoint_releases_only_the_locks_taken_after_the_savepoint(pair, lock) -> None:
     a, b = pair
     a(COMMITTED, "SELECT FROM plain WHERE k = 50 FOR SHARE", "SELECT FROM plain WHERE k = 60 FOR UPDATE")
     assert a("SAVEPOINT s", lock, "ROLLBACK TO s") is None
@@ -226,12 +232,12 @@ def test_rollback_to_savepoint_releases_only_the_locks_taken_after_it(pair, lock
     assert b(COMMITTED, "LOCK plain NOWAIT") is None
 
 
-def test_an_exception_block_frees_its_locks_at_read_committed(pair) -> None:
+def test_plpgsql_block_that_catches_an_exception_releases_its_locks_at_read_committed(pair) -> None:
     block = "DO $$ BEGIN UPDATE plain SET v = 0 WHERE k = 1; RAISE 'no'; EXCEPTION WHEN others THEN END $$"
     assert run_overlapping(pair, block, locking("plain", "UPDATE", "NOWAIT")) == [1]
 
 
-def test_lock_table_nowait_does_not_wound_a_younger_holder(pair) -> None:
+def test_lock_table_nowait_does_not_abort_a_younger_transaction_that_holds_a_row_lock(pair) -> None:
     assert (
         run_overlapping(pair, locking("plain", "SHARE"), "LOCK plain NOWAIT", second_is_older=True) == "55P03"
     )

@@ -1,4 +1,7 @@
-"""Each node caches a block of sequence values. setval(), RESTART and ALTER SEQUENCE invalidate all these caches."""
+"""Each node caches a block of sequence values.
+
+setval(), RESTART and other forms of ALTER SEQUENCE invalidate the cached values on every node.
+"""
 
 from __future__ import annotations
 
@@ -35,19 +38,19 @@ def test_setval_and_restart_discard_the_cached_values_on_every_node(trio, change
     assert [client(NEXT) for client in reversed(trio)] == [[5000], [5064], [5128]]
 
 
-def test_setval_waits_for_the_lease_of_an_unreachable_node_to_expire(world, trio) -> None:
+def test_setval_waits_for_the_sequence_lease_of_an_unreachable_node_to_expire(world, trio) -> None:
     world.pause(3)
     trio[0].prepare("SELECT setval('s', 5000)")
     world.resume(3)
     assert trio[2]("SET lock_timeout = 0", NEXT) == [5001]
 
 
-def test_cached_values_are_not_skipped_after_their_lease_expires(world, trio) -> None:
+def test_cached_sequence_values_are_not_skipped_after_their_lease_expires(world, trio) -> None:
     world.wait(5)
     assert [client(NEXT) for client in trio] == [[2], [66], [130]]
 
 
-def test_every_node_reads_the_last_value_that_was_used(trio) -> None:
+def test_every_node_reports_the_last_sequence_value_that_any_node_used(trio) -> None:
     for client in trio:
         assert client("SELECT last_value FROM s") == client("SELECT last_value FROM pg_sequences") == [129]
 
@@ -63,7 +66,7 @@ def test_one_node_does_not_take_all_values_of_a_short_sequence(trio) -> None:
 
 
 @pytest.mark.parametrize("stored", [0, 64, [3, 1, True], [5, 0, False]])
-def test_counters_stored_by_earlier_versions_are_decoded_correctly(stored) -> None:
+def test_sequence_counters_stored_by_earlier_versions_are_decoded_correctly(stored) -> None:
     sequence = SequenceDesc(1, 1, 1, "s", start=10, increment=2)
     taken, shift = (stored, 0) if isinstance(stored, int) else stored[:2]
     data = msgspec.msgpack.encode(stored)

@@ -66,7 +66,7 @@ def test_nowait_fails_on_locked_rows_and_sees_own_writes(jobs) -> None:
 
 
 @pytest.mark.parametrize("item", ["ready", "(TABLE jobs)"])
-def test_for_update_of_accepts_a_view_or_subquery(jobs, item) -> None:
+def test_for_update_of_clause_accepts_a_view_or_subquery(jobs, item) -> None:
     a, b = jobs
     with a.cursor() as cursor:
         cursor.execute("CREATE VIEW ready AS TABLE jobs")

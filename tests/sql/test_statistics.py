@@ -11,7 +11,7 @@ from txndb.sql.statistics.sizes import RangeSize, index_span, measure
 
 
 class Example:
-    """A database with a table `t`."""
+    """A test database, with helpers to run SQL and to read the planner's statistics for a table named `t`."""
 
     def __init__(self):
         self.db = Database()
@@ -52,7 +52,7 @@ def test_sampled_statistics_approximate_the_whole_table():
     run_async(work())
 
 
-def test_the_sample_of_wide_rows_is_bounded(monkeypatch):
+def test_analyze_limits_the_byte_size_of_a_sample_of_wide_rows(monkeypatch):
     async def work():
         example = Example()
         await example.run("CREATE TABLE t AS SELECT g, repeat('x', 2000) AS v FROM generate_series(1, 200) g")

@@ -179,7 +179,7 @@ def test_every_setting_is_used_or_declared_as_ignored() -> None:
     )
 
 
-def test_names_declared_as_ignored_exist() -> None:
+def test_settings_relations_and_functions_declared_as_ignored_exist() -> None:
     known = {
         "settings": list(SETTINGS),
         "relations": [table.name for table in system_schemas().tables()],
@@ -201,7 +201,7 @@ def test_every_empty_system_relation_is_declared_or_describes_an_unsupported_fea
 
 
 @pytest.mark.golden
-def test_generated_without_effect_page_is_up_to_date() -> None:
+def test_generated_docs_page_of_ignored_options_is_up_to_date() -> None:
     lines = [INTRODUCTION]
     for section, things in declarations().items():
         lines += [f"## {SECTIONS[section]}\n", "| What | What happens | WARNING |", "|---|---|---|"]

@@ -5,7 +5,11 @@ import pytest
 
 @pytest.fixture(autouse=True, scope="module")
 def clear_syntax_caches(request):
-    """Clear the module's caches, whose millions of objects would make each later garbage collection take a second."""
+    """Clear a test module's cached syntax trees after its tests have run.
+
+    The trees contain millions of objects, which would make each later run of Python's garbage collector take a
+    second.
+    """
     yield
     for value in vars(request.module).values():
         if hasattr(value, "cache_clear"):

@@ -125,7 +125,7 @@ def defines(path: Path, parts: list[str]) -> bool:
 
 @cache
 def stems() -> dict[str, list[Path]]:
-    """Map each unqualified module name to the files that have it."""
+    """Map each unqualified module name to the paths of all txndb modules with that name."""
     found: dict[str, list[Path]] = {}
     for path in sorted((ROOT / "txndb").rglob("*.py")):
         stem = path.parent.name if path.name == "__init__.py" else path.stem

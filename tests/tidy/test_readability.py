@@ -15,14 +15,14 @@ VAGUE_NAMES = {"found", "made", "one"}
 
 
 def nodes_in(directory):
-    """Yield each syntax node below a directory, with its file."""
+    """Yield a (file path, AST node) pair for every AST node in the Python files under a directory."""
     for path in sorted(directory.rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text("utf-8"))):
             yield path.relative_to(PACKAGE), node
 
 
 def violation(node):
-    """Return the convention that a node violates, or None."""
+    """Return a description of the coding convention that an AST node violates, or None if it violates none."""
     match node:
         case ast.Name(id=name, ctx=ast.Store()) | ast.arg(arg=name) if name in VAGUE_NAMES:
             return f"name {name!r} after its contents"
@@ -41,7 +41,7 @@ def test_core_packages_have_simple_assignments_and_descriptive_names(package):
     assert [f"{path}:{node.lineno}: {text}" for path, node in nodes if (text := violation(node))] == []
 
 
-def test_sqlstates_are_written_by_name():
+def test_sqlstates_are_written_as_named_constants_instead_of_string_literals():
     codes = {code for name, code in vars(SqlState).items() if name.isupper()}
     literals = []
     for path, node in nodes_in(PACKAGE):

@@ -1,4 +1,6 @@
-"""The index of rules names every rule that the code or the manual cites, and links to the section that states it."""
+"""The page `docs/architecture/rules.md` lists every protocol rule that the code or the manual cites, and links each
+rule to the section that defines it.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +57,7 @@ def cited_ids(path: Path) -> set[str]:
     return rule_ids
 
 
-def test_index_lists_every_cited_rule() -> None:
+def test_rule_index_page_lists_every_cited_protocol_rule() -> None:
     indexed_ids = {entry.rule_id for entry in index_entries()}
     missing = []
     for pattern in ("README.md", "CONTRIBUTING.md", "docs/**/*.md", "txndb/**/*.py", "tests/**/*.py"):
@@ -64,7 +66,7 @@ def test_index_lists_every_cited_rule() -> None:
     assert sorted(missing) == []
 
 
-def test_index_links_each_rule_to_the_section_that_states_it() -> None:
+def test_rule_index_page_links_each_protocol_rule_to_the_section_that_states_it() -> None:
     links = {(entry.rule_id, entry.link) for entry in index_entries()}
     assert links
     assert links - stated_rules() == set()
@@ -76,7 +78,7 @@ def test_rule_ids_and_names_are_unique() -> None:
     assert [text for text, count in counts.items() if count > 1] == []
 
 
-def test_citations_are_distinguished_from_similar_text(tmp_path: Path) -> None:
+def test_cited_rule_ids_are_distinguished_from_similar_text(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("See T2, (K99) and M8-wait, but not S3, G1c, MD5 or M11.1.0.", "utf-8")
     assert cited_ids(page) == {"T2", "K99", "M8"}

@@ -78,7 +78,7 @@ def nodes(path: Path) -> tuple[ast.AST, ...]:
     return tuple(ast.walk(tree(path)))
 
 
-def test_functions_are_short() -> None:
+def test_no_function_exceeds_the_maximum_number_of_statements() -> None:
     long = []
     for path in modules():
         for node in nodes(path):
@@ -89,7 +89,7 @@ def test_functions_are_short() -> None:
     assert long == []
 
 
-def test_lines_are_short() -> None:
+def test_no_python_line_exceeds_the_maximum_length() -> None:
     long = []
     for path in modules():
         for number, line in enumerate(path.read_text("utf-8").splitlines(), 1):
@@ -161,7 +161,7 @@ def test_source_has_no_empty_except_blocks() -> None:
 
 
 def test_tests_do_not_sleep() -> None:
-    """Sleeping is not synchronization. A test must wait for the condition that it needs."""
+    """A test must wait for the condition it needs, because a fixed `time.sleep` cannot guarantee that condition."""
     sleepers = []
     for path in modules("tests"):
         for node in nodes(path):

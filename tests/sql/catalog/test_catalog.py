@@ -39,7 +39,7 @@ def test_bootstrap_creates_the_default_databases_roles_and_schema() -> None:
     assert catalog.version == 1
 
 
-def test_descriptor_round_trip() -> None:
+def test_table_descriptor_is_unchanged_by_encoding_and_decoding() -> None:
     assert decode_descriptor(encode_descriptor(_table())) == _table()
 
 
@@ -65,8 +65,11 @@ def test_object_ids_are_unique_and_increasing_across_nodes() -> None:
     assert all(later >= earlier + 3 for earlier, later in pairwise(ids))
 
 
-def test_readded_column_shows_its_initial_default_in_existing_rows() -> None:
-    """Column positions are never reused, and a later SET DEFAULT does not affect existing rows (rule D8)."""
+def test_column_dropped_and_added_again_shows_its_initial_default_in_existing_rows() -> None:
+    """A new column never reuses the storage position of a dropped column, so the dropped values cannot reappear.
+
+    A later SET DEFAULT does not affect existing rows (rule D8).
+    """
 
     async def run() -> list[list[str | None]]:
         session = await Database().session()
@@ -99,7 +102,7 @@ def test_second_concurrent_create_table_of_the_same_name_fails_at_commit() -> No
     assert run_async(run()) == ("40001", "42P07")
 
 
-def test_uncommitted_type_rename_appears_only_in_its_own_sessions_errors():
+def test_uncommitted_type_rename_appears_only_in_error_messages_of_the_renaming_session():
     async def run():
         database = Database()
         one, other = await database.session(), await database.session()

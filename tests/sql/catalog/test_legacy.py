@@ -1,4 +1,7 @@
-"""Binding, rewriting and migration of the definitions that cluster versions before 5 store as SQL text."""
+"""Cluster versions before 5 store views, defaults and other definitions as SQL text.
+
+These tests cover using such definitions, rewriting them after a rename, and migrating them to query trees.
+"""
 
 import msgspec
 import pytest
@@ -24,7 +27,7 @@ INSERT INTO b VALUES (1), (2)
 
 
 async def stored(db, session, name):
-    """Return a relation's descriptor as an older release reads it."""
+    """Return a relation's stored descriptor as a plain dict, to show what a node of an older release would read."""
     ((oid,),) = await rows(session, f"SELECT '{name}'::regclass::oid")
     (row,) = await db.kv.snapshot().get([descriptor_key(oid)])
     return msgspec.msgpack.decode(row)
@@ -53,7 +56,7 @@ async def at_version_4():
     return db, session
 
 
-def test_renames_rewrite_text_definitions_before_the_upgrade():
+def test_renaming_objects_rewrites_definitions_stored_as_sql_text_before_the_cluster_upgrade():
     async def run():
         db, session = await at_version_4()
         renames = """ALTER TABLE a RENAME x TO y; ALTER TYPE s.mood RENAME VALUE 'ok' TO 'fine';
@@ -74,7 +77,7 @@ def test_renames_rewrite_text_definitions_before_the_upgrade():
 
 
 @pytest.mark.parametrize("by_ddl", [False, True])
-def test_column_rename_does_not_rewrite_a_view_after_the_migration(by_ddl):
+def test_column_rename_does_not_rewrite_a_view_that_was_migrated_to_a_query_tree(by_ddl):
     async def run():
         db, session = await at_version_4()
         await db.upgrade(5)
@@ -88,7 +91,7 @@ def test_column_rename_does_not_rewrite_a_view_after_the_migration(by_ddl):
     run_async(run())
 
 
-def test_natural_join_stored_as_text_ignores_a_column_added_later():
+def test_natural_join_in_a_view_stored_as_sql_text_ignores_a_column_added_later():
     async def run():
         db, session = await at_version_4()
         await write_as_older_node(
@@ -142,7 +145,7 @@ def test_stored_format_of_a_view_definition_is_stable():
     )
 
 
-def test_view_too_deep_to_store_as_text_is_rejected_before_the_upgrade():
+def test_view_too_deep_to_store_as_sql_text_is_rejected_before_the_cluster_upgrade():
     async def run():
         db, session = await at_version_4()
         create = "CREATE VIEW deep AS SELECT 1" + " UNION SELECT 1 EXCEPT SELECT 2" * 50
@@ -172,7 +175,7 @@ async def with_extensions():
     return db, session
 
 
-def test_extensions_are_stored_as_a_list_of_names_before_the_upgrade():
+def test_extensions_are_stored_as_a_list_of_names_before_the_cluster_upgrade():
     async def run():
         db, session = await with_extensions()
         assert "OPERATOR" not in (await stored(db, session, "mine"))["query"]
@@ -207,7 +210,7 @@ def test_migration_converts_extension_names_to_descriptors(first):
     run_async(run())
 
 
-def test_back_references_and_index_expression_values_are_stored_for_older_nodes():
+def test_foreign_key_back_references_and_index_expression_values_are_stored_for_older_nodes():
     async def run():
         db, session = await at_version_4()
         made = """ALTER TABLE b ADD PRIMARY KEY (id); CREATE TABLE c (id int REFERENCES b, whole b);

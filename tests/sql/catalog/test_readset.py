@@ -1,4 +1,6 @@
-"""The catalog read set of a transaction and the write set of a schema change, which decide conflicts (rule D9)."""
+"""A transaction conflicts with a schema change if the catalog entries that it looked up (its read set) overlap those
+that the schema change modifies (the write set). See rule D9.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +62,7 @@ def test_write_set_contains_every_lookup_key_of_a_changed_object() -> None:
     }
 
 
-def test_dependents_are_kept_current_and_conflict_only_with_related_ddl() -> None:
+def test_lookup_of_dependent_objects_is_up_to_date_and_conflicts_only_with_related_ddl() -> None:
     t, other = _table(1000, "t"), _table(2000, "other")
     v, w = (
         ViewDesc(
@@ -141,7 +143,7 @@ def test_transaction_records_its_catalog_lookups(
     assert run_async(run()) == (True, False)
 
 
-def test_lookup_of_a_missing_table_is_in_the_read_set() -> None:
+def test_lookup_of_a_missing_table_is_recorded_in_the_catalog_read_set() -> None:
     async def run() -> bool:
         session = await Database().session()
         await session.execute("BEGIN")
@@ -155,7 +157,7 @@ def test_lookup_of_a_missing_table_is_in_the_read_set() -> None:
     assert run_async(run())
 
 
-def test_reattaching_a_partition_with_a_new_bound_puts_its_parent_in_the_write_set():
+def test_reattaching_a_partition_with_a_new_bound_puts_its_parent_in_the_catalog_write_set():
     async def run():
         database = Database()
         session = await database.session()

@@ -28,7 +28,10 @@ async def answer(session, sql):
 
 
 async def compare(statements):
-    """Run the statements, and return how many queries were compared with their views."""
+    """Run the statements. Create a view from each query, and assert that the view and the query give the same result.
+
+    Return the number of queries that were checked in this way.
+    """
     db = Database(version=5)
     compared = 0
     session = await db.session()

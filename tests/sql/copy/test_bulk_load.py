@@ -1,4 +1,6 @@
-"""COPY into a table created or truncated in the same transaction stores rows as they arrive, and is still atomic."""
+"""COPY into a table that the same transaction created or truncated is a bulk load: it stores the rows as they arrive
+instead of at commit. The load must still be atomic.
+"""
 
 import psycopg
 import pytest
@@ -13,7 +15,7 @@ CREATE_TABLE = "CREATE TABLE t (k int PRIMARY KEY, v int UNIQUE CHECK (v <= 0))"
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory):
-    """The URL of a node whose lock limit is too low to load the rows with ordinary writes."""
+    """The URL of a node that allows so few locks per transaction that only a bulk load can insert `ROWS` rows."""
     with LocalCluster(tmp_path_factory.mktemp("fresh"), 1, [f"--limit=transaction_locks={ROWS}"]) as cluster:
         yield cluster.nodes[0].url
 
@@ -38,7 +40,7 @@ def counts(connection):
     return connection.execute("SELECT count(*), (SELECT count(v) FROM t WHERE v <= 0) FROM t").fetchone()
 
 
-def test_loaded_rows_can_be_deleted_before_commit_and_the_rest_survive_vacuum(client, url):
+def test_bulk_loaded_rows_can_be_deleted_before_commit_and_the_rest_survive_vacuum(client, url):
     load(client)
     client.execute("DELETE FROM t WHERE k < 10")
     with psycopg.connect(url, autocommit=True) as other:

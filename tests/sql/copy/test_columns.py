@@ -76,7 +76,7 @@ OIDS = {
 
 
 @pytest.mark.parametrize("name", TEXTS)
-def test_column_parser_matches_the_single_value_parser(name: str) -> None:
+def test_parsing_a_whole_copy_column_gives_the_same_values_as_parsing_each_field(name: str) -> None:
     oid, typmod = OIDS[name]
     column_type = type_by_oid(oid).with_typmod(typmod)
     parse = text_parser(column_type)

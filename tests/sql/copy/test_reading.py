@@ -450,7 +450,7 @@ CASES: list[tuple[str, str, bytes, Outcome]] = [
 
 
 def test_copy_from_gives_the_expected_rows_or_error() -> None:
-    """Each input is sent in pieces of every size, so that it is split at every position."""
+    """Each COPY input is sent repeatedly, once for every chunk size, so that a chunk boundary falls on every byte."""
 
     async def run() -> list[object]:
         ours = await Ours.open()
@@ -467,14 +467,14 @@ def test_copy_from_gives_the_expected_rows_or_error() -> None:
 
 
 @pytest.mark.parametrize("options", ["(FORMAT csv)", "(FORMAT text)"])
-def test_lines_may_end_in_cr(options: str) -> None:
+def test_copy_from_accepts_carriage_returns_as_line_endings(options: str) -> None:
     async def run() -> Outcome:
         return await (await Ours.open()).copy_in("one", options, b"a\rb\rc\r")
 
     assert run_async(run()) == [("a",), ("b",), ("c",)]
 
 
-def test_a_quoted_field_of_many_lines_takes_linear_time() -> None:
+def test_parsing_a_quoted_csv_field_of_many_lines_takes_linear_time() -> None:
     """Rescanning a 2 MB quoted field from its start for each line or input chunk would take more than an hour."""
     line = b"line of a report that nobody will read to its end\n"
     body = line * 40_000
@@ -486,7 +486,7 @@ def test_a_quoted_field_of_many_lines_takes_linear_time() -> None:
     assert row == (body.decode(),)
 
 
-def test_error_in_a_later_batch_reports_the_correct_line() -> None:
+def test_copy_error_after_the_first_batch_of_rows_reports_the_correct_line_number() -> None:
     rows = [b"%d\tx\ty\n" % number for number in range(2500)]
     rows[2100] = b"2100\t\\N\ty\n"
 

@@ -48,7 +48,7 @@ def test_dump_round_trips_between_txndb_and_postgres(postgres_url: str, txndb_ur
 
 
 @pytest.mark.process
-def test_parallel_jobs_dump_and_restore(txndb_url: str, tmp_path: Path) -> None:
+def test_pg_dump_and_pg_restore_work_with_parallel_jobs(txndb_url: str, tmp_path: Path) -> None:
     script = b"""CREATE TABLE p (id serial PRIMARY KEY); CREATE TABLE c (p int REFERENCES p); CREATE INDEX ON c (p);
         INSERT INTO p SELECT FROM generate_series(1, 50); INSERT INTO c TABLE p"""
     source, copy = restored(txndb_url, "source", script), restored(txndb_url, "copy", b"")
@@ -62,8 +62,8 @@ def test_parallel_jobs_dump_and_restore(txndb_url: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.process
-def test_hash_sharded_keys_are_dumped(txndb_url: str) -> None:
-    """PostgreSQL has no hash-sharded indexes, so the shared schema script cannot include them."""
+def test_hash_sharded_indexes_survive_dump_and_restore(txndb_url: str) -> None:
+    """Hash-sharded indexes are dumped from txndb and restored into txndb, because PostgreSQL does not have them."""
     script = b"""CREATE TABLE t (id serial PRIMARY KEY USING HASH, u int UNIQUE WITH (bucket_count = 2));
         CREATE INDEX ON t (u DESC) USING HASH WITH (bucket_count = 3); INSERT INTO t (u) VALUES (5), (6)"""
     source = restored(txndb_url, "source", script)

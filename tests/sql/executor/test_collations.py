@@ -1,4 +1,4 @@
-"""Collation behavior that is not compared with PostgreSQL: database defaults, and a missing or upgraded ICU."""
+"""Collation tests that run on txndb only: a database's default collation, and a missing or upgraded ICU library."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_database_owner_can_reindex_all_tables_after_an_icu_upgrade(monkeypatch)
     run_async(run())
 
 
-def test_error_mentions_the_missing_icu_library(monkeypatch):
+def test_using_an_icu_collation_without_the_icu_library_reports_the_missing_library(monkeypatch):
     async def run():
         session = await Database().session()
         error = await error_of(session, """SELECT 'a' COLLATE "en-x-icu" """)
@@ -105,7 +105,7 @@ def test_error_mentions_the_missing_icu_library(monkeypatch):
     run_async(run())
 
 
-def test_a_conflict_on_a_collated_key_names_the_table():
+def test_serialization_failure_on_a_collated_key_reports_the_table_name():
     async def run():
         session = await Database().session()
         await session.execute('CREATE TABLE t (k char(2) COLLATE "de-x-icu" PRIMARY KEY)')

@@ -55,7 +55,7 @@ def test_deleting_an_unindexed_duplicate_keeps_the_index_entry_of_the_other_row(
 
 
 @pytest.mark.parametrize("again", ["CREATE INDEX CONCURRENTLY i ON t (v)", "REINDEX INDEX CONCURRENTLY i"])
-def test_another_node_resumes_the_build_from_its_checkpoint(world, again):
+def test_another_node_resumes_an_interrupted_index_build_from_its_checkpoint(world, again):
     task, writer = start_blocked_build(world, "CREATE INDEX CONCURRENTLY i ON t (v)")
     task.cancel()
     world.restart(2)
@@ -72,7 +72,7 @@ def test_another_node_resumes_the_build_from_its_checkpoint(world, again):
     assert world.at(3, "SELECT count(*) FROM t WHERE v > 0") == [(299,)]
 
 
-def test_duplicates_leave_the_index_invalid_until_they_are_deleted_and_it_is_rebuilt(world):
+def test_unique_index_left_invalid_by_duplicate_rows_becomes_valid_after_delete_and_reindex(world):
     world.at(1, "UPDATE t SET v = 5 WHERE k = 30")
     with pytest.raises(TxndbError, match="could not create unique index"):
         world.at(1, "CREATE UNIQUE INDEX CONCURRENTLY i ON t (abs(v))")

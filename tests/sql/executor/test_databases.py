@@ -1,4 +1,4 @@
-"""Sessions in a dropped database, and database templates."""
+"""Tests of sessions whose database has been dropped, and of CREATE DATABASE with a TEMPLATE."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ async def _objects(db: Database) -> list[int]:
 
 
 def test_create_table_fails_in_a_dropped_database() -> None:
-    """PostgreSQL rejects the DROP (55006). txndb allows it, because no node knows all sessions."""
+    """PostgreSQL refuses to drop a database that has open sessions (SQLSTATE 55006).
+
+    txndb allows the drop, because no node knows all sessions in the cluster.
+    """
 
     async def run() -> None:
         db = Database()

@@ -1,4 +1,6 @@
-"""Without range deletions, garbage collection deletes the rows of a dropped table in chunks."""
+"""On cluster versions that cannot delete a whole key span at once, garbage collection deletes the rows of a dropped
+table in chunks.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +16,12 @@ ROWS = 95
 CHUNK = 10
 
 
-def test_each_chunk_starts_after_the_keys_already_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Starting each chunk at the beginning would reread all earlier tombstones, which takes quadratic time."""
+def test_each_garbage_collection_chunk_starts_after_the_keys_already_deleted(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Scanning from the table's first key for each chunk would reread the tombstones of all rows deleted so far,
+    which takes quadratic time.
+    """
     monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", CHUNK)
     scan_starts: list[bytes] = []
     deleted: list[bytes] = []

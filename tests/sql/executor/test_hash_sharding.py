@@ -69,7 +69,7 @@ async def session_after(script: str):
     return session
 
 
-def test_bucket_hash_is_stable():
+def test_keys_hash_to_the_same_buckets_in_every_release():
     assert [bucket_of(encode_int(n), 8) for n in range(12)] == [5, 3, 1, 2, 2, 2, 0, 6, 3, 6, 2, 1]
     assert [bucket_of(encode_str(text), 256) for text in ("", "txndb")] == [238, 61]
 
@@ -176,7 +176,7 @@ def test_subquery_with_in_list_and_limit_returns_the_first_key_in_index_order(di
     run_async(read())
 
 
-def test_a_lookup_join_sends_the_spans_of_all_buckets_together(monkeypatch):
+def test_a_lookup_join_on_a_hash_sharded_index_does_not_scan_once_per_outer_row(monkeypatch):
     async def join():
         session = await session_after("""
             CREATE TABLE t (a int, b int, PRIMARY KEY (a, b) USING HASH); INSERT INTO t VALUES (7, 1), (599, 2);

@@ -66,7 +66,7 @@ def test_gin_index_matches_a_full_scan_after_random_writes(how):
     run_async(run())
 
 
-def test_gin_key_encoding_is_stable():
+def test_stored_format_of_gin_index_keys_does_not_change():
     columns = tuple(ColumnDesc(at, f"c{at}", oid) for at, oid in enumerate((23, 3802, 1007, 25)))
     index = IndexDesc(
         2, "i", (1, 2, 3), (False,) * 3, method="gin", opclasses=("jsonb_ops", "array_ops", "gin_trgm_ops")
@@ -81,7 +81,7 @@ def test_gin_key_encoding_is_stable():
     ]
 
 
-def test_gist_index_on_ranges_and_scalars_matches_a_full_scan():
+def test_gist_index_on_range_types_and_scalars_matches_a_full_scan():
     bounds = ("'-Infinity'", "-1e30", "-70", "0", "0.25", "1", "8", "9", "4000", "1e400", "'NaN'")
 
     def some_range(rng):

@@ -65,7 +65,7 @@ def test_results_do_not_depend_on_the_memory_budget(monkeypatch: pytest.MonkeyPa
     run_async(run())
 
 
-def test_small_statement_does_not_spill_when_the_node_budget_is_exhausted() -> None:
+def test_small_statement_does_not_spill_when_the_memory_budget_of_the_node_is_exhausted() -> None:
     budget = Budget(NodeLimits(query_memory_bytes=1000))
     with (
         memory.MemoryAccount(memory.Usage(budget)) as large,
@@ -77,7 +77,7 @@ def test_small_statement_does_not_spill_when_the_node_budget_is_exhausted() -> N
 
 
 def test_execution_context_frees_its_transaction_without_the_cycle_collector() -> None:
-    """A transaction may buffer a million rows, so reference counting must free it at once."""
+    """A transaction may buffer a million rows, so no reference cycle may keep it in memory after its last use."""
 
     class View:
         pass

@@ -1,4 +1,7 @@
-"""Hand-built plans of each join method and access path give the rows of a naive evaluation."""
+"""Each join and scan operator returns the same rows as a naive Python implementation.
+
+The tests construct the query plans directly, without the optimizer.
+"""
 
 from __future__ import annotations
 
@@ -132,7 +135,7 @@ def _matches(conditions, rights=TABLE):
 
 @pytest.mark.parametrize("conditions", [(), (_less(OTHER, C),)], ids=["keys", "conditions"])
 @pytest.mark.parametrize("kind", [*KINDS, "RIGHT", "FULL", "RIGHT SEMI", "RIGHT ANTI"])
-def test_hash_batched_and_merge_joins_match_a_naive_join(run, kind, conditions):
+def test_hash_join_batched_join_and_merge_join_match_a_naive_join(run, kind, conditions):
     shared = {"layout": {}, "width": 0, "kind": JoinKind(kind), "conditions": conditions}
     shared |= {"left_keys": (KEY,), "right_keys": (A,)}
     expected = _naive(kind, LEFT, _matches(conditions))
@@ -227,7 +230,7 @@ def test_unique_index_scan_returns_all_rows_with_a_null_key(run):
     assert run(_scan("one", ph.Bounds((NULL,)))) == [row for row in TABLE if row[2] is None]
 
 
-def test_and_or_of_index_scans_returns_at_least_the_matching_rows(run):
+def test_union_and_intersection_of_index_scans_return_at_least_the_matching_rows(run):
     a, b = (ph.IndexRange(_index(name), ph.Bounds((SOME,))) for name in ("down", "one"))
     few = ph.IndexRange(_index(""), ph.Bounds(high=_consts(9)))
     node = _scan(combination=ph.IndexCombination("OR", (few, ph.IndexCombination("AND", (a, b)))))

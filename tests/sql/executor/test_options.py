@@ -1,4 +1,6 @@
-"""Effects, warnings and version gates of options and settings that comparisons with PostgreSQL do not cover."""
+"""Tests of DDL options and settings that run on txndb only: what the options do, when they produce warnings, and
+which cluster version they require.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +48,7 @@ def test_database_connection_limits_are_enforced():
     run_async(run())
 
 
-def test_older_cluster_accepts_options_without_storing_them():
+def test_older_cluster_version_accepts_table_and_index_options_without_storing_them():
     async def run():
         db = database(Since.RECORDED_OPTIONS - 1)
         session = await db.session()
@@ -76,7 +78,7 @@ def test_older_cluster_accepts_options_without_storing_them():
         ("SET lc_monetary = 'C'", ""),
     ],
 )
-def test_option_without_effect_gives_a_warning(sql, reason):
+def test_accepted_but_ignored_option_produces_a_warning(sql, reason):
     async def run():
         found = await warnings_of(await database().session(), sql)
         assert [f"has no effect: {reason}" in message for message in found] == [True] * bool(reason)
@@ -110,7 +112,7 @@ def test_role_settings_can_disable_function_body_checks_and_asserts():
     run_async(run())
 
 
-def test_plpgsql_stays_installed_when_an_old_dump_drops_it():
+def test_plpgsql_stays_installed_when_an_old_dump_tries_to_drop_it():
     async def run():
         session = await database().session()
         assert (await error_of(session, "DROP EXTENSION plpgsql")).code == "0A000"

@@ -1,4 +1,4 @@
-"""`SeenKeys` finds the first duplicate among the keys of a new index, in any input order."""
+"""`SeenKeys`, which checks uniqueness while an index is built, finds the first duplicate key in any input order."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,7 +9,9 @@ BATCHES = st.lists(st.lists(st.integers(0, 40), max_size=4), max_size=4)
 
 
 @given(st.sets(st.integers(0, 30), max_size=9), BATCHES)
-def test_seen_keys_reports_the_first_duplicate(ascending: set[int], later: list[list[int]]) -> None:
+def test_uniqueness_check_for_a_new_index_reports_the_first_duplicate_key(
+    ascending: set[int], later: list[list[int]]
+) -> None:
     seen, model = SeenKeys(), []
     for batch in (sorted(ascending)[:4], sorted(ascending)[4:], *later):
         first = next((at for at, key in enumerate(batch) if key in model + batch[:at]), None)

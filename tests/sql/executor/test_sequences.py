@@ -86,7 +86,9 @@ async def _value(session: Session, sql: str) -> str | None:
 
 
 @pytest.mark.parametrize(("sql", "value", "drawn"), [p[1:] for p in PLACES], ids=[p[0] for p in PLACES])
-def test_sequence_cache_is_refilled_in_every_clause(sql: str, value: int | str, drawn: int | None) -> None:
+def test_sequence_cache_is_refilled_for_nextval_in_every_sql_clause(
+    sql: str, value: int | str, drawn: int | None
+) -> None:
     """Refilling the sequence cache in the middle of a statement neither changes the result nor skips values."""
 
     async def run() -> None:
@@ -131,7 +133,7 @@ def test_sequence_cache_is_refilled_during_a_cursor_fetch() -> None:
     run_async(run())
 
 
-def test_nextval_in_split_at_fails_only_the_statement() -> None:
+def test_nextval_in_a_split_at_clause_is_rejected_and_the_session_stays_usable() -> None:
     """SPLIT AT evaluates its expressions synchronously, so nextval() cannot wait for the sequence cache to be
     refilled.
     """

@@ -64,7 +64,7 @@ def column(random: Random, count: int) -> list[Any]:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_sort_matches_the_reference_with_and_without_spilling(
+def test_sort_operator_matches_a_naive_sort_with_and_without_spilling(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     random = Random(seed)

@@ -1,4 +1,4 @@
-"""Behavior of `ctid` and `xmin` that comparisons with PostgreSQL do not cover."""
+"""Tests of the system columns `ctid` and `xmin`, for behavior that is not compared with PostgreSQL elsewhere."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_rows_with_colliding_key_hashes_get_distinct_ctids(monkeypatch):
     run_async(run())
 
 
-def test_conditions_on_ctid_are_lookups_by_key():
+def test_conditions_on_ctid_are_planned_as_index_lookups():
     async def run():
         session = await Database().session()
         await session.execute("CREATE TABLE t (k uuid PRIMARY KEY, n int)")
@@ -88,7 +88,7 @@ def test_cached_ctid_plan_stays_correct_when_an_ancestor_gains_a_primary_key():
     run_async(run())
 
 
-def test_policy_of_a_partitioned_table_can_read_ctid_and_xmin():
+def test_row_security_policy_of_a_partitioned_table_can_read_ctid_and_xmin():
     async def run():
         db = Database()
         owner = await db.session()

@@ -177,7 +177,7 @@ def test_backfilled_indexes_match_the_table() -> None:
     assert run_async(run()) == 5000
 
 
-def test_failed_backfill_leaves_garbage_that_is_collected() -> None:
+def test_index_entries_of_a_failed_backfill_are_garbage_collected() -> None:
     async def run() -> tuple[str, int, int]:
         db = Database()
         session = await db.session()
@@ -196,7 +196,7 @@ def test_failed_backfill_leaves_garbage_that_is_collected() -> None:
     assert before > after == 5000
 
 
-def test_dropped_and_truncated_data_is_collected() -> None:
+def test_rows_of_dropped_and_truncated_tables_are_garbage_collected() -> None:
     async def run() -> int:
         db = Database()
         session = await db.session()
@@ -231,7 +231,10 @@ CONDITIONS = (
 
 @pytest.mark.parametrize("condition", CONDITIONS)
 def test_pushed_down_filter_matches_the_same_filter_at_the_gateway(condition: str) -> None:
-    """The subquery with random() prevents pushdown in the second query."""
+    """The filter runs once pushed down to the leaseholder, and once on the gateway node.
+
+    A subquery that calls random() prevents pushdown in the second case.
+    """
 
     async def run() -> tuple[list[Any], list[Any], bool]:
         session = await Database().session()
@@ -322,7 +325,7 @@ def test_expression_index_needs_no_table_rewrite_and_survives_a_change_of_its_fu
     run_async(run())
 
 
-def test_constraint_errors_and_show_tables_report_the_schema() -> None:
+def test_constraint_errors_and_show_tables_report_the_schema_name() -> None:
     async def run() -> None:
         session = await Database().session()
         await session.execute("CREATE SCHEMA s")

@@ -171,7 +171,7 @@ def test_vector_index_created_on_an_empty_partitioned_table_finds_later_rows():
     run_async(run())
 
 
-def test_ivfflat_probes_controls_search_accuracy(monkeypatch):
+def test_ivfflat_probes_setting_controls_search_accuracy(monkeypatch):
     monkeypatch.setattr(centroids, "DIVIDED_ROWS_MIN", 100)
 
     async def run():
@@ -187,7 +187,7 @@ def test_ivfflat_probes_controls_search_accuracy(monkeypatch):
     run_async(run())
 
 
-def test_search_distinguishes_vectors_with_the_same_quantized_code():
+def test_nearest_neighbor_search_distinguishes_vectors_that_are_equal_after_quantization():
     async def run():
         session = await Database().session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY, v vector(2))")
@@ -200,7 +200,7 @@ def test_search_distinguishes_vectors_with_the_same_quantized_code():
     run_async(run())
 
 
-def test_search_ignores_dimension_mismatches_in_rows_that_the_filter_excludes():
+def test_nearest_neighbor_search_ignores_dimension_mismatches_in_rows_that_the_filter_excludes():
     async def run():
         session = await Database().session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY, model int, v vector)")
@@ -242,7 +242,7 @@ def test_new_extension_types_and_indexes_are_rejected_before_the_cluster_upgrade
     run_async(run())
 
 
-def test_vector_index_entry_encoding_is_stable():
+def test_stored_format_of_vector_index_entries_does_not_change():
     columns = (ColumnDesc(0, "k", 23), ColumnDesc(1, "v", VECTOR.oid, 2))
     lists = tuple(quantize(np.array(one), 63) for one in ([0, 1], [5, -2]))
     index = IndexDesc(2, "i", (1,), (False,), method="hnsw", opclasses=("vector_l2_ops",), centroids=lists)

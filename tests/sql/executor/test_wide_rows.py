@@ -1,4 +1,4 @@
-"""Operators keep only a few wide rows in memory at a time."""
+"""Query operators, such as sorts and joins, keep only a few rows in memory at a time if each row is very large."""
 
 from __future__ import annotations
 
@@ -130,7 +130,7 @@ def test_failed_statement_promptly_frees_the_memory_of_its_cte(
     run_async(run())
 
 
-def test_window_memory_limit_counts_shared_values_only_once() -> None:
+def test_window_function_memory_limit_counts_a_value_shared_by_many_rows_only_once() -> None:
     async def run() -> None:
         database = Database()
         database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))

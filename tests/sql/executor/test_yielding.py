@@ -49,7 +49,7 @@ def test_long_statement_yields_to_the_event_loop(sql: str, work: int) -> None:
     assert turns >= work // PAUSE_ROWS
 
 
-def test_sort_that_yields_is_correct_and_stable() -> None:
+def test_sort_that_yields_to_the_event_loop_is_correct_and_stable() -> None:
     sql = f"SELECT g % 5, g % 3, g FROM generate_series(1, {ROWS}) g ORDER BY 1 DESC, 2"
     _, rows = run_async(turns_during(sql))
     expected = [(g % 5, g % 3, g) for g in range(1, ROWS + 1)]

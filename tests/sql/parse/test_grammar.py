@@ -33,7 +33,7 @@ def test_stored_parser_tables_are_up_to_date() -> None:
     ), "run python -m txndb.sql.parse.build"
 
 
-def test_shift_reduce_conflicts_are_the_known_ones(caplog: pytest.LogCaptureFixture) -> None:
+def test_grammar_has_only_the_expected_shift_reduce_conflicts(caplog: pytest.LogCaptureFixture) -> None:
     level = logger.level
     try:
         with caplog.at_level(logging.DEBUG, logger=logger.name):
@@ -51,7 +51,7 @@ def test_shift_reduce_conflicts_are_the_known_ones(caplog: pytest.LogCaptureFixt
     assert set(tables.rules) == set(stored.rules)
 
 
-def test_every_rule_action_exists_and_every_keyword_is_declared() -> None:
+def test_every_grammar_action_is_implemented_and_every_keyword_is_declared() -> None:
     tables = lalr.load()
     assert [r.action for r in tables.rules if r.action and r.action not in ACTIONS] == []
     punctuation = {
@@ -73,7 +73,9 @@ def test_every_rule_action_exists_and_every_keyword_is_declared() -> None:
     assert {t for t in terminals if not t.endswith("_LA")} - punctuation - KEYWORDS == set()
 
 
-def test_fast_path_for_constants_builds_the_same_trees(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parser_builds_the_same_syntax_trees_with_and_without_its_fast_path_for_constants(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     sql = (
         "INSERT INTO t VALUES (1, 'a', 2.5, NULL, $1, TRUE), (-1, 'b' || 'c', 1 + 2, (3), DEFAULT, FALSE);"
         "SELECT f(1, 'x'), a IN (1, 2), (1, 2), varchar '3', a::numeric(10, 2), extract('year' FROM b), a[1],"

@@ -1,4 +1,7 @@
-"""The lexer, the normalizer, redaction, the shell and the driver agree on words, strings and comments."""
+"""All code that scans SQL text agrees on where words, strings and comments begin and end.
+
+This covers the lexer, query normalization, log redaction, the SQL shell and the Python driver.
+"""
 
 import re
 import string
@@ -23,7 +26,7 @@ def test_character_classes_match_the_expected_characters():
     assert set(re.findall(lexical.IN_WORD, everything)) == {*letters, *string.digits, "$"}
 
 
-def test_the_shell_ends_statements_where_the_server_does():
+def test_sql_shell_finds_the_same_statement_boundaries_as_the_server():
     for first in ("SELECT $körper$a;b$körper$", "SELECT 1 AS in€$a$"):
         assert spans(f"{first}; SELECT $a$")[0] == [(0, len(first))]
 

@@ -1,4 +1,4 @@
-"""Normalization replaces constants with parameters. Substituting them back must give the original syntax tree."""
+"""Query normalization replaces constants with parameters. Restoring the constants gives the original syntax tree."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ def test_type_of_a_numeric_constant_depends_on_its_magnitude() -> None:
     assert normalized.kinds == ("int4", "int4", "int8", "numeric", "numeric", "numeric", "unknown")
 
 
-def test_normalized_positions_map_back_to_the_original_text() -> None:
+def test_positions_in_normalized_sql_map_back_to_the_original_text() -> None:
     sql = "SELECT 'abcdef', x FROM t WHERE b = 12345 AND y"
     normalized = normalize(sql)
     assert normalized.text == "SELECT $1, x FROM t WHERE b = $2 AND y"

@@ -71,7 +71,7 @@ def test_operators_group_by_precedence_and_associativity(chain: str, grouped: st
         assert expression(chain) == expression(grouped)
 
 
-def test_and_chains_are_flattened_except_across_parentheses() -> None:
+def test_chained_and_operators_are_flattened_except_across_parentheses() -> None:
     assert expression("a AND b AND c") == ast.BoolOp("AND", tuple(ast.ColumnRef((x,)) for x in "abc"))
     assert expression("a AND (b AND c)") != expression("a AND b AND c")
 
@@ -126,7 +126,9 @@ def test_syntax_errors_report_a_message_and_position(sql: str, message: str, pos
         ("COPY t FROM '/etc/passwd'", "COPY with a file or a program on the server is not supported yet", 13),
     ],
 )
-def test_unsupported_feature_errors_name_the_construct(sql: str, message: str, position: int) -> None:
+def test_unsupported_feature_errors_say_which_sql_construct_is_unsupported(
+    sql: str, message: str, position: int
+) -> None:
     with pytest.raises(FeatureNotSupportedError) as error:
         parse(sql)
     assert (error.value.code, error.value.message, error.value.position) == ("0A000", message, position)
@@ -143,7 +145,7 @@ def test_keywords_are_accepted_as_identifiers_where_unambiguous() -> None:
     assert [t.alias for t in query.body.targets[6:]] == ["select", "user_", "filter"]
 
 
-def test_nodes_record_their_source_positions() -> None:
+def test_syntax_tree_nodes_record_their_positions_in_the_sql_text() -> None:
     sql = "select 'é' || a ; /* x */ (select 2) -- y\n;"
     first, second = parse(sql)
     assert sql[first.pos - 1 : first.end] == "select 'é' || a"

@@ -1,4 +1,4 @@
-"""The tokenizer follows PostgreSQL's lexical rules, and `scan` covers every character."""
+"""The tokenizer follows PostgreSQL's lexical rules, and `scan` assigns every character of the SQL text to a token."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ _PIECES = st.sampled_from(
 
 
 @given(st.lists(st.one_of(_PIECES, st.text(max_size=3)), max_size=30).map("".join))
-def test_scan_covers_the_text_and_agrees_with_tokenize(sql: str) -> None:
+def test_lexical_scan_covers_every_character_and_agrees_with_tokenize(sql: str) -> None:
     scanned = list(scan(sql))
     assert "".join(sql[t.start : t.end] for t in scanned) == sql
     try:

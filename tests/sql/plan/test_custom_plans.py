@@ -1,4 +1,7 @@
-"""The plan cache has one plan per class of selectivity, or a generic plan if parameter values do not matter."""
+"""Executions of a statement share a cached custom plan if their parameter values have similar selectivity.
+
+If the parameter values do not affect selectivity, all executions share one generic plan.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +83,7 @@ def test_values_with_equal_selectivity_share_the_generic_plan(planned):
     assert planned == []
 
 
-def test_narrow_and_wide_ranges_get_different_plans(planned):
+def test_narrow_and_wide_between_conditions_get_different_plans(planned):
     run(
         *(
             f"SELECT count(note) FROM t WHERE k BETWEEN {low} AND {high}"
@@ -105,7 +108,7 @@ def test_plan_cache_mode_forces_generic_or_custom_plans(planned):
     assert len(planned) == 3
 
 
-def test_a_statement_has_a_bounded_number_of_plans(planned):
+def test_a_statement_has_a_bounded_number_of_cached_custom_plans(planned):
     ends = (5, 30, 100, 500, 2000)
     assert run(*(f"SELECT count(*) FROM t WHERE id <= {a} AND k <= {b}" for a in ends for b in ends)) == [
         (2000,)

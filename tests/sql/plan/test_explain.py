@@ -1,4 +1,7 @@
-"""EXPLAIN ANALYZE, parameters and structured formats. `postgres/explain.txt` tests the text layout."""
+"""Tests of EXPLAIN with ANALYZE, with query parameters, and with JSON or XML output.
+
+The layout of plain text output is tested in `postgres/explain.txt`.
+"""
 
 from __future__ import annotations
 
@@ -93,11 +96,11 @@ def test_explain_analyze_keeps_aggregate_pushdown_and_counts_the_scanned_rows(co
 
 
 @pytest.mark.parametrize(("where", "count"), [("a = 5", 1), ("a BETWEEN 390 AND 410", 2), ("a + b > 0", 3)])
-def test_explain_analyze_reports_the_ranges_touched(conn, where, count):
+def test_explain_analyze_reports_how_many_key_ranges_a_scan_read(conn, where, count):
     assert nodes(conn, f"SELECT * FROM t WHERE {where}")[0]["Ranges Touched"] == count
 
 
-def test_explain_analyze_executes_once_and_plain_explain_not_at_all(conn):
+def test_explain_analyze_executes_the_statement_once_and_plain_explain_does_not_execute_it(conn):
     conn.execute("CREATE TABLE log (n serial)")
     text(conn, "INSERT INTO log DEFAULT VALUES")
     text(conn, "ANALYZE INSERT INTO log DEFAULT VALUES")
@@ -155,7 +158,7 @@ def test_explain_analyze_of_create_table_as_is_rejected(conn):
 
 
 @pytest.mark.process
-def test_postgres_fdw_reads_the_estimates(postgres_url, tmp_path):
+def test_postgres_fdw_reads_row_estimates_from_the_explain_output_of_txndb(postgres_url, tmp_path):
     with LocalCluster(tmp_path, 1) as cluster, psycopg.connect(postgres_url) as postgres:
         with psycopg.connect(cluster.nodes[0].url, autocommit=True) as ours:
             ours.execute("CREATE TABLE r AS SELECT g AS a FROM generate_series(1, 123) g; ANALYZE r")

@@ -38,7 +38,7 @@ CREATE VIEW totals AS SELECT user_id, sum(total) AS spent FROM orders GROUP BY u
 CREATE VIEW guarded WITH (security_barrier) AS SELECT id, email FROM users WHERE region = 1;
 ANALYZE users, orders, regions;
 """
-"""The first three tables are empty, and were never analyzed."""
+"""The tables `emp`, `dept` and `pair` are empty and have no statistics."""
 
 
 async def _explain(session: Session, text: str) -> str:
@@ -99,7 +99,7 @@ def test_access_path_workload_queries_use_their_intended_plans() -> None:
     run_async(run())
 
 
-def test_pushing_a_limit_through_subqueries_does_not_blow_up_the_sort_key() -> None:
+def test_pushing_a_limit_through_subqueries_does_not_grow_the_sort_expression_exponentially() -> None:
     query = "SELECT k FROM generate_series(1, 3) k"
     for _ in range(16):
         query = f"SELECT k + k - k AS k FROM ({query}) s"

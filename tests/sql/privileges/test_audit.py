@@ -23,7 +23,7 @@ from txndb.sql.session.statement_stats import KINDS_MAX, Statements
         "PASSWORD 'unescaped'secret'",
     ],
 )
-def test_password_is_redacted_however_it_is_quoted(rest):
+def test_password_is_redacted_from_the_log_in_every_quoting_style(rest):
     line = for_log(f"CREATE USER u {rest}")
     assert "secret" not in line
     assert line.startswith("CREATE USER u") and line.endswith("PASSWORD ?")

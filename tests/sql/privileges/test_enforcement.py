@@ -128,7 +128,9 @@ def test_historical_transaction_does_not_restore_revoked_superuser_status(root, 
     "policy",
     ["NULLIF(who, 'bob') = current_user", "who = current_setting('my.name')", "who IN (SELECT current_user)"],
 )
-def test_user_expressions_are_never_evaluated_on_hidden_rows(keeper, ann, policy, family):
+def test_user_expressions_are_never_evaluated_on_rows_hidden_by_a_policy_or_security_barrier(
+    keeper, ann, policy, family
+):
     keeper.execute(ENABLE_POLICY.format(policy) + "; CREATE TABLE c (PRIMARY KEY (k)) INHERITS (t)" * family)
     keeper.execute(
         f"CREATE VIEW w WITH (security_barrier) AS SELECT * FROM t WHERE {policy}; GRANT ALL ON w TO ann"
@@ -237,7 +239,7 @@ def test_stored_definition_requires_usage_on_the_schemas_it_references(keeper, a
         assert is_denied(keeper, sql), sql
 
 
-def test_index_build_and_view_refresh_run_functions_as_the_owner(root, ann):
+def test_index_build_and_view_refresh_run_functions_as_the_owner_of_the_relation(root, ann):
     ann.execute(
         "CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT count(*) FROM pg_authid';"
         "CREATE TABLE u AS SELECT 1 AS k; CREATE MATERIALIZED VIEW m AS SELECT f(1) WITH NO DATA"

@@ -1,4 +1,4 @@
-"""The advisory lock table with delayed releases, late lease renewals and lagging clocks."""
+"""Advisory locks stay exclusive when a lock release or a lease renewal is delayed, or when a node's clock lags."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def holder(lease, number, node=1, process=1):
     return Holder(SessionId(node, lease.number, process), shared=False, number=number, incarnation=1)
 
 
-def test_delayed_release_does_not_remove_a_newer_lock() -> None:
+def test_delayed_release_of_an_advisory_lock_does_not_undo_a_later_acquisition() -> None:
     async def run():
         db = await Database().start()
         locks, other = table(db, 1), table(db, 2)
@@ -47,7 +47,7 @@ def test_delayed_release_does_not_remove_a_newer_lock() -> None:
     run_async(run())
 
 
-def test_expired_lease_is_not_renewed_by_a_node_whose_clock_lags() -> None:
+def test_expired_advisory_lock_lease_is_not_renewed_by_a_node_whose_clock_lags() -> None:
     async def run():
         db = await Database().start()
         locks, other = table(db, 1), table(db, 2)

@@ -1,4 +1,4 @@
-"""The implicit transaction of a batch, which is a series of extended-protocol messages up to a Sync."""
+"""The extended-protocol messages up to a Sync message form a batch, which runs as one implicit transaction."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ async def _query(session: Session, sql: str) -> list[str]:
 
 
 async def _committed_keys(db: Database) -> list[Any]:
-    """Return the table's keys as another session sees them."""
+    """Return the primary keys of the committed rows in table `t`, read through a new session."""
     return await rows(await db.session(), "SELECT a FROM t ORDER BY a")
 
 
 @pytest.mark.parametrize("text", ["INSERT INTO t VALUES (2, 2)", "SELECT 1; INSERT INTO t VALUES (2, 2)"])
-def test_simple_query_commits_an_unsynced_batch(text: str) -> None:
+def test_simple_query_commits_an_extended_protocol_batch_sent_without_sync(text: str) -> None:
     async def run() -> None:
         db, session = await _with_table()
         await _send(session, "INSERT INTO t VALUES (1, 1)")
@@ -51,7 +51,7 @@ def test_simple_query_commits_an_unsynced_batch(text: str) -> None:
     run_async(run())
 
 
-def test_empty_simple_query_commits_an_unsynced_batch() -> None:
+def test_empty_simple_query_commits_an_extended_protocol_batch_sent_without_sync() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await _send(session, "INSERT INTO t VALUES (1, 1)")
@@ -62,7 +62,7 @@ def test_empty_simple_query_commits_an_unsynced_batch() -> None:
 
 
 @pytest.mark.parametrize("text", ["SELECT 1 / 0", "SELEC", "SELECT 1; SELECT 1 / 0"])
-def test_failed_simple_query_rolls_back_an_unsynced_batch(text: str) -> None:
+def test_failed_simple_query_rolls_back_an_extended_protocol_batch_sent_without_sync(text: str) -> None:
     async def run() -> None:
         db, session = await _with_table()
         await _send(session, "INSERT INTO t VALUES (1, 1)")
@@ -89,7 +89,7 @@ def test_a_query_whose_commit_fails_gives_no_result() -> None:
 
 
 @pytest.mark.parametrize("text", ["COPY t FROM STDIN", "SELECT 1; COPY t FROM STDIN"])
-def test_copy_from_commits_before_reporting_completion(text: str) -> None:
+def test_copy_from_stdin_is_committed_before_reporting_completion(text: str) -> None:
     """If the commit fails, the COPY must fail instead of returning its command tag."""
 
     async def copied(session: Session) -> str:
@@ -116,7 +116,7 @@ def test_copy_from_commits_before_reporting_completion(text: str) -> None:
     run_async(run())
 
 
-def test_copy_to_commits_before_reporting_completion() -> None:
+def test_copy_to_stdout_commits_the_implicit_transaction_before_reporting_completion() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await _send(session, "INSERT INTO t VALUES (1, 1)")
@@ -128,7 +128,7 @@ def test_copy_to_commits_before_reporting_completion() -> None:
     run_async(run())
 
 
-def test_begin_turns_an_unsynced_batch_into_a_transaction_block() -> None:
+def test_begin_turns_an_open_extended_protocol_batch_into_a_transaction_block() -> None:
     async def run() -> None:
         _db, session = await _with_table()
         await _send(session, "INSERT INTO t VALUES (1, 1)")
@@ -171,7 +171,7 @@ async def _tables(session: Session) -> list[Any]:
         (["INSERT INTO t VALUES (5, 5)", "VACUUM"], "25001"),
     ],
 )
-def test_failed_batch_is_rolled_back_completely(texts: list[str], code: str) -> None:
+def test_failed_extended_protocol_batch_is_rolled_back_completely(texts: list[str], code: str) -> None:
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("INSERT INTO t VALUES (1, 1)")
@@ -183,7 +183,7 @@ def test_failed_batch_is_rolled_back_completely(texts: list[str], code: str) -> 
     run_async(run())
 
 
-def test_copy_in_a_failed_batch_is_rolled_back() -> None:
+def test_copy_statement_in_a_failed_extended_protocol_batch_is_rolled_back() -> None:
     async def run() -> None:
         db, session = await _with_table()
         copy: Any = (await _send(session, "COPY t FROM STDIN")).copy
@@ -195,7 +195,7 @@ def test_copy_in_a_failed_batch_is_rolled_back() -> None:
     run_async(run())
 
 
-def test_set_in_a_failed_batch_is_rolled_back() -> None:
+def test_set_statement_in_a_failed_extended_protocol_batch_is_rolled_back() -> None:
     async def run() -> None:
         _db, session = await _with_table()
         await _batch_error(session, "SET application_name = 'x'", "SELECT 1 / 0")
@@ -209,7 +209,11 @@ def test_set_in_a_failed_batch_is_rolled_back() -> None:
 
 @pytest.mark.parametrize("max_rows", [0, 5])
 def test_batch_that_reads_and_then_writes_cannot_lose_a_concurrent_update(max_rows: int) -> None:
-    """The client may already have seen the SELECT's result after a Flush, so the batch must fail."""
+    """Another transaction updates a row between the SELECT and the UPDATE of an extended-protocol batch.
+
+    The batch must fail instead of being retried, because the client may have received the SELECT's result by sending
+    a Flush message.
+    """
 
     async def run() -> None:
         db, session = await _with_table()
@@ -253,7 +257,7 @@ def test_single_statement_followed_by_sync_autocommits() -> None:
     run_async(run())
 
 
-def test_default_read_only_applies_to_batches_and_multi_statement_queries() -> None:
+def test_default_transaction_read_only_setting_applies_to_batches_and_multi_statement_queries() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("INSERT INTO t VALUES (1, 1)")
@@ -332,7 +336,7 @@ def test_prepared_statement_survives_ddl_that_keeps_its_result_columns() -> None
     run_async(run())
 
 
-def test_prepared_execute_fails_if_its_target_was_redefined_with_other_columns() -> None:
+def test_prepared_execute_command_fails_if_the_statement_it_runs_was_redefined_with_other_columns() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await session.execute("PREPARE ins AS INSERT INTO t VALUES ($1) RETURNING a")

@@ -42,7 +42,7 @@ async def _string(session: Session) -> None:
 
 
 @pytest.mark.parametrize("transaction", [_block, _batch, _string])
-def test_failed_commit_reverts_settings(
+def test_failed_commit_reverts_the_settings_changed_in_the_transaction(
     transaction: Callable[[Session], Awaitable[None]],
 ) -> None:
     async def run() -> None:
@@ -60,7 +60,7 @@ def test_failed_commit_reverts_settings(
 
 
 def test_failed_commit_at_sync_closes_portals() -> None:
-    """A leaked portal would make its name unusable for the rest of the session."""
+    """If the failed commit left a portal open, the session could never bind another portal of the same name."""
 
     async def run() -> None:
         db, session = await _with_table()
@@ -79,8 +79,10 @@ def test_failed_commit_at_sync_closes_portals() -> None:
 @pytest.mark.parametrize(
     "go_on", [lambda copy: copy.write(b"2\t2\n"), lambda copy: copy.finish()], ids=["write", "finish"]
 )
-def test_cancel_between_data_messages_aborts_copy_from(go_on: Callable[[Any], Awaitable[None]]) -> None:
-    """The cancel request must take effect although the session is only waiting for more data."""
+def test_cancel_request_between_data_messages_aborts_copy_from_stdin(
+    go_on: Callable[[Any], Awaitable[None]],
+) -> None:
+    """A cancel request must abort COPY even while the session is idle, waiting for the client's next data message."""
 
     async def run() -> None:
         _db, session = await _with_table()
@@ -95,7 +97,7 @@ def test_cancel_between_data_messages_aborts_copy_from(go_on: Callable[[Any], Aw
     run_async(run())
 
 
-def test_cancel_between_batches_aborts_copy_to() -> None:
+def test_cancel_request_between_row_batches_aborts_copy_to_stdout() -> None:
     async def run() -> None:
         _db, session = await _with_table()
         await session.execute("INSERT INTO t SELECT g, g FROM generate_series(1, 2000) g")
@@ -111,7 +113,7 @@ def test_cancel_between_batches_aborts_copy_to() -> None:
 
 
 def test_cancel_between_statements_aborts_a_multi_statement_query() -> None:
-    """The cancel request arrives while a slow client is reading the first result."""
+    """The cancel request arrives while a slow client is reading the result of the query's first statement."""
 
     async def run() -> None:
         _db, session = await _with_table()

@@ -55,7 +55,7 @@ def _parameters(first: int, count: int) -> str:
 
 
 @pytest.mark.parametrize("first", ["", "BEGIN; "])
-def test_long_multi_statement_query_yields_and_can_be_canceled(first: str) -> None:
+def test_long_multi_statement_query_yields_to_the_event_loop_and_can_be_canceled(first: str) -> None:
     async def run() -> None:
         session = await _session()
         text = first + "INSERT INTO t VALUES (1, 1, 'x'); DELETE FROM t;" * 100
@@ -74,7 +74,7 @@ def test_long_multi_statement_query_yields_and_can_be_canceled(first: str) -> No
     run_async(run())
 
 
-def test_in_list_with_ten_thousand_parameters_yields_and_is_planned_once(
+def test_in_list_with_ten_thousand_parameters_yields_to_the_event_loop_and_is_planned_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     planned: list[ast.Statement] = []
@@ -103,7 +103,9 @@ def test_in_list_with_ten_thousand_parameters_yields_and_is_planned_once(
     run_async(run())
 
 
-def test_insert_with_65001_parameters_yields_and_generates_no_code(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_insert_with_65001_parameters_yields_to_the_event_loop_and_generates_no_code(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     compiled: list[str] = []
     function = Codegen.function
 
@@ -130,7 +132,10 @@ def test_insert_with_65001_parameters_yields_and_generates_no_code(monkeypatch: 
 
 
 def test_long_values_list_with_expressions_is_compiled_in_chunks() -> None:
-    """The rows mix parameters, casts, defaults and constants. Each must get its own values and serial number."""
+    """The rows of a long VALUES list mix parameters, casts, defaults and constants.
+
+    Each inserted row must get its own values, including a distinct value in the serial column.
+    """
 
     async def run() -> None:
         session = await Database().session()
@@ -155,7 +160,7 @@ def test_long_values_list_with_expressions_is_compiled_in_chunks() -> None:
     run_async(run())
 
 
-def test_long_simple_query_yields_and_reports_error_positions() -> None:
+def test_long_simple_query_yields_to_the_event_loop_and_reports_error_positions() -> None:
     async def run() -> None:
         session = await _session()
         values = ", ".join(f"({i}, {i}, 'x')" for i in range(5_000))
@@ -246,7 +251,7 @@ _LONG: dict[str, tuple[str, list[tuple[object, ...]]]] = {
 
 
 @pytest.mark.parametrize("name", _LONG)
-def test_long_statement_compiles_to_short_functions_and_returns_correct_rows(
+def test_long_statement_compiles_to_short_python_functions_and_returns_correct_rows(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Generated functions must be short, because Python's compiler takes superlinear time and cannot be interrupted."""
@@ -308,7 +313,7 @@ def test_cancel_interrupts_parsing_binding_and_code_generation(
     run_async(run())
 
 
-def test_statement_timeout_covers_parsing() -> None:
+def test_statement_timeout_includes_the_time_spent_parsing() -> None:
     async def run() -> None:
         session = await _session()
         await session.execute("SET statement_timeout = 1")
@@ -330,7 +335,7 @@ def test_evaluating_a_long_filter_yields_to_the_event_loop() -> None:
     run_async(run())
 
 
-def test_a_text_with_far_too_many_tokens_is_refused_before_it_is_scanned() -> None:
+def test_sql_text_with_far_too_many_tokens_is_rejected_before_tokenization() -> None:
     terms = limits.STATEMENT_TOKENS_MAX // 4
     check_length("1e+5 = 'a''b' OR " * (terms - 1))
     with pytest.raises(TxndbError, match=f"has more than {limits.STATEMENT_TOKENS_MAX} tokens"):

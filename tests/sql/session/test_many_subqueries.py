@@ -1,4 +1,4 @@
-"""Select lists with hundreds of subqueries."""
+"""A SELECT whose output list contains hundreds of subqueries returns correct results."""
 
 from __future__ import annotations
 

@@ -103,7 +103,7 @@ async def _execute(session, sql):
 
 
 async def _dry_run(session, sql):
-    """Return the first column or the error code of a statement, and undo what it did."""
+    """Run a statement and roll it back. Return the values of its first result column, or its SQLSTATE if it failed."""
     await _execute(session, "BEGIN")
     found = await outcome(session, sql)
     await _execute(session, "ROLLBACK")
@@ -121,7 +121,7 @@ def _count_calls(monkeypatch, module, name, calls):
 
 
 @pytest.mark.parametrize(("sql", "change", "expected"), CHANGES)
-def test_ddl_invalidates_the_cached_plans_that_depend_on_it(sql, change, expected):
+def test_ddl_invalidates_the_cached_plans_that_depend_on_the_changed_object(sql, change, expected):
     async def run():
         root, ann = await _sessions()
         assert isinstance(await _dry_run(ann, sql), list)
@@ -190,7 +190,7 @@ def test_new_foreign_key_invalidates_a_for_update_plan_on_the_referenced_table(m
     assert calls == ["referenced_existence_keys"]
 
 
-def test_codecs_of_dropped_tables_are_evicted():
+def test_row_codecs_of_dropped_tables_are_evicted_from_the_cache():
     async def run():
         root = await Database().session()
         for _ in range(MEMO_SWEEP_MIN + 20):

@@ -1,4 +1,7 @@
-"""Portals with a row limit: which writes of their transaction they see, and when they are closed."""
+"""Tests of extended-protocol portals that are fetched a few rows at a time.
+
+They check which writes of its own transaction a portal sees, and when a portal is closed.
+"""
 
 from __future__ import annotations
 
@@ -145,8 +148,10 @@ def test_error_from_materializing_a_portal_is_deferred_until_it_is_fetched(max_r
     ],
 )
 @pytest.mark.parametrize("max_rows", [0, 2])
-def test_row_limit_applies_to_every_statement_that_returns_rows(sql: str, tag: str, max_rows: int) -> None:
-    """An exhausted portal returns no more rows, and does not repeat its writes."""
+def test_row_limit_of_an_execute_message_applies_to_every_statement_that_returns_rows(
+    sql: str, tag: str, max_rows: int
+) -> None:
+    """Executing a portal again after its last row returns no rows, and does not repeat its INSERT or UPDATE."""
 
     async def run() -> None:
         session = await _session()
@@ -183,7 +188,7 @@ def test_portal_does_not_see_later_writes_of_its_implicit_transaction() -> None:
     assert run_async(run()) == ROWS
 
 
-def test_rollback_to_savepoint_keeps_portals_opened_before_it() -> None:
+def test_rollback_to_savepoint_keeps_portals_opened_before_the_savepoint() -> None:
     async def run() -> list[Any]:
         session = await _session()
         await session.execute("BEGIN")
@@ -195,8 +200,11 @@ def test_rollback_to_savepoint_keeps_portals_opened_before_it() -> None:
     assert run_async(run()) == ROWS
 
 
-def test_rollback_to_savepoint_closes_portals_opened_after_it() -> None:
-    """One portal is partly read, one reads a table whose creation is rolled back, and one is unread."""
+def test_rollback_to_savepoint_closes_portals_opened_after_the_savepoint() -> None:
+    """Three portals are opened after the savepoint, and the rollback must close them all.
+
+    One is partly fetched, one reads a table whose creation is rolled back, and one has not been executed.
+    """
 
     async def run() -> tuple[list[str], int]:
         session = await _session()

@@ -1,4 +1,4 @@
-"""The session: transactions, retries, prepared statements and portals, cancel, COPY."""
+"""Tests of SQL sessions: transactions, retries, prepared statements, portals, query cancellation and COPY."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_autocommit_statement_is_retried_after_conflicts() -> None:
     assert run_async(run()) == ("UPDATE 1", [(11,)])
 
 
-def test_wounded_transaction_fails_with_40001_and_its_retry_keeps_its_age() -> None:
+def test_wounded_transaction_fails_with_40001_and_is_retried_with_its_original_age() -> None:
     async def run() -> tuple[str, bool, bool, list[Any]]:
         _db, session = await _with_table()
         await session.execute("BEGIN")
@@ -85,7 +85,7 @@ def test_wounded_transaction_fails_with_40001_and_its_retry_keeps_its_age() -> N
         ("SELECT 1", "UPDATE t SET b = 0 WHERE a = 2", "SELECT 1; BEGIN"),
     ],
 )
-def test_retry_keeps_the_transaction_age_however_it_begins(begin, end, retry):
+def test_retried_transaction_keeps_its_original_age_whichever_statement_begins_the_retry(begin, end, retry):
     """Older transactions win lock conflicts, so a retry must inherit the age of the aborted transaction (rule K3)."""
 
     async def run():
@@ -106,8 +106,9 @@ def test_retry_keeps_the_transaction_age_however_it_begins(begin, end, retry):
 
 
 def test_error_in_a_wounded_transaction_is_reported_as_40001() -> None:
-    """A wounded transaction has lost its locks, so its statement's error may result from inconsistent reads (rule
-    K4).
+    """A transaction that an older transaction has wounded (aborted) no longer holds its locks.
+
+    Its errors may result from inconsistent reads, so they are reported as serialization failures (rule K4).
     """
 
     async def run() -> str:
@@ -123,7 +124,9 @@ def test_error_in_a_wounded_transaction_is_reported_as_40001() -> None:
 
 
 def test_rollback_to_savepoint_is_rejected_after_a_serialization_failure() -> None:
-    """Only a full rollback ends a transaction that has lost its locks (rule K7)."""
+    """A transaction that has lost its locks cannot resume from a savepoint, and must be rolled back entirely (rule
+    K7).
+    """
 
     async def run() -> list[str]:
         db, session = await _with_table()
@@ -145,8 +148,10 @@ def test_rollback_to_savepoint_is_rejected_after_a_serialization_failure() -> No
 
 @pytest.mark.parametrize("switched_off", [False, True])
 def test_transaction_block_is_never_retried_transparently(switched_off: bool) -> None:
-    """A transparent retry would commit values that the client computed from stale reads. Disabling rule K6 shows this
-    lost update.
+    """If the server retried an explicit transaction, it would commit values that the client computed from stale
+    reads.
+
+    Rule K6 forbids such retries. The test also runs with that rule disabled, to show that an update is then lost.
     """
 
     async def run() -> list[Any]:
@@ -193,7 +198,7 @@ def test_rollback_to_savepoint_reports_lost_locks_with_40001(failing: str) -> No
     assert run_async(run()) == ["40001", "E", 2, True, "25P02", "25P02", "ROLLBACK"]
 
 
-def test_failed_block_rejects_statements_and_commit_rolls_it_back() -> None:
+def test_failed_transaction_block_rejects_statements_and_treats_commit_as_rollback() -> None:
     async def run() -> list[str]:
         _db, session = await _with_table()
         states = [session.status]
@@ -250,7 +255,7 @@ def unreachable(monkeypatch: pytest.MonkeyPatch) -> list[Transaction]:
     return asked
 
 
-def test_unavailable_lock_check_ends_an_autocommit_transaction(
+def test_unreachable_leaseholder_during_the_check_for_lost_locks_ends_an_autocommit_transaction(
     unreachable: list[Transaction],
 ) -> None:
     async def run() -> None:
@@ -262,8 +267,10 @@ def test_unavailable_lock_check_ends_an_autocommit_transaction(
     assert [txn.attempt.state.has_ended for txn in unreachable] == [True]
 
 
-def test_unavailable_lock_check_fails_the_transaction_block(unreachable: list[Transaction]) -> None:
-    """The failed statement was partly executed, so its writes must not be committed."""
+def test_unreachable_leaseholder_during_the_check_for_lost_locks_fails_the_transaction_block(
+    unreachable: list[Transaction],
+) -> None:
+    """An INSERT fails on its second row, and the check for lost locks fails too. The first row must be rolled back."""
 
     async def run() -> tuple[str, str, list[Any]]:
         _db, session = await _with_table()
@@ -277,7 +284,7 @@ def test_unavailable_lock_check_fails_the_transaction_block(unreachable: list[Tr
     assert [txn.attempt.state.has_ended for txn in unreachable] == [True]
 
 
-def test_unavailable_lock_check_ends_the_transaction_of_a_copy(
+def test_unreachable_leaseholder_during_the_check_for_lost_locks_ends_a_copy_transaction(
     unreachable: list[Transaction],
 ) -> None:
     async def run() -> None:
@@ -290,7 +297,7 @@ def test_unavailable_lock_check_ends_the_transaction_of_a_copy(
     assert [txn.attempt.state.has_ended for txn in unreachable] == [True]
 
 
-def test_suspended_portal_cannot_be_fetched_in_a_failed_block() -> None:
+def test_suspended_portal_cannot_be_fetched_in_a_failed_transaction_block() -> None:
     async def run() -> None:
         _db, session = await _with_table()
         await session.execute("BEGIN")
@@ -305,7 +312,7 @@ def test_suspended_portal_cannot_be_fetched_in_a_failed_block() -> None:
     run_async(run())
 
 
-def test_prepare_infers_parameters_of_insert() -> None:
+def test_prepare_infers_the_parameter_types_of_an_insert() -> None:
     async def run() -> tuple[Any, Any]:
         _db, session = await _with_table()
         await session.execute("CREATE TABLE x (i bigint PRIMARY KEY, s varchar(5), n numeric(5,2), d date)")
@@ -315,7 +322,7 @@ def test_prepare_infers_parameters_of_insert() -> None:
     assert run_async(run()) == ((20, 1043, 1700, 1082), None)
 
 
-def test_extended_batch_is_one_transaction() -> None:
+def test_extended_protocol_batch_runs_as_one_transaction() -> None:
     async def run() -> list[Any]:
         _db, session = await _with_table()
         await session.prepare("i", "INSERT INTO t VALUES ($1, 0)", [])
@@ -391,7 +398,7 @@ class _Stalled:
         await asyncio.Event().wait()
 
 
-def test_cancel_ends_the_statement_with_57014() -> None:
+def test_cancel_request_fails_the_running_statement_with_query_canceled() -> None:
     async def run() -> tuple[str, list[Any]]:
         db, session = await _with_table()
         reached = asyncio.Event()

@@ -97,7 +97,7 @@ def test_set_transaction_keeps_a_suspended_portal(mode: str) -> None:
     assert run_async(run()) == [[(1,)], [(2,)]]
 
 
-def test_read_only_set_mid_transaction_is_shown_and_rejects_later_writes() -> None:
+def test_read_only_mode_set_mid_transaction_appears_in_show_and_rejects_later_writes() -> None:
     async def run() -> tuple[list[Any], list[str], list[Any]]:
         session = await _session()
         for sql in ("BEGIN", "EXECUTE ins(1, 1)", READ_ONLY):
@@ -116,7 +116,7 @@ def test_read_only_set_mid_transaction_is_shown_and_rejects_later_writes() -> No
     assert run_async(run()) == ([("on",)], ["25006"] * 3, [])
 
 
-def test_read_only_set_inside_a_savepoint_ends_with_the_savepoint() -> None:
+def test_read_only_mode_set_inside_a_savepoint_ends_with_the_savepoint() -> None:
     """As in PostgreSQL, both ROLLBACK TO and RELEASE undo a READ ONLY mode that was set after the savepoint."""
 
     async def run() -> list[Any]:
@@ -149,7 +149,9 @@ def test_read_only_set_inside_a_savepoint_ends_with_the_savepoint() -> None:
         (("BEGIN",), "SET TRANSACTION ISOLATION LEVEL READ COMMITTED", ""),
     ],
 )
-def test_late_mode_changes_are_rejected_as_in_postgres(before: tuple[str, ...], sql: str, code: str) -> None:
+def test_transaction_mode_changes_after_a_query_or_savepoint_are_rejected_as_in_postgres(
+    before: tuple[str, ...], sql: str, code: str
+) -> None:
     async def run() -> str:
         session = await _session()
         for earlier in before:
@@ -186,7 +188,7 @@ SET_OFF = "SET transaction_read_only TO off"
         (("BEGIN", READ_WRITE), "BEGIN READ ONLY; EXECUTE ins(1, 1)", "25006"),
     ],
 )
-def test_transaction_settings_behave_like_set_transaction(
+def test_setting_transaction_read_only_or_transaction_isolation_behaves_like_set_transaction(
     before: tuple[str, ...], sql: str, code: str
 ) -> None:
     async def run() -> str:
@@ -224,7 +226,7 @@ def test_transaction_modes_apply_to_a_multi_statement_query(sql: str, code: str)
 
 @pytest.mark.parametrize("mode", ["SET TRANSACTION READ ONLY", SET_ON, "BEGIN READ ONLY"])
 def test_read_only_mode_applies_to_an_extended_protocol_batch(mode: str) -> None:
-    """Writes before the mode change are committed, and writes after it are rejected."""
+    """Writes made before the transaction becomes read-only are committed, and later writes are rejected."""
 
     async def run() -> tuple[str, list[Any], list[Any]]:
         session = await _session()
@@ -270,7 +272,9 @@ def test_show_transaction_read_only_reports_the_effective_mode() -> None:
     assert run_async(run()) == ["on", "off", "on", "off"]
 
 
-def test_set_transaction_as_of_uses_the_historical_catalog(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_set_transaction_as_of_system_time_uses_the_historical_catalog(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """If the current catalog were used, any DDL after the AS OF timestamp would fail every statement with 40001 (rule
     S2).
     """

@@ -1,4 +1,7 @@
-"""Streaming of large results: buffering before the first row is sent, and errors and cleanup after it."""
+"""Large query results are streamed to the client.
+
+These tests cover buffering before the first row is sent, and errors and cleanup once streaming has begun.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +49,7 @@ async def _drain(result: Result) -> tuple[int, str]:
     return count, result.rest.tag
 
 
-def test_large_results_are_streamed_in_both_protocols() -> None:
+def test_large_results_are_streamed_in_the_simple_and_extended_query_protocols() -> None:
     async def run() -> None:
         _, session = await _session()
         async for result in session.simple("SELECT a FROM t; SELECT a FROM t ORDER BY a DESC"):
@@ -153,7 +156,7 @@ def test_error_during_streaming_fails_the_transaction_block() -> None:
     run_async(run())
 
 
-def test_cancel_between_batches_aborts_the_stream() -> None:
+def test_cancel_request_between_row_batches_aborts_a_streamed_result() -> None:
     async def run() -> None:
         _, session = await _session()
         result = await session.execute("SELECT a FROM t")
@@ -166,7 +169,7 @@ def test_cancel_between_batches_aborts_the_stream() -> None:
 
 
 @pytest.mark.parametrize("end", ["close", "session"])
-def test_closing_a_stream_or_its_session_releases_the_catalog_lease(end: str) -> None:
+def test_closing_a_streamed_result_or_its_session_releases_the_catalog_lease(end: str) -> None:
     async def run() -> None:
         _, session = await _session()
         result = await session.execute("SELECT a FROM t")

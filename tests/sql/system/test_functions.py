@@ -1,4 +1,6 @@
-"""System information functions, the reg* types, and catalog rows that no recorded query covers."""
+"""Tests of system information functions, object identifier types such as regclass, and the system catalog rows that
+`test_recorded_queries.py` does not cover.
+"""
 
 from __future__ import annotations
 
@@ -123,7 +125,7 @@ def test_set_config_behaves_like_set_and_set_local() -> None:
     assert asyncio.run(scenario()) == ["8MB", "8MB", "9MB", "8MB", None]
 
 
-def test_local_set_config_lasts_for_a_multi_statement_query() -> None:
+def test_transaction_local_set_config_lasts_until_the_end_of_a_multi_statement_query() -> None:
     async def scenario() -> list[str | None]:
         session = await make_session()
         string = "select set_config('search_path', 'own', true); select current_setting('search_path')"
@@ -218,7 +220,7 @@ def test_every_system_relation_can_be_read() -> None:
     asyncio.run(scenario())
 
 
-def test_oids_are_unique_within_a_catalog() -> None:
+def test_oids_are_unique_within_each_system_catalog_table() -> None:
     async def scenario() -> list[tuple[str, int, int]]:
         session = await make_session(*SAMPLE, "alter table dept add column x int check (x > 0)")
         found = []
@@ -272,14 +274,14 @@ def test_sizes_are_formatted_like_pg_size_pretty(size: int, text: str) -> None:
     assert size_text(size) == text
 
 
-def test_building_a_system_row_with_an_unknown_column_fails() -> None:
+def test_building_a_system_catalog_row_with_an_unknown_column_fails() -> None:
     relation = next(r for r in read_relations() if r.name == "pg_am")
     with pytest.raises(InternalError, match="pg_am has no column nix"):
         packer(relation)({"nix": 1})
 
 
 def test_correlated_exists_on_pg_type_is_false_when_no_row_matches() -> None:
-    """psql uses this subquery to recognize array types when it lists types."""
+    """When psql lists data types, it uses a correlated EXISTS on pg_type to recognize the array types."""
 
     async def scenario() -> list[str | None]:
         session = await make_session()

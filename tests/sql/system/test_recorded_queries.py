@@ -32,7 +32,7 @@ schemas, roles and functions.
 """
 
 
-def test_every_recorded_query_runs(postgres_records) -> None:
+def test_recorded_psql_catalog_queries_fail_only_for_missing_objects(postgres_records) -> None:
     queries = catalog_queries(postgres_records)
 
     async def scenario() -> dict[str, str]:
@@ -121,7 +121,7 @@ def _compare(records: Records, record_name: str, queries: list[str]) -> None:
 
 
 def test_psql_catalog_queries_match_postgres(postgres_records) -> None:
-    """A query about a single relation is repeated for each kind of relation."""
+    """Each psql query that takes a relation's oid runs for tables, indexes, a sequence and a nonexistent relation."""
     queries: dict[str, None] = {}
     for command, recorded in psql_commands(postgres_records).items():
         for sql in recorded:

@@ -1,4 +1,4 @@
-"""Any input text gives a value or a SQL error, and never another exception or unbounded work."""
+"""Parsing any text as a SQL value succeeds or raises a SQL error. It never raises another exception or hangs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Operations on huge values finish quickly or are rejected. Their results are too long for `tables/*.txt`."""
+"""Operations on huge SQL values finish quickly or are rejected.
+
+These cases are tested here because their results are too long for the expected-result files `tables/*.txt`.
+"""
 
 from __future__ import annotations
 
@@ -86,8 +89,10 @@ def test_oversized_string_and_array_results_are_rejected(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("number", [LARGEST, -LARGEST])
-def test_roman_format_of_a_huge_numeric_overflows_quickly(number: Decimal) -> None:
-    """Converting the number to an integer first would block the event loop for two seconds."""
+def test_roman_numeral_formatting_of_a_huge_numeric_overflows_quickly(number: Decimal) -> None:
+    """If to_char converted a huge numeric to an integer before checking that Roman numerals can express it, the event
+    loop would block for two seconds.
+    """
     assert assert_fast(lambda: number_to_char(number, "RN")) == "#" * 15
 
 

@@ -1,4 +1,7 @@
-"""Patterns that would stall a node time out or are rejected. `tables/regexes.txt` tests the matching itself."""
+"""Regular expressions and LIKE patterns time out or are rejected if they are expensive enough to stall a node.
+
+The results of ordinary matches are tested in `tables/regexes.txt`.
+"""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ def test_type_names_resolve_to_their_canonical_form(
     assert format_type(found.oid, found.typmod) == shown
 
 
-def test_quoted_char_is_the_internal_type() -> None:
+def test_quoted_type_name_char_resolves_to_the_internal_single_byte_type() -> None:
     assert lookup_type("char", quoted=True) == CHAR_INTERNAL
     assert format_type(18) == '"char"'
     assert (format_type(1042), format_type(0), format_type(999_999)) == ("character", "-", "???")
@@ -161,7 +161,7 @@ def test_numeric_overflow_error_states_the_limit() -> None:
     assert raised.value.detail == expected
 
 
-def test_resolution_errors_name_the_argument_types() -> None:
+def test_operator_and_function_resolution_errors_list_the_argument_types() -> None:
     with pytest.raises(SqlError) as raised:
         resolve_operator("+", INT4, TEXT)
     assert raised.value.message == "operator does not exist: integer + text"

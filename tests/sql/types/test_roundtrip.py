@@ -75,7 +75,7 @@ def same(sql_type: SqlType, a: Any, b: Any) -> bool:
 
 
 @pytest.mark.parametrize("name", VALUES)
-def test_text_and_binary_round_trip(name: str) -> None:
+def test_values_round_trip_through_the_text_and_binary_wire_formats(name: str) -> None:
     sql_type = lookup_type(name)
     to_text, from_text = text_encoder(sql_type), text_decoder(sql_type)
     to_binary, from_binary = binary_encoder(sql_type), binary_decoder(sql_type)
@@ -160,7 +160,7 @@ def test_values_round_trip_between_psycopg_and_txndb_codecs(value: Any, form: Fo
 
 
 @pytest.mark.parametrize("name", ["float8", "numeric", "interval", "int4[]", "char", "text"])
-def test_sort_keys_and_group_keys_agree(name: str) -> None:
+def test_sorting_and_grouping_agree_on_which_values_are_equal(name: str) -> None:
     sql_type = lookup_type(name)
     order, equal = sort_key(sql_type) or (lambda v: v), group_key(sql_type) or (lambda v: v)
     values = VALUES.get(name, st.text("a ", max_size=4))
@@ -175,7 +175,7 @@ def test_sort_keys_and_group_keys_agree(name: str) -> None:
     check()
 
 
-def test_nan_is_greatest_and_equals_itself() -> None:
+def test_nan_sorts_above_every_number_and_equals_itself() -> None:
     for name, nan, rest in (
         ("float8", float("nan"), [float("inf"), -1.0]),
         ("numeric", Decimal("NaN"), [Decimal(1)]),
