@@ -44,7 +44,7 @@ def test_random_statements_match_postgresql(servers: Servers) -> None:
 
 @pytest.mark.fuzz
 @pytest.mark.process
-def test_every_plan_gives_the_same_rows(servers: Servers) -> None:
+def test_queries_match_postgresql_under_random_planner_settings(servers: Servers) -> None:
     counts: Counter[str] = Counter()
     for seed in seeds(15)[::5]:  # use fewer seeds, because each is slow
         servers.sharded = not servers.sharded and bool(counts)  # shard the indexes for every second seed
@@ -53,7 +53,7 @@ def test_every_plan_gives_the_same_rows(servers: Servers) -> None:
     assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts
 
 
-def test_constants_are_written_as_literals_or_as_parameters() -> None:
+def test_fuzzer_renders_constants_as_sql_literals_or_as_bind_parameters() -> None:
     node = sql(
         "SELECT {}, {}, {}",
         Constant("", "int", value="-1"),
@@ -64,7 +64,7 @@ def test_constants_are_written_as_literals_or_as_parameters() -> None:
     assert Statement(node, bind=True).written() == ("SELECT $1::int, $2, $3::date", ("-1", "it's", None))
 
 
-def test_comparison_tolerates_only_differences_that_sql_leaves_unspecified() -> None:
+def test_reply_comparison_tolerates_only_differences_that_sql_leaves_unspecified() -> None:
     node, rows = sql(""), (("1",), (None,))
     forward, backward = Reply(rows=rows), Reply(rows=rows[::-1])
     assert not compare(Statement(node), forward, backward).differs

@@ -97,7 +97,10 @@ def literal(kind, value):
 
 
 class QueryGenerator:
-    """Generates random tables and queries. Indexing it by type returns an expression, for use with `str.format_map`."""
+    """Generates random tables and queries.
+
+    `generator[type_name]` returns a random SQL expression of that type, so `str.format_map` can fill in templates.
+    """
 
     def __init__(self, seed):
         self.rng, self.depth, self.aliases = Random(seed), 0, ["t"]

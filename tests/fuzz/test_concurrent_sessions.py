@@ -32,7 +32,7 @@ def test_random_concurrent_sessions_match_postgresql(oracle: Oracle) -> None:
     assert kinds >= {judge.SERIAL, judge.SAME, judge.MIGRATED}
 
 
-def test_same_seed_produces_the_same_history() -> None:
+def test_same_fuzzer_seed_produces_the_same_statements_replies_and_timings() -> None:
     assert run_script(generate(1)) == run_script(generate(1))
 
 
@@ -43,7 +43,7 @@ def test_fuzzer_detects_a_deliberately_injected_bug(oracle: Oracle, canary: str,
     assert not Trial(oracle, script).verdict.failure
 
 
-def test_failing_script_is_shrunk_to_two_transactions(oracle: Oracle) -> None:
+def test_shrinker_reduces_a_failing_fuzzer_script_to_two_transactions(oracle: Oracle) -> None:
     trial = Trial(oracle, generate(214), ["D11-parent"])
     shrunk = trial.shrunk(tries=12)
     assert shrunk.verdict.failure.startswith("A constraint is violated")
@@ -52,8 +52,9 @@ def test_failing_script_is_shrunk_to_two_transactions(oracle: Oracle) -> None:
 
 
 def _failure(oracle: Oracle, isolation: str, *statements: tuple[str, str, Reply]) -> str:
-    """Check a synthetic history, and return the failure, if any. Sessions a and b each run one transaction without
-    waits.
+    """Run the history checker on the given statements and replies, and return its failure message, if any.
+
+    Sessions "a" and "b" each run one transaction, and no statement waits for a lock.
     """
     script = Script(
         isolation=isolation,
@@ -75,7 +76,7 @@ def _failure(oracle: Oracle, isolation: str, *statements: tuple[str, str, Reply]
     return judge.judge(oracle, script, history).failure
 
 
-def test_write_skew_is_accepted_only_at_read_committed(oracle: Oracle) -> None:
+def test_history_checker_accepts_write_skew_at_read_committed_but_not_at_serializable(oracle: Oracle) -> None:
     skew = [
         (session, f"DELETE FROM t WHERE k = {key} AND (SELECT count(*) FROM t) = 2", Reply(tag="DELETE 1"))
         for key, session in enumerate("ab", 1)

@@ -63,7 +63,7 @@ def is_split(item: object) -> bool:
 @example(40)
 @example(292)
 @example(377)
-def test_corrupt_frame_does_not_crash_the_node_or_change_data(seed: int) -> None:
+def test_corrupt_network_frame_from_a_peer_does_not_crash_the_node_or_change_data(seed: int) -> None:
     rng = Random(seed)
     world, frames = record_frames()
     before = read_baseline(world)

@@ -37,7 +37,7 @@ ONE_HOST, HOSTS_APART = 1, 3
 
 
 class Recorder:
-    """A simulated cluster, with the RPCs and snapshots recorded during its setup."""
+    """Starts a simulated cluster, and records the RPCs and Raft snapshots that its nodes receive during setup."""
 
     def __init__(self, hosts: int = ONE_HOST) -> None:
         self.calls: list[tuple[int, str, bytes]] = []
@@ -89,7 +89,7 @@ async def try_call(node: Node, method: str, payload: bytes) -> None:
 
 
 async def send_snapshot(node: Node, sender: NodeId, bodies: Sequence[bytes]) -> bytes:
-    """Deliver a snapshot with valid checksums, and return the node's reply."""
+    """Deliver a Raft snapshot with valid checksums to `node`, and return the node's reply."""
     chain = Chain()
     header = chain.seal(bodies[0])
     return await node.on_snapshot(sender, header, sealed(bodies[1:], chain))
@@ -116,7 +116,7 @@ def test_corrupt_rpc_does_not_crash_the_node_or_change_data(hosts: int, seed: in
 
 @budget(3, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_corrupt_snapshot_does_not_crash_the_node_or_change_data(seed: int) -> None:
+def test_corrupt_raft_snapshot_does_not_crash_the_node_or_change_data(seed: int) -> None:
     rng = Random(seed)
     recorder = Recorder()
     for _ in range(40):
@@ -139,7 +139,7 @@ def test_corrupt_snapshot_does_not_crash_the_node_or_change_data(seed: int) -> N
     ],
     ids=["another range", "no range", "another index", "no state"],
 )
-def test_snapshot_with_an_inconsistent_header_is_rejected(
+def test_raft_snapshot_with_an_inconsistent_header_is_rejected(
     corrupt_header: Callable[[SnapshotHeader], SnapshotHeader],
 ) -> None:
     """If accepted, a stale snapshot with a corrupt range id could overwrite newer data of the range that it was taken
@@ -153,7 +153,7 @@ def test_snapshot_with_an_inconsistent_header_is_rejected(
     assert read_baseline(recorder.world) == recorder.baseline
 
 
-def test_join_request_with_a_negative_node_id_adds_no_member() -> None:
+def test_node_with_a_negative_id_cannot_join_the_cluster() -> None:
     recorder = Recorder()
     joins = [
         msgspec.msgpack.decode(payload, type=JoinRequest)
@@ -167,13 +167,13 @@ def test_join_request_with_a_negative_node_id_adds_no_member() -> None:
 
 @cache
 def join_answers() -> list[bytes]:
-    """Return the recorded replies to join requests."""
+    """Return the replies that nodes received when they asked to join a simulated cluster."""
     return Recorder().join_answers
 
 
 @budget(4, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_corrupt_join_response_decodes_or_raises_protocol_error(seed: int) -> None:
+def test_decoding_a_corrupt_cluster_join_response_succeeds_or_raises_protocol_error(seed: int) -> None:
     rng = Random(seed)
     for answer in join_answers():
         for _ in range(40):

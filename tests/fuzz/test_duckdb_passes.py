@@ -149,7 +149,7 @@ class QueryGenerator:
 
 
 def outline(operator: dict) -> tuple:
-    """Summarize an operator's execution profile, omitting times and estimates."""
+    """Summarize the execution profile of a DuckDB plan node and its children, omitting times and estimates."""
     details = {key: value for key, value in operator.get("extra_info", {}).items() if "Estimated" not in key}
     children = [outline(child) for child in operator.get("children", ())]
     return operator.get("operator_name"), operator.get("result_set_size"), details, children
@@ -167,13 +167,13 @@ def triggers(probe: DuckProbe, statement: Statement, name: str) -> bool:
     return execution(probe, statement) != without_pass
 
 
-def test_every_enabled_optimizer_pass_has_query_templates() -> None:
+def test_fuzzer_has_query_templates_for_every_enabled_duckdb_optimizer_pass() -> None:
     assert QUERIES.keys() == OPTIMIZER_PASSES
 
 
 @pytest.mark.fuzz
 @pytest.mark.parametrize("seed", seeds(2)[::SEED_STEP])
-def test_queries_that_trigger_an_optimizer_pass_match_the_row_engine(seed: int) -> None:
+def test_duckdb_returns_the_same_rows_as_the_row_engine_under_each_optimizer_pass(seed: int) -> None:
     generator = QueryGenerator(seed)
     with probing() as probe, txndb.connect(":memory:", autocommit=True) as connection:
         generator.create_tables(connection)

@@ -121,7 +121,7 @@ def test_sql_scanners_and_parsers_take_linear_time(name):
 
 
 @pytest.mark.parametrize("statement", INPUTS)
-def test_value_parsers_take_linear_time(statement, execute):
+def test_parsing_sql_values_takes_time_linear_in_the_input_length(statement, execute):
     _check(partial(execute, statement), INPUTS[statement])
 
 
@@ -136,5 +136,5 @@ def test_value_parsers_take_linear_time(statement, execute):
     ],
     ids=["signs", "parentheses", "to_char", "parse_ident", "time zone"],
 )
-def test_long_runs_of_a_repeated_token_take_linear_time(read, family, repeats):
+def test_parsing_many_repetitions_of_a_token_takes_linear_time(read, family, repeats):
     assert not is_superlinear(read, family, repeats)

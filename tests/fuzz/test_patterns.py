@@ -1,4 +1,7 @@
-"""No regular expression in txndb takes superlinear time. A match cannot be interrupted, so it would stop the node."""
+"""No regular expression in txndb's source takes superlinear time.
+
+Matching cannot be interrupted, so a slow match would block the node's event loop.
+"""
 
 from __future__ import annotations
 
@@ -56,5 +59,5 @@ def test_every_regular_expression_takes_linear_time():
 
 
 @pytest.mark.parametrize(("pattern", "method"), [(r"\n(?:\s|--[^\n]*)*'", "match"), (r"[0-9]++x", "search")])
-def test_the_check_finds_exponential_and_quadratic_patterns(pattern, method):
+def test_slow_regex_detector_reports_patterns_with_exponential_or_quadratic_time(pattern, method):
     assert _problem(Use("example", re.compile(pattern), method))

@@ -28,7 +28,7 @@ TAIL_BYTES = 500
 
 
 def disk_with_log() -> SimDisk:
-    """Return a disk with a closed log of three ranges in several segments, with every entry recorded as synced."""
+    """Return a simulated disk with a closed Raft log: synced entries of three ranges, in several segment files."""
     disk = SimDisk(Random(1))
     log = RaftLog.open(disk, STORE_ID, create=True, rand_bytes=Random(7).randbytes, options=TINY)
     for index in range(1, ENTRIES + 1):
@@ -50,7 +50,7 @@ def disk_with_log() -> SimDisk:
 
 
 def damage(disk: SimDisk, rng: Random) -> bool:
-    """Corrupt one segment. Return whether this may have removed the log's tail undetectably."""
+    """Corrupt one Raft log segment file. Return whether the last entries may now be lost without detection."""
     names = [name for name in disk.list() if name.endswith(".log")]
     name = rng.choice(names)
     is_last = name == max(names)
@@ -90,7 +90,7 @@ def contents(disk: SimDisk) -> dict[str, bytes]:
 
 @budget(150, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_corrupt_log_recovers_the_synced_entries_or_fails_to_open(seed: int) -> None:
+def test_opening_a_corrupt_raft_log_either_recovers_the_synced_entries_or_fails(seed: int) -> None:
     rng = Random(seed)
     disk = disk_with_log()
     end_lost = [damage(disk, rng) for _ in range(rng.randrange(1, 3))]
@@ -117,7 +117,9 @@ def test_corrupt_log_recovers_the_synced_entries_or_fails_to_open(seed: int) -> 
         st.tuples(st.sampled_from([segment_name(n) for n in range(4)]), st.binary(max_size=300)), max_size=4
     )
 )
-def test_segments_of_random_bytes_are_rejected(files: list[tuple[str, bytes]]) -> None:
+def test_raft_log_fails_to_open_if_its_segment_files_contain_random_bytes(
+    files: list[tuple[str, bytes]],
+) -> None:
     disk = SimDisk(Random(1))
     for name, data in dict(files).items():
         file = disk.create(name)

@@ -141,8 +141,11 @@ def test_mutated_statements_succeed_or_fail_cleanly(seed: int) -> None:
 
 @budget(8, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_failed_mutations_of_a_script_do_not_change_its_data(seed: int) -> None:
-    """Run mutations before each statement of a script, so that there is data that a failure could damage."""
+def test_randomly_edited_statements_that_fail_leave_existing_data_unchanged(seed: int) -> None:
+    """Run a conformance script, and try randomly edited copies of each statement before the original.
+
+    The original statements create the data that a failing copy could damage.
+    """
     rng = Random(seed)
 
     async def run() -> None:
@@ -184,7 +187,7 @@ def test_digit_directly_after_a_string_literal_is_a_syntax_error() -> None:
 @example("SELECT '" + "x" * 100_000)
 @example("SELECT " + "a." * 3000 + "a")
 @example("SELECT 'a'1")
-def test_random_or_deeply_nested_text_succeeds_or_fails_cleanly(text: str) -> None:
+def test_random_or_deeply_nested_sql_succeeds_or_raises_a_regular_sql_error(text: str) -> None:
     async def run() -> None:
         database = Database()
         session = await database.session()

@@ -46,7 +46,7 @@ def test_random_url_parses_or_raises_interface_error(text: str) -> None:
 
 @budget(300)
 @given(URLS)
-def test_random_address_parses_or_raises_protocol_error(text: str) -> None:
+def test_parsing_random_text_as_host_and_port_succeeds_or_raises_protocol_error(text: str) -> None:
     with contextlib.suppress(ProtocolError):
         host, port = parse_address(text)
         assert host and 0 <= port < 65_536

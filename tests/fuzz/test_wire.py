@@ -133,9 +133,11 @@ def send_bytes(host: str, port: int, data: bytes) -> int:
 
 
 def send_sql_messages(host: str, port: int, data: bytes) -> int:
-    """Like `send_bytes`, but end with Terminate, because a node drops the queued requests of a disconnected client.
+    """Send `data` and then a PostgreSQL Terminate message, and return the number of bytes received.
 
-    If a wrong message length swallows the Terminate, both sides wait, so the client disconnects after `SILENCE_S`.
+    The socket stays open, because a node drops the queued requests of a disconnected client. If `data` has a wrong
+    length field, the node may read Terminate as part of the previous message and wait for more bytes. The client
+    therefore disconnects after `SILENCE_S` seconds without a reply.
     """
     with socket.create_connection((host, port), timeout=SILENCE_S) as sock:
         try:

@@ -48,7 +48,7 @@ in_golden_test = False
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """One parsed command line."""
+    """One parsed command of a golden script (a file of commands and their expected output)."""
 
     name: str
     args: tuple[str, ...]
@@ -72,7 +72,7 @@ class Block:
 
 
 def golden_paths(package: str) -> list[Path]:
-    """The scripts of `tests/golden/<package>`, sorted; there must be at least one."""
+    """Return the sorted paths of the scripts in `tests/golden/<package>`. Raise if there are none."""
     paths = sorted((GOLDEN_DIR / package).glob("*.txt"))
     if not paths:
         raise FileNotFoundError(f"no golden scripts in {GOLDEN_DIR / package}")
@@ -80,9 +80,10 @@ def golden_paths(package: str) -> list[Path]:
 
 
 def run_golden(path: Path, handler: Callable[[Command], str], *, may_rewrite: bool = True) -> None:
-    """Run each command of the script through `handler`, and compare or rewrite the outputs.
+    """Run each command of a golden script through `handler`, and compare the output with the expected output.
 
-    Pass `may_rewrite=False` where the output is wrong on purpose, as with a canary.
+    `make golden` rewrites the expected output instead. Pass `may_rewrite=False` to prevent this when a test injects a
+    bug on purpose.
     """
 
     def run_block(block: Block) -> str:
@@ -96,7 +97,7 @@ def run_golden(path: Path, handler: Callable[[Command], str], *, may_rewrite: bo
 
 
 def run_golden_text(path: Path, handler: Callable[[str], str]) -> None:
-    """Run each block's whole input, as one text, through `handler` and compare (or rewrite) the outputs."""
+    """Like `run_golden`, but pass all input lines of each test case to `handler` as one unparsed string."""
     _run(path, lambda block: handler("\n".join(block.input)).rstrip("\n"))
 
 
@@ -116,7 +117,7 @@ def parse_command(line: str, line_no: int) -> Command:
 
 
 def parse_script(text: str, name: str) -> list[Block]:
-    """Split a script into blocks. `name` identifies the script in error messages."""
+    """Parse a golden script into blocks of input and expected output. `name` identifies the script in errors."""
     blocks: list[Block] = []
     lines = text.splitlines()
     position = 0
@@ -179,7 +180,7 @@ def _run(path: Path, run_block: Callable[[Block], str], *, may_rewrite: bool = T
 
 
 def check_golden_file(path: Path, actual: str) -> None:
-    """Compare a file with the text that the code produces, or rewrite it under `make golden`."""
+    """Assert that the file at `path` contains exactly `actual`. Under `make golden`, overwrite the file instead."""
     if not in_golden_test:
         pytest.fail(f"add @pytest.mark.golden to this test, or `make golden` will not rewrite {path.name}")
     if os.environ.get(REWRITE_VARIABLE) == "1":

@@ -44,7 +44,9 @@ def _succeeds(*command: str) -> bool:
 
 @cache
 def is_available(capability: Capability) -> bool:
-    """Probe for a capability. Mounts and packet filters are tried in temporary namespaces."""
+    """Return whether the test machine has the capability. Mounts and packet filters are tried in temporary
+    namespaces.
+    """
     match capability:
         case Capability.GIT_HISTORY:
             return _succeeds("git", "cat-file", "-e", FIRST_RELEASE)

@@ -1,4 +1,7 @@
-"""Runs a range of seeds: `python -m tests.fuzz.concurrent --seeds 1-1000`. The exit status is 1 after a failure."""
+"""Runs the concurrent-session fuzzer: `python -m tests.fuzz.concurrent --seeds 1-1000`.
+
+The exit status is 1 if any seed fails.
+"""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ class _Run:
         await self._check_constraints()
 
     async def _run_steps(self) -> None:
-        """Send the steps in order, but defer the steps of a blocked session until it gets its reply."""
+        """Send the script's statements in order. While a session awaits a reply, defer that session's statements."""
         running: dict[str, asyncio.Task[None]] = {}
         while self._unsent or running:
             step = next((step for step in self._unsent if step.session not in running), None)

@@ -1,6 +1,6 @@
-"""Generates a random script from a seed.
+"""Generates a random script of interleaved SQL sessions from a seed.
 
-There are few rows, and each seed uses only a few families of statements, so that the sessions often conflict.
+There are few rows, and each seed uses only a few kinds of statements, so that the sessions often conflict.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides whether a history is correct. docs/development/testing.md states the rules."""
+"""Decides whether txndb's replies to concurrent sessions are correct, by the rules in docs/development/testing.md."""
 
 from __future__ import annotations
 
@@ -111,10 +111,10 @@ def _as_block(transaction: list[Event]) -> list[Event]:
 
 
 def _read_committed_units(block: list[Event], blocks: list[list[Event]]) -> list[Unit]:
-    """Split a transaction into units that the search can reorder.
+    """Split a READ COMMITTED transaction into groups of statements, each scheduled separately in a PostgreSQL replay.
 
-    A statement may restart with a new snapshot at any time before it ends (rule K11). A migration behaves as if all
-    of it ran at its commit (rule D11).
+    A statement may restart with a new snapshot at any time before it ends (rule K11). A transaction that changes the
+    schema behaves as if all its statements ran at its commit (rule D11).
     """
     first = block[0]
     last = block[-1]

@@ -1,4 +1,4 @@
-"""Replays events on PostgreSQL at READ COMMITTED, with one connection for each session."""
+"""Replays the statements that txndb ran on PostgreSQL at READ COMMITTED, with one connection for each session."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _BOUND_S: Final = 60
 
 @contextmanager
 def connect(url: str) -> Iterator[Oracle]:
-    """Create a database for the replays, and drop it afterwards."""
+    """Yield an `Oracle` that is connected to a new PostgreSQL database, and drop the database afterwards."""
     with ExitStack() as stack:
         monitor = stack.enter_context(psycopg.connect(url, autocommit=True))
         monitor.execute(f"CREATE DATABASE {_DATABASE}")
@@ -44,7 +44,7 @@ class Oracle:
         """The statement in which each blocked session waits."""
 
     def reset(self, script: Script) -> None:
-        """End the previous replay, and set up the script's tables."""
+        """Roll back open transactions, empty the PostgreSQL database, and create the fuzzer script's tables."""
         self.end_other_transactions(CONTROL, "ROLLBACK")
         cleanup = ("SELECT pg_advisory_unlock_all()", "DROP SCHEMA public CASCADE", "CREATE SCHEMA public")
         self._sessions[CONTROL].execute(";".join((*cleanup, *script.tables, *script.extras, *script.pauses)))

@@ -19,12 +19,12 @@ _EARLY_UNITS_MAX: Final = 3
 
 
 class TooManyOrdersError(Exception):
-    """The search gave up before it had tried every order."""
+    """The search for a statement order that reproduces txndb's replies reached its limit of attempts."""
 
 
 @dataclass(frozen=True, eq=False)
 class Unit:
-    """Events of one session that are sent together, at some moment between `start_us` and `end_us`."""
+    """Statements of one session that are replayed together on PostgreSQL, as if between `start_us` and `end_us`."""
 
     events: Sequence[Event]
     start_us: int
@@ -43,7 +43,7 @@ class Mismatch:
 
 
 def replay(oracle: Oracle, script: Script, order: Sequence[Unit]) -> Mismatch | None:
-    """Return the first difference between PostgreSQL's replies in this order and txndb's."""
+    """Run the statements on PostgreSQL in `order`, and return the first difference from txndb's replies, or None."""
     attempt = _Replay(oracle, script)
     if mismatch := attempt.send(order):
         return mismatch
@@ -94,17 +94,19 @@ class _Replay:
         return None
 
     def _overdue(self, unit: Unit) -> list[Unit]:
-        """Return the units that are still blocked in PostgreSQL although session or real-time order puts them before
-        `unit`.
+        """Return the statement groups that must finish before `unit` starts, but are still blocked in PostgreSQL.
+
+        A group must finish first if it belongs to the same session, or if it ended in txndb before `unit` began.
         """
         blocked = [self._latest[session] for session in self._oracle.waiting]
         return [other for other in blocked if other.session == unit.session or other.end_us < unit.start_us]
 
 
 def search(oracle: Oracle, script: Script, units: Sequence[Unit]) -> Mismatch | None:
-    """Return None if PostgreSQL matches txndb in some order, or else the mismatch of the order that got furthest.
+    """Search for a statement order in which PostgreSQL gives txndb's replies, and return None if there is one.
 
-    The first attempt sorts the units by end time. Orders that begin with a failed prefix are skipped.
+    Otherwise return the mismatch of the order that matched longest. The first attempt sorts `units` by end time. An
+    order is skipped if it begins with a sequence that has already caused a mismatch.
     """
     failed: set[tuple[Unit, ...]] = set()
     mismatches = []

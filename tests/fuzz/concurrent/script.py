@@ -73,8 +73,9 @@ class Reply:
         return self.sqlstate.startswith("23")
 
     def agrees_with(self, other: Reply) -> bool:
-        """Compare two replies. All constraint violations count as equal, because SQL does not specify which is
-        reported.
+        """Return whether two replies are equivalent.
+
+        Any two constraint errors are, because SQL does not specify which of several violations is reported.
         """
         return self == other or (self.violates_constraint and other.violates_constraint)
 

@@ -23,7 +23,7 @@ class Trial:
         self.verdict = judge(oracle, script, self.history)
 
     def shrunk(self, tries: int = TRIES_MAX) -> Trial:
-        """Return the smallest trial with the same kind of failure that is found within `tries` attempts."""
+        """Minimize the failing script in at most `tries` runs. Return the smallest run that fails in the same way."""
         kind = self.verdict.failure.partition(":")[0]
         smallest = self
         previous = None
@@ -55,9 +55,11 @@ class Trial:
 
 
 def _removable_parts(script: Script) -> Iterator[Sequence[Step | str]]:
-    """Yield sessions, transactions, statements and parts of the setup, in that order.
+    """Yield the parts to try removing from a failing script: sessions, transactions, statements, and then setup.
 
-    A migration is never split, because its isolation guarantee (rule D11) covers only the statements after its DDL."""
+    A transaction with DDL is only removed whole, because its isolation guarantee (rule D11) covers only the
+    statements after the DDL.
+    """
     steps = script.steps
     for session in dict.fromkeys(step.session for step in steps):
         yield [step for step in steps if step.session == session]

@@ -1,4 +1,7 @@
-"""Runs a range of seeds: `python -m tests.fuzz.differential --seeds 1-500`. The exit status is 1 after a difference."""
+"""Runs the differential SQL fuzzer: `python -m tests.fuzz.differential --seeds 1-500`.
+
+The exit status is 1 if txndb and PostgreSQL give different results.
+"""
 
 from __future__ import annotations
 

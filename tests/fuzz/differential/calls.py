@@ -136,7 +136,7 @@ _ARGUMENT: Final = re.compile(r"<([a-z0-9]+)>")
 
 
 class Call(NamedTuple):
-    """A template for a call. `text` has `{}` for each argument."""
+    """A SQL template for a function call, operator or cast. `text` has `{}` for each argument."""
 
     family: str
     text: str
@@ -144,7 +144,7 @@ class Call(NamedTuple):
 
 
 def _for_arrays(table: str) -> str:
-    """Expand call templates for each array family. Elements are cast, so that the result stays in the family."""
+    """Expand generic array function templates for each array type. Elements are cast to preserve the array's type."""
     lines = []
     for name, family in FAMILIES.items():
         if family.element:

@@ -1,4 +1,4 @@
-"""Generates random DDL for tables, indexes, constraints and views. A seed never reuses a name."""
+"""Generates random DDL for tables, indexes, constraints and views. Object names are unique within a fuzzer run."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _ordered(table: Table) -> list[Column]:
 
 
 class Ddl(Dml):
-    """Generates the DDL and DML of one seed. New columns get their types from `families`."""
+    """Generates the DDL and DML of one fuzzer run. `families` names the groups of SQL types for new columns."""
 
     def __init__(self, rng: Random, families: Sequence[str]) -> None:
         super().__init__((), rng, rng)

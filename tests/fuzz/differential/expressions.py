@@ -1,4 +1,7 @@
-"""Generates random expressions and conditions. Only those from `partial` can fail at run time (see `calls.py`)."""
+"""Generates random SQL expressions and conditions.
+
+Only expressions from `Expressions.partial` can raise an error when evaluated (see `calls.py`).
+"""
 
 from __future__ import annotations
 
@@ -36,12 +39,15 @@ class Scope:
 
 
 def scope_of(table: Table, alias: str = "") -> Scope:
-    """Return a table's columns, qualified if there is an alias."""
+    """Return a `Scope` with the table's columns. If `alias` is not empty, they are written as `alias.column`."""
     return Scope(tuple(Node(c.family, f"{alias}.{c.name}" if alias else c.name) for c in table.columns))
 
 
 def canonical(family: str, value: Node) -> Node:
-    """Wrap a value so that equal values, such as 1.0 and 1.00, print identically. Shrinking keeps the wrapper."""
+    """Wrap an expression in SQL that makes equal values, such as 1.0 and 1.00, print identically.
+
+    The wrapper is preserved when a failing statement is minimized.
+    """
     return Node(family, FAMILIES[family].canonical, (Node("", value.text, value.parts),))
 
 
@@ -75,7 +81,7 @@ class Expressions:
         return f"a{self._aliases}"
 
     def table(self) -> tuple[str, Scope]:
-        """Return a table under a new alias, and its columns."""
+        """Pick a random table. Return a FROM item that gives it a new alias, and the table's columns."""
         table, alias = self.pick(self.tables), self.alias()
         only = "ONLY " if self.chance(0.03) else ""
         return f"{only}{table.name} {alias}", scope_of(table, alias)
@@ -96,7 +102,7 @@ class Expressions:
         return Constant("", "int" if kind == "small" else "", value=value, literal=self.chance(0.7))
 
     def family(self, scope: Scope, *, ordered: bool = True) -> str:
-        """Return a random type family, usually the family of a column in scope."""
+        """Pick a type family (a group of interchangeable SQL types), usually from the columns in `scope`."""
         while True:
             of_column = scope.columns and self.chance(0.85)
             family = (
@@ -106,7 +112,7 @@ class Expressions:
                 return family
 
     def comparable(self, family: str) -> str:
-        """Return `family`, or occasionally another family that is comparable with it."""
+        """Return the given type family, or occasionally another whose values SQL can compare with its values."""
         return self.pick(comparable_with(family)) if self.chance(0.3) else family
 
     def expression(self, family: str, scope: Scope, depth: int = 1) -> Node:

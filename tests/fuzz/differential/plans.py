@@ -23,7 +23,7 @@ STATEMENTS: Final = 60
 
 
 class PlanQueries:
-    """Generates statements for the planner. Every relation in a FROM clause has the same columns."""
+    """Generates SQL statements that exercise the query planner. All FROM items have the same columns."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng

@@ -47,7 +47,7 @@ FRAMES: Final = (
 
 
 class Query(NamedTuple):
-    """A SELECT and the families of its columns."""
+    """A generated SELECT statement and the type family of each result column."""
 
     node: Node
     families: tuple[str, ...]
@@ -62,7 +62,7 @@ def _query(text: str, columns: Sequence[Node], *parts: Node) -> Query:
 
 
 class Queries(Expressions):
-    """Generates complete queries."""
+    """Generates random SELECT statements over the given tables."""
 
     def query(self) -> Statement:
         draw = self.shapes.random()
@@ -87,7 +87,7 @@ class Queries(Expressions):
         return self._sorted(scope.columns, source)
 
     def subquery(self, query: Query) -> tuple[Node, Scope]:
-        """Return a query as an item of FROM, and its columns."""
+        """Wrap `query` as an aliased subquery for a FROM clause. Return the subquery and its columns."""
         alias = self.alias()
         names = [f"x{i}" for i in range(len(query.families))]
         columns = tuple(Node(family, f"{alias}.x{i}") for i, family in enumerate(query.families))

@@ -1,4 +1,4 @@
-"""The generator's model of the tables, which is read from PostgreSQL's catalog after every schema change."""
+"""The SQL fuzzer's table definitions, which are reread from PostgreSQL's catalog after every schema change."""
 
 from __future__ import annotations
 

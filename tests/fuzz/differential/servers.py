@@ -123,7 +123,7 @@ def _kind(statement: Statement, expected: Reply, actual: Reply) -> str:
 
 
 class Session:
-    """A connection to one of the servers."""
+    """A connection to either PostgreSQL or txndb."""
 
     def __init__(self, url: str) -> None:
         self.client = wire.Client(url)
@@ -169,7 +169,7 @@ class Session:
             self.send("; ".join(f"RESET {name}" for name, _ in settings))
 
     def attempt(self, text: str, params: tuple[str | None, ...]) -> Reply:
-        """Send a statement. In a transaction block a savepoint keeps its failure from ending the block."""
+        """Send a statement. Inside a transaction, use a savepoint so that an error does not abort the transaction."""
         if not self.in_block:
             return self.send(text, params)
         keep, undo = self.begin()
@@ -204,7 +204,10 @@ class Servers:
         self.postgres.query("SET jit = off; SET lc_monetary = 'C'")
 
     def run(self, statement: Statement) -> Verdict:
-        """Run a statement on both servers. If it is excluded from the comparison, it changes nothing on either."""
+        """Run a statement on PostgreSQL and txndb, and compare the replies.
+
+        A statement that is excluded from the comparison leaves both databases unchanged.
+        """
         text, params = statement.written()
         if text.startswith(_TRANSACTION_CONTROL):
             expected = self.postgres.send(text)
@@ -260,7 +263,10 @@ class Servers:
         return ""
 
     def _fails_without_rows_in(self, table: str, text: str, params: tuple[str | None, ...]) -> bool:
-        """Whether PostgreSQL fails in the action of a foreign key even if the referring table is empty."""
+        """Empty the referencing `table`, and return whether the statement still raises a data error on PostgreSQL.
+
+        Such an error comes from the foreign key's action, regardless of the referencing rows.
+        """
         self.postgres.query(f"SET session_replication_role = replica; DELETE FROM {table}")
         self.postgres.query("RESET session_replication_role")
         return self.postgres.send(text, params).error.startswith("22")
@@ -285,7 +291,7 @@ def _database(url: str) -> Iterator[str]:
 
 @contextmanager
 def connect(postgres_url: str, txndb_url: str) -> Iterator[Servers]:
-    """Yield the two servers, each with a database that is dropped afterwards."""
+    """Yield connections to PostgreSQL and txndb, each in a new database that is dropped afterwards."""
     with ExitStack() as stack:
         servers = Servers(*(stack.enter_context(_database(url)) for url in (postgres_url, txndb_url)))
         stack.callback(servers.close)

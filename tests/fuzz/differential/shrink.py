@@ -19,7 +19,7 @@ TRIES_MAX: Final = 400
 
 
 def _simpler(node: Node) -> Iterator[Node]:
-    """Yield copies of the tree with one subtree simplified, starting at the root."""
+    """Yield copies of a SQL syntax tree, each with one subtree simplified, starting at the root."""
     if node.kind == CLAUSE:
         yield NOTHING
     elif node.kind and node.parts:
@@ -38,7 +38,7 @@ def _without_column(node: Node, name: str) -> Node:
 
 
 def _fewer_statements(script: Script, fails: Fails) -> Script:
-    """Remove runs of statements before the last one, trying long runs first."""
+    """Remove consecutive statements, largest groups first, as long as the script's last statement still fails."""
     *earlier, last = script
     length = len(earlier)
     while length:

@@ -1,4 +1,4 @@
-"""Statements as trees, so that they can be shrunk and can be written with literals or with bind parameters."""
+"""Represents generated SQL as trees, which can be minimized and rendered with literals or with bind parameters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs one seed: creates and fills tables, and then alternates queries, DML and DDL until the servers differ."""
+"""One fuzzer run: fills new tables, then alternates queries, DML and DDL, stopping if txndb and PostgreSQL differ."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ EMPTY: Final = "without rows"
 
 @dataclass
 class Difference(Exception):
-    """A script whose last statement gets different replies from the two servers."""
+    """Raised with a SQL script whose last statement gets different replies from txndb and PostgreSQL."""
 
     script: Script
     verdict: Verdict
@@ -44,7 +44,7 @@ class Difference(Exception):
         return "\n".join([self.verdict.kind, *map(str, self.script), *replies])
 
     def shrunk(self, servers: Servers, tries: int = TRIES_MAX) -> Difference:
-        """Return a minimized script that shows the same kind of difference."""
+        """Return a `Difference` with a minimized script on which txndb and PostgreSQL disagree in the same way."""
         verdict = self.verdict
         loaded: Script | None = None
 
@@ -74,7 +74,10 @@ def on_columns(query: Statement) -> Statement:
 
 
 class Trial:
-    """Generates and runs the statements of one seed. `counts` tallies the verdicts and the reasons for exclusions."""
+    """Generates the statements for one random seed, and runs them on txndb and PostgreSQL.
+
+    `counts` tallies the comparison results, and the reasons why statements were not compared.
+    """
 
     def __init__(self, servers: Servers, seed: int, counts: Counter[str]) -> None:
         self.servers = servers
@@ -114,7 +117,7 @@ class Trial:
         return replace(statement, steering=tuple(settings), bind=rng.random() < 0.3)
 
     def _check(self, statement: Statement) -> bool:
-        """Run a statement, and return whether it succeeded."""
+        """Run a statement on txndb and PostgreSQL, and return whether it succeeded. Raise if their replies differ."""
         verdict = self.servers.run(statement)
         if verdict.differs:
             raise Difference([*self.script, statement], verdict)
@@ -131,7 +134,7 @@ class Trial:
         self.writer.tables = read_tables(self.servers.postgres.query, self.writer.indexed)
 
     def _define(self, *nodes: Node) -> None:
-        """Run statements that may change the schema."""
+        """Run DDL statements, and reload the table definitions if any statement succeeded."""
         if any([self._check(Statement(node, defines=True)) for node in nodes]):
             self._read_tables()
 

@@ -154,5 +154,5 @@ TIME_ZONES: Final = ("UTC", "UTC", "America/New_York", "Asia/Kolkata")
 
 
 def comparable_with(family: str) -> tuple[str, ...]:
-    """Return the families whose values compare with those of a family, itself included."""
+    """Return the type families whose values SQL can compare with values of `family`, including `family` itself."""
     return next((group for group in COMPARABLE if family in group), (family,))

@@ -11,7 +11,7 @@ def until(world, is_reached):
 
 
 def outcome(world, job_id, node=1):
-    """Wait for a job, and return its status and its number of runs."""
+    """Wait for a backup job to finish, and return its status and how many times it was started."""
     (row,) = world.at(node, f"SHOW JOB WHEN COMPLETE {job_id}")
     return row[4], row[13]
 

@@ -20,11 +20,11 @@ Effect = Callable[[str, Any, Any], Any]
 
 
 class RefusedError(Exception):
-    """The operation is not possible in the object's current state."""
+    """Raised when the modelled data structure rejects an operation in its current state."""
 
 
 class Atomic(msgspec.Struct):
-    """An atomic object together with a generator of random operations on it."""
+    """A model of a data structure whose operations are atomic, with a generator of random operations."""
 
     effect: Effect
     draw: Callable[[Random], tuple[str, Any, Any]]
@@ -57,7 +57,7 @@ class _Run:
         call.done = True
 
     def step(self, process: int, call: _Active, crashes: float) -> bool:
-        """Advance a running call by one step, and return whether it has ended."""
+        """Apply a client's pending operation, record its result, or crash the client. Return whether the call ended."""
         if self.rng.random() < crashes:
             self.add(process, "info", call, None)
             if not call.done:
@@ -84,7 +84,7 @@ class _Run:
 def simulate(
     kind: Atomic, rng: Random, *, calls: int = 30, clients: int = 4, crashes: float = 0.04
 ) -> list[Op]:
-    """Generate a random history that is valid for the object's model."""
+    """Return a random linearizable history of concurrent client operations on the data structure `kind`."""
     run = _Run(kind, rng)
     active: dict[int, _Active] = {}
     while calls or active:

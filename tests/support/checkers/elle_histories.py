@@ -33,12 +33,15 @@ def mops(text: str, registers: bool = False) -> Mops:
 
 
 def without_results(done: Mops) -> Mops:
-    """Return the steps as they appear in an invocation, without the results of reads."""
+    """Return a transaction's reads and writes with each read result set to None, as in an `invoke` event."""
     return [[f, key, None if f == "r" else value] for f, key, value in done]
 
 
 def concurrent(*txns: str, registers: bool = False) -> list[Op]:
-    """Build a history in which all n transactions overlap, each in its own process. Completions start at index n."""
+    """Build a history in which all transactions overlap: first every invocation, and then every completion.
+
+    Each transaction has its own client process.
+    """
     ops = [Op(i, i, "invoke", "txn", without_results(mops(t, registers))) for i, t in enumerate(txns)]
     for i, t in enumerate(txns):
         status = STATUS.get(t[0], "ok")
@@ -50,7 +53,7 @@ def concurrent(*txns: str, registers: bool = False) -> list[Op]:
 def one_after_another(
     *txns: str, processes: Sequence[int] | None = None, registers: bool = False
 ) -> list[Op]:
-    """Build a history in which the transactions run in sequence. Completions have odd indexes."""
+    """Build a history of sequential transactions: each invocation is directly followed by its completion."""
     ops: list[Op] = []
     for i, t in enumerate(txns):
         process = processes[i] if processes else i
@@ -61,7 +64,7 @@ def one_after_another(
 
 
 class Running:
-    """A transaction that has begun."""
+    """The state of an open transaction in the model key-value store."""
 
     def __init__(self, snapshot: dict[str, Any], at: int) -> None:
         self.snapshot = snapshot
@@ -93,7 +96,7 @@ class Store:
         return Running(snapshot, len(self.states))
 
     def step(self, txn: Running, mop: list[Any]) -> bool:
-        """Run one step and fill in the result of a read. Return False if the transaction must abort."""
+        """Run one read or write, storing a read's result in `mop`. Return False if the transaction must abort."""
         f, key, value = mop
         if f == "r":
             base = self.data if self.level in ("committed", "uncommitted", "serial") else txn.snapshot

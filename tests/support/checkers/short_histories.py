@@ -16,7 +16,7 @@ from txndb.checkers.history import Op
 
 
 def script(text: str) -> list[Op]:
-    """Parse the notation into operations. Newlines or semicolons separate them."""
+    """Parse `process type f value` entries, separated by newlines or semicolons, into a history of operations."""
     ops: list[Op] = []
     for line in text.replace(";", "\n").splitlines():
         if line.strip():

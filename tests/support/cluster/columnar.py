@@ -1,4 +1,4 @@
-"""Helpers that run a query and report whether it used columnar copies."""
+"""Helpers that run a query and report whether it read the columnar copies of its tables."""
 
 from tests.support.cluster.lease_world import LeaseWorld
 
@@ -25,7 +25,7 @@ def outcome(world, connection, query):
 
 
 def forced(world, node=1):
-    """Open a session that uses columnar copies regardless of their cost."""
+    """Open a session whose queries use the columnar engine wherever possible, regardless of estimated cost."""
     connection = world.connect(node)
     world.execute(connection, "SET txndb.columnar = on")
     return connection

@@ -1,4 +1,4 @@
-"""Helpers that make a replica fall behind its leader."""
+"""Helpers that make a Raft follower's log fall behind the leader's log."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def follower(world: LeaseWorld) -> int:
 
 
 def applied(world: LeaseWorld, number: int) -> int:
-    """Return a node's applied index of range 1, or 0 if its replica is uninitialized."""
+    """Return the last Raft index that a node has applied for range 1, or 0 if its replica is uninitialized."""
     state = world.node(number).store.slots[RangeId(1)].replica.state
     return state.applied_index if state is not None else 0
 

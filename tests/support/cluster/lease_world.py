@@ -86,7 +86,7 @@ class LeaseWorld:
             self.join(number)
 
     def join(self, number: int) -> None:
-        """Start a node and wait until it is ready. For the first three nodes, also wait until it is a voter."""
+        """Start a node and wait until it is ready. For nodes 1 to 3, also wait until the node is a Raft voter."""
         self.hosts[number - 1].start()
         self._until_ready(self.hosts[number - 1])
         held = self.node(number).store.descriptors
@@ -103,7 +103,7 @@ class LeaseWorld:
         return task.result()
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Start a task without advancing time. Use `finish` to wait for it."""
+        """Create an asyncio task without advancing simulated time. Use `finish` to wait for the task."""
         return self.loop.create_task(work)
 
     def wait(self, seconds: float) -> None:
@@ -177,7 +177,7 @@ class LeaseWorld:
         )
 
     async def connect_later(self, number: int, sql: str) -> list[tuple[Any, ...]]:
-        """Connect and run one statement. Use this with `start` when connecting may block too."""
+        """Connect to a node and run one statement. Pass this coroutine to `start` if even connecting may block."""
         connection = SimConnection(self.hosts[number - 1], 60_000_000)
         await connection.open()
         return (await connection.execute(sql)).rows

@@ -1,4 +1,4 @@
-"""A simulated cluster with one table, and helpers for checking where its replicas and leases are."""
+"""A simulated cluster with one table, and helpers that check which nodes hold the range replicas and leases."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ ROWS = 100
 
 
 class PlaceWorld(LeaseWorld):
-    """A cluster whose table t has `ROWS` rows in `ranges` ranges. A node counts as dead after 3 s of silence."""
+    """A simulated cluster whose table `t` has `ROWS` rows, split into `ranges` key ranges.
+
+    A node is considered dead after it has been unreachable for 3 s.
+    """
 
     def __init__(self, nodes=3, ranges=1, *, spare=0, localities=(), raft=RaftOptions(), seed=1, **settings):
         policy = Policy(settings=ClusterSettings(**{"node_dead_after": 3_000_000, **settings}))
@@ -63,11 +66,14 @@ class PlaceWorld(LeaseWorld):
         return [len(list(node.store.leaders())) for node in self.running()]
 
     def log_lines_with(self, text):
-        """Return the trace lines that contain the text."""
+        """Return the lines of the simulator's trace that contain `text`."""
         return [line for line in self.network.trace.story if text in line]
 
     def assert_consistent(self):
-        """Wait until no work is pending and all replicas are in place and equal. Then assert that no row is lost."""
+        """Wait until the nodes are idle and each range's replicas are correctly placed and have equal checksums.
+
+        Then assert that table `t` still has all its rows.
+        """
 
         def is_calm():
             nodes = self.running()

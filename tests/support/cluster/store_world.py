@@ -64,7 +64,7 @@ def descriptor(range_id: int, start: bytes, end: bytes, generation: int = 1) -> 
 
 
 def alone(range_id: int = 1, start: bytes = KEY_MIN, end: bytes = KEY_MAX) -> RangeDescriptor:
-    """Return the descriptor of a range whose only replica is on this store."""
+    """Return the descriptor of a range whose only replica is on the store under test."""
     return RangeDescriptor(RangeId(range_id), start, end, (ME,), 1, 2)
 
 
@@ -86,7 +86,7 @@ class ManualIo:
         return future
 
     def finish(self, error: OSError | None = None) -> None:
-        """Run the oldest queued call, or fail it with `error`. Its caller resumes in the next loop iteration."""
+        """Run the oldest queued I/O call, or fail it with `error`. Its caller resumes when the event loop next runs."""
         call, future = self.waiting.popleft()
         if error is not None:
             future.set_exception(error)
@@ -114,7 +114,7 @@ class LoopTime:
 
 
 class MidpointRandom:
-    """A deterministic source of random numbers that always returns the middle of the range."""
+    """A fake random number generator that always returns the midpoint of the requested interval."""
 
     def randrange(self, stop: int) -> int:
         return stop // 2
@@ -132,7 +132,7 @@ class AdjustableDisk(MemoryDisk):
 
 
 class RecordingEngine(MemoryEngine):
-    """An engine that records the order of its writes, syncs and flushes."""
+    """A storage engine that records the order of its writes, syncs and flushes."""
 
     def __init__(self, story: list[str]) -> None:
         super().__init__()
@@ -155,7 +155,9 @@ class RecordingEngine(MemoryEngine):
 
 
 class StoreWorld:
-    """A store under test. This class also acts as the store's `Environment` and `StoreNode`."""
+    """A test harness for one node's `Store`. It also implements the `Environment` and `StoreNode` that the store
+    uses.
+    """
 
     def __init__(self, *ranges: RangeDescriptor, options: RaftOptions = RaftOptions()) -> None:
         self.options = options
@@ -236,7 +238,7 @@ class StoreWorld:
         return task.result()
 
     def turn(self) -> None:
-        """Run all ready callbacks, without finishing I/O or advancing time."""
+        """Run the event loop's ready callbacks, without completing I/O calls or advancing simulated time."""
         self.loop.run_until_us(self.loop.now_us)
 
     def wait_us(self, delay_us: int) -> None:
@@ -244,7 +246,7 @@ class StoreWorld:
         self.loop.run_until_us(self.loop.now_us + delay_us)
 
     def settle(self) -> None:
-        """Finish I/O calls until none is queued."""
+        """Complete the queued I/O calls of the Raft log and the storage engine until none is left."""
         self.turn()
         while self.log_calls.waiting or self.engine_calls.waiting:
             (self.log_calls if self.log_calls.waiting else self.engine_calls).finish()
@@ -262,7 +264,7 @@ class StoreWorld:
             self.turn()
 
     def ask(self, request: api.Request, range_id: int = 1) -> api.Response:
-        """Send a request from the local gateway, and advance I/O and time until its response is ready."""
+        """Send a key-value request to the store, and complete I/O and advance simulated time until it responds."""
         waiter: asyncio.Future[api.Response] = self.loop.create_future()
         response = self.store.handle(RangeId(range_id), request, waiter)
         while response is None:
@@ -274,7 +276,9 @@ class StoreWorld:
     # -- messages from peers -------------------------------------------------------------------------------
 
     def append(self, range_id: int, *commands: Command) -> None:
-        """Deliver the commands from the leader as committed entries. Without commands, deliver a no-op entry."""
+        """Deliver `commands` to the store as committed entries from the Raft leader, or a no-op entry if none is
+        given.
+        """
         datas = [encode_command(command) for command in commands] or [b""]
         last = self.last[RangeId(range_id)]
         entries = [Entry(last + 1 + i, TERM, KIND_NORMAL, data) for i, data in enumerate(datas)]
@@ -283,7 +287,7 @@ class StoreWorld:
         self.step(range_id, Append(ME, FIRST, TERM, last, term, entries, end, 0))
 
     def ask_vote(self, range_id: int, candidate: ReplicaId, term: int) -> None:
-        """Deliver a vote request from a candidate whose log is in its initial state."""
+        """Deliver a Raft vote request from a candidate that has appended no log entries yet."""
         self.step(range_id, Vote(ME, candidate, term, RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM))
 
     def step(self, range_id: int, message: Any) -> None:
@@ -375,7 +379,7 @@ class StoreWorld:
 
 
 def lead(world: StoreWorld, range_id: int = 1) -> Replica:
-    """Make the local replica the leader in `TERM`. Node 1 votes for it and acknowledges its no-op entry."""
+    """Make the store's replica the Raft leader in `TERM`, by delivering node 1's vote and append acknowledgement."""
     replica = world.store.slots[RangeId(range_id)].replica
     replica.raft.campaign(world.loop.now_us)
     world.store.mark(replica)
@@ -391,7 +395,7 @@ def lead(world: StoreWorld, range_id: int = 1) -> Replica:
 
 
 def node_over(world: StoreWorld) -> Node:
-    """Return an unstarted node that uses the world's store and transport."""
+    """Return an unstarted `Node` that uses the store and the fake network of the given `StoreWorld`."""
 
     async def make() -> Node:
         return Node(cast(Any, world), NodeOptions())

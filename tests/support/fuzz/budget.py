@@ -13,7 +13,7 @@ EXAMPLES = int(os.environ.get("TXNDB_FUZZ_EXAMPLES", "0"))
 
 
 def seeds(few: int) -> range:
-    """Return the seeds for a test: the first `few`, unless TXNDB_FUZZ_EXAMPLES overrides the number."""
+    """Return the random seeds for a fuzz test: `range(few)`, unless TXNDB_FUZZ_EXAMPLES sets another count."""
     return range(EXAMPLES or few)
 
 
@@ -32,6 +32,6 @@ def budget(examples: int, *, by_seed: bool = False) -> settings:
 
 
 def parse_seeds(text: str) -> list[int]:
-    """Return the seeds that an argument such as `3,20-29` names."""
+    """Parse a command-line argument such as `3,20-29` into a list of random seeds."""
     spans = [part.partition("-") for part in text.split(",")]
     return [seed for first, _, last in spans for seed in range(int(first), int(last or first) + 1)]

@@ -1,4 +1,4 @@
-"""Measures how a function's time grows with its input. It counts CPU time, so a busy machine changes no result."""
+"""Measures how a function's running time grows with its input size, in CPU time so that machine load is ignored."""
 
 from __future__ import annotations
 

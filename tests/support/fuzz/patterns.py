@@ -20,7 +20,7 @@ _REPEATS = ("MAX_REPEAT", "MIN_REPEAT", "POSSESSIVE_REPEAT")
 
 
 class Use(NamedTuple):
-    """A regular expression and a method that the code calls on it."""
+    """A regular expression in txndb's source, and the method, such as `search`, with which it is used."""
 
     place: str
     """The module, and the name of the top-level constant, function or class."""

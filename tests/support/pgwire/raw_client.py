@@ -1,4 +1,4 @@
-"""A client that sends batches of raw protocol messages."""
+"""A test client that sends batches of raw PostgreSQL wire protocol messages."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from txndb.server.embedded import Embedded
 
 
 class Raw:
-    """A connection to an embedded node that sends raw protocol messages."""
+    """A client connection for sending raw PostgreSQL wire protocol messages to an embedded node."""
 
     def __init__(self, embedded: Embedded) -> None:
         self.sock = embedded.connect()

@@ -18,7 +18,7 @@ BOUND_S = 20.0
 
 
 class Serving:
-    """A running server: its port, its sessions, and a way to call into its loop."""
+    """A PostgreSQL wire protocol server with fake sessions, whose event loop runs in a background thread."""
 
     def __init__(self, **options: Any) -> None:
         self.sessions: list[FakeSession] = []
@@ -46,7 +46,7 @@ class Serving:
         self.port = self.call(lambda: self.server.start("127.0.0.1", 0))
 
     def call(self, make: Callable[[], Awaitable[T]]) -> T:
-        """Run a coroutine in the server's loop and wait for it."""
+        """Run the coroutine `make()` on the server's event loop, and return its result."""
 
         async def run() -> T:
             return await make()
@@ -67,7 +67,7 @@ class Serving:
 
 @contextmanager
 def serving(**options: Any) -> Iterator[Serving]:
-    """Run a server for the duration of a `with` block."""
+    """Run a PostgreSQL wire protocol server with fake sessions for the duration of a `with` block."""
     server = Serving(**options)
     try:
         server.start()

@@ -29,7 +29,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Derive a test's markers from its fixtures, so that they cannot be forgotten."""
+    """Add pytest markers to a test according to the fixtures it uses, so that no marker can be forgotten."""
     for fixture, marker in MARKERS_BY_FIXTURE.items():
         if fixture in getattr(item, "fixturenames", ()):
             item.add_marker(marker)
@@ -37,7 +37,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 @pytest.fixture(scope="session")
 def postgres_url() -> Iterator[str]:
-    """The URL of a temporary server. The test is skipped if PostgreSQL is not installed."""
+    """Yield the URL of a temporary PostgreSQL server, or skip the test if PostgreSQL is not installed."""
     if find_postgres() is None:
         pytest.skip(NOT_INSTALLED)
     with temporary_postgres() as url:

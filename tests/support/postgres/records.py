@@ -31,7 +31,7 @@ class Mode(StrEnum):
 
 
 class Records:
-    """The source of PostgreSQL's answers for one test. `server_url` is called only if a server is needed."""
+    """Gives a test PostgreSQL's results from recorded files. `server_url` is called only if a live server is needed."""
 
     def __init__(
         self, mode: Mode, server_url: Callable[[], str], command: str, directory: Path = RECORDS
@@ -50,9 +50,9 @@ class Records:
         *,
         setup: object = (),
     ) -> list[Answer]:
-        """Return one answer for each question, from the record `name`.
+        """Return PostgreSQL's result for each input in `questions`, from the recorded file `name`.
 
-        `ask` gets the answers from the server at a URL. They may depend only on `questions` and `setup`.
+        `ask(url)` fetches the results from a live server. The results may depend only on `questions` and `setup`.
         """
         path = self._directory / f"{name}.txt"
         header = f"# Recorded from PostgreSQL 15. Setup: {zlib.crc32(ascii(setup).encode()):08x}"

@@ -11,7 +11,7 @@ from psycopg.conninfo import make_conninfo
 
 
 class _Text(Loader):
-    """A psycopg loader that returns every value as the server's text."""
+    """A psycopg loader that returns every value as the string that the server sent, without conversion."""
 
     def load(self, data: bytes | bytearray | memoryview) -> str:
         return bytes(data).decode()

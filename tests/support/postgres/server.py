@@ -47,7 +47,7 @@ def postgres_program(name: str) -> Path:
 
 @contextmanager
 def temporary_postgres(*, autovacuum: bool = True) -> Iterator[str]:
-    """Start a server on a free port, and yield its URL."""
+    """Start a temporary PostgreSQL server on a free port, and yield its URL."""
     home = Path(tempfile.mkdtemp(prefix="txndb-postgres-"))  # the postgres user must be able to reach it
     user = "nobody" if os.geteuid() == 0 else None  # the server refuses to run as root
     if user is not None:

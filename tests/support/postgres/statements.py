@@ -33,7 +33,7 @@ _DEFAULTS: Fields = {
 
 
 def run_in_empty_database(url: str, statements: list[wire.Statement]) -> dict[tuple[int, str], wire.Outcome]:
-    """Run a section on txndb or PostgreSQL, unaffected by the sections that ran before."""
+    """Run the statements in a new database on txndb or PostgreSQL, so that earlier tests cannot affect them."""
     with empty_database(url, "sectiondb") as database, closing(wire.Client(database)) as client:
         return wire.run_section(client, statements)
 
@@ -41,7 +41,7 @@ def run_in_empty_database(url: str, statements: list[wire.Statement]) -> dict[tu
 def recorded_section(
     records: Records, name: str, statements: list[wire.Statement]
 ) -> dict[tuple[int, str], wire.Outcome]:
-    """Return the result of `wire.run_section` on PostgreSQL."""
+    """Return PostgreSQL's recorded outcome of each statement, keyed by line number and protocol mode."""
 
     def ask(url: str) -> list[list[Fields]]:
         outcomes = run_in_empty_database(url, statements)

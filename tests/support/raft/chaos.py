@@ -30,7 +30,7 @@ class Violation(AssertionError):
 
 
 class ChaosCluster(Cluster):
-    """A cluster that injects random faults and records the history that the safety checks need."""
+    """A simulated Raft group that injects random faults and records events to check Raft's safety properties."""
 
     def __init__(self, seed: int, size: int, stress_elections: bool) -> None:
         self.stress_elections = stress_elections
@@ -69,7 +69,7 @@ class ChaosCluster(Cluster):
         return self.now_us * rate // 1000 + offset_us
 
     def due_us(self, member: Member) -> int:
-        """Return the member's next deadline, converted from its own clock to the cluster's time."""
+        """Return when the replica's next Raft timer fires, converted from its skewed clock to simulation time."""
         rate, offset_us = self.clocks[member.id]
         return (member.up.deadline_us - offset_us) * 1000 // rate + 1
 
@@ -129,7 +129,7 @@ class ChaosCluster(Cluster):
                 raise Violation(f"leader {member.id} of term {raft.term} lacks the committed {entry}")
 
     def check_log_matching(self) -> None:
-        """Log matching: where two logs agree on a term at an index, they agree on everything before it."""
+        """Check that two Raft logs with the same term at an index also have the same terms at all earlier indexes."""
         logs = [m.log for m in self.members.values()]
         for one in logs:
             for other in logs:
@@ -150,7 +150,7 @@ class ChaosCluster(Cluster):
         return min(times, default=self.now_us + 1000)
 
     def step_time(self) -> None:
-        """Advance the time to the next message or deadline, and process everything that is due."""
+        """Advance simulated time toward the next event, then deliver the messages and fire the timers that are due."""
         stride_us = 10_000 if self.stress_elections else 0
         self.now_us = max(self.now_us + stride_us, min(self.next_event_us(), self.now_us + 20_000))
         arrived = sorted(item for item in self.due if item[0] <= self.now_us)
@@ -307,7 +307,7 @@ def run_chaos(
     events: int = 250,
     stress_elections: bool = False,
 ) -> ChaosCluster:
-    """Run one seed. Raise `Violation`, or an assertion of the Raft core, if a property is violated.
+    """Run a Raft group under random faults. Raise `Violation` or `AssertionError` if Raft behaves incorrectly.
 
     With `stress_elections`, candidates collide, messages are delayed by more than an election timeout, crashes are
     frequent, and each append carries one entry.

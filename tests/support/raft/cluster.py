@@ -26,7 +26,7 @@ from txndb.raft import (
 
 
 class MemoryLog:
-    """An in-memory `LogView`. `Member` simulates persistence by keeping a copy of it."""
+    """An in-memory Raft log. `Member` simulates the disk by keeping a second copy that survives crashes."""
 
     def __init__(self) -> None:
         self.point = (0, 0)
@@ -156,7 +156,7 @@ class Member:
         self.outstanding = None
 
     def take(self) -> Ready | None:
-        """Take the next Ready, if there is one. Its disk write is in progress until `finish` is called."""
+        """Fetch Raft's next batch of work (`Ready`), if any. The batch is not persisted until `finish` is called."""
         raft = self.up
         if committed := raft.take_committed():
             self.cluster.on_committed(self, committed)
@@ -212,7 +212,7 @@ class Member:
                     del self.durable_log.items[last.index - self.durable_log.point[0] :]
 
     def compact(self, index: int) -> None:
-        """Truncate the log up to the applied entry `index`, as a driver does after syncing its engine."""
+        """Discard the Raft log up to the applied entry `index`, as a node does after syncing its storage engine."""
         assert self.log.first_index() <= index <= self.image.index
         base = self.base
         for entry in self.log.entries(base.index + 1, index + 1, 1 << 60):
@@ -248,7 +248,7 @@ class Cluster:
             self.add(number, config)
 
     def add(self, number: int, config: Config) -> Member:
-        """Create a replica; one that is to join an existing group starts with an empty configuration."""
+        """Create a Raft replica. Pass an empty `config` for a replica that will join an existing group."""
         replica = ReplicaId(number)
         member = Member(self.make_options(replica), config, self.make_randrange(replica), self)
         self.members[number] = member
@@ -264,13 +264,13 @@ class Cluster:
         self.network.append(decode_message(encode_message(message)))
 
     def on_ready(self, member: Member, ready: Ready) -> None:
-        """Called when a Ready has been persisted."""
+        """A hook for subclasses, called after a replica has persisted a batch of Raft output (`Ready`)."""
 
     def on_committed(self, member: Member, entries: Sequence[Entry]) -> None:
-        """Called when a leader applies entries outside of a Ready."""
+        """A hook for subclasses, called when a leader gets entries to apply from `Raft.take_committed`."""
 
     def on_applied(self, member: Member, entry: Entry) -> None:
-        """Called when a member has applied an entry."""
+        """A hook for subclasses, called after a replica has applied a Raft log entry."""
 
     def on_snapshot_wanted(self, leader: Member, replica: ReplicaId) -> None:
         """Called when a replica needs a snapshot. Unless overridden, this delivers the snapshot immediately."""
@@ -296,7 +296,7 @@ class Cluster:
     # -- running the group -------------------------------------------------------------------------------------------
 
     def pump(self, member: Member) -> None:
-        """Process all Readies of a member. If its disk is stalled (`held`), take one and leave it outstanding."""
+        """Process a replica's pending `Ready` batches. If its disk is stalled (`held`), leave the first unfinished."""
         while member.raft is not None and member.take() is not None and not member.held:
             member.finish()
 
@@ -305,7 +305,7 @@ class Cluster:
             self.pump(member)
 
     def deliver(self, message: Message) -> None:
-        """Deliver one message, unless its link is cut or its receiver is down."""
+        """Deliver one Raft message, unless the receiver is down or partitioned from the sender."""
         member = self.members.get(message.to)
         if member is None or member.raft is None or (message.sender, message.to) in self.cut:
             return

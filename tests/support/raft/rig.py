@@ -50,7 +50,7 @@ class Rig:
         self.run()
 
     def run(self) -> list[Ready]:
-        """Process all pending Readies and return them."""
+        """Process all pending batches of Raft output (`Ready`), and return the batches."""
         done = []
         while self.raft.has_ready():
             ready = self.raft.ready()

@@ -59,7 +59,7 @@ def replicas(text: str) -> tuple[ReplicaId, ...]:
 
 
 def format_entry(entry: Entry) -> str:
-    """Format an entry as `index/term content`."""
+    """Format a Raft log entry as `index/term content`."""
     if entry.kind == KIND_CONFIG:
         text = "config " + format_config(Config.decode(entry.data))
     else:
@@ -97,7 +97,7 @@ def format_message(message: Message) -> str:
 
 
 class TracingCluster(Cluster):
-    """A cluster that records every sent message and the content of every Ready."""
+    """A simulated Raft group that records every sent message and every batch of Raft output (`Ready`)."""
 
     trace: list[str]
     beats = False
@@ -133,7 +133,7 @@ class TracingCluster(Cluster):
 
 
 class RaftScript:
-    """The state of one golden script. The golden runner calls `handle` for each command."""
+    """Runs a golden script on a simulated Raft group. `run_golden` calls `handle` for each command."""
 
     def __init__(self) -> None:
         self._cluster: TracingCluster | None = None

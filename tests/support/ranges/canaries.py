@@ -6,6 +6,9 @@ from pathlib import Path
 
 
 def canaries_of(path: Path) -> list[str]:
-    """Return the rules that the script's first line lists (`# canaries: K1 K3`). Disabling one must fail the script."""
+    """Return the protocol rule ids on a golden script's first line, such as `# canaries: K1 K3`.
+
+    The script must fail when any one of these rules is disabled.
+    """
     head = path.read_text(encoding="utf-8").partition("\n")[0]
     return head.removeprefix("# canaries:").split() if head.startswith("# canaries:") else []

@@ -35,21 +35,21 @@ Redirect = api.Moved | api.NotLeaseholder
 
 
 class AttemptAborted(Exception):
-    """The attempt lost its locks, or its gateway abandoned it."""
+    """Raised when a transaction attempt has lost its locks or was abandoned by its coordinator (the gateway)."""
 
 
 class GatewayEnvironment(Protocol):
-    """The environment that a model gateway needs."""
+    """The clock, random generator and range lookup that the model transaction coordinator (gateway) uses."""
 
     rng: Random
     clock: Clock
 
     def descriptor_of(self, key: bytes) -> RangeDescriptor:
-        """The range that holds a key."""
+        """Return the descriptor of the range that contains `key`."""
 
 
 class Transaction:
-    """The reads, writes and outcome of a transaction, recorded for the final check."""
+    """The reads, writes and outcome of a transaction, recorded to check atomicity and serializability after the run."""
 
     def __init__(self, number: int, world: GatewayEnvironment) -> None:
         self.name = f"T{number}"
@@ -68,7 +68,7 @@ class Snapshot(Transaction):
     """A read-only transaction that reads some or all keys at one timestamp (rule S1)."""
 
     def run(self) -> Procedure[None]:
-        """Read the keys range by range."""
+        """Read a random sample of keys at one timestamp, sending a request to each range that contains some of them."""
         world = self.world
         at = world.clock.latest()
         todo = world.rng.sample(KEYS, world.rng.choice((3, 6, len(KEYS))))
@@ -174,7 +174,9 @@ class Writer(Transaction):
                 require_redirect(response)
 
     def _token_at(self, key: bytes) -> bytes:
-        """Return the lock token for the key's range (R3), or empty bytes if no lock is held there."""
+        """Return the token that the key's range issued with this transaction's locks (rule R3), or b"" if it has
+        none.
+        """
         here = self.world.descriptor_of(key)
         for start, end, token in self.spans:
             if start < here.end and (start >= here.start if end is None else end > here.start):
@@ -251,7 +253,10 @@ class Writer(Transaction):
                 return (yield from ask_outcome(self.txn.attempt, self.anchor))
 
     def _validate(self, at: Timestamp) -> Procedure[None]:
-        """Validate the read locks at the commit timestamp, in the ranges that now hold them (M4)."""
+        """Check that the transaction's read locks are still held at the commit timestamp `at` (rule M4).
+
+        Each request goes to the range that currently contains the locked keys.
+        """
         todo = [span for span in self.spans if span[1] is not None or span[0] not in self.writes]
         while todo:
             start, end, token = todo.pop()
@@ -275,7 +280,10 @@ def require_redirect(response: api.Response) -> None:
 
 
 def ask_outcome(attempt: AttemptId, anchor: bytes) -> Procedure[api.Outcome]:
-    """Ask the range of the `anchor` key whether the attempt committed. An undecided attempt is aborted (rule M7)."""
+    """Ask whether a transaction attempt committed, and abort it if it is undecided (rule M7).
+
+    The request goes to the range that stores the transaction record, which contains the key `anchor`.
+    """
     while True:
         response = yield anchor, api.Recover(attempt, anchor)
         if isinstance(response, api.Outcome):
@@ -285,7 +293,7 @@ def ask_outcome(attempt: AttemptId, anchor: bytes) -> Procedure[api.Outcome]:
 def resolve(
     attempt: AttemptId, at: Timestamp, spans: list[SpanPair], done: SpanPair = EMPTY_SPAN
 ) -> Procedure[None]:
-    """Send Resolve requests until the responding ranges cover every span, even across splits (R3, R5)."""
+    """Commit or abort a transaction's prepared writes in all key `spans`, even if ranges split (rules R3 and R5)."""
     covered = [done]
     for first, last in spans:
         key = first
@@ -302,15 +310,16 @@ def resolve(
 def finish(
     attempt: AttemptId, anchor: bytes, at: Timestamp, spans: list[SpanPair], done: SpanPair = EMPTY_SPAN
 ) -> Procedure[None]:
-    """Resolve every participant of a committed attempt, then remove the participants from its record (M5)."""
+    """Resolve a committed transaction's prepared writes, then clear the transaction record's participants (rule M5)."""
     yield from resolve(attempt, at, spans, done)
     while not isinstance((yield anchor, api.Forget(attempt, anchor)), api.Ok):
         pass
 
 
 def recover(attempt: AttemptId, anchor: bytes, own: SpanPair) -> Procedure[None]:
-    """Recover a transaction attempt whose gateway crashed, on behalf of the range that prepared the span `own` (rule
-    M7).
+    """Determine the outcome of a transaction whose coordinator crashed, and resolve its prepared writes (rule M7).
+
+    `own` is the key span of the prepared writes in the range that starts the recovery.
     """
     outcome = yield from ask_outcome(attempt, anchor)
     if outcome.status == api.OutcomeStatus.COMMITTED:

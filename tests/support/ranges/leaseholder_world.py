@@ -52,11 +52,11 @@ LINES_SHOWN = 60
 
 
 class Violation(AssertionError):
-    """A guarantee of the leaseholders was violated."""
+    """Raised when a run violates a checked property, such as atomicity, serializability or progress."""
 
 
 class GatewayTask:
-    """A running transaction or recovery of a model gateway."""
+    """A transaction, or the recovery of an abandoned transaction, that a model coordinator (gateway) is running."""
 
     def __init__(self, procedure: Procedure[None]) -> None:
         self._procedure = procedure
@@ -66,7 +66,7 @@ class GatewayTask:
         """The response that has arrived and is not processed yet."""
 
     def advance(self) -> bool:
-        """Process the pending response, if any. Return False if the procedure has finished."""
+        """Resume the task's generator with the pending response, if any. Return False if the generator has finished."""
         if self.pending_response is not None:
             pending_response, self.pending_response = self.pending_response, None
             try:
@@ -114,7 +114,7 @@ class LeaseholderWorld(RangeScript):
     # -- main loop -----------------------------------------------------------------------------------------
 
     def run(self) -> None:
-        """Inject faults, recover, and check the results."""
+        """Run transactions under random faults, let them finish without faults, and check their reads and writes."""
         for _ in range(self.rng.randint(0, 2)):
             self._split()
             self._apply_to(len(self.at.log))
@@ -167,7 +167,7 @@ class LeaseholderWorld(RangeScript):
     # -- messages ------------------------------------------------------------------------------------------
 
     def descriptor_of(self, key: bytes) -> RangeDescriptor:
-        """The range that holds a key."""
+        """Return the descriptor of the range that contains `key`."""
         return self._holder_of(key).state.descriptor
 
     def _holder_of(self, key: bytes) -> ScriptRange:
@@ -246,7 +246,11 @@ class LeaseholderWorld(RangeScript):
                     self._waiting_tasks[handle] = None
 
     def _recover_abandoned(self) -> None:
-        """Release the locks of abandoned attempts (K5), and recover those that are prepared (M7) or decided (M5)."""
+        """Clean up the transactions whose coordinator is gone.
+
+        Release the locks of active ones (rule K5), recover prepared ones (rule M7), and finish committed ones (rule
+        M5).
+        """
         for each in self.ranges.values():
             holder = each.leaseholder
             if not holder.serving:
@@ -360,7 +364,7 @@ class LeaseholderWorld(RangeScript):
             state.update(each.writes)
 
     def _outcome_of(self, each: Transaction) -> api.Outcome | None:
-        """Return the outcome reported to the client or, if the gateway crashed, the one recorded at the anchor."""
+        """Return a transaction's outcome as reported to the client, or else as stored in its transaction record."""
         if each.reported_outcome is not None or not isinstance(each, Writer):
             return each.reported_outcome
         record = self._holder_of(each.anchor).state.outcome(each.txn.attempt, each.anchor)
@@ -376,12 +380,15 @@ class LeaseholderWorld(RangeScript):
 
 
 def _is_exclusive(entry: LockEntry, key: bytes) -> bool:
-    """Check for an exclusive lock without using the product's own check, which the canary K2 disables."""
+    """Return whether the lock table entry locks `key` exclusively.
+
+    This avoids the lock table's own check, which the injected bug for rule K2 disables.
+    """
     return entry.points.get(key) == EXCLUSIVE or entry.spans.covers(key, None, EXCLUSIVE)
 
 
 def is_at_rest(each: ScriptRange) -> bool:
-    """Whether a range holds no lock, no prepare record and no unfinished decision."""
+    """Return whether a range has no locks, no prepared transactions and no commits that await resolution."""
     return each.leaseholder.is_at_rest() and not each.state.prepares and not each.state.decisions
 
 
@@ -397,7 +404,7 @@ def format_request(request: api.Request) -> str:
 
 
 def run_random_faults(seed: int) -> LeaseholderWorld:
-    """Run one seed. On failure, add the seed and the end of the trace to the exception."""
+    """Run transactions under random faults. On failure, add the seed and the last trace lines to the exception."""
     world = LeaseholderWorld(seed)
     try:
         world.run()

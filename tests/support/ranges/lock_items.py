@@ -1,4 +1,4 @@
-"""Constructors and Hypothesis strategies for lock items."""
+"""Constructors and Hypothesis strategies for the keys and key spans in a lock request."""
 
 from __future__ import annotations
 

@@ -85,7 +85,7 @@ class LockMachine(RuleBasedStateMachine):
 
     @rule(cut=key)
     def split(self, cut: bytes) -> None:
-        """Split the table, and check that the halves together keep all locks and prepared writes (R1, R4)."""
+        """Split the lock table at the key `cut`, and check that no lock or prepared write is lost (rules R1 and R4)."""
         for waiter in self.table.waiters():
             if any((end or start + b"\0") > cut for start, end, _ in waiter.items):
                 self.table.cancel_wait(waiter.entry)
@@ -122,7 +122,7 @@ class LockMachine(RuleBasedStateMachine):
             assert all(entry.covers(start, end) for start, end, _ in held), "K1: a living entry lost a lock"
 
     def teardown(self) -> None:
-        """End unblocked transactions until no waiter is left, and check that the oldest waiter is never wounded."""
+        """End running transactions until none waits for a lock. Check that the oldest waiting one is never aborted."""
         Deadlocks(self.table, []).on_time(1)  # Expire all grace periods before wounding (K9).
         self._drain()
         while list(self.table.waiters()):

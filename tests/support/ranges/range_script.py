@@ -73,7 +73,7 @@ STATUS = {
 
 
 class VirtualTime:
-    """A `TimeSource` that the script advances."""
+    """A simulated clock (`TimeSource`) that is advanced by the commands of a golden script."""
 
     def __init__(self) -> None:
         self.now_us = START_US
@@ -111,8 +111,9 @@ def format_stamp(at: int) -> str:
 
 
 class ScriptRange:
-    """One range with its state, leaseholder and pending proposals. It stands in for Raft as the leaseholder's
-    `Leadership`.
+    """One range's replicated state, leaseholder and pending Raft proposals.
+
+    This class replaces Raft by implementing the `Leadership` interface that the leaseholder calls.
     """
 
     def __init__(self, script: RangeScript, state: RangeState) -> None:
@@ -144,7 +145,7 @@ class ScriptRange:
         self.carry_out()
 
     def carry_out(self) -> None:
-        """Process the leaseholder's pending outputs."""
+        """Process the responses, abort notices, deadlock probes and timer requests that the leaseholder has queued."""
         while self.out:
             outputs = self.out[:]
             self.out.clear()

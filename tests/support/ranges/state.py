@@ -1,4 +1,4 @@
-"""Constructors for range states and their log entries."""
+"""Constructors for a range's replicated state and for the Raft log entries that tests apply to it."""
 
 from __future__ import annotations
 

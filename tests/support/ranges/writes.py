@@ -1,4 +1,4 @@
-"""Helpers that start a scripted range and write to it."""
+"""Helpers that create a range in the `RangeScript` test harness and write keys to that range."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def start_range() -> RangeScript:
 
 
 def write(script: RangeScript, key: bytes, value: bytes | None, at: Timestamp) -> None:
-    """Write an MVCC version of `key` at timestamp `at` directly to the engine, as applying a Raft command would."""
+    """Write a version of `key` at timestamp `at` directly to the storage engine, as applying a Raft command would."""
     batch = WriteBatch()
     script.at.state.write_versions(batch, [(key, value)], at)
     script.engine.write(batch)

@@ -1,4 +1,4 @@
-"""A `Receiver` that records everything it receives, and lets tests wait for it without polling."""
+"""A `Receiver` that records traffic from other nodes, and lets tests wait for that traffic without polling."""
 
 from __future__ import annotations
 

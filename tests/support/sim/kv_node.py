@@ -127,7 +127,7 @@ async def _by_entry(view: ReadView, table: str, value: Any) -> Row | None:
 
 
 def _store(view: ReadView, table: str, row: Row, old: Row | None) -> None:
-    """Buffer a row and its index entries."""
+    """Add a row and its secondary index entries to the transaction's write buffer."""
     txn = cast(Txn, view)
     txn.put(row_key(table, row[0]), _encode(row))
     if table == "reg1" and old is None:
@@ -205,7 +205,7 @@ _STATEMENTS: list[tuple[str, Statement]] = [
 
 
 async def run_statement(view: ReadView, sql: str, params: tuple[Any, ...]) -> ToyResult:
-    """Run one of the workloads' statements."""
+    """Match a simulator workload's SQL against the known patterns, and run the equivalent key-value operations."""
     for pattern, statement in _STATEMENTS:
         match = re.match(pattern, sql)
         if match is not None:
@@ -221,7 +221,7 @@ class KvCore(NodeCore):
 
 
 def kv_parts() -> Parts:
-    """Return simulator parts that use the real transaction layer without SQL."""
+    """Return the factory (`Parts`) for simulated nodes that run the real transaction layer without the SQL layer."""
 
     async def open_core(env: SimEnvironment) -> KvCore:
         return KvCore(await open_node(env), env)

@@ -1,4 +1,4 @@
-"""A simulated network whose members record what they receive."""
+"""A simulated network of processes that record the messages they receive."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Member:
 
 
 class Net:
-    """A simulated network of members that are all connected to each other."""
+    """A simulated network in which every process is connected to every other process."""
 
     def __init__(self, options: NetworkOptions, count: int = 2) -> None:
         self.loop = VirtualLoop()

@@ -31,8 +31,9 @@ class ToyResult(msgspec.Struct):
 
 
 def memory(owner: object) -> sqlite3.Connection:
-    """Open an in-memory database that closes when `owner` is garbage collected, since a simulated crash closes
-    nothing.
+    """Open an in-memory SQLite database that is closed when `owner` is garbage collected.
+
+    A simulated crash runs no cleanup code, so the connection would otherwise leak.
     """
     # The garbage collector, which closes it, runs in whatever thread allocates.
     made = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
@@ -41,7 +42,7 @@ def memory(owner: object) -> sqlite3.Connection:
 
 
 class ToyDatabase:
-    """The state that all toy nodes share: the rows and the global lock."""
+    """The SQLite database and the global lock that all fake nodes (`ToyNode`) of a simulation share."""
 
     def __init__(self, bug: str = "") -> None:
         self.bug = bug
@@ -271,7 +272,7 @@ class ToyNode(Rangeless):
 
 
 def toy_parts(bug: str = "") -> Parts:
-    """Return simulator parts that run the toy database."""
+    """Return the factory (`Parts`) for fake nodes that share one SQLite database. `bug` names a defect to inject."""
     db = ToyDatabase(bug)
 
     async def open_core(env: SimEnvironment) -> ToyNode:
@@ -281,5 +282,5 @@ def toy_parts(bug: str = "") -> Parts:
 
 
 def torn_parts() -> Parts:
-    """Return simulator parts for a toy database whose transactions sometimes lose a write."""
+    """Return the factory (`Parts`) for SQLite-backed fake nodes whose transactions sometimes lose a write."""
     return toy_parts("torn")

@@ -67,7 +67,7 @@ class Ours:
 
 
 def recorded_copy_in(records: Records, name: str, cases: list[tuple[str, str, bytes]]) -> list[Outcome]:
-    """Return PostgreSQL's outcome of COPY FROM into an empty table, for each table, options and data."""
+    """Return PostgreSQL's recorded outcome of COPY FROM into an empty table, for each (table, options, data) case."""
 
     def ask(url: str) -> list[Outcome]:
         with empty_database(url) as database, closing(Postgres(database)) as postgres:
@@ -79,7 +79,7 @@ def recorded_copy_in(records: Records, name: str, cases: list[tuple[str, str, by
 def recorded_copy_out(
     records: Records, name: str, cases: list[tuple[str, str]]
 ) -> list[bytes | tuple[str, ...]]:
-    """Return PostgreSQL's output or error of COPY TO, for each query and options."""
+    """Return PostgreSQL's recorded COPY TO output or error, for each (query, options) case."""
 
     def ask(url: str) -> list[bytes | tuple[str, ...]]:
         with empty_database(url) as database, closing(Postgres(database)) as postgres:

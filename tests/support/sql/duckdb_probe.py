@@ -31,7 +31,7 @@ class DuckProbe:
 
 @contextmanager
 def probing() -> Iterator[DuckProbe]:
-    """Record queries, and leave DuckDB's configuration unlocked."""
+    """Yield a `DuckProbe` that records DuckDB's queries. DuckDB's settings stay unlocked so tests can change them."""
     probe = DuckProbe()
     query = DuckConnection.query
 

@@ -26,7 +26,10 @@ PAGE_ROWS = 256
 
 
 def short_pages(rows: int = PAGE_ROWS) -> AbstractContextManager[object]:
-    """Limit scan pages to `rows` rows, so that small tables span several pages, and disable their time limit."""
+    """Limit each key-value scan response to `rows` rows, so that even small tables need several requests.
+
+    The time limit for each response is disabled.
+    """
     return mock.patch.multiple(
         reading, SCAN_PAGE_ROWS_MAX=rows, SCAN_EXAMINED_MAX=rows, SCAN_PAGE_US_MAX=sys.maxsize
     )
@@ -39,14 +42,14 @@ def run_async(work: Coroutine[Any, Any, T]) -> T:
 
 
 class Database:
-    """A new single-node cluster. Create it on a running event loop; it shuts down when the loop ends."""
+    """A new in-memory single-node cluster. Create it on a running event loop; the node stops when the loop ends."""
 
     def __init__(self, version: int = BINARY_VERSION, raft: RaftOptions = RaftOptions()) -> None:
         self.kv = MemoryNode(version, raft)
         self.services = self.kv.sql.services
 
     async def start(self) -> Database:
-        """Start the node. Only tests that use it before they open a session need to call this."""
+        """Start the node. Opening a session also starts it, so call this only to use the node without a session."""
         await self.kv.ensure_started()
         return self
 
@@ -55,7 +58,10 @@ class Database:
         return await self.kv.new_session(user, database)
 
     async def older_transaction(self) -> Session:
-        """Begin a transaction in a new session. It promptly wounds any later transaction whose locks it needs."""
+        """Return a new session with an open transaction, which wins lock conflicts against transactions begun later.
+
+        It wounds (aborts) such a lock holder after waiting only 1 ms.
+        """
         session = await self.session()
         await session.execute("SET deadlock_timeout = '1ms'")
         await session.execute("BEGIN")
@@ -72,7 +78,7 @@ class Database:
 
 
 async def new_session() -> Session:
-    """Open a session on a new database. Unlike `Database()`, this can be passed to a loop that is not running yet."""
+    """Open a session on a new database. Unlike `Database()`, the coroutine can be created outside an event loop."""
     return await Database().session()
 
 
@@ -95,7 +101,7 @@ async def outcome(session: Session, sql: str) -> Outcome:
 
 
 async def rows(session: Session, sql: str, *params: object) -> list[tuple[Any, ...]]:
-    """Run one statement, and return its rows in the engine's internal representation."""
+    """Run one statement, and return its rows as the SQL executor's internal Python values."""
     return (await session.execute(sql, params)).rows
 
 

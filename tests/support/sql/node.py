@@ -1,4 +1,4 @@
-"""The product's in-memory node on the test's own event loop, with hooks for injecting faults."""
+"""A real in-memory txndb node that runs on the test's event loop, with hooks for injecting faults."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ fatal_errors: list[BaseException] = []
 
 
 class AdvanceableTime(AutoTime):
-    """Real time, plus an offset by which a test can move one node into the future."""
+    """A clock that returns real time plus `offset_us`, so that a test can move one node's clock forward."""
 
     offset_us = 0
 

@@ -1,4 +1,4 @@
-"""A sample schema that txndb and PostgreSQL both accept, and query results as text."""
+"""Sample DDL that txndb and PostgreSQL both accept, and helpers that format query results as text."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ async def make_session(*statements: str) -> Session:
 
 
 async def texts(session: Session, sql: str) -> list[tuple[str | None, ...]]:
-    """A query's rows in text form."""
+    """Run a query, and return its rows with each value in PostgreSQL's text format."""
     return as_texts(session, await session.execute(sql))
 
 
 def as_texts(session: Session, result: Result) -> list[tuple[str | None, ...]]:
-    """A result's rows in text form."""
+    """Return the rows of `result` with each value in PostgreSQL's text format."""
     assert result.columns is not None
     formatters = [types.text_formatter(type_by_oid(c.type_oid), session.env) for c in result.columns]
     return [
@@ -51,6 +51,6 @@ def as_texts(session: Session, result: Result) -> list[tuple[str | None, ...]]:
 
 
 async def value(session: Session, expression: str) -> str | None:
-    """An expression's value in text form."""
+    """Evaluate a SQL expression, and return its value in PostgreSQL's text format."""
     ((found,),) = await texts(session, f"select {expression}")
     return found

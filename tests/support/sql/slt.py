@@ -23,7 +23,7 @@ SCRIPTS = Path(__file__).resolve().parents[3] / "sql"
 
 
 class Record(msgspec.Struct):
-    """One record of a script."""
+    """One statement or query of a sqllogictest script, with its expected result."""
 
     line: int
     kind: str
@@ -44,7 +44,7 @@ Run = Callable[[str], Outcome]
 
 
 def read(path: Path) -> list[Record]:
-    """Parse a script into records."""
+    """Parse a sqllogictest script into its statements and their expected results."""
     records: list[Record] = []
     lines = path.read_text(encoding="utf-8").splitlines()
     at = 0
@@ -72,20 +72,20 @@ def read(path: Path) -> list[Record]:
 
 
 def cell(value: str | None) -> str:
-    """Format a value as it appears in a script."""
+    """Format a column value as it appears in the expected rows of a sqllogictest script."""
     if value is None:
         return "NULL"
     return value.replace("\n", "\\n") if value else "(empty)"
 
 
 def actual(record: Record, outcome: Outcome) -> list[str]:
-    """Format the outcome's rows as they appear in a script."""
+    """Format a query's actual rows like the expected rows of a sqllogictest script."""
     rows = ["\t".join(cell(v) for v in row) for row in outcome.rows or []]
     return sorted(rows) if record.argument == "rowsort" else rows
 
 
 def check(record: Record, outcome: Outcome) -> str:
-    """Describe how the outcome differs from the record's expectation. Return "" if they match."""
+    """Describe how a statement's actual result differs from the expected result. Return "" if they match."""
     if record.kind == "statement":
         wanted = record.argument.removeprefix("error").strip() if record.argument != "ok" else ""
         if outcome.error != wanted:
@@ -101,7 +101,7 @@ def check(record: Record, outcome: Outcome) -> str:
 
 
 def write(path: Path, records: Sequence[Record], outcomes: Sequence[Outcome]) -> None:
-    """Rewrite a script's expectations from outcomes, keeping comments and order."""
+    """Replace the expected results in a sqllogictest script with `outcomes`, keeping comments and statement order."""
     by_line = {r.line: (r, o) for r, o in zip(records, outcomes, strict=True)}
     lines = path.read_text(encoding="utf-8").splitlines()
     out: list[str] = []

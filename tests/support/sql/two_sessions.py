@@ -12,7 +12,7 @@ from txndb.testing.world import SimulatedCluster
 
 
 class Client:
-    """A connection to txndb or PostgreSQL in autocommit mode, on which no statement waits long for a lock."""
+    """An autocommit connection to txndb or PostgreSQL with a short `lock_timeout`."""
 
     def __init__(self, connection) -> None:
         self.connection = connection
@@ -29,7 +29,7 @@ class Client:
             return [row[0] for row in cursor.fetchall()] if cursor.description else None
 
     def prepare(self, *statements: str) -> None:
-        """Run statements that must succeed, however long they wait."""
+        """Run setup statements with `lock_timeout` disabled, and assert that they succeed."""
         assert not isinstance(self("SET lock_timeout = 0", *statements, "SET lock_timeout = '40ms'"), str)
 
 

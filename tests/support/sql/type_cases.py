@@ -85,7 +85,7 @@ def _sql_literal(type_name: str, literal: str | None) -> str:
 
 
 def parse_case(line: str) -> Case:
-    """Parse the expression part of a line."""
+    """Parse the expression of a test case, such as `op + ; int4 '1' ; int4 '2'`."""
     head, *parts = line.split(" ; ")
     kind, _, name = head.strip().partition(" ")
     return Case(kind, name.strip(), tuple(_argument(part) for part in parts))
@@ -125,7 +125,7 @@ def context(zone: str = "UTC") -> Context:
 
 
 def evaluate(case: Case, zone: str = "UTC") -> str:
-    """Evaluate a case with txndb, and format the answer as in the case files."""
+    """Evaluate a test expression with txndb, and return `type: value` or `error SQLSTATE: message`."""
     ctx = context(zone)
     began_s = time.thread_time()
     try:

@@ -27,7 +27,9 @@ REGCLASS_OID = 2205
 
 
 class Statement(msgspec.Struct, frozen=True):
-    """One line of the file. `known` is "", "refused" or "differs"."""
+    """One line of a SQL test file. `known` marks a known deviation from PostgreSQL: "refused", "differs" or ""
+    (none).
+    """
 
     line: int
     sql: str
@@ -61,7 +63,10 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """One result: `kind` is its status, `tag` its command tag, an error's SQLSTATE and position are in `error`."""
+    """One result that a server returned for a statement.
+
+    `kind` is the result status, `tag` is the command tag, and `error` holds an error's SQLSTATE and position.
+    """
 
     kind: str
     tag: str = ""
@@ -226,7 +231,7 @@ def _cell(result: pq.abc.PGresult, row: int, column: int) -> str | None:
 
 
 def run_section(client: Client, statements: list[Statement]) -> dict[tuple[int, str], Outcome]:
-    """Run a section in every protocol mode, and return the outcomes by line and mode."""
+    """Run the statements once in each wire protocol mode. Return the outcomes, keyed by line number and mode."""
     outcomes: dict[tuple[int, str], Outcome] = {}
     for mode in MODES:
         client.reset()

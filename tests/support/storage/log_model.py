@@ -24,7 +24,7 @@ RANGES = (1, 2, 3)
 
 
 def payload(range_id: int, index: int, term: int) -> bytes:
-    """Derive an entry's data from its range, index and term, so that tests notice swapped entries."""
+    """Derive a Raft log entry's data from its range id, index and term, so that tests detect swapped entries."""
     return f"{range_id}/{index}/{term};".encode() * (1 + (index * 7 + term) % 9)
 
 
@@ -61,7 +61,7 @@ class LogModel(msgspec.Struct):
 
 
 def check_equal(log: RaftLog, model: LogModel) -> None:
-    """Assert that the log matches the model, including the data of every entry."""
+    """Assert that the real Raft log matches the reference model, including the data of every entry."""
     log.validate()
     assert log.tombstones() == dict(sorted(model.tombstones.items()))
     assert log.replicas() == sorted((r, m.replica_id) for r, m in model.replicas.items() if m.exists)
@@ -82,7 +82,7 @@ def check_equal(log: RaftLog, model: LogModel) -> None:
 
 
 def same(log: RaftLog, model: LogModel) -> bool:
-    """Whether the recovered log has the model's contents (without reading entries back)."""
+    """Return whether the recovered Raft log matches the reference model, without comparing the entries' data."""
     found = LogModel({}, log.tombstones())
     if log.tombstones() != model.tombstones:
         return False
@@ -105,7 +105,7 @@ def same(log: RaftLog, model: LogModel) -> bool:
 
 
 class Driver:
-    """Applies the same random operations to a model and to a log on a simulated disk."""
+    """Applies the same random operations to a reference model and to a real Raft log on a simulated disk."""
 
     def __init__(self, rng: Random, disk: SimDisk, options: Options = TINY) -> None:
         self.rng = rng
@@ -120,7 +120,7 @@ class Driver:
         """The state that the flush in flight will make durable, or None if no flush is in flight."""
 
     def step(self) -> None:
-        """Queue one random change."""
+        """Make one random change to both the Raft log and the reference model, without flushing the log."""
         range_id = self.rng.choice(RANGES)
         model = self.now.replicas[range_id]
         replica = self.log.replica(range_id, model.replica_id)
@@ -175,7 +175,7 @@ class Driver:
             model.intent = None
 
     def flush(self, *, attest: bool = False) -> None:
-        """Run one flush, and queue more changes while it is in flight."""
+        """Flush the Raft log to disk, and make more random changes before the flush completes."""
         pending = self.log.begin_flush(attest=attest)
         if pending is None:
             return
@@ -187,7 +187,7 @@ class Driver:
         self.durable, self.in_flight = self.in_flight, None
 
     def recover(self) -> None:
-        """Reopen the log, and check that it holds the last durable state, with all or none of the flush in flight."""
+        """Reopen the Raft log. Check that completed flushes survived, and that an interrupted flush was atomic."""
         self.log = RaftLog.open(
             self.disk, STORE_ID, create=False, rand_bytes=self.rng.randbytes, options=self.options
         )
@@ -201,7 +201,7 @@ class Driver:
 
 
 def run_until_crash(driver: Driver, steps: int) -> None:
-    """Run `steps` random changes with flushes in between, and stop early if the scheduled crash occurs."""
+    """Make `steps` random changes to the Raft log with occasional flushes. Stop if the simulated disk loses power."""
     try:
         for _ in range(steps):
             driver.step()

@@ -82,7 +82,7 @@ class Leaseholders:
         self.time: ManualClock
 
     def script(self, kind: type, range_id: int, *answers: Answer) -> None:
-        """Queue the responses to the next requests of this type at this range."""
+        """Queue `answers` as the responses to the next requests of type `kind` that the range `range_id` receives."""
         self.scripted += [(kind, range_id, answer) for answer in answers]
 
     def split(self, range_id: int, cut: bytes, right_id: int) -> None:
@@ -186,7 +186,7 @@ class Leaseholders:
 
 
 class FakeGateway:
-    """A fake `Gateway`. It must be created inside a running event loop."""
+    """A fake of the node that coordinates transactions (`Gateway`). Create it inside a running event loop."""
 
     def __init__(self, *ranges: RangeDescriptor) -> None:
         self.node = NodeId(1)
@@ -209,7 +209,7 @@ class FakeGateway:
         self.version_in_use = 2
 
     def time_out_next(self, kind: type, range_id: int) -> None:
-        """Make the next request of this type at this range time out."""
+        """Simulate a timeout of the next request of type `kind` that the range `range_id` receives."""
 
         def wait(request: api.Request) -> api.Response:
             self.time.now_us += 100_000_000
@@ -255,7 +255,7 @@ class FakeGateway:
 def run(
     scenario: Callable[[FakeGateway], Coroutine[Any, Any, None]], *ranges: RangeDescriptor
 ) -> FakeGateway:
-    """Run a scenario with a fresh gateway, wait for its background tasks, and return the gateway."""
+    """Run the async function `scenario` on a new `FakeGateway`, await all background tasks, and return the gateway."""
 
     async def whole() -> FakeGateway:
         gateway = FakeGateway(*ranges)
