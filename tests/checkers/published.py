@@ -27,7 +27,7 @@ MODELS_BY_FOLDER = {
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A history and its published verdict, as `manifest.json` lists them."""
+    """An entry of `manifest.json`: a file of recorded operations, and the published verdict on their consistency."""
 
     file: str
     valid: bool
@@ -62,8 +62,9 @@ def disagreements(directory: Path, entry: Entry) -> Iterator[str]:
 
 
 def detects_damage(ops: Sequence[Op], model: str) -> bool:
-    """Corrupt the last read of a valid bank or set history, and return whether the checker reports only that
-    anomaly.
+    """Corrupt the last read in a valid history of the `bank` or `set` workload.
+
+    Return whether the checker reports the resulting anomaly and no other, or True if there is nothing to corrupt.
     """
     read = next((op for op in reversed(ops) if op.f == "read" and op.type == "ok"), None)
     if read is None or not read.value:

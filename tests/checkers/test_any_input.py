@@ -1,4 +1,4 @@
-"""For any input, a checker returns a verdict or raises a one-line `HistoryError`."""
+"""Fuzz tests: for any input, a consistency checker must return a verdict or raise a one-line `HistoryError`."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ _values = st.recursive(
 
 @st.composite
 def _histories(draw: st.DrawFn, operations: tuple[str, ...]) -> list[dict[str, Any]]:
-    """Generate invocations and completions with arbitrary values and interleavings."""
+    """Generate a history of operations that have arbitrary values, outcomes and interleavings."""
     lines: list[dict[str, Any]] = []
     for process in range(draw(st.integers(0, 5))):
         f = draw(st.sampled_from(operations))
@@ -78,7 +78,9 @@ def _histories(draw: st.DrawFn, operations: tuple[str, ...]) -> list[dict[str, A
 @pytest.mark.parametrize("model", sorted(MODELS))
 @budget(15)
 @given(data=st.data())
-def test_arbitrary_values_give_a_verdict_or_a_history_error(model: str, data: st.DataObject) -> None:
+def test_checker_given_arbitrary_values_returns_a_verdict_or_raises_history_error(
+    model: str, data: st.DataObject
+) -> None:
     lines = data.draw(_histories(_OPERATIONS[model]))
     try:
         verdict = judge(read_history(msgspec.json.encode(lines)), model)
@@ -96,7 +98,7 @@ def test_arbitrary_values_give_a_verdict_or_a_history_error(model: str, data: st
     | st.lists(_values, max_size=3).map(msgspec.json.encode)
     | _values.map(msgspec.json.encode)
 )
-def test_arbitrary_bytes_parse_or_raise_a_history_error(data: bytes) -> None:
+def test_history_parser_given_arbitrary_bytes_raises_only_history_error(data: bytes) -> None:
     try:
         read_history(data)
     except HistoryError as error:

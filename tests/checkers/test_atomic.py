@@ -1,6 +1,7 @@
-"""The checkers accept every history of an atomic object, despite concurrency, failures and crashes.
+"""Tests that the consistency checkers accept every history of an object whose operations take effect atomically.
 
-On tiny histories, they also agree with a brute-force check of linearizability.
+The histories include concurrent calls, failed calls and client crashes. On tiny histories, the checkers must also
+agree with a brute-force check of linearizability.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _seeds = st.integers(min_value=0, max_value=1 << 32)
     clients=st.integers(2, 5),
     crash=st.sampled_from((0.0, 0.1)),
 )
-def test_history_of_an_atomic_object_is_never_invalid(
+def test_checkers_never_reject_a_history_of_atomically_executed_operations(
     model: str, seed: int, calls: int, clients: int, crash: float
 ) -> None:
     ops = atomic.simulate(atomic.ALL[model](), Random(seed), calls=calls, clients=clients, crashes=crash)
@@ -53,7 +54,7 @@ def test_monotonic_checker_accepts_rows_with_increasing_timestamps(seed: int, cr
 
 
 def _is_linearizable(calls: Sequence[Call], initial: Any, do: Step) -> bool:
-    """Check by brute force whether some order of all completed calls and any of the indeterminate ones is legal."""
+    """Check linearizability by trying every order of the calls. Calls with an unknown outcome may be left out."""
     known = [call for call in calls if call.returned is not None]
     unknown = [call for call in calls if call.returned is None]
     for size in range(len(unknown) + 1):
@@ -186,7 +187,9 @@ def test_set_full_checker_agrees_with_the_linearizability_checker() -> None:
     assert verdicts.count(False) > 100
 
 
-def test_counter_checker_rejects_nonlinearizable_reads_even_within_bounds() -> None:
+def test_counter_checker_rejects_nonlinearizable_reads_even_between_the_possible_minimum_and_maximum() -> (
+    None
+):
     verdicts = []
     for seed in range(400):
         rng = Random(seed)

@@ -47,18 +47,18 @@ def _check(lines: list[dict[str, Any]] | str, *args: str) -> Result:
     return CliRunner().invoke(main, ["check", "-", *args], input=text)
 
 
-def test_valid_history_exits_0() -> None:
+def test_check_command_exits_with_status_0_for_a_valid_history() -> None:
     result = _check(_LINES, "--model", "register")
     assert (result.exit_code, result.output) == (0, "register: valid\n")
 
 
-def test_json_array_with_colon_prefixed_names_is_accepted() -> None:
+def test_history_may_be_a_json_array_with_clojure_style_keywords() -> None:
     lines = [{**line, "type": f":{line['type']}", "f": f":{line['f']}"} for line in _LINES]
     result = _check(json.dumps(lines), "--model", "register")
     assert (result.exit_code, result.output) == (0, "register: valid\n")
 
 
-def test_invalid_history_exits_1_and_prints_a_counterexample() -> None:
+def test_check_command_exits_with_status_1_and_a_counterexample_for_an_invalid_history() -> None:
     lines: list[dict[str, Any]] = [*_LINES[:-1], {**_LINES[-1], "value": 5}]
     result = _check(lines, "--model", "register")
     assert result.exit_code == 1
@@ -69,7 +69,7 @@ def test_invalid_history_exits_1_and_prints_a_counterexample() -> None:
     ]
 
 
-def test_unknown_verdict_exits_2() -> None:
+def test_check_command_exits_with_status_2_if_it_cannot_decide_validity() -> None:
     result = _check(_LINES[:3], "--model", "set-full", "--json")
     assert result.exit_code == 65  # The set model has no write operation.
     result = _check([{**_LINES[0], "f": "add"}], "--model", "set-full", "--json")
@@ -77,7 +77,7 @@ def test_unknown_verdict_exits_2() -> None:
     assert json.loads(result.output)["valid"] == "unknown"
 
 
-def test_json_has_the_verdict_the_anomalies_and_the_level() -> None:
+def test_json_output_has_the_verdict_the_anomalies_and_the_isolation_level() -> None:
     result = _check(_SKEW, "--model", "append", "--json")
     verdict = json.loads(result.output)
     assert result.exit_code == 1
@@ -92,7 +92,7 @@ def test_json_has_the_verdict_the_anomalies_and_the_level() -> None:
     }
 
 
-def test_level_option_accepts_anomalies_that_the_level_allows() -> None:
+def test_check_command_accepts_anomalies_that_the_requested_isolation_level_allows() -> None:
     assert _check(_SKEW, "--model", "append", "--level", "snapshot-isolation").exit_code == 0
     result = _check(_SKEW, "--model", "append", "--level", "none-such")
     assert result.exit_code == 64
@@ -150,7 +150,7 @@ def test_nonlinearizable_operations_are_plotted_on_a_timeline(tmp_path: Path) ->
         ("--model", "register", "--nonsense"),
     ],
 )
-def test_usage_error_exits_64(args: tuple[str, ...]) -> None:
+def test_check_command_exits_with_status_64_for_a_usage_error(args: tuple[str, ...]) -> None:
     assert _check(_LINES, *args).exit_code == 64
 
 
@@ -178,7 +178,9 @@ def test_usage_error_exits_64(args: tuple[str, ...]) -> None:
         ('{"process": 0, "type": "ok", "value": ' + "[" * 100_000, "line 1: not JSON"),
     ],
 )
-def test_malformed_history_exits_65_with_a_one_line_error(text: str, message: str) -> None:
+def test_check_command_exits_with_status_65_and_a_one_line_error_for_a_malformed_history(
+    text: str, message: str
+) -> None:
     result = _check(text, "--model", "register")
     if message == "item 1":  # The array parses, but its operations belong to another model.
         message = "operation 0: unknown function 'txn'"
@@ -188,24 +190,24 @@ def test_malformed_history_exits_65_with_a_one_line_error(text: str, message: st
     assert result.stdout == ""
 
 
-def test_invalid_utf8_exits_65() -> None:
+def test_check_command_exits_with_status_65_for_invalid_utf8() -> None:
     result = CliRunner().invoke(main, ["check", "-", "--model", "register"], input=b'{"process": "\xff\xfe"}')
     assert (result.exit_code, result.stderr.count("\n")) == (65, 1)
 
 
-def test_too_deeply_nested_value_exits_65() -> None:
+def test_check_command_exits_with_status_65_for_too_deeply_nested_json() -> None:
     value = "[" * 600 + "]" * 600
     text = f'{{"process": 0, "type": "invoke", "f": "write", "value": {value}}}'
     result = _check(text, "--model", "register")
     assert (result.exit_code, result.stderr.count("\n")) == (65, 1)
 
 
-def test_missing_file_exits_64(tmp_path: Path) -> None:
+def test_check_command_exits_with_status_64_for_a_missing_file(tmp_path: Path) -> None:
     result = CliRunner().invoke(main, ["check", str(tmp_path / "none"), "--model", "bank"])
     assert result.exit_code == 64
 
 
-def test_model_options_change_the_verdict() -> None:
+def test_command_line_options_of_the_bank_and_register_checkers_change_the_verdict() -> None:
     read: list[dict[str, Any]] = [
         {"process": 0, "type": "invoke", "f": "read"},
         {"process": 0, "type": "ok", "f": "read", "value": {"a": -1, "b": 6}},
@@ -237,7 +239,7 @@ def test_history_with_a_byte_order_mark_is_accepted(encoding: str) -> None:
     assert CliRunner().invoke(main, ["check", "-", "--model", "register"], input=text).exit_code == 0
 
 
-def test_anomaly_on_one_key_stops_the_search_on_expensive_keys() -> None:
+def test_anomaly_on_one_key_ends_the_linearizability_search_on_keys_that_are_slow_to_check() -> None:
     lines = []
     for key, width in (("hard", 9), ("plain", 1)):
         appends = [{"process": n, "f": "append", "value": str(n)} for n in range(width)]

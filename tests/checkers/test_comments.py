@@ -1,4 +1,7 @@
-"""Tests of the `comments` checker, which detects causal reverse: a read that sees a write but misses an earlier one."""
+"""Tests of the checker for Jepsen's `comments` workload.
+
+It detects the "causal reverse" anomaly, in which a read sees one write but misses an earlier write.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ def check(*parts: list[tuple[int, str, str, Any]]) -> Verdict:
     return comments.check(history(*(line for part in parts for line in part)))
 
 
-def test_seeing_a_later_write_without_an_earlier_one_is_causal_reverse() -> None:
+def test_read_that_sees_a_write_but_misses_an_earlier_write_is_a_causal_reverse_anomaly() -> None:
     verdict = check(write(0, 1), write(1, 2), read(2, [2]))
     assert verdict.valid is False
     (anomaly,) = verdict.anomalies
@@ -52,7 +55,7 @@ def test_overlapping_writes_may_be_seen_in_any_order() -> None:
         assert check(lines, read(2, [1])).valid is True
 
 
-def test_indeterminate_write_is_optional_and_failed_write_must_not_be_seen() -> None:
+def test_write_with_an_unknown_outcome_may_be_invisible_and_a_failed_write_must_be_invisible() -> None:
     assert check(write(0, 1, "info"), write(1, 2), read(2, [2])).valid is True
     assert check(write(0, 1), write(1, 2, "info"), read(2, [2])).valid is False
     assert check(write(0, 1, "fail"), write(1, 2), read(2, [2])).valid is True
@@ -62,7 +65,7 @@ def test_indeterminate_write_is_optional_and_failed_write_must_not_be_seen() -> 
     assert [a.kind for a in never.anomalies] == ["unwritten-read"]
 
 
-def test_keys_are_checked_independently() -> None:
+def test_order_of_writes_is_checked_separately_for_each_key() -> None:
     def keyed(key: str, at: int, lines: list[tuple[int, str, str, Any]]) -> list[Op]:
         return [Op(at + n, p, kind, f, v, key) for n, (p, kind, f, v) in enumerate(lines)]
 

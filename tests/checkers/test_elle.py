@@ -1,4 +1,6 @@
-"""Tests of the Elle checker: a small history for each anomaly, and similar histories that are valid."""
+"""Tests of Elle, the transaction isolation checker, on a small history for each anomaly and on similar valid
+histories.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +73,7 @@ LISTS: list[tuple[str, set[str], str, tuple[str, ...]]] = [
 
 
 @pytest.mark.parametrize(("shows", "found", "level", "txns"), LISTS, ids=[case[0] for case in LISTS])
-def test_list_history_gives_the_expected_anomalies_and_level(
+def test_list_append_history_gives_the_expected_anomalies_and_isolation_level(
     shows: str, found: set[str], level: str, txns: tuple[str, ...]
 ) -> None:
     verdict = check_append(concurrent(*txns))
@@ -106,7 +108,7 @@ REGISTERS = [case for case in REGISTERS if case[0] != "writes follow reads"]
 
 
 @pytest.mark.parametrize(("shows", "found", "level", "txns"), REGISTERS, ids=[case[0] for case in REGISTERS])
-def test_register_history_gives_the_expected_anomalies_and_level(
+def test_register_history_gives_the_expected_anomalies_and_isolation_level(
     shows: str, found: set[str], level: str, txns: tuple[str, ...]
 ) -> None:
     verdict = check_rw(concurrent(*txns, registers=True))
@@ -120,7 +122,7 @@ def test_cyclic_version_order_is_reported() -> None:
     assert verdict.levels["read_uncommitted"] and not verdict.levels["read_committed"]
 
 
-def test_inferred_register_write_order_never_rules_out_read_uncommitted() -> None:
+def test_cycle_in_inferred_write_order_is_not_reported_as_violating_read_uncommitted() -> None:
     """The checker infers the order of two versions when a transaction reads one and writes the other.
 
     That inference assumes READ COMMITTED, so it cannot prove a violation of READ UNCOMMITTED.
@@ -155,7 +157,7 @@ def test_nonmonotonic_reads_of_one_process_violate_session_guarantees() -> None:
     assert check_append(with_sessions).weakest_level == "strong_session_serializable"
 
 
-def test_cycles_through_real_time_edges_are_reported() -> None:
+def test_dependency_cycles_that_rely_on_real_time_order_are_reported() -> None:
     assert kinds(check_append(one_after_another("ax2", "ax1", "rx12"))) == {"G0-realtime"}
     assert kinds(check_append(one_after_another("rx1", "ax1"))) == {"G1c-realtime"}
     skew = check_append(one_after_another("rx ay1", "ry ax1"))
@@ -163,7 +165,7 @@ def test_cycles_through_real_time_edges_are_reported() -> None:
     assert skew.levels["snapshot_isolation"] and not skew.levels["strong_snapshot_isolation"]
 
 
-def test_real_time_order_cannot_be_checked_without_invocations() -> None:
+def test_real_time_order_cannot_be_checked_if_the_history_records_only_completions() -> None:
     completions = [op for op in one_after_another("ax1", "ax2", "rx1", "rx12") if op.type != "invoke"]
     verdict = check_append(completions)
     assert verdict.valid is True and verdict.weakest_level == "serializable"
@@ -179,7 +181,7 @@ def test_indeterminate_transaction_may_take_effect_any_time_after_its_invocation
     assert check_append([*never, Op(9, 5, "invoke", "txn", [["append", "x", 2]])]).valid is True
 
 
-def test_empty_reads_of_an_unwritten_key_are_valid_in_both_models() -> None:
+def test_empty_reads_of_an_unwritten_key_are_valid_for_lists_and_registers() -> None:
     ops = concurrent("rx", "rx")
     assert check_append(ops).valid is True and check_rw(ops).valid is True
 
@@ -246,7 +248,7 @@ def test_parser_accepts_notation_variants_and_skips_non_transactions() -> None:
     )
 
 
-def test_lists_and_registers_may_share_a_history() -> None:
+def test_one_history_may_mix_list_appends_and_register_writes() -> None:
     ops = [
         Op(0, 0, "ok", "txn", [["append", "x", 1], ["w", "y", 1]]),
         Op(1, 1, "ok", "txn", [["r", "x", [1]], ["r", "y", None]]),
@@ -268,7 +270,7 @@ def test_counterexample_lists_the_cycle_and_explains_each_edge() -> None:
     assert verdict.as_json()["anomalies"][0]["cycle"] == [[2, "wr", 3], [3, "rw", 2]]
 
 
-def test_same_cycle_is_found_however_the_operations_are_numbered() -> None:
+def test_dependency_cycle_found_does_not_depend_on_operation_numbering() -> None:
     ops = concurrent("ax1 ay1", "rx1 ry")
     renumbered = [Op(op.index * 10 + 5, op.process, op.type, op.f, op.value) for op in ops]
     assert check_append(renumbered).anomalies[0].cycle == ((25, "wr", 35), (35, "rw", 25))
@@ -276,7 +278,7 @@ def test_same_cycle_is_found_however_the_operations_are_numbered() -> None:
     assert check_append(unnumbered).anomalies[0].cycle == ((2, "wr", 3), (3, "rw", 2))
 
 
-def test_isolation_levels_form_a_lattice() -> None:
+def test_violating_an_isolation_level_rules_out_only_that_level_and_stronger_ones() -> None:
     assert all(weaker in BELOW for below in BELOW.values() for weaker in below)
     write_skew = holding(["repeatable_read"])
     assert [level for level, holds in write_skew.items() if holds] == [
@@ -292,7 +294,11 @@ def test_isolation_levels_form_a_lattice() -> None:
 
 
 def _concurrent_batches(batches: list[Mops]) -> list[Op]:
-    """Build a history in which ten new clients run each batch's steps concurrently, each writing its own values."""
+    """Build a history in which the batches run one after another.
+
+    Each batch lists the reads and writes of a transaction, which ten new clients run concurrently with distinct
+    values.
+    """
     ops: list[Op] = []
     for number, steps in enumerate(batches):
         txns = {
@@ -305,17 +311,17 @@ def _concurrent_batches(batches: list[Mops]) -> list[Op]:
 
 
 def test_real_time_order_needs_few_graph_edges() -> None:
-    """The dependency graph represents real-time order with 180 edges for 100 transactions that run ten at a time.
+    """The dependency graph needs only 180 edges for the real-time order of 100 transactions that run ten at a time.
 
-    It routes the edges through auxiliary (hub) nodes. The full order has 4,500 pairs, and its transitive reduction
-    has 900.
+    One auxiliary (hub) vertex connects each group of ten to the next. Direct edges would number 4,500, or 900 after
+    transitive reduction.
     """
     _, _, graph = build(_concurrent_batches([[]] * 10), "append")
     assert graph.count()["realtime"] == 9 * 10  # These edges enter hubs, and equally many leave them.
     assert sum(len(targets) for targets in graph.succ) == 9 * (10 + 10)
 
 
-def test_real_time_cycle_is_found_across_auxiliary_hub_nodes() -> None:
+def test_dependency_cycle_is_found_when_real_time_edges_pass_through_auxiliary_vertices() -> None:
     between: list[Mops] = [[["append", "y", 0]]] * 5
     ops = _concurrent_batches([[["append", "x", 0]], *between, [["r", "x", []]]])
     verdict = check_append(ops)
@@ -327,10 +333,10 @@ def test_real_time_cycle_is_found_across_auxiliary_hub_nodes() -> None:
     assert check_append(ops).weakest_level == "strict_serializable"
 
 
-def test_edges_from_many_readers_to_many_writers_grow_linearly() -> None:
-    """Edges from readers to writers pass through one auxiliary graph node.
+def test_number_of_dependency_edges_is_linear_in_the_number_of_readers_and_writers() -> None:
+    """The dependency graph connects readers to writers through one auxiliary vertex.
 
-    Connecting 200 empty reads directly to 200 unobserved appends would need 40,000 edges.
+    Direct edges from 200 reads of an empty list to the 200 appends that they missed would number 40,000.
     """
     appends = [f"ax{n}" for n in range(1, 201)]
     ops = concurrent(*["rx"] * 200, *appends)
@@ -344,7 +350,7 @@ def test_edges_from_many_readers_to_many_writers_grow_linearly() -> None:
         assert {edge[1] for edge in anomaly.cycle} == {"rw", "realtime"} and len(anomaly.cycle) == 2
 
 
-def test_cycle_is_plotted_as_svg_and_dot() -> None:
+def test_dependency_cycle_is_plotted_as_svg_and_graphviz_dot() -> None:
     ops = concurrent("ax1", "ay1", "rx1 ry", "rx ry1")
     verdict = check_append(ops)
     drawing = ElementTree.fromstring(plot.svg(verdict, ops))

@@ -1,4 +1,4 @@
-"""Checks Elle on histories generated at a known isolation level, and compares it with brute-force checks."""
+"""Tests of the Elle isolation checker on random histories whose isolation level is known or found by brute force."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def verdicts_at_level(level: str, append: bool, runs: int = 12, **options: Any) 
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=60)
-def test_serial_runs_are_strictly_serializable(append: bool, seed: int) -> None:
+def test_histories_of_serial_execution_are_judged_strictly_serializable(append: bool, seed: int) -> None:
     verdict = judge(record(Random(seed), "serial", append=append), append)
     assert verdict.valid is True and verdict.anomalies == ()
     assert verdict.weakest_level == "strict_serializable" and verdict.note == ""
@@ -42,7 +42,7 @@ def test_serial_runs_are_strictly_serializable(append: bool, seed: int) -> None:
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
-def test_reads_of_old_states_are_serializable(append: bool, seed: int) -> None:
+def test_histories_with_stale_reads_are_judged_serializable(append: bool, seed: int) -> None:
     verdict = judge(record(Random(seed), "stale", append=append), append)
     assert verdict.valid is True
     assert all(anomaly.kind.endswith(("-process", "-realtime")) for anomaly in verdict.anomalies)
@@ -51,7 +51,9 @@ def test_reads_of_old_states_are_serializable(append: bool, seed: int) -> None:
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
-def test_snapshot_runs_satisfy_strong_snapshot_isolation(append: bool, seed: int) -> None:
+def test_histories_generated_under_snapshot_isolation_satisfy_strong_snapshot_isolation(
+    append: bool, seed: int
+) -> None:
     verdict = judge(record(Random(seed), "snapshot", append=append), append)
     assert verdict.levels["strong_snapshot_isolation"]
     assert all(anomaly.kind.startswith("G2-item") for anomaly in verdict.anomalies)
@@ -60,22 +62,26 @@ def test_snapshot_runs_satisfy_strong_snapshot_isolation(append: bool, seed: int
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
-def test_read_committed_runs_satisfy_read_committed(append: bool, seed: int) -> None:
+def test_histories_generated_under_read_committed_pass_the_check_for_that_level(
+    append: bool, seed: int
+) -> None:
     assert judge(record(Random(seed), "committed", append=append), append).levels["read_committed"]
 
 
 @LISTS_AND_REGISTERS
 @given(seed=SEEDS)
 @settings(max_examples=40)
-def test_runs_without_dirty_writes_satisfy_read_uncommitted(append: bool, seed: int) -> None:
+def test_histories_without_dirty_writes_satisfy_read_uncommitted(append: bool, seed: int) -> None:
     assert judge(record(Random(seed), "uncommitted", append=append), append).levels["read_uncommitted"]
 
 
 @LISTS_AND_REGISTERS
-def test_runs_at_a_weak_level_violate_the_next_stronger_level(append: bool) -> None:
-    """Twelve random histories are generated at each isolation level.
+def test_histories_generated_at_a_weak_isolation_level_often_violate_the_next_stronger_level(
+    append: bool,
+) -> None:
+    """Of twelve random histories per isolation level, at least nine must violate the next stronger level.
 
-    At least a given number of them must contain an anomaly that the next stronger level forbids.
+    For snapshot isolation, at least three must show write skew (G2-item).
     """
     stale = verdicts_at_level("stale", append, lost=0.0)
     assert sum(not verdict.levels["strict_serializable"] for verdict in stale) >= 9
@@ -87,8 +93,8 @@ def test_runs_at_a_weak_level_violate_the_next_stronger_level(append: bool) -> N
     assert sum(not verdict.levels["read_committed"] for verdict in uncommitted) >= 9
 
 
-def test_read_that_misses_the_last_element_is_usually_detected() -> None:
-    """Removing the last element from one read of a serial run nearly always violates strict serializability."""
+def test_checker_usually_detects_a_read_that_lacks_the_last_list_element() -> None:
+    """Dropping the last list element from one read in a serial history usually violates strict serializability."""
     caught = tried = 0
     for seed in range(100):
         rng = Random(seed)
@@ -138,7 +144,7 @@ def test_verdicts_do_not_depend_on_names_of_keys() -> None:
 
 
 class SmallTxn:
-    """One transaction of a small history."""
+    """A transaction in a history that is small enough to check by brute force."""
 
     def __init__(self, process: int, steps: Mops, status: str) -> None:
         self.process, self.steps, self.status = process, steps, status
@@ -149,7 +155,11 @@ class SmallTxn:
 
 
 def _random_small_history(rng: Random, append: bool) -> tuple[list[SmallTxn], list[Op]]:
-    """Run two to four transactions serially on two keys, corrupt some reads, and assign overlapping times."""
+    """Generate a history of two to four transactions on two keys.
+
+    The transactions run serially, but some reads get random results, and the recorded start and end times may
+    overlap.
+    """
     values = itertools.count(1)
     written: dict[str, list[int]] = {"x": [], "y": []}
     txns = []
@@ -194,7 +204,7 @@ def _history_with_random_times(rng: Random, txns: list[SmallTxn]) -> list[Op]:
 
 
 def _apply(state: dict[str, Any], step: list[Any], append: bool) -> None:
-    """Apply one step to `state`, and fill in the result if it is a read."""
+    """Apply one read or write to the key-value map `state`. A read stores its result in `step`."""
     f, key, value = step
     if f == "r":
         step[2] = list(state.get(key, [])) if append else state.get(key)
@@ -203,7 +213,7 @@ def _apply(state: dict[str, Any], step: list[Any], append: bool) -> None:
 
 
 def _reads_match(steps: Mops, state: dict[str, Any], append: bool) -> bool:
-    """Apply a transaction's writes to `state`, and return whether all its reads match."""
+    """Run a transaction's steps on `state`, and return whether each read finds the value that the history recorded."""
     for f, key, value in steps:
         if f != "r":
             _apply(state, [f, key, value], append)
@@ -213,7 +223,7 @@ def _reads_match(steps: Mops, state: dict[str, Any], append: bool) -> bool:
 
 
 def _possible_committed_sets(txns: list[SmallTxn]) -> Iterator[list[SmallTxn]]:
-    """Yield the committed transactions together with each subset of those whose outcome is unknown."""
+    """Yield each set of transactions that may have committed: all known commits plus any with an unknown outcome."""
     sure = [txn for txn in txns if txn.status == "ok"]
     maybe = [txn for txn in txns if txn.status == "info"]
     for count in range(len(maybe) + 1):

@@ -1,4 +1,4 @@
-"""Tests of the G2 checker, which detects cycles of predicate anti-dependencies."""
+"""Tests of the checker for Adya's G2 anomaly, in which two transactions' predicate reads miss each other's inserts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from txndb.checkers.history import Op
 
 
 def inserts(*outcomes: tuple[str, Any, Any]) -> list[Op]:
-    """Build a history of inserts from tuples of (completion type, key, pair of ids)."""
+    """Build a history with one insert per tuple of (outcome, key, pair of row ids). The outcome is ok, fail or info."""
     ops: list[Op] = []
     for process, (kind, key, ids) in enumerate(outcomes):
         ops.append(Op(len(ops), process, "invoke", "insert", [key, ids]))
@@ -38,7 +38,7 @@ def test_insert_with_an_unknown_outcome_is_not_an_anomaly() -> None:
     assert g2.check(inserts(("info", 7, [1, None]), ("fail", 7, [None, 2]))).valid is None
 
 
-def test_key_may_be_a_list_or_come_from_the_key_field() -> None:
+def test_g2_checker_accepts_list_valued_keys_and_keys_given_in_a_separate_field() -> None:
     twice = inserts(("ok", ["a", 1], [1, None]), ("ok", ["a", 1], [None, 2]))
     assert g2.check(twice).valid is False
     apart = [

@@ -30,7 +30,7 @@ def test_reads_that_see_writes_in_one_order_are_valid() -> None:
     assert longfork.check(ops).valid is True
 
 
-def test_fork_is_detected_between_reads_of_overlapping_key_sets() -> None:
+def test_long_fork_is_detected_between_reads_that_share_only_some_keys() -> None:
     assert longfork.check(reads({1: 1, 2: None, 3: None}, {1: None, 2: 1})).valid is False
     assert longfork.check(reads({1: 1, 2: None, 3: None}, {1: None, 3: 1})).valid is False
     assert longfork.check(reads({1: 1, 2: None}, {3: None, 4: 1})).valid is True
@@ -61,14 +61,16 @@ def test_key_written_twice_gives_an_unknown_verdict() -> None:
     assert retried.valid is False
 
 
-def test_exceeding_the_limit_on_read_pairs_gives_an_unknown_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_fork_verdict_is_unknown_if_there_are_too_many_pairs_of_reads_to_compare(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(longfork, "LONG_FORK_PAIRS_MAX", 2)
     verdict = longfork.check(reads({1: 1, 2: 1}, {1: 1, 3: 1}, {2: 1, 3: 1}, {1: 1, 4: 1}))
     assert verdict.valid is None and "not all reads" in verdict.note
     assert limits.LONG_FORK_PAIRS_MAX > 2
 
 
-def test_random_consistent_reads_pass_and_an_inverted_read_usually_fails() -> None:
+def test_long_fork_checker_accepts_consistent_reads_and_usually_detects_a_corrupted_read() -> None:
     caught = 0
     for seed in range(100):
         rng = Random(seed)

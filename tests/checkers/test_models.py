@@ -1,4 +1,4 @@
-"""Tests of each checker model: a small history for each anomaly, and similar histories that are valid."""
+"""Tests of the checkers that `txndb check --model` selects, on small histories with and without each anomaly."""
 
 from __future__ import annotations
 
@@ -29,14 +29,16 @@ def _unknown_verdict_note(model: str, text: str, **options: Any) -> str:
 _STALE = "0 invoke write 1; 0 ok write 1; 1 invoke read; 1 ok read null"
 
 
-def test_null_read_is_a_value_for_register_but_ignored_by_cas_register() -> None:
+def test_read_of_null_is_checked_by_the_register_model_but_ignored_by_the_cas_register_model() -> None:
     assert _anomalies("register", _STALE) == ["nonlinearizable"]
     assert _anomalies("register", _STALE, null_unknown=True) == []
     assert _anomalies("cas-register", _STALE) == []
     assert _anomalies("cas-register", _STALE, null_unknown=False) == ["nonlinearizable"]
 
 
-def test_failed_cas_means_a_mismatch_for_register_but_is_ignored_by_cas_register() -> None:
+def test_failed_cas_implies_a_different_value_in_the_register_model_but_not_in_the_cas_register_model() -> (
+    None
+):
     refused = "0 invoke write 1; 0 ok write 1; 1 invoke cas [1, 2]; 1 fail cas [1, 2]"
     assert _anomalies("register", refused) == ["nonlinearizable"]
     assert _anomalies("register", refused + " error") == []
@@ -46,13 +48,13 @@ def test_failed_cas_means_a_mismatch_for_register_but_is_ignored_by_cas_register
     )
 
 
-def test_failed_cas_is_ignored_if_the_history_has_boolean_cas_results() -> None:
+def test_failed_cas_is_ignored_if_other_cas_operations_report_true_or_false() -> None:
     answered = "0 invoke write 1; 0 ok write 1; 1 invoke cas [1, 2]; 1 fail cas [1, 2]; 2 invoke cas [1, 3]; 2 ok cas "
     assert _anomalies("register", answered + "true") == []
     assert _anomalies("register", answered + "false") == ["nonlinearizable"]
 
 
-def test_meaning_of_a_failed_cas_is_inferred_from_all_keys() -> None:
+def test_boolean_cas_result_on_one_key_makes_the_checker_ignore_a_failed_cas_on_another_key() -> None:
     other_key = (
         "0 invoke write key=1 1; 0 ok write key=1 1; 1 invoke cas key=1 [1, 2]; 1 fail cas key=1 [1, 2]; "
     )
@@ -69,7 +71,7 @@ def test_initial_option_sets_the_first_value_of_a_register() -> None:
     assert _anomalies("cas-register", read, initial=None) == ["nonlinearizable"]
 
 
-def test_keys_are_independent_whether_given_as_a_field_or_in_the_value() -> None:
+def test_registers_are_checked_per_key_whether_the_key_is_a_separate_field_or_part_of_the_value() -> None:
     beside = '0 invoke write key="a" 1; 0 ok write key="a" 1; 1 invoke read key="b"; 1 ok read key="b" 1'
     assert _anomalies("register", beside) == ["nonlinearizable"]
     inside = "0 invoke write [5, 1]; 0 ok write [5, 1]; 1 invoke read [6, null]; 1 ok read [6, 1]"
@@ -81,7 +83,7 @@ def test_keys_are_independent_whether_given_as_a_field_or_in_the_value() -> None
         judge(script(whole.replace("write [5, 1]", "write 5")), "register", Options(keyed=True))
 
 
-def test_indeterminate_write_may_appear_late_but_a_failed_write_never() -> None:
+def test_write_with_an_unknown_outcome_may_become_visible_late_but_a_failed_write_must_not() -> None:
     late = "0 invoke write 1; 0 info write 1; 1 invoke read; 1 ok read null; 2 invoke read; 2 ok read 1"
     assert _anomalies("register", late) == []
     assert _anomalies("register", late.replace("info", "fail")) == ["nonlinearizable"]
@@ -89,7 +91,7 @@ def test_indeterminate_write_may_appear_late_but_a_failed_write_never() -> None:
     assert _anomalies("register", again) == ["nonlinearizable"]
 
 
-def test_counterexample_lists_the_read_possible_values_and_concurrent_calls() -> None:
+def test_counterexample_shows_the_invalid_read_the_allowed_values_and_the_concurrent_calls() -> None:
     text = "0 invoke write 7; 1 invoke write 1; 1 ok write 1; 2 invoke read; 2 ok read 3; 0 ok write 7"
     (found,) = judge(script(text), "register").anomalies
     assert found.text.splitlines() == [
@@ -101,14 +103,14 @@ def test_counterexample_lists_the_read_possible_values_and_concurrent_calls() ->
     assert found.ops == (0, 3, 4, 5)
 
 
-def test_reaching_the_step_limit_gives_an_unknown_verdict() -> None:
+def test_verdict_is_unknown_when_the_linearizability_search_reaches_its_step_limit() -> None:
     text = "".join(f"{n} invoke write {n};" for n in range(12))
     text += "".join(f"{n} ok write {n};" for n in range(12)) + "12 invoke read; 12 ok read 99"
     assert _unknown_verdict_note("register", text, steps_max=50).startswith("undecided after 50 steps")
     assert _anomalies("register", text) == ["nonlinearizable"]
 
 
-def test_unobserved_indeterminate_writes_are_interchangeable_in_the_search() -> None:
+def test_linearizability_search_stays_fast_with_many_unread_writes_of_unknown_outcome() -> None:
     """A failed compare-and-set can be explained by any write with an unknown outcome whose value was never read.
 
     Trying each such write in turn would take exponential time.
@@ -120,7 +122,7 @@ def test_unobserved_indeterminate_writes_are_interchangeable_in_the_search() -> 
     assert judge(script(text + refusal.format(20)), "register", Options(steps_max=20_000)).valid is False
 
 
-def test_note_about_many_keys_is_truncated() -> None:
+def test_explanation_of_an_unknown_verdict_lists_only_the_first_few_keys() -> None:
     text = "".join(f"{n} invoke add key={n} 1; {n} ok add key={n} 1;" for n in range(9))
     note = _unknown_verdict_note("counter", text)
     assert note.startswith("key 0: the counter was never read; key 1:")
@@ -143,7 +145,7 @@ def test_kv_reads_must_agree_on_the_order_of_appends() -> None:
     assert _anomalies("kv", '0 invoke get key="k"; 0 ok get key="k" "z"', initial="z") == []
 
 
-def test_mutex_allows_only_one_holder() -> None:
+def test_mutex_checker_rejects_two_simultaneous_holders() -> None:
     twice = "0 invoke acquire; 1 invoke acquire; 0 ok acquire; 1 ok acquire"
     assert _anomalies("mutex", twice) == ["nonlinearizable"]
     assert _anomalies("mutex", twice.replace("1 ok", "1 fail")) == []
@@ -180,7 +182,7 @@ def test_registers_that_share_no_transaction_are_checked_independently() -> None
     assert "x=" not in found.text
 
 
-def test_counter_reads_must_be_within_bounds_and_linearizable() -> None:
+def test_counter_reads_must_be_linearizable_and_between_the_possible_minimum_and_maximum() -> None:
     text = "0 invoke add 2; 0 ok add 2; 1 invoke add 3; 2 invoke read; 2 ok read "
     assert [_anomalies("counter", text + number) for number in ("2", "5")] == [[], []]
     assert [_anomalies("counter", text + number) for number in ("1", "6")] == [
@@ -195,7 +197,7 @@ def test_counter_reads_must_be_within_bounds_and_linearizable() -> None:
     assert _anomalies("counter", back.replace("1 invoke add 3;", "")) == ["out-of-bounds"]
 
 
-def test_counter_handles_failed_indeterminate_and_negative_additions() -> None:
+def test_counter_checker_handles_additions_that_fail_are_negative_or_have_an_unknown_outcome() -> None:
     unknown = "0 invoke add -2; 0 info add -2; 1 invoke read; 1 ok read "
     assert _anomalies("counter", unknown + "-2") == []
     assert _anomalies("counter", unknown + "0") == []
@@ -209,7 +211,7 @@ def test_counter_handles_failed_indeterminate_and_negative_additions() -> None:
 _ADDED = "0 invoke add 1; 0 ok add 1; "
 
 
-def test_set_detects_lost_unexpected_and_revived_elements() -> None:
+def test_set_checker_detects_lost_elements_never_added_elements_and_visible_failed_additions() -> None:
     assert _anomalies("set", _ADDED + "1 invoke read; 1 ok read [1]") == []
     assert _anomalies("set", _ADDED + "1 invoke read; 1 ok read []") == ["lost"]
     assert _anomalies("set", _ADDED + "1 invoke read; 1 ok read [1, 2]") == ["unexpected"]
@@ -222,7 +224,7 @@ def test_set_detects_lost_unexpected_and_revived_elements() -> None:
     assert _anomalies("set", "1 invoke read; 1 ok read [1]; " + _ADDED) == ["unexpected"]
 
 
-def test_set_full_detects_stale_lost_and_duplicate_elements() -> None:
+def test_set_full_checker_detects_stale_reads_and_lost_or_duplicate_elements() -> None:
     stale = _ADDED + "1 invoke read; 1 ok read []; 2 invoke read; 2 ok read [1]"
     assert _anomalies("set", stale) == []
     assert _anomalies("set-full", stale) == ["stale"]
@@ -236,7 +238,7 @@ def test_set_full_detects_stale_lost_and_duplicate_elements() -> None:
     assert "never read" in _unknown_verdict_note("set-full", _ADDED)
 
 
-def test_set_full_reads_must_agree_on_the_order_of_additions() -> None:
+def test_set_full_checker_requires_reads_to_agree_on_the_order_of_additions() -> None:
     fork = "0 invoke add 1; 1 invoke add 2; 2 invoke read; 3 invoke read; 2 ok read [1]; 3 ok read [2]"
     assert _anomalies("set-full", fork) == ["incomparable-reads"]
     assert _anomalies("set-full", fork, allow_stale=True) == []
@@ -246,7 +248,7 @@ def test_set_full_reads_must_agree_on_the_order_of_additions() -> None:
     assert [_anomalies("set-full", reverse + seen) for seen in ("[]", "[1]", "[1, 2]")] == [[], [], []]
 
 
-def test_set_full_accepts_keys_inside_values() -> None:
+def test_set_full_checker_accepts_operation_values_given_as_key_value_pairs() -> None:
     text = "0 invoke add [7, 1]; 0 ok add [7, 1]; 1 invoke read [7, null]; 1 ok read [7, [1]]"
     assert _anomalies("set-full", text) == []
     assert _anomalies("set-full", text.replace("[7, [1]]", "[7, []]")) == ["lost"]
@@ -272,11 +274,13 @@ _READ = '0 invoke read; 0 ok read {"0": 10, "1": 10}; 1 invoke read; 1 ok read '
         ('{"0": 3, "1": 17}', {"total": 21}, ["wrong-total", "wrong-total"]),
     ],
 )
-def test_bank_detects_each_kind_of_anomaly(balances: str, options: dict[str, Any], kinds: list[str]) -> None:
+def test_bank_checker_detects_each_kind_of_anomaly(
+    balances: str, options: dict[str, Any], kinds: list[str]
+) -> None:
     assert _anomalies("bank", _READ + balances, **options) == kinds
 
 
-def test_bank_accepts_a_new_account_only_if_a_transfer_names_it() -> None:
+def test_bank_checker_accepts_a_new_account_only_if_it_appears_in_a_transfer() -> None:
     text = (
         '0 invoke transfer {"from": 0, "to": 2, "amount": 3}; 0 info transfer; '
         + _READ
@@ -286,7 +290,7 @@ def test_bank_accepts_a_new_account_only_if_a_transfer_names_it() -> None:
     assert _anomalies("bank", text.replace('"to": 2', '"to": 1')) == ["unexpected-account"]
 
 
-def test_bank_uses_row_versions_to_detect_stale_reads() -> None:
+def test_bank_checker_uses_row_versions_to_detect_stale_reads() -> None:
     text = (
         "0 invoke transfer; 0 ok transfer [[0, 7, 1], [1, 13, 1]]; 1 invoke read; 1 ok read "
         "[[0, 7, 1], [1, 13, 1]]; 2 invoke read; 2 ok read "
@@ -310,12 +314,12 @@ def test_bank_uses_row_versions_to_detect_stale_reads() -> None:
         ("[0, 1, 2, 3]", ["unexpected"]),
     ],
 )
-def test_monotonic_detects_each_kind_of_invalid_read(reads: str, kinds: list[str]) -> None:
+def test_monotonic_checker_detects_each_kind_of_invalid_read(reads: str, kinds: list[str]) -> None:
     text = "0 invoke add; 0 ok add 1; 1 invoke add; 1 ok add 2; 2 invoke read; 2 ok read "
     assert _anomalies("monotonic", text + reads) == kinds
 
 
-def test_monotonic_values_must_increase_in_real_time_order() -> None:
+def test_monotonic_checker_requires_values_to_increase_in_real_time_order() -> None:
     read = "; 9 invoke read; 9 ok read [0, 1, 2, 3]"
     falling = "0 invoke add; 0 ok add 2; 1 invoke add; 1 ok add 1; 2 invoke add; 2 info add"
     assert _anomalies("monotonic", falling + read) == ["not-monotonic"]
@@ -331,7 +335,7 @@ def test_monotonic_values_must_increase_in_real_time_order() -> None:
     assert _anomalies("monotonic", chosen) == []
 
 
-def test_monotonic_detects_vanished_values_and_optionally_gaps() -> None:
+def test_monotonic_checker_detects_values_that_disappear_and_optionally_skipped_numbers() -> None:
     text = "0 invoke add; 9 invoke read; 9 ok read [1]; 8 invoke read; 8 ok read []; "
     assert _anomalies("monotonic", text + "7 invoke read; 7 ok read [1]; 0 ok add 1") == ["stale"]
     assert _anomalies("monotonic", text + "0 ok add 1") == ["lost"]
@@ -341,7 +345,7 @@ def test_monotonic_detects_vanished_values_and_optionally_gaps() -> None:
     assert "nothing was read" in _unknown_verdict_note("monotonic", "0 invoke add; 0 ok add 1")
 
 
-def test_monotonic_detects_anomalies_in_timestamped_rows() -> None:
+def test_monotonic_checker_detects_anomalies_in_timestamped_rows() -> None:
     text = '0 invoke add 1; 0 ok add {"val": -1, "sts": "0"}; 1 invoke add 2; 1 fail add {"val": 9, "sts": "3"}; '
     read = '2 invoke read; 2 ok read [{"val": -1, "sts": "0"}, {"val": 0, "sts": "7.1"}'
     assert _anomalies("monotonic", text + read + "]") == []
@@ -352,7 +356,7 @@ def test_monotonic_detects_anomalies_in_timestamped_rows() -> None:
     assert _anomalies("monotonic", later + read + "]") == ["not-monotonic"]
 
 
-def test_unique_ids_detects_a_duplicate() -> None:
+def test_unique_ids_checker_detects_a_duplicate_id() -> None:
     text = "0 invoke generate; 0 ok generate 1; 1 invoke generate; 1 ok generate "
     assert _anomalies("unique-ids", text + "2") == []
     assert _anomalies("unique-ids", text + "1") == ["duplicate"]
@@ -362,7 +366,7 @@ def test_unique_ids_detects_a_duplicate() -> None:
 # order
 
 
-def test_sequential_read_that_sees_a_later_write_must_see_the_earlier_ones() -> None:
+def test_sequential_checker_rejects_a_read_that_sees_a_write_but_misses_an_earlier_write() -> None:
     text = "0 invoke write 5; 0 ok write 5; 1 invoke read 5; 1 ok read "
     assert [
         _anomalies("sequential", text + f"[5, {seen}]")
@@ -374,7 +378,7 @@ def test_sequential_read_that_sees_a_later_write_must_see_the_earlier_ones() -> 
     assert "nothing was read" in _unknown_verdict_note("sequential", "0 invoke write 5; 0 ok write 5")
 
 
-def test_cycle_model_detects_a_broken_ring() -> None:
+def test_cycle_checker_rejects_pointers_that_do_not_form_one_ring_through_all_keys() -> None:
     text = "0 invoke swap 0; 0 ok swap null; 1 invoke read; 1 ok read "
     assert _anomalies("cycle", text + "[[0, 1], [1, 2], [2, 0]]") == []
     assert _anomalies("cycle", text + '{"0": "2", "1": "0", "2": "1"}') == []
@@ -409,7 +413,7 @@ _SIDE = "[[1, 3], [2, 3]]"
         ("[[[-1, 0, 0, 6], [0, 7, 0, 6]], null, [], null]", ["nonlinearizable"]),
     ],
 )
-def test_schema_model_detects_each_kind_of_anomaly(look: str, kinds: list[str]) -> None:
+def test_schema_change_checker_detects_each_kind_of_anomaly(look: str, kinds: list[str]) -> None:
     text = (
         "0 invoke put key=0 7; 0 ok put key=0 7; 0 invoke column 5; 0 ok column 5; 0 invoke side 3; 0 ok side 3; "
         "0 invoke index; 0 ok index; 1 invoke look; 1 ok look "
@@ -420,7 +424,7 @@ def test_schema_model_detects_each_kind_of_anomaly(look: str, kinds: list[str]) 
     )
 
 
-def test_queue_must_deliver_each_element_exactly_once() -> None:
+def test_queue_checker_requires_each_element_to_be_delivered_exactly_once() -> None:
     text = "0 invoke enqueue 1; 0 ok enqueue 1; 1 invoke enqueue 2; 1 ok enqueue 2; 2 invoke dequeue; 2 ok dequeue 1; "
     assert _anomalies("total-queue", text + "3 invoke drain; 3 ok drain [2]") == []
     assert _anomalies("total-queue", text + "3 invoke drain; 3 ok drain []") == ["lost"]

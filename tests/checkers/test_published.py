@@ -1,4 +1,4 @@
-"""The command that checks a directory of histories against their published verdicts."""
+"""Tests of `tests.checkers.published`, which compares the checkers' verdicts on histories with published verdicts."""
 
 import json
 
@@ -34,7 +34,9 @@ SKEW = {
         ({"file": "set.jsonl", "model": "other"}, 1, "'other' is unknown"),
     ],
 )
-def test_verdicts_are_compared_with_the_manifest(tmp_path, capsys, change, status, output):
+def test_checker_verdicts_are_compared_with_the_expected_verdicts_in_the_manifest(
+    tmp_path, capsys, change, status, output
+):
     (tmp_path / "list-append").mkdir()
     for name, ops in HISTORIES.items():
         (tmp_path / name).write_bytes(msgspec.json.Encoder().encode_lines(ops))

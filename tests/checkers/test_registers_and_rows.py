@@ -1,4 +1,7 @@
-"""The register, versioned bank and ring checkers on small histories, and a comparison with brute force."""
+"""Tests of the checkers for registers, for bank accounts with row versions, and for keys linked in a ring.
+
+The register checker is also compared with a brute-force check of linearizability.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ def test_a_stale_read_is_not_linearizable() -> None:
     ]
 
 
-def test_reads_during_a_write_may_see_old_then_new_but_not_the_reverse() -> None:
+def test_reads_concurrent_with_a_write_cannot_see_the_old_value_after_the_new_value() -> None:
     write = _call("write", 1, 1, 0, 9)
     assert check_key([write, _call("read", None, None, 1, 2)]).valid
     assert check_key([write, _call("read", None, None, 1, 2), _call("read", None, 1, 3, 4)]).valid
@@ -51,7 +54,7 @@ def test_cas_result_must_match_the_register_value() -> None:
     assert check_key(both).valid is False
 
 
-def test_lookup_by_value_must_match_the_register_value() -> None:
+def test_result_of_an_equality_check_must_agree_with_the_register_value() -> None:
     write = _call("write", 1, 1, 0, 1)
     assert check_key([write, _call("is", 1, True, 2, 3), _call("is", 4, False, 4, 5)]).valid
     assert check_key([write, _call("is", 1, False, 2, 3)]).valid is False
@@ -66,14 +69,14 @@ def test_keys_are_independent_and_indeterminate_reads_are_ignored() -> None:
     assert check_registers(calls) == []
 
 
-def test_search_returns_unknown_at_its_step_limit() -> None:
+def test_linearizability_search_gives_an_unknown_verdict_at_its_step_limit() -> None:
     calls = [_call("write", n, n, n, 100 + n) for n in range(12)] + [_call("read", None, -1, 50, 200)]
     assert check(calls, None, step, steps_max=100).valid is None
     assert check(calls, None, step).valid is False
 
 
 def _is_linearizable(calls: list[Call]) -> bool:
-    """Check by brute force whether some order of all completed calls and any of the indeterminate ones is legal."""
+    """Check linearizability by trying every order of the calls. Calls with an unknown outcome may be left out."""
     known = [call for call in calls if call.returned is not None]
     unknown = [call for call in calls if call.returned is None]
     for size in range(len(unknown) + 1):
@@ -123,7 +126,7 @@ def test_linearizability_search_agrees_with_brute_force() -> None:
     assert verdicts.count(False) > 50
 
 
-def test_ring_must_be_one_cycle_through_all_keys() -> None:
+def test_ring_checker_requires_one_cycle_through_all_keys() -> None:
     assert check_ring({0: 2, 2: 1, 1: 0}, 3) == ""
     assert "length 2" in check_ring({0: 2, 2: 0, 1: 1}, 3)
     assert "missing [1]" in check_ring({0: 2, 2: 0}, 3)
@@ -136,7 +139,7 @@ def _bank(*calls: tuple[str, Any, int, int | None]) -> list[str]:
     return [text[:1] for text in check_bank(made, accounts=2, total=20)]
 
 
-def test_valid_bank_history_has_no_findings() -> None:
+def test_valid_bank_history_has_no_anomalies() -> None:
     assert (
         _bank(
             ("read", [(0, 10, 0), (1, 10, 0)], 0, 1),
@@ -164,13 +167,13 @@ def test_valid_bank_history_has_no_findings() -> None:
         ("6", [("read", [(0, 9, 1), (1, 11, 1)], 0, 1)]),
     ],
 )
-def test_versioned_bank_detects_each_kind_of_anomaly(
+def test_bank_checker_with_row_versions_detects_each_kind_of_anomaly(
     finding: str, calls: list[tuple[str, Any, int, int | None]]
 ) -> None:
     assert finding in _bank(*calls)
 
 
-def test_history_calls_omit_failures_and_keep_unknown_outcomes() -> None:
+def test_calls_extracted_from_a_history_exclude_failures_and_include_unknown_outcomes() -> None:
     history = History()
     for process, kind, value in (
         (0, "invoke", 1),

@@ -1,7 +1,7 @@
-"""Tests the checkers that no workload uses, on histories converted from other workloads.
+"""Tests of the consistency checkers that no simulator workload uses, on histories converted from other workloads.
 
-A register history becomes a `kv` or `cas-register` history. A set history becomes a queue history, in which additions
-enqueue and the final reads drain.
+A register history becomes a `kv` or `cas-register` history. A set history becomes a queue history: each addition
+becomes an enqueue, and each final read drains the queue.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def _corrupt_last_read(ops: list[Op]) -> list[Op]:
     ("workload", "models"),
     [("register", {"cas-register": _cas_register, "kv": _kv}), ("set", {"total-queue": _queue})],
 )
-def test_converted_history_is_valid_until_one_read_is_corrupted(
+def test_history_converted_for_another_checker_is_valid_until_one_read_is_corrupted(
     workload: str, models: dict[str, Callable[[list[Op]], Iterator[Op]]]
 ) -> None:
     request = Request(workload=workload, faults="none", nodes=3, seconds=1.0)

@@ -39,7 +39,7 @@ def _by_url(url: str) -> Connect:
     ]
 )
 def database(request: pytest.FixtureRequest) -> Iterator[Connect]:
-    """Yield a function that connects to the database under test. Afterwards, drop the tables that tests create."""
+    """Yield a function that connects to the database under test. On teardown, drop the tables that the test created."""
     if request.param == "embedded":
         opener: Connect = request.getfixturevalue("embedded")
     else:

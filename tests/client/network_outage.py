@@ -1,6 +1,7 @@
-"""Opens connections in several states, and then takes the network down. Run it only in a private network namespace.
+"""A script that opens idle and busy SQL connections, and then disables the loopback interface.
 
-It prints how many seconds each side took to notice. With the argument `real` it uses the production timeouts.
+Run it only in a private network namespace. It prints how many seconds the clients and the server took to detect the
+outage. With the argument `real`, it uses the production timeouts instead of shortened ones.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""An embedded node passes columnar results to the driver directly as Arrow. They must match the row engine."""
+"""Tests of query results that an embedded node's columnar engine passes to the driver directly in Arrow format.
+
+Each result must equal the result of the same query on the row-based engine.
+"""
 
 from __future__ import annotations
 
@@ -95,14 +98,18 @@ def arrow_table_or_error(cursor: Cursor) -> object:
 
 
 @pytest.mark.parametrize("column", ["u", "mood", "wide", "far", "never", "midnight"])
-def test_edge_case_values_give_the_same_arrow_result_on_both_engines(conn: Connection, column: str) -> None:
+def test_row_and_columnar_engines_give_the_same_arrow_result_for_edge_case_values(
+    conn: Connection, column: str
+) -> None:
     on_rows, on_columns = run_on_both_engines(
         conn, f"SELECT k, {column} FROM handed ORDER BY k", is_handed=column != "mood"
     )
     assert arrow_table_or_error(on_columns) == arrow_table_or_error(on_rows)
 
 
-def test_computed_columns_and_non_default_float_formats_are_sent_as_rows(conn: Connection) -> None:
+def test_results_with_computed_columns_or_custom_float_precision_are_sent_as_rows_instead_of_arrow(
+    conn: Connection,
+) -> None:
     on_rows, on_columns = run_on_both_engines(conn, "SELECT md5(t) FROM handed ORDER BY k", is_handed=False)
     assert arrow_table_or_error(on_columns) == arrow_table_or_error(on_rows)
     with conn.clone() as other:
@@ -124,7 +131,7 @@ def test_multi_statement_query_keeps_arrow_results_separate_even_after_an_error(
     assert results == [[1, 2], [], [19, 20]]
 
 
-def test_columnar_result_is_complete_in_prepared_statements_copy_and_statistics(conn: Connection) -> None:
+def test_all_rows_of_a_columnar_query_reach_execute_copy_and_pg_stat_statements(conn: Connection) -> None:
     query = "SELECT s, t FROM handed ORDER BY k"
     on_rows, _ = run_on_both_engines(conn, query)
     conn.execute("CREATE EXTENSION pg_stat_statements")

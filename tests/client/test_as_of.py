@@ -1,11 +1,11 @@
-"""AS OF SYSTEM TIME reads the catalog at the snapshot's timestamp too (rule S2)."""
+"""Tests that an AS OF SYSTEM TIME query uses the table definitions that were current at its timestamp (rule S2)."""
 
 from __future__ import annotations
 
 import txndb
 
 
-def test_historical_query_uses_the_schema_at_its_timestamp() -> None:
+def test_as_of_system_time_query_uses_the_table_definition_from_that_time() -> None:
     with txndb.connect(":memory:") as connection:
         connection.autocommit = True
         cursor = connection.cursor()

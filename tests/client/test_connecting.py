@@ -1,4 +1,4 @@
-"""Tests of compatibility with libpq and its connection parameters, and of detecting dead peers."""
+"""Tests of compatibility with libpq and its connection parameters, and of detecting an unreachable client or server."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from txndb.client.target import parse_target
 from txndb.testing.cluster import free_port
 
 
-def test_dead_peer_is_detected_but_a_slow_peer_stays_connected() -> None:
+def test_client_and_server_detect_a_network_outage_but_keep_slow_connections_open() -> None:
     alone = ["unshare", "--map-root-user", "--net"]
     require(Capability.USER_NAMESPACES)
     command = [*alone, sys.executable, "-m", "tests.client.network_outage"]

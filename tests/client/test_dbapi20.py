@@ -164,7 +164,7 @@ def test_two_threads_may_share_a_connection(database: Connect) -> None:
 # cursors
 
 
-def test_description_is_set_only_after_a_statement_that_returns_rows(database: Connect) -> None:
+def test_cursor_description_is_set_only_after_a_statement_that_returns_rows(database: Connect) -> None:
     _, cursor = _connect_with_samples(database)
     assert cursor.description is None
     cursor.execute("SELECT name FROM booze")
@@ -269,7 +269,7 @@ def test_nextset_advances_to_the_next_result(database: Connect) -> None:
     assert cursor.nextset() is None
 
 
-def test_size_hints_are_accepted_and_callproc_calls_a_function(database: Connect) -> None:
+def test_cursor_supports_setinputsizes_setoutputsize_and_callproc(database: Connect) -> None:
     cursor = database().cursor()
     cursor.setinputsizes((25,))
     cursor.setoutputsize(1000)
@@ -297,7 +297,7 @@ def test_none_round_trips_as_null(database: Connect) -> None:
         ("INSERT INTO booze VALUES (repeat('x', 21))", driver.DataError, "22001", 0),
     ],
 )
-def test_error_has_the_class_for_its_sqlstate_and_aborts_the_transaction(
+def test_sql_error_raises_the_exception_class_for_its_sqlstate_and_aborts_the_transaction(
     database: Connect, sql: str, kind: type[driver.Error], sqlstate: str, position: int
 ) -> None:
     connection = database()
@@ -337,7 +337,9 @@ def test_prepared_select_returns_a_newly_added_column(database: Connect) -> None
 
 
 def test_prepared_insert_runs_exactly_once_after_a_schema_change(database: Connect) -> None:
-    """The server rejects the stale statement before running it, and the driver transparently prepares it again."""
+    """After ALTER TABLE, the server rejects the outdated prepared INSERT without running it. The driver then prepares
+    and runs it again.
+    """
     connection = database(autocommit=True)
     connection.execute("CREATE TABLE booze (a int)")
     insert = "INSERT INTO booze VALUES (%s) RETURNING *"

@@ -232,7 +232,7 @@ def test_disconnect_during_commit_reports_an_unknown_outcome_without_retrying(
     connection.close()
 
 
-def test_disconnect_during_an_executed_commit_statement_reports_an_unknown_outcome(
+def test_disconnect_during_a_commit_sent_as_sql_text_reports_an_unknown_outcome(
     servers: tuple[Serving, Serving],
 ) -> None:
     connection = driver.connect(url_of(servers[0].port, servers[1].port))
@@ -282,9 +282,9 @@ def test_run_transaction_retries_a_conflict_even_if_the_server_dies_before_rollb
     connection.close()
 
 
-def test_other_calls_are_rejected_while_copy_out_is_in_progress() -> None:
-    """If the driver allowed other calls during COPY TO STDOUT, replies would go to the wrong calls, and a COMMIT
-    would read the COPY's reply as its own.
+def test_connection_rejects_queries_and_commits_while_copy_out_is_in_progress() -> None:
+    """If the driver allowed a query or COMMIT during COPY TO STDOUT, it would mistake the remaining COPY messages for
+    the reply to that statement.
     """
     with driver.connect() as connection:
         connection.execute("CREATE TABLE t (a INT)")
@@ -362,7 +362,7 @@ def test_copy_transfers_rows_both_ways_and_recovers_from_errors(servers: tuple[S
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt, ZeroDivisionError])
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_connection_stays_usable_after_the_copy_source_raises(
+def test_connection_stays_usable_after_the_iterator_passed_to_copy_in_raises(
     error: type[BaseException], autocommit: bool
 ) -> None:
     def chunks() -> Iterator[bytes]:
@@ -409,7 +409,7 @@ def test_ctrl_c_cancels_a_copy_that_is_waiting_for_the_server(
         assert len(server.sessions) == 1, "the driver must not have reconnected"
 
 
-def test_exception_from_the_copy_source_is_raised_even_if_the_server_has_died(
+def test_exception_from_the_iterator_passed_to_copy_in_propagates_even_if_the_server_has_died(
     servers: tuple[Serving, Serving],
 ) -> None:
     def chunks() -> Iterator[bytes]:

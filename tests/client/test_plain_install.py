@@ -1,4 +1,4 @@
-"""Without optional dependencies, the commands still load, and the tools use txndb's own driver."""
+"""Tests that the command-line tools work without optional dependencies, by using txndb's driver instead of psycopg."""
 
 from __future__ import annotations
 
@@ -45,7 +45,9 @@ def test_driver_logs_in_to_postgresql_with_md5_and_scram(postgres_url: str, meth
 
 
 @pytest.mark.process
-def test_driver_channel_runs_queries_and_times_out(node_url: str) -> None:
+def test_jepsen_connection_using_the_txndb_driver_runs_queries_and_enforces_its_timeout(
+    node_url: str,
+) -> None:
     async def scenario() -> None:
         channel = await DriverChannel.open(*parse_target(node_url).hosts[0], "defaultdb", Random(1))
         for number in range(3):

@@ -7,7 +7,7 @@ import pytest
 import txndb
 
 
-def test_serialization_failure_reports_table_key_reason_and_other_transaction() -> None:
+def test_serialization_failure_reports_the_table_the_key_the_reason_and_the_conflicting_transaction() -> None:
     with txndb.connect(":memory:") as older, older.clone() as younger:
         cursor = older.cursor()
         cursor.execute("CREATE TABLE accounts (owner text, id int, v int, PRIMARY KEY (owner, id))")

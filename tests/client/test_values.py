@@ -57,7 +57,9 @@ VALUES = [
 
 
 @pytest.mark.parametrize(("type_name", "value"), VALUES)
-def test_values_round_trip_unchanged(database: Connect, type_name: str, value: object) -> None:
+def test_python_values_are_unchanged_after_insert_and_select(
+    database: Connect, type_name: str, value: object
+) -> None:
     connection = database(autocommit=True)
     connection.execute(f"CREATE TABLE everything (v {type_name}, n {type_name})")
     for _ in range(3):
@@ -113,11 +115,13 @@ def test_loader_converts_result_text_to_a_python_value(oid: int, raw: bytes, val
         ([[1], [2]], 1007, b'{{"1"},{"2"}}'),
     ],
 )
-def test_adapt_converts_a_parameter_to_a_type_oid_and_text(value: Any, oid: int, raw: bytes | None) -> None:
+def test_python_parameter_is_converted_to_a_type_oid_and_text(
+    value: Any, oid: int, raw: bytes | None
+) -> None:
     assert adapt(value) == (oid, raw)
 
 
-def test_adapt_rejects_unknown_types_and_nul_characters() -> None:
+def test_parameter_conversion_rejects_unknown_types_and_nul_characters() -> None:
     with pytest.raises(driver.NotSupportedError):
         adapt(object())
     with pytest.raises(driver.DataError):
@@ -143,7 +147,7 @@ def test_adapt_rejects_unknown_types_and_nul_characters() -> None:
         ("e'\\'?' ?", "qmark", "e'\\'?' $1", (None,)),
     ],
 )
-def test_placeholders_are_numbered_except_in_quotes_and_comments(
+def test_placeholders_become_numbered_parameters_except_in_quotes_and_comments(
     sql: str, style: str, want: str, sources: tuple[str | None, ...]
 ) -> None:
     assert convert(sql, style) == (want, sources)
@@ -227,7 +231,9 @@ def test_enum_array_round_trips_as_a_list(database: Connect) -> None:
     assert row == (["ok", None, "{so so}"], "{so so}")
 
 
-def test_json_wrapper_sends_lists_and_null_and_the_question_mark_operator_works(database: Connect) -> None:
+def test_json_parameters_may_be_lists_or_null_and_the_jsonb_question_mark_is_not_a_placeholder(
+    database: Connect,
+) -> None:
     connection = database()
     row = connection.execute("SELECT %s, %s IS NULL", (driver.Json([1, "a"]), driver.Json(None))).fetchone()
     assert row == ([1, "a"], False)

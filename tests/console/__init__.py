@@ -1,1 +1,1 @@
-"""Tests of the console's pages and of the timeline, without a browser."""
+"""Tests of the web console's pages and of the simulator's HTML timeline, without a browser."""

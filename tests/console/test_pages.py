@@ -1,4 +1,4 @@
-"""The console's pages on simulated clusters."""
+"""Tests of the web console's pages on simulated clusters."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from txndb.versions import Since
 
 
 class ConsoleWorld(PlaceWorld):
-    """A cluster with a web console on each node, except the `older` nodes, which run a release without one."""
+    """A simulated cluster whose nodes serve the web console. The nodes in `older` imitate a release that has no
+    console.
+    """
 
     def __init__(self, *arguments, older=(), **settings):
         self._older, self.consoles = older, {}
@@ -41,12 +43,14 @@ class ConsoleWorld(PlaceWorld):
         return self.inside(first, self.consoles[first].page(name, options), bound_s)
 
     def text(self, name, bound_s=0.6, **options):
-        """Return a page of the first console as plain text, with a bar after each table cell."""
+        """Return a web console page from the lowest-numbered node that has one, as plain text with `|` after each
+        cell.
+        """
         page = self.html(name, bound_s, **options).replace("</td>", " | ").replace("</thead>", " / ")
         return html.unescape(" ".join(re.sub("<[^>]*>", "", page.partition("<main>")[2]).split()))
 
     def lines(self, title, **options):
-        """Return the values of each series of a chart, as its tooltip shows them."""
+        """Return the tooltip values of the overview chart named `title`, by series name."""
         chart = (
             self.html("overview", **options).partition(f"<h2>{title} <small")[2].partition("</section>")[0]
         )
@@ -58,7 +62,7 @@ class ConsoleWorld(PlaceWorld):
             self.node(number).sql.services.statements.count(0, 0, "SELECT", None, spent_us, failed=False)
 
     def next_sample(self):
-        """Wait until the console has taken its next metrics sample for the charts."""
+        """Advance simulated time until the web console has taken its next sample of the metrics."""
         self.wait(2 + -self.node(1).env.time.wall_us() % SAMPLE_US / 1e6)
 
 
@@ -68,7 +72,7 @@ def _dispose_worlds():
     dispose_worlds()
 
 
-def test_charts_merge_the_histograms_of_all_nodes_and_keep_a_dead_nodes_history():
+def test_console_charts_merge_all_nodes_histograms_and_keep_past_samples_from_a_dead_node():
     world = ConsoleWorld()
     world.next_sample()
     world.record(2, 995, 1000)
@@ -87,7 +91,7 @@ def test_charts_merge_the_histograms_of_all_nodes_and_keep_a_dead_nodes_history(
     assert len(world.lines("Statements", window="1h")["all nodes"]) == 120
 
 
-def test_retained_samples_cover_a_one_hour_chart():
+def test_console_retains_enough_metric_samples_for_a_one_hour_chart():
     now_us = 10**15 + 29_000_000
     ends_us = range(now_us // SAMPLE_US * SAMPLE_US, 0, -SAMPLE_US)[:SAMPLES_MAX][::-1]
     samples = [Sample(end_us, 5, [1, 2], 1, 0, 0, 0, end_us, 0, 0) for end_us in ends_us]
@@ -103,7 +107,7 @@ def test_percentile_handles_empty_histograms_and_the_first_and_last_bucket():
     assert percentile_us([0] * len(BOUNDS_US) + [1], 0.99) == BOUNDS_US[-1]
 
 
-def test_overview_shows_each_nodes_state():
+def test_console_overview_shows_the_state_of_each_node():
     world = ConsoleWorld(5)
 
     def wait_for_overview(pattern):
@@ -123,7 +127,7 @@ def test_overview_shows_each_nodes_state():
     wait_for_overview(r"3 of 4.*5 \| decommissioned \|")
 
 
-def test_pages_show_data_from_all_nodes_with_constants_redacted_and_html_escaped():
+def test_console_shows_data_from_all_nodes_with_sql_literals_redacted_and_html_escaped():
     world = ConsoleWorld(ranges=3, rebalance=False)
     world.wait(5)  # Let the load measured during setup decay.
     for number, calls in ((2, 40), (3, 20)):
@@ -145,7 +149,7 @@ def test_pages_show_data_from_all_nodes_with_constants_redacted_and_html_escaped
             assert "<b>" not in world.html(name, **options).partition("<main>")[2].replace("</h2><b>", "")
 
 
-def test_jobs_are_listed_while_they_run_and_afterwards():
+def test_console_lists_running_and_finished_index_build_jobs():
     world = ConsoleWorld()
     world.at(2, "CREATE INDEX CONCURRENTLY ON t (v)")
     assert world.refusal('CREATE UNIQUE INDEX CONCURRENTLY "<u>" ON t (v)')[0] == "23505"
@@ -163,7 +167,7 @@ def test_jobs_are_listed_while_they_run_and_afterwards():
     assert re.search(r"last read at .*Finished \(3\)", world.text("jobs"))
 
 
-def test_pages_work_with_an_older_node_and_without_a_quorum():
+def test_console_works_when_a_node_runs_an_earlier_release_and_when_quorum_is_lost():
     world = ConsoleWorld(ranges=2, older=[1])
     assert "Missing: the figures of node 1 (older version)." in world.text("overview")
     assert "t | defaultdb.public | healthy | 2 |" in world.text("tables")

@@ -1,4 +1,4 @@
-"""The timeline of a simulated run: the causes of slow statements, and HTML escaping."""
+"""Tests that the HTML timeline of a simulation shows why statements were slow, and escapes their SQL text."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from txndb.sim.recording import recorded
 from txndb.sim.run import NODE_PARTS, Request, run_options
 
 
-def test_timeline_explains_slow_statements_without_changing_the_run():
+def test_timeline_shows_why_statements_were_slow_and_recording_does_not_alter_the_simulation():
     options = Request("crash,net,disk,clock", "bank", 3, 5.0).options(2)
     with recorded() as timeline:
         report, _ = run_options(options, NODE_PARTS)
@@ -32,7 +32,7 @@ def test_timeline_explains_slow_statements_without_changing_the_run():
     assert any(step.lane != one.lane for one in statements for step in one.steps)
 
 
-def test_statement_text_cannot_break_out_of_the_script_element():
+def test_sql_text_cannot_inject_html_into_the_timeline_page():
     timeline, hostile = Timeline(), "</script><img src=x>"
     timeline.statements.append(Statement(1, 1, hostile, hostile, 0, 10))
     page = timeline_page(hostile, timeline, [hostile], hostile)

@@ -1,4 +1,7 @@
-"""Tests of the wire codec. Messages round-trip however the bytes are split, and invalid input yields `Malformed`."""
+"""Tests of encoding and parsing PostgreSQL protocol messages.
+
+Parsing must not depend on how the bytes are split into chunks. Invalid input yields a `Malformed` message.
+"""
 
 from __future__ import annotations
 
@@ -75,13 +78,13 @@ def test_random_bind_messages_round_trip(
 
 
 @given(st.binary(max_size=200))
-def test_malformed_input_before_startup_is_always_fatal(data: bytes) -> None:
+def test_malformed_input_before_the_startup_message_is_a_fatal_protocol_error(data: bytes) -> None:
     for message in frontend.FrontendParser().feed(data):
         assert not isinstance(message, Malformed) or message.fatal
 
 
 @given(st.lists(st.tuples(st.sampled_from(b"QPBDECSHdcfFXp"), st.binary(max_size=60)), max_size=8))
-def test_frontend_parser_returns_one_message_or_error_per_random_body(
+def test_frontend_parser_returns_one_result_for_each_message_with_random_contents(
     messages: list[tuple[int, bytes]],
 ) -> None:
     parser = parser_after_startup()
@@ -99,7 +102,7 @@ def test_backend_parser_does_not_raise_on_random_bytes(data: bytes) -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from(b"RKCGHWdcDENAtSZTv123nIs"), st.binary(max_size=60)), max_size=8))
-def test_backend_parser_returns_one_message_or_error_per_random_body(
+def test_backend_parser_returns_one_result_for_each_message_with_random_contents(
     messages: list[tuple[int, bytes]],
 ) -> None:
     stream = b"".join(bytes([kind]) + (len(body) + 4).to_bytes(4, "big") + body for kind, body in messages)
@@ -140,7 +143,7 @@ def test_large_message_is_rejected_before_authentication() -> None:
     assert refused.error.code == "54000"
 
 
-def test_bind_with_an_overstated_parameter_count_is_a_non_fatal_error() -> None:
+def test_bind_message_with_fewer_parameters_than_it_declares_is_a_non_fatal_error() -> None:
     body = b"\0\0" + b"\0\0" + b"\xff\xff"
     (refused,) = parser_after_startup().feed(b"B" + (len(body) + 4).to_bytes(4, "big") + body)
     assert isinstance(refused, Malformed)
@@ -210,6 +213,8 @@ def test_query_with_a_nul_character_is_rejected() -> None:
 
 
 def test_stale_plan_error_tells_drivers_to_prepare_again() -> None:
-    """Drivers recognize this error by PostgreSQL's routine name. Without it, they pass the error to the application."""
+    """Drivers prepare a statement again only if the error's routine field is `RevalidateCachedQuery`, as in
+    PostgreSQL. Otherwise they pass the error to the application.
+    """
     assert b"\0RRevalidateCachedQuery\0" in error_response(sql_error("0A000", PLAN_CHANGED))
     assert b"\0R" not in error_response(sql_error("0A000", "something else"))

@@ -1,4 +1,8 @@
-"""The fast path sends the same bytes as the regular path for results, errors, notices, cancels and timeouts."""
+"""Tests that clients receive the same bytes whether the server's fast path for statements is on or off.
+
+The setting `txndb.batch_statements` controls it. The tests compare results, errors, notices, cancellations and
+timeouts.
+"""
 
 from __future__ import annotations
 
@@ -86,7 +90,10 @@ class Client:
 
 @pytest.fixture
 def pair():
-    """Yield two identical databases with one client each. Only the first client has statement batching enabled."""
+    """Yield an exit stack, two identical embedded nodes, and one client for each node.
+
+    Only the first client uses the fast path (`txndb.batch_statements = on`).
+    """
     with ExitStack() as stack:
         nodes = [stack.enter_context(open_embedded(None)) for _ in range(2)]
         clients = [Client(stack, node, setting) for node, setting in zip(nodes, ("on", "off"), strict=True)]
@@ -159,7 +166,7 @@ def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, m
 
 
 @pytest.mark.parametrize("in_block", [False, True])
-def test_fast_path_starts_in_the_socket_callback_without_allocating_a_portal_or_context(
+def test_fast_path_starts_statements_in_data_received_without_a_new_portal_or_execution_context(
     pair, monkeypatch, in_block
 ):
     _, _, (client, _) = pair
@@ -189,7 +196,7 @@ def test_fast_path_starts_in_the_socket_callback_without_allocating_a_portal_or_
     assert ["data_received" in names for names in callers[1:]] == [True] * 9
 
 
-def test_last_batched_statement_of_a_pipeline_does_not_wake_the_connection_task(pair, monkeypatch):
+def test_last_fast_path_statement_of_a_pipeline_does_not_wake_the_connections_asyncio_task(pair, monkeypatch):
     """The connection's asyncio task must stay suspended after a pipeline.
 
     If it were running when the client's next statement arrived, that statement and all later ones would miss the
@@ -210,7 +217,7 @@ def test_last_batched_statement_of_a_pipeline_does_not_wake_the_connection_task(
     assert woken == [True, False]
 
 
-def test_idle_timeout_starts_after_a_batched_statement_completes(pair):
+def test_idle_session_timeout_starts_after_a_fast_path_statement_completes(pair):
     _, _, (client, _) = pair
     select = frontend.bind("", "s0", [b"1"]) + frontend.execute("") + SYNC
     client.ask(frontend.query("SET idle_session_timeout = 50"), select, select)
@@ -218,7 +225,7 @@ def test_idle_timeout_starts_after_a_batched_statement_completes(pair):
 
 
 @pytest.mark.parametrize("first", ["SELECT 1", "BEGIN"])
-def test_fast_path_matches_the_regular_path_on_a_streamed_key_lookup(pair, first):
+def test_fast_path_matches_the_regular_path_when_a_primary_key_lookup_streams_a_large_result(pair, first):
     _, _, (fast, regular) = pair
     keys = ", ".join(map(str, range(900)))
     requests = [
@@ -232,7 +239,7 @@ def test_fast_path_matches_the_regular_path_on_a_streamed_key_lookup(pair, first
     assert answers == regular.ask(*requests)
 
 
-def test_an_idle_session_does_not_keep_its_last_result(pair):
+def test_idle_session_frees_the_memory_of_its_last_result(pair):
     _, _, (client, _) = pair
     query = frontend.query("SELECT repeat(name, 1000003) FROM t WHERE k = 1")
     client.ask(frontend.query("INSERT INTO t (k, name) VALUES (1, 'x')"), query, query)

@@ -1,4 +1,6 @@
-"""Unmodified PostgreSQL clients against a node: psql 15, psycopg 3, pgbench in its three protocol modes."""
+"""Tests that unmodified PostgreSQL clients work with a node: psql 15, psycopg 3, and pgbench in its three query
+modes.
+"""
 
 from __future__ import annotations
 

@@ -103,7 +103,7 @@ def test_empty_query_gets_an_empty_query_response(raw: Raw) -> None:
     assert raw.until_ready() == [Done("I"), ReadyForQuery("I")]
 
 
-def test_extended_query_replies_are_sent_in_one_write(raw: Raw) -> None:
+def test_extended_query_replies_are_sent_in_one_socket_write(raw: Raw) -> None:
     raw.send(extended("SELECT 5"), frontend.SYNC)
     assert raw.read() == [
         Done("1"),
@@ -115,7 +115,7 @@ def test_extended_query_replies_are_sent_in_one_write(raw: Raw) -> None:
     ]
 
 
-def test_after_an_error_everything_up_to_sync_is_skipped(raw: Raw) -> None:
+def test_server_discards_messages_after_an_error_until_the_next_sync_message(raw: Raw) -> None:
     """After an error in an extended query, the server discards messages until Sync (PostgreSQL 15 manual, section
     55.2.3).
     """
@@ -132,7 +132,7 @@ def test_after_an_error_everything_up_to_sync_is_skipped(raw: Raw) -> None:
     assert [m.values for m in replies if isinstance(m, DataRow)] == [[b"3"]]
 
 
-def test_failed_commit_at_sync_suppresses_command_complete(server: Serving, raw: Raw) -> None:
+def test_command_complete_is_not_sent_if_the_implicit_commit_at_sync_fails(server: Serving, raw: Raw) -> None:
     server.sessions[0].fail_sync = RetryError("lost against another transaction", detail="which")
     raw.send(extended("SELECT 5"), frontend.SYNC)
     replies = raw.until_ready()
@@ -149,7 +149,9 @@ def test_a_portal_is_suspended_at_its_row_limit(raw: Raw) -> None:
     assert [m for m in replies if m == Done("s")] == [Done("s")]
 
 
-def test_execute_is_marked_final_only_if_sync_follows_immediately(server: Serving, raw: Raw) -> None:
+def test_execute_message_is_flagged_as_last_in_its_pipeline_only_if_sync_follows_immediately(
+    server: Serving, raw: Raw
+) -> None:
     one = frontend.bind("", "", []) + frontend.execute("")
     raw.send(frontend.parse("", "SELECT 1"), one, one, frontend.SYNC)
     raw.until_ready()
@@ -158,7 +160,7 @@ def test_execute_is_marked_final_only_if_sync_follows_immediately(server: Servin
 
 @pytest.mark.parametrize("simple", [True, False])
 def test_long_pipeline_yields_to_the_event_loop(server: Serving, raw: Raw, simple: bool) -> None:
-    """The node's heartbeats must not be delayed until a client's whole pipeline has run."""
+    """A long pipeline of statements must not block the event loop, because that would delay the node's heartbeats."""
     session, count = server.sessions[0], 500
     run = session._run
     ran: list[str] = []
@@ -241,7 +243,7 @@ def test_internal_error_in_an_extended_query_is_logged_and_keeps_the_connection_
     assert "TypeError: a bug" in caplog.text
 
 
-def test_long_pipeline_gets_replies_before_sync(raw: Raw) -> None:
+def test_server_starts_replying_to_a_long_pipeline_before_the_sync_message(raw: Raw) -> None:
     """The server flushes replies in chunks, so a pipeline without Sync cannot buffer unlimited output."""
     one = frontend.bind("", "", []) + frontend.execute("")
     raw.send(frontend.parse("", "SELECT 1"), one * 1000)
@@ -371,7 +373,7 @@ def test_notices_are_sent_before_command_complete(raw: Raw) -> None:
     assert replies[0].fields == {"S": "NOTICE", "V": "NOTICE", "C": "00000", "M": "look here", "H": "there"}
 
 
-def test_cancel_needs_the_right_secret(server: Serving, raw: Raw) -> None:
+def test_cancel_request_is_ignored_unless_it_has_the_sessions_secret_key(server: Serving, raw: Raw) -> None:
     raw.send(frontend.query("SELECT hang()"))
     server.call(lambda: _until(lambda: server.sessions[0].hanging.is_set()))
     process_id, secret = raw.key
@@ -416,7 +418,9 @@ def test_queued_statements_do_not_run_after_the_client_disconnects(server: Servi
 
 @pytest.mark.parametrize("sql", ["DEALLOCATE a", "DEALLOCATE ALL", "DISCARD ALL"])
 def test_deallocated_statement_does_not_count_toward_the_prepared_statement_limit(sql: str) -> None:
-    """If the connection kept counting deallocated statements, it would eventually reject every Parse."""
+    """If deallocated statements still counted toward the limit, the server would eventually reject every Parse
+    message.
+    """
     with serving(limits=NodeLimits(prepared_statements=1)) as server:
         server.server.new_session = lambda user, database, options: Database().session()
         with Raw(server.port) as client:
@@ -455,7 +459,9 @@ def test_failed_copy_sends_one_error_and_discards_the_remaining_data(
 
 
 def test_client_that_sends_without_reading_gets_backpressure(server: Serving, raw: Raw) -> None:
-    """The server stops reading when its queue is full, and answers the queued queries once the client reads."""
+    """The server stops reading from the socket when its queue of incoming messages is full. It answers the queued
+    queries once the blocking statement is cancelled and the client reads.
+    """
     raw.send(frontend.query("SELECT hang()"))
     server.call(lambda: _until(lambda: server.sessions[0].hanging.is_set()))
     query = frontend.query("SELECT '" + "x" * 60_000 + "'")
@@ -484,7 +490,9 @@ def test_large_result_arrives_complete_and_in_order(raw: Raw) -> None:
 def test_multi_statement_query_pauses_while_the_client_does_not_read(
     server: Serving, raw: Raw, result_bytes: int
 ) -> None:
-    """Backpressure must also apply between statements, or the server would buffer any number of one-row results."""
+    """The server must wait for a slow client between statements as well as between rows. Otherwise a query with many
+    one-row statements could buffer unlimited output.
+    """
     ran, count = _record_statements(server.sessions[0]), 20_000_000 // result_bytes
     raw.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65536)
     raw.send(frontend.query(f"SELECT hex(zeroblob({result_bytes // 2}));" * count))
@@ -494,7 +502,9 @@ def test_multi_statement_query_pauses_while_the_client_does_not_read(
     assert sum(isinstance(message, DataRow) for message in raw.until_ready()) == count
 
 
-def test_drain_ends_idle_connections_at_once_and_others_after_their_transaction(server: Serving) -> None:
+def test_graceful_shutdown_closes_idle_connections_at_once_and_busy_ones_after_their_transaction(
+    server: Serving,
+) -> None:
     with Raw(server.port) as idle, Raw(server.port) as busy:
         busy.send(frontend.query("BEGIN"))
         busy.until_ready()
@@ -521,7 +531,7 @@ def test_drain_ends_idle_connections_at_once_and_others_after_their_transaction(
     ],
     ids=["copy", "batch"],
 )
-def test_drain_lets_a_copy_or_pipeline_in_progress_finish(
+def test_graceful_shutdown_waits_for_a_running_copy_or_pipeline(
     server: Serving, begun: bytes, answer: type, rest: bytes
 ) -> None:
     """A graceful shutdown must treat a session in a COPY or a pipeline as busy, although its transaction status is
@@ -541,7 +551,9 @@ def test_drain_lets_a_copy_or_pipeline_in_progress_finish(
         draining.result(BOUND_S)
 
 
-def test_server_close_ends_an_open_transaction_with_admin_shutdown(server: Serving) -> None:
+def test_closing_the_server_sends_an_admin_shutdown_error_to_a_client_in_a_transaction(
+    server: Serving,
+) -> None:
     with Raw(server.port) as busy:
         busy.send(frontend.query("BEGIN"))
         busy.until_ready()

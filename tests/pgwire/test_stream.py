@@ -1,4 +1,4 @@
-"""`PgStream` limits how much COPY data it parses before it yields to the node's other work."""
+"""Tests that `PgStream` stops reading the socket after a limited amount of COPY data, so that other tasks can run."""
 
 import struct
 from unittest.mock import Mock
@@ -8,7 +8,7 @@ from txndb.pgwire import frontend
 from txndb.server.pg.stream import COPY_BYTES_MAX, PgStream
 
 
-def test_copy_data_is_merged_into_one_message_and_pauses_reading_at_the_limit() -> None:
+def test_stream_merges_copy_data_messages_and_stops_reading_when_too_many_bytes_are_queued() -> None:
     transport = Mock(get_extra_info=lambda name: None)
     stream = PgStream(NodeLimits(), Mock())
     stream.connection_made(transport)

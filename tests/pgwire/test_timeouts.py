@@ -88,7 +88,9 @@ def test_set_local_lock_timeout_lasts_until_the_transaction_ends(table: str) -> 
 
 
 def test_timed_out_waiter_is_removed_from_the_lock_queue(table: str) -> None:
-    """A waiter that timed out must not be granted the lock later, which would block the next transaction."""
+    """A transaction whose lock wait timed out must not get the lock later, or it would block other writers of the
+    row.
+    """
     with _holder(table) as holder, psycopg.connect(table) as gone, psycopg.connect(table) as after:
         gone.execute("SET LOCAL lock_timeout = '30ms'")
         gone.execute("SAVEPOINT s")
@@ -107,7 +109,7 @@ def test_statement_timeout_cancels_a_lock_wait(table: str) -> None:
         holder.commit()
 
 
-def test_statement_timeout_cancels_ddl_that_waits_for_an_older_transaction(table: str) -> None:
+def test_statement_timeout_cancels_ddl_that_is_blocked_by_an_open_transaction(table: str) -> None:
     with psycopg.connect(table) as older, psycopg.connect(table, autocommit=True) as ddl:
         older.execute("SELECT v FROM waits WHERE k = 1 FOR UPDATE")
         ddl.execute("SET statement_timeout = '100ms'")

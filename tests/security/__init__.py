@@ -1,1 +1,1 @@
-"""TLS and logins."""
+"""Tests of TLS and authentication."""

@@ -1,4 +1,4 @@
-"""A shared node with TLS, authentication rules, and roles and certificates for each way to log in."""
+"""Fixtures for a shared node that uses TLS and has a role, and a certificate if needed, for each login method."""
 
 from pathlib import Path
 from urllib.parse import quote, urlencode

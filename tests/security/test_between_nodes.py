@@ -45,7 +45,7 @@ async def member(number, certificates):
         (lambda _: new_node(new_authority(1), (), 1), "unable to get local issuer"),
     ],
 )
-def test_peer_without_a_valid_node_certificate_is_rejected_in_both_directions(
+def test_connections_to_and_from_a_peer_without_a_valid_node_certificate_are_rejected(
     tmp_path, make_certificate, reason
 ):
     ring, other = Keyring(tmp_path), None
@@ -71,7 +71,7 @@ def test_peer_without_a_valid_node_certificate_is_rejected_in_both_directions(
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the address is an abstract socket")
-def test_rpc_works_through_the_tls_port_but_not_through_the_internal_socket(tmp_path):
+def test_rpc_works_over_tls_but_cannot_bypass_it_through_the_grpc_unix_socket(tmp_path):
     async def scenario():
         async with member(1, Keyring(tmp_path).certificates()) as (node, address, _):
             large = bytes(3_000_000)
@@ -108,7 +108,9 @@ def test_tls_cluster_survives_the_crash_of_its_leader(tmp_path):
         ("ours", "client", "does not accept this node's certificate", "Its log says why"),
     ],
 )
-def test_join_with_mismatched_tls_settings_fails_with_a_hint(tmp_path, cluster, joiner, message, hint):
+def test_joining_a_cluster_with_mismatched_tls_settings_fails_with_a_hint(
+    tmp_path, cluster, joiner, message, hint
+):
     ring = Keyring(tmp_path)
     kinds = {None: None, "ours": ring.certificates(), "client": ring.certificates()}
     kinds["client"].peers = MutualTls(new_client(ring.authority, "root", 1), kinds["ours"].peers.roots)

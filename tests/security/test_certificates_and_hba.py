@@ -28,7 +28,7 @@ def certs(tmp_path, monkeypatch):
     return Path("certs")
 
 
-def test_cert_command_rejects_bad_arguments_and_overwrites_only_with_renew(certs):
+def test_cert_command_rejects_bad_arguments_and_overwrites_files_only_with_the_renew_flag(certs):
     before = (certs / "node.key").read_bytes()
     cert("ca", "--ca", "second")
     for line, words in {
@@ -49,7 +49,7 @@ def test_cert_command_rejects_bad_arguments_and_overwrites_only_with_renew(certs
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_certificates_and_rules_with_bom_and_crlf_are_accepted(certs, encoding):
+def test_certificate_and_hba_files_may_have_a_byte_order_mark_and_crlf(certs, encoding):
     clean, line = Certificates(certs), "host all zoë \\\n all trust\n"
     (certs / "hba").write_text(line, encoding, newline="\r\n")
     for name in ("ca.crt", "node.crt", "node.key"):
@@ -148,7 +148,7 @@ def test_invalid_hba_line_is_reported_with_its_line_number(line):
         parse_rules(f"host all all all reject\n{line}", "hba")
 
 
-def test_only_loopback_is_trusted_by_default():
+def test_default_hba_rules_allow_login_without_credentials_only_from_loopback():
     def methods(host, encrypted, secured):
         rules = default_rules(secured=secured, trust_remote=False)
         return [

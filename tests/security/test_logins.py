@@ -53,7 +53,7 @@ def logged_in_user(url, driver=client):
         ({"user": "trusted", "sslmode": "disable"}, "off method=trust"),
     ],
 )
-def test_valid_login_succeeds_and_its_method_is_logged(secured, driver, given, logged):
+def test_valid_login_succeeds_and_its_authentication_method_is_logged(secured, driver, given, logged):
     user, before = given.get("user", "ann"), len(secured.log())
     assert logged_in_user(secured.url(**given), driver) == user
     assert secured.log()[before:].count(
@@ -116,7 +116,7 @@ def test_driver_rereads_changed_certificate_key_and_crl_files(secured, tmp_path)
         logged_in_user(url)
 
 
-def test_passwords_are_normalised_as_by_libpq(secured):
+def test_unicode_passwords_are_normalized_the_same_way_as_in_libpq(secured):
     secured.run("CREATE USER intl")
     for password in ("ﬁ\u00ad\u1680x", "ﬁ😀"):
         secured.run(f"ALTER USER intl PASSWORD '{password}'")
@@ -189,7 +189,7 @@ def test_jdbc_logs_in_with_a_password_or_a_certificate(secured, tmp_path):
     assert subprocess.check_output([*java, *urls], text=True, timeout=90).split() == ["28P01", "ann", "carol"]
 
 
-def test_plaintext_after_ssl_request_and_direct_tls_without_alpn_are_rejected(secured):
+def test_server_rejects_plaintext_sent_after_ssl_request_and_rejects_direct_tls_without_alpn(secured):
     address, hello = parse_address(secured.node.info.sql), frontend.startup({"user": "trusted"})
     for early in (hello, hello[:3]):
         with socket.create_connection(address, 20) as sock:

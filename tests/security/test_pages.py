@@ -1,4 +1,4 @@
-"""Authentication and escaping on the HTTP port of a node with TLS."""
+"""Tests of authentication and HTML escaping in the web console and other HTTP endpoints of a node that uses TLS."""
 
 import ssl
 from base64 import b64encode
@@ -62,7 +62,7 @@ def test_only_the_health_check_is_served_without_tls(secured):
     assert get(secured, "/status", f"Bearer {TOKEN}", tls=False)[0] == 403
 
 
-def test_console_escapes_names_and_hides_passwords(secured):
+def test_web_console_escapes_html_in_user_supplied_names_and_hides_passwords(secured):
     assert get(secured, "/", basic("<blink>:sesame"))[0] == 401
     with connect(secured.node.url, autocommit=True, application_name="<blink>") as conn:
         conn.execute('SELECT 1 AS "<blink>\x1b"')

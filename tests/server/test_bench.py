@@ -1,4 +1,7 @@
-"""Tests of `txndb bench`: percentiles and retries without a server, and the workloads and the demo on real nodes."""
+"""Tests of `txndb bench` and `txndb demo`.
+
+Latency percentiles and transaction retries are tested without a server. The workloads run on real node processes.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,7 @@ class FakeClient:
         ([b""], False, 0, 1),
     ],
 )
-def test_serialization_failure_is_retried_and_other_errors_are_counted(
+def test_benchmark_retries_serialization_failures_and_counts_other_errors(
     failures: list[bytes], happened: bool, retries: int, errors: int
 ) -> None:
     client = FakeClient(failures)
@@ -50,7 +53,7 @@ def test_serialization_failure_is_retried_and_other_errors_are_counted(
     assert bool(client.first_error) is bool(errors)
 
 
-def test_retries_stop_at_the_deadline() -> None:
+def test_benchmark_stops_retrying_a_transaction_at_the_deadline() -> None:
     client = FakeClient([b"40001"] * 10)
     assert not _one(cast(Client, client), client.once, 0.0)
     assert client.retries == 1
@@ -62,7 +65,7 @@ def test_percentile_uses_the_nearest_rank_method() -> None:
     assert percentile([], 0.5) == 0.0
 
 
-def test_unreachable_server_raises_a_connection_failure() -> None:
+def test_benchmark_raises_a_connection_error_if_the_server_is_unreachable() -> None:
     with pytest.raises(SqlError, match="cannot prepare the benchmark") as error:
         run_bench("insert", ["postgresql://root@127.0.0.1:1/x"], 1, 0.1, 10)
     assert error.value.code == "08006"
@@ -77,7 +80,7 @@ def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
 
 @pytest.mark.process
 @pytest.mark.parametrize("workload", WORKLOADS)
-def test_each_workload_runs_without_an_error(workload: str, urls: list[str]) -> None:
+def test_each_benchmark_workload_runs_without_an_error(workload: str, urls: list[str]) -> None:
     result = run_bench(workload, urls, 3, 0.3, 100)
     assert (result.workload, result.clients, result.errors, result.first_error) == (workload, 3, 0, "")
     assert result.transactions > 0

@@ -1,4 +1,4 @@
-"""Bulk work on CPU-starved nodes finishes, causes no elections, and does not block other clients.
+"""Tests that bulk statements on CPU-starved nodes finish without causing Raft elections or blocking other clients.
 
 `make busy ROWS=100000` runs these tests with a realistic number of rows.
 """
@@ -48,9 +48,10 @@ def waited_s(pids: list[int]) -> float:
 
 @contextmanager
 def throttled(pids: list[int]) -> Iterator[None]:
-    """Stop and resume the processes together, so that they run for a quarter of the time.
+    """Repeatedly send SIGSTOP and SIGCONT to the processes, so that they run for only a quarter of the time.
 
-    Each time slice is extended by the time spent waiting for a CPU, so that other load does not reduce that share.
+    Each running period is extended by the time that they waited for a CPU, so that other load on the machine does not
+    slow them further.
     """
     stop = threading.Event()
 
@@ -75,7 +76,9 @@ def throttled(pids: list[int]) -> Iterator[None]:
 
 
 def terms(cluster: LocalCluster) -> dict[int, int]:
-    """Return the Raft term of each range. Every election increases it."""
+    """Return the highest Raft term of each range, by range id. A term that has grown shows that there was an
+    election.
+    """
     highest: dict[int, int] = {}
     for node in cluster.nodes:
         for replica in node.status()["ranges"]:
@@ -91,7 +94,7 @@ def load(connection: psycopg.Connection, table: str, rows: int) -> None:
             copy.write("".join(f"{n}\t{n * 7919 % rows}\tnote {n}\n" for n in numbers))
 
 
-def test_bulk_statements_on_throttled_nodes_cause_no_elections(cluster: LocalCluster) -> None:
+def test_bulk_statements_on_cpu_starved_nodes_cause_no_raft_elections(cluster: LocalCluster) -> None:
     urls = [node.url for node in cluster.nodes]
     inserted: list[int] = []
     stop = threading.Event()
@@ -122,7 +125,7 @@ def test_bulk_statements_on_throttled_nodes_cause_no_elections(cluster: LocalClu
     assert {number: terms(cluster)[number] for number in before} == before
 
 
-def test_pgbench_initialization_on_throttled_nodes_causes_no_elections(cluster: LocalCluster) -> None:
+def test_pgbench_initialization_on_cpu_starved_nodes_causes_no_raft_elections(cluster: LocalCluster) -> None:
     """Like `pgbench -i`, truncate and fill a table in one transaction, and then add its primary key."""
     with psycopg.connect(cluster.nodes[0].url, autocommit=True) as connection:
         connection.execute("CREATE TABLE accounts (aid int NOT NULL, bid int, filler char(84))")
@@ -149,7 +152,7 @@ def busy_loops(count: int) -> Iterator[None]:
             loop.wait()
 
 
-def test_concurrent_bulk_loads_on_a_busy_machine_cause_no_elections(cluster: LocalCluster) -> None:
+def test_concurrent_bulk_loads_on_a_busy_machine_cause_no_raft_elections(cluster: LocalCluster) -> None:
     def run(number: int) -> int:
         with psycopg.connect(cluster.nodes[number % 3].url, autocommit=True) as connection:
             connection.execute(f"CREATE TABLE load{number} (id int PRIMARY KEY, k int, note text)".encode())
@@ -162,7 +165,7 @@ def test_concurrent_bulk_loads_on_a_busy_machine_cause_no_elections(cluster: Loc
     assert {number: terms(cluster)[number] for number in before} == before
 
 
-def test_statement_timeout_cancels_a_quadratic_query(cluster: LocalCluster) -> None:
+def test_statement_timeout_cancels_a_cpu_bound_query(cluster: LocalCluster) -> None:
     """The node must keep answering other sessions while the query runs."""
     url = cluster.nodes[0].url
     with psycopg.connect(url, autocommit=True) as long, psycopg.connect(url, autocommit=True) as other:
@@ -196,7 +199,7 @@ def test_large_result_is_streamed_instead_of_buffered(cluster: LocalCluster) -> 
 
 
 def test_node_paused_for_a_second_keeps_its_leases(tmp_path: Path) -> None:
-    """A short pause causes no election, but a killed leader is still replaced promptly."""
+    """Pausing the Raft leader's process for 1.3 s causes no election. Once it is killed, writes resume within 5 s."""
     with LocalCluster(tmp_path, 3) as cluster:
         wait_replicated(cluster.nodes)
         leader = next(

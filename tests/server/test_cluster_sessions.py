@@ -1,4 +1,7 @@
-"""Tests on real nodes of terminating sessions, READ COMMITTED without retries, and role and database settings."""
+"""Tests of SQL sessions on a cluster of real node processes.
+
+They cover `pg_terminate_backend`, READ COMMITTED without client retries, and per-role and per-database settings.
+"""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -52,7 +55,7 @@ def test_database_that_defaults_to_read_committed_needs_no_client_retries(urls):
         assert admin.execute("SELECT n FROM counters ORDER BY k").fetchall() == [(180,), (90,), (90,)]
 
 
-def test_most_specific_of_database_role_and_client_settings_wins(urls):
+def test_client_setting_overrides_role_setting_which_overrides_database_setting(urls):
     def shown(**options):
         with psycopg.connect(urls[2], **options) as client:
             return client.execute("SHOW app.who").fetchone()[0]

@@ -1,4 +1,8 @@
-"""A real node can interrupt a long columnar query, serves other statements meanwhile, and cleans up its files."""
+"""Tests of columnar queries on a real node process.
+
+A long query can be interrupted and does not block other statements. The node deletes its columnar files when it stops
+or restarts.
+"""
 
 import threading
 import time
@@ -37,7 +41,7 @@ def start_endless(node, errors):
     return connection, thread
 
 
-def test_cancel_timeout_and_shutdown_each_interrupt_a_columnar_query(tmp_path):
+def test_columnar_query_is_interrupted_by_cancellation_timeout_or_shutdown(tmp_path):
     with LocalCluster(tmp_path, 1) as cluster:
         node, errors = cluster.nodes[0], []
         with psycopg.connect(node.url, autocommit=True, options="-c txndb.columnar=on") as connection:
@@ -59,7 +63,7 @@ def test_cancel_timeout_and_shutdown_each_interrupt_a_columnar_query(tmp_path):
         assert not directory.exists()
 
 
-def test_columnar_copies_are_rebuilt_after_a_crash(tmp_path):
+def test_columnar_copy_of_a_table_is_rebuilt_after_a_node_crash(tmp_path):
     with LocalCluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]
         with psycopg.connect(node.url, autocommit=True) as connection:

@@ -12,7 +12,7 @@ from txndb.server.embedded import open_embedded
 NUMBERS = "SELECT generate_series(1, 5)"
 
 
-def test_cursors_and_portals_are_interchangeable() -> None:
+def test_sql_cursors_and_protocol_portals_are_interchangeable() -> None:
     with open_embedded(None) as node, closing((client := Raw(node)).sock):
 
         def ask(message: str | bytes) -> list[object]:

@@ -45,14 +45,14 @@ def test_data_files_are_owner_only_and_looser_permissions_are_fixed_at_start(tmp
     assert "StateDirectoryMode=0700" in unit and "UMask=0077" in unit
 
 
-def test_engine_keeps_its_bloom_filter_and_cache_size_after_a_restart(tmp_path) -> None:
+def test_rocksdb_keeps_its_bloom_filter_and_cache_size_when_reopened(tmp_path) -> None:
     for _ in range(2):
         with closing(rocks.RocksEngine(str(tmp_path), cache_bytes=48 << 20)) as engine:
             assert engine._db.property_int_value("rocksdb.block-cache-capacity") == 48 << 20
             assert "filter_policy=bloomfilter" in max(tmp_path.glob("OPTIONS-*")).read_text()
 
 
-def test_engine_reports_a_compaction_backlog_without_stalling_writes(tmp_path) -> None:
+def test_storage_engine_reports_a_compaction_backlog_without_stalling_writes(tmp_path) -> None:
     with closing(rocks.RocksEngine(str(tmp_path))) as engine:
         engine._db.set_options({"disable_auto_compactions": "true"})
         assert not engine.is_behind()
@@ -86,7 +86,9 @@ def test_compactions_are_deferred_during_a_bulk_load(tmp_path) -> None:
         assert not engine.is_behind() and compacts_at() == 4
 
 
-def test_cache_size_defaults_from_the_cgroup_limit_and_parses_units(tmp_path, monkeypatch) -> None:
+def test_default_cache_size_follows_the_cgroup_memory_limit_and_the_cache_option_accepts_units(
+    tmp_path, monkeypatch
+) -> None:
     monkeypatch.setattr(platform, "_CGROUPS", tmp_path)
     (tmp_path / "memory.max").write_text(f"{256 << 20}\n")
     assert resources.default_cache_bytes() == 32 << 20
@@ -97,7 +99,7 @@ def test_cache_size_defaults_from_the_cgroup_limit_and_parses_units(tmp_path, mo
 
 
 @pytest.mark.parametrize("file", ["systemd/node.env", "compose/compose.yaml", "kubernetes/txndb.yaml"])
-def test_deployment_file_joins_three_nodes_and_has_exactly_one_init(file) -> None:
+def test_deployment_file_lists_three_join_addresses_and_exactly_one_init_flag(file) -> None:
     lines = [line for line in (CLUSTER / file).read_text().splitlines() if not line.startswith("#")]
     joins = re.findall(r"--join (\S+)", "\n".join(lines))
     assert joins and all(join.count(",") == 2 for join in joins)
@@ -106,7 +108,7 @@ def test_deployment_file_joins_three_nodes_and_has_exactly_one_init(file) -> Non
 
 
 @pytest.mark.process
-def test_init_node_rejoins_the_existing_cluster_after_losing_its_disk(tmp_path) -> None:
+def test_node_started_with_the_init_flag_rejoins_its_cluster_after_losing_its_disk(tmp_path) -> None:
     addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]
     nodes = [
         LocalNode(n, tmp_path / str(n), ["--init"] * (n == 1), rpc=rpc) for n, rpc in enumerate(addresses, 1)

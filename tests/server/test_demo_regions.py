@@ -11,7 +11,7 @@ from txndb.tools.cli import demo
 
 
 @pytest.mark.process
-def test_commits_take_at_least_a_round_trip_and_follower_reads_are_faster() -> None:
+def test_multi_region_demo_commits_take_at_least_a_round_trip_and_follower_reads_are_faster() -> None:
     """A busy machine inflates all latencies, so the exact values are checked in `tests/cluster/test_regions.py`."""
     done = CliRunner().invoke(demo, ["--regions", "--json", "--seconds=1"])
     assert done.exit_code == 0, done.output
@@ -23,6 +23,6 @@ def test_commits_take_at_least_a_round_trip_and_follower_reads_are_faster() -> N
 
 
 @pytest.mark.parametrize("other", ["--grow", "--analytics", "--nodes=5", "--no-kill"])
-def test_options_incompatible_with_regions_are_rejected(other: str) -> None:
+def test_demo_rejects_options_that_conflict_with_the_regions_flag(other: str) -> None:
     done = CliRunner().invoke(demo, ["--regions", other])
     assert done.exit_code == 2 and "--regions" in done.output

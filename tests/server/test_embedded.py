@@ -47,7 +47,7 @@ def test_two_embedded_nodes_can_run_in_one_process() -> None:
         assert (greet(first), greet(second)) == (b"R", b"R")
 
 
-def test_open_embedded_raises_the_startup_error(tmp_path: Path) -> None:
+def test_open_embedded_raises_an_error_if_the_data_directory_is_a_file(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(StoreError, match="cannot use the data directory"):
         open_embedded(str(tmp_path / "file"))

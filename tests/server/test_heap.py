@@ -9,7 +9,9 @@ import pytest
 from txndb.server import heap
 
 
-def test_heap_is_trimmed_only_after_growing_by_the_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_free_heap_memory_is_released_only_after_resident_size_grows_by_the_threshold(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     sizes = iter([100, 150, 100 + heap.GROWTH_BYTES, 120, 130, 99 + heap.GROWTH_BYTES])
     trimmed: list[int] = []
 

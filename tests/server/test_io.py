@@ -45,7 +45,7 @@ def test_io_thread_runs_calls_in_order_and_propagates_errors() -> None:
     asyncio.run(scenario())
 
 
-def test_inline_io_completes_synchronously() -> None:
+def test_inline_io_worker_runs_each_call_synchronously() -> None:
     async def scenario() -> None:
         io, ran = InlineIo(), list[str]()
         first = io.run(lambda: ran.append("call"))
@@ -62,7 +62,7 @@ def test_inline_io_completes_synchronously() -> None:
     asyncio.run(scenario())
 
 
-def test_close_waits_for_queued_calls() -> None:
+def test_closing_the_io_thread_waits_for_its_queued_calls() -> None:
     async def scenario() -> None:
         io, ran = ThreadIo("test-io"), list[int]()
         release = threading.Event()
@@ -95,7 +95,7 @@ def test_memory_disk_behaves_like_a_file_system() -> None:
         disk.create("c")
 
 
-def test_callback_and_storage_errors_are_fatal_but_connection_errors_are_not() -> None:
+def test_event_loop_treats_callback_and_storage_errors_as_fatal_but_not_connection_errors() -> None:
     async def scenario() -> list[BaseException]:
         loop = asyncio.get_running_loop()
         fatal: list[BaseException] = []

@@ -1,4 +1,7 @@
-"""Tests of parsing node limits, and of the error when each limit is exceeded (`docs/reference/limits.md`)."""
+"""Tests of a node's resource limits: parsing `--limit`, and the error that a client gets for exceeding each limit.
+
+The limits are listed in `docs/reference/limits.md`.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ SMALL_LIMITS = {
 
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """Yield the URL of a node that has low limits and a table of 450 rows."""
+    """Yield the URL of a node that runs with low resource limits (`SMALL_LIMITS`) and has a table of 450 rows."""
     options = [f"--limit={name}={value}" for name, value in SMALL_LIMITS.items()]
     options.append("--set=idle_in_transaction_session_timeout=20s")
     with LocalCluster(tmp_path_factory.mktemp("limits"), 1, options) as cluster:
@@ -65,7 +68,7 @@ def test_oversized_statement_is_rejected(client: psycopg.Connection) -> None:
     assert "more than the 65536 allowed" in _refused(client, f"SELECT '{text}', %s", "54000", [1])
 
 
-def test_oversized_message_is_rejected(client: psycopg.Connection) -> None:
+def test_oversized_protocol_message_is_rejected(client: psycopg.Connection) -> None:
     assert "more than the 262144 allowed" in _refused(client, "SELECT %s", "54000", ["x" * 300_000])
 
 
@@ -134,7 +137,9 @@ def test_transaction_that_takes_too_many_locks_fails(client: psycopg.Connection)
     assert client.execute("SELECT count(*) FROM t").fetchone() == (450,)
 
 
-def test_lock_wait_limit_applies_unless_lock_timeout_is_set(small: str, client: psycopg.Connection) -> None:
+def test_node_limit_on_lock_wait_time_applies_unless_the_session_sets_lock_timeout(
+    small: str, client: psycopg.Connection
+) -> None:
     with psycopg.connect(small) as holder:
         holder.execute("UPDATE t SET v = 'w' WHERE k = 1")
         assert client.execute("SHOW lock_timeout").fetchone() == ("0",)
@@ -147,7 +152,9 @@ def test_lock_wait_limit_applies_unless_lock_timeout_is_set(small: str, client: 
 
 
 def test_connection_over_the_limit_is_rejected_until_another_closes(tmp_path: Path) -> None:
-    """This test starts its own node, because connections that other tests just closed may still count."""
+    """This test starts its own node, because on a shared node the connections that other tests have just closed may
+    still count toward the connection limit.
+    """
     with LocalCluster(tmp_path, 1, ["--limit=connections=4"]) as cluster, ExitStack() as stack:
         url = cluster.nodes[0].url
         open_ones = [stack.enter_context(psycopg.connect(url)) for _ in range(4)]
@@ -158,7 +165,7 @@ def test_connection_over_the_limit_is_rejected_until_another_closes(tmp_path: Pa
 
 
 def _until_admitted(url: str) -> psycopg.Connection:
-    """Retry connecting until the node has freed the slot of a closed connection."""
+    """Return a new connection, retrying while the node rejects it, as a node at its connection limit does."""
     for _ in range(1000):
         try:
             return psycopg.connect(url)
@@ -207,7 +214,7 @@ def test_number_of_unauthenticated_connections_is_limited(small: str) -> None:
 
 
 def test_client_that_does_not_read_its_result_loses_its_locks(small: str, client: psycopg.Connection) -> None:
-    """Once the socket buffers are full and the `unread` limit expires, the node disconnects the client."""
+    """The node disconnects a client whose socket buffers stay full for longer than `--limit unread` allows."""
     (sock,) = _sockets(small, 1)
     with sock:
         body = b"user\0root\0database\0defaultdb\0\0"
@@ -224,7 +231,9 @@ def test_client_that_does_not_read_its_result_loses_its_locks(small: str, client
         assert client.execute("SELECT v FROM t WHERE k = 1").fetchone() == ("v",)
 
 
-def test_set_option_provides_the_default_of_a_session_parameter(client: psycopg.Connection) -> None:
+def test_command_line_set_flag_provides_the_default_of_a_session_parameter(
+    client: psycopg.Connection,
+) -> None:
     name = "idle_in_transaction_session_timeout"
     assert client.execute(f"SHOW {name}").fetchone() == ("20s",)
     client.execute(f"SET {name} = 0")
@@ -232,7 +241,7 @@ def test_set_option_provides_the_default_of_a_session_parameter(client: psycopg.
     assert client.execute(f"SHOW {name}").fetchone() == ("20s",)
 
 
-def test_limit_options_are_parsed_with_units() -> None:
+def test_command_line_limit_flag_accepts_size_and_time_units() -> None:
     parsed = parse_limits(["connections=7", "message_bytes=1MB", "lock_wait=1.5s", "transaction_bytes=2048"])
     assert parsed == NodeLimits(
         connections=7, message_bytes=1 << 20, lock_wait_us=1_500_000, transaction_bytes=2048
@@ -251,18 +260,18 @@ def test_limit_options_are_parsed_with_units() -> None:
         *("message_bytes=1TB", "message_bytes=10GB", "parameters=65536", "transaction_bytes=2GB"),
     ],
 )
-def test_invalid_limit_option_is_rejected(text: str) -> None:
+def test_command_line_limit_flag_rejects_invalid_names_and_values(text: str) -> None:
     with pytest.raises(ConfigError, match=f"--limit {text}"):
         parse_limits([text])
 
 
 @pytest.mark.parametrize("text", ["no_such=1", "statement_timeout", "statement_timeout=soon", "jit=maybe"])
-def test_invalid_set_option_is_rejected(text: str) -> None:
+def test_command_line_set_flag_rejects_invalid_names_and_values(text: str) -> None:
     with pytest.raises(ConfigError, match=f"--set {text}"):
         parse_settings([text])
 
 
-def test_start_with_an_invalid_limit_fails_with_a_one_line_error(tmp_path: Path) -> None:
+def test_starting_a_node_with_an_invalid_limit_flag_prints_a_one_line_error(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "txndb.server", "start", "--data", str(tmp_path / "d")]
     done = subprocess.run(
         [*command, "--limit", "connections=0"], capture_output=True, text=True, timeout=TIMEOUT_S, check=False

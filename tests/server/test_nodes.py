@@ -42,7 +42,7 @@ def update_all_rows(gateway):
 
 
 @pytest.mark.process
-def test_nodes_can_be_replaced_at_the_same_address_drained_and_decommissioned(cluster):
+def test_nodes_can_be_drained_decommissioned_and_replaced_by_a_new_node_at_the_same_address(cluster):
     first, second, third = cluster.nodes
     assert "would number 2" in node("decommission", 3, "--url", first.url, code=1)
     third.kill()
@@ -67,7 +67,7 @@ def test_nodes_can_be_replaced_at_the_same_address_drained_and_decommissioned(cl
 
 
 @pytest.mark.process
-def test_G13_recover_restores_service_from_one_node_and_bars_the_lost_nodes(cluster):
+def test_G13_recover_command_restores_service_from_one_survivor_and_lost_nodes_cannot_rejoin(cluster):
     first, second, _ = cluster.nodes
     recover = ("recover", "--data", first.directory / "data", "--lost")
     assert "in use by another node" in node(*recover, "2,3", code=1)
@@ -89,7 +89,7 @@ def test_G13_recover_restores_service_from_one_node_and_bars_the_lost_nodes(clus
     assert update_all_rows(new) == 100
 
 
-def test_login_without_a_quorum_names_the_unreachable_nodes_and_suggests_recovery():
+def test_login_error_without_a_quorum_lists_the_unreachable_nodes_and_suggests_recovery():
     with SimulatedCluster(3, seed=1) as world:
         world.crash(2)
         world.crash(3)
@@ -103,7 +103,7 @@ def test_login_without_a_quorum_names_the_unreachable_nodes_and_suggests_recover
         world.connect(1).close()
 
 
-def test_data_directory_is_quarantined_after_corruption(tmp_path):
+def test_data_directory_cannot_be_reopened_after_corruption_is_detected(tmp_path):
     async def report_corruption():
         env = RealEnvironment(data, make_time_source("auto"), NoPeers(), fatal=lambda error: None)
         env.has_peers = lambda: True

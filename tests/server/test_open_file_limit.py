@@ -1,4 +1,4 @@
-"""Client connections cannot use up the file descriptors that a node needs for its log and storage engine."""
+"""Tests that clients cannot use up the file descriptors that a node needs for its Raft log and storage engine."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def _open_idle_connections(
 
 
 def _fill_all_listeners(stack: contextlib.ExitStack, info: ReadyInfo) -> None:
-    """Open far more idle connections of each kind than the node allows, and wait until it has handled them."""
+    """Open far more idle RPC, HTTP and SQL connections than the node allows, and wait until it rejects the last one."""
     for caller in _open_idle_connections(stack, info.rpc, 150, HTTP2_OPENING):
         with contextlib.suppress(ConnectionResetError):
             caller.recv(1)
@@ -96,7 +96,7 @@ def test_node_refuses_to_start_if_the_open_file_limit_is_too_low(tmp_path: Path)
         pass
 
 
-def test_oldest_idle_http_connection_is_closed_at_the_limit(tmp_path: Path) -> None:
+def test_oldest_idle_http_connection_is_closed_when_the_connection_limit_is_exceeded(tmp_path: Path) -> None:
     with _node(tmp_path, "-Sn 1024") as node, contextlib.ExitStack() as stack:
         first, *others = _open_idle_connections(stack, node.info.http, HTTP_CONNECTIONS_MAX + 1)
         with contextlib.suppress(ConnectionResetError):

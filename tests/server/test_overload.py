@@ -17,7 +17,10 @@ ADD = "UPDATE t SET v = v + 1 WHERE k = %s"
 
 
 async def _add_under_overload(node: LocalNode) -> tuple[list[OperationalError], int]:
-    """Increment counters from many clients. Return the errors of the autocommit statements, and the final sum."""
+    """Increment counters from many concurrent clients, so that the admission queue overflows.
+
+    Return the errors of the autocommit statements, and the final sum of the counters.
+    """
     errors: list[OperationalError] = []
 
     async def client(key: int) -> None:
@@ -43,7 +46,9 @@ async def _add_under_overload(node: LocalNode) -> tuple[list[OperationalError], 
     return errors, row[0]
 
 
-def test_full_queue_rejects_statements_without_effect_and_run_transaction_retries(tmp_path: Path) -> None:
+def test_statements_rejected_by_a_full_admission_queue_have_no_effect_and_can_be_retried(
+    tmp_path: Path,
+) -> None:
     with LocalCluster(tmp_path, 1) as cluster:
         errors, total = asyncio.run(_add_under_overload(cluster.nodes[0]))
         with urlopen(f"http://{cluster.nodes[0].info.http}/metrics") as page:

@@ -23,7 +23,9 @@ def test_packet_decoding_does_not_depend_on_chunk_boundaries(packets: list[list[
 
 
 @given(st.lists(st.binary(max_size=64), max_size=8))
-def test_garbage_raises_a_protocol_error_or_waits_for_more(pieces: list[bytes]) -> None:
+def test_packet_reader_given_random_bytes_raises_a_protocol_error_or_waits_for_more_input(
+    pieces: list[bytes],
+) -> None:
     reader = PacketReader(bytes_max=1024)
     for piece in pieces:
         try:
@@ -34,7 +36,7 @@ def test_garbage_raises_a_protocol_error_or_waits_for_more(pieces: list[bytes]) 
 
 
 @given(st.binary(min_size=1, max_size=60), st.data())
-def test_a_flipped_bit_never_passes_the_checksum(frame: bytes, data: st.DataObject) -> None:
+def test_packet_checksum_detects_a_flipped_bit(frame: bytes, data: st.DataObject) -> None:
     packet = bytearray(encode_packet([frame]))
     bit = data.draw(st.integers(32, 8 * len(packet) - 1))
     packet[bit // 8] ^= 1 << bit % 8
@@ -51,7 +53,7 @@ def test_malformed_handshake_raises_only_protocol_error(frame: bytes) -> None:
             assert "malformed" in e.message
 
 
-def test_errors_round_trip_with_their_class_and_fields() -> None:
+def test_errors_sent_between_nodes_keep_their_class_and_fields() -> None:
     for error in (
         RetryError("a", detail="b", hint="c"),
         CorruptionError("x"),

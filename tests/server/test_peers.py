@@ -1,7 +1,7 @@
-"""If a peer connection is lost during a send, the unsent frames are dropped and counted without an exception.
+"""Tests that a node drops and counts unsent frames, without raising, when it loses the connection to another node.
 
-An asyncio transport rejects writes as soon as it starts closing, one loop iteration before its protocol is
-notified.
+An asyncio transport rejects writes as soon as it starts closing, one event loop iteration before it calls
+`connection_lost`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,9 @@ RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class Caller:
-    """A test setup with a real transport as node 1, and a plain socket that simulates node 2."""
+    """A pair of peers in which node 1 is a real `ServerTransport` and node 2 is a plain socket that the test
+    controls.
+    """
 
     def __init__(self) -> None:
         self.events: list[str] = []
@@ -41,14 +43,14 @@ class Caller:
         return f"127.0.0.1:{self.listener.getsockname()[1]}"
 
     async def begin(self) -> None:
-        """Start the transport and let it dial node 2."""
+        """Start node 1's transport, which then tries to connect to node 2."""
         asyncio.get_running_loop().set_exception_handler(lambda _, context: self.errors.append(str(context)))
         await self.transport.listen("127.0.0.1", 0)
         self.transport.start(NodeId(1), 1, CLUSTER, self.received)
         self.transport.set_address(NodeId(2), self.address)
 
     async def answer(self, error: str = "") -> socket.socket:
-        """Accept the next connection as node 2, reply to its Hello, and return the accepted socket."""
+        """Acting as node 2, accept the next connection, answer its handshake, and return the accepted socket."""
         loop = asyncio.get_running_loop()
         sock, _ = await loop.sock_accept(self.listener)
         packets = PacketReader()
@@ -60,7 +62,7 @@ class Caller:
         return sock
 
     async def connect(self) -> socket.socket:
-        """Complete a connection to node 2, and return node 2's socket."""
+        """Start node 1, complete its handshake with node 2, and return node 2's end of the connection."""
         await self.begin()
         sock = await self.answer()
         await self.received.until(lambda: ("up", 2) in self.received.peers)
@@ -102,8 +104,8 @@ def test_frame_sent_on_a_closing_connection_is_dropped() -> None:
 
 
 def test_connection_reset_during_a_flush_drops_the_remaining_frames() -> None:
-    """The first write that exceeds the send buffer's high-water mark goes to the socket immediately, and detects
-    the connection reset.
+    """The reset is noticed partway through the queued frames, because the transport writes to the socket as soon as
+    its send buffer exceeds the high-water mark.
     """
 
     async def scenario(caller: Caller) -> None:
@@ -123,7 +125,7 @@ def test_connection_reset_during_a_flush_drops_the_remaining_frames() -> None:
     run(scenario)
 
 
-def test_rejection_by_a_starting_node_is_not_logged() -> None:
+def test_handshake_rejection_is_not_logged_if_the_peer_is_still_starting() -> None:
     """A peer that is still starting rejects handshakes only temporarily, so that is not logged.
 
     Any other rejection is logged once.

@@ -45,7 +45,9 @@ def test_simple_query_also_commits_earlier_statements_sent_without_sync(clients:
     assert other.query("SELECT a FROM t ORDER BY a") == [[b"1"], [b"2"]]
 
 
-def test_unsupported_function_call_message_rolls_back_the_pipeline(clients: tuple[Raw, Raw]) -> None:
+def test_pipeline_is_rolled_back_when_the_server_rejects_a_function_call_protocol_message(
+    clients: tuple[Raw, Raw],
+) -> None:
     one, other = clients
     function_call = b"F" + (4 + 4 + 2 + 2 + 2).to_bytes(4, "big") + bytes(10)
     assert summarize(one.put(batch("INSERT INTO t VALUES (1, 1)"), function_call)) == [
@@ -58,8 +60,12 @@ def test_unsupported_function_call_message_rolls_back_the_pipeline(clients: tupl
 
 
 @pytest.mark.parametrize("ask", [b"", frontend.FLUSH])
-def test_error_is_sent_without_waiting_for_sync(clients: tuple[Raw, Raw], ask: bytes) -> None:
-    """A client may wait for a reply before sending Sync, and after an error the server skips its Flush."""
+def test_pipeline_error_is_sent_without_waiting_for_the_sync_message(
+    clients: tuple[Raw, Raw], ask: bytes
+) -> None:
+    """A client may send Flush and wait for a reply before it sends Sync. After an error the server ignores Flush
+    messages, so it must send the error immediately.
+    """
     one, _ = clients
     replies = one.send_and_wait_for(ErrorResponse, batch("INSERT INTO t VALUES (1, 1)", "SELECT 1 / 0"), ask)
     assert summarize(replies) == ["INSERT 0 1", "22012"]

@@ -1,4 +1,7 @@
-"""Tests of nodes and clients on macOS and Windows, which are imitated by removing Linux's system calls."""
+"""Tests of nodes and clients on macOS and Windows.
+
+The tests run on Linux, and imitate each platform by hiding the system calls that it lacks.
+"""
 
 import errno
 import re
@@ -89,7 +92,7 @@ def test_host_id_depends_on_the_hostname_outside_linux(monkeypatch):
 
 
 @pytest.mark.parametrize("code, is_raised", [(errno.ENOTSUP, False), (errno.EIO, True)])
-def test_full_fsync_falls_back_to_fsync_only_if_unsupported(monkeypatch, code, is_raised):
+def test_macos_uses_plain_fsync_only_if_fullfsync_is_unsupported(monkeypatch, code, is_raised):
     def fail(descriptor, command):
         raise OSError(code, "failed")
 

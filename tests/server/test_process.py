@@ -1,4 +1,7 @@
-"""Tests of real node processes: startup, the ready file, saved ports, startup errors, shutdown and restart."""
+"""Tests of starting, stopping and restarting real node processes.
+
+They include startup errors, the reuse of ports, and the JSON file that a node writes when it is ready.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ def node(tmp_path: Path) -> Iterator[LocalNode]:
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNode]:
-    """Yield a node that the module's tests share, and must not change or stop."""
+    """Yield a node that all tests in this module share. Tests must not modify or stop it."""
     with LocalCluster(tmp_path_factory.mktemp("shared"), 1) as cluster:
         yield cluster.nodes[0]
 
@@ -85,7 +88,7 @@ def test_node_starts_serves_http_and_exits_with_status_zero(node: LocalNode) -> 
     assert "stopped" in node.last_log_line()
 
 
-def test_ports_and_identity_survive_a_kill(node: LocalNode) -> None:
+def test_node_keeps_its_ports_and_ids_when_killed_and_restarted(node: LocalNode) -> None:
     before = node.info
     node.kill()
     node.spawn()
@@ -111,7 +114,7 @@ def test_node_cannot_join_a_different_cluster(shared: LocalNode, stopped: LocalN
     assert shared.info.cluster_id in last
 
 
-def test_corrupt_log_prevents_startup_and_is_not_modified(stopped: LocalNode) -> None:
+def test_corrupt_raft_log_prevents_startup_and_is_not_modified(stopped: LocalNode) -> None:
     segment = next((stopped.directory / "data" / "log").glob("*.log"))
     damaged = bytearray(segment.read_bytes())
     damaged[200] ^= 0xFF
@@ -122,7 +125,7 @@ def test_corrupt_log_prevents_startup_and_is_not_modified(stopped: LocalNode) ->
     assert segment.read_bytes() == damaged
 
 
-def test_missing_log_directory_prevents_startup(stopped: LocalNode) -> None:
+def test_missing_raft_log_directory_prevents_startup(stopped: LocalNode) -> None:
     shutil.rmtree(stopped.directory / "data" / "log")
     done = start(stopped)
     assert (done.returncode, done.stderr.count("\n")) == (1, 1)
@@ -158,11 +161,11 @@ def test_unreachable_join_address_is_logged(tmp_path: Path) -> None:
     assert code == 0
 
 
-def test_local_node_runs_in_a_separate_process_group_to_avoid_ctrl_c(shared: LocalNode) -> None:
+def test_spawned_node_has_its_own_process_group_so_that_ctrl_c_does_not_reach_it(shared: LocalNode) -> None:
     assert os.getpgid(shared.info.pid) != os.getpgid(0)
 
 
-def test_ready_file_matches_the_ready_message(shared: LocalNode) -> None:
+def test_ready_file_and_startup_banner_report_the_same_node_id_and_addresses(shared: LocalNode) -> None:
     data = (shared.directory / "ready.json").read_bytes()
     info = msgspec.json.decode(data, type=ReadyInfo)
     assert info == shared.info
@@ -181,7 +184,7 @@ def test_node_stops_when_its_parent_closes_stdin(node: LocalNode) -> None:
     assert "stopped" in node.last_log_line()
 
 
-def test_node_started_with_bare_port_numbers_refuses_to_join_itself(tmp_path: Path) -> None:
+def test_node_refuses_to_join_its_own_address_when_its_listen_options_omit_the_host(tmp_path: Path) -> None:
     port = str(free_port())
     done = start(
         LocalNode(1, tmp_path, []), "--sql", "0", "--http", "0", "--rpc", port, "--join", f"localhost:{port}"

@@ -24,7 +24,7 @@ def test_replica_checksums_are_compared_only_at_the_same_log_index(
     assert compare(nodes) is verdict
 
 
-def test_partial_comparison_ignores_missing_replicas() -> None:
+def test_replica_checksum_comparison_can_ignore_missing_replicas() -> None:
     nodes = [{1: (5, "x"), 2: (1, "a")}, {1: (5, "x")}, {}]
     assert compare(nodes) is None and compare(nodes, complete=False) is True
     assert compare([{1: (5, "x")}, {1: (5, "y")}, {}], complete=False) is False

@@ -1,4 +1,4 @@
-"""Scratch files leave nothing behind on disk, and never use the space reserved for the Raft log."""
+"""Tests that temporary (scratch) files leave nothing on disk and never use the space reserved for the Raft log."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_scratch_file_returns_written_data_and_has_no_directory_entry(tmp_path: 
     asyncio.run(run())
 
 
-def test_scratch_write_fails_when_the_disk_is_nearly_full(
+def test_writing_a_scratch_file_fails_when_the_disk_is_nearly_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def run() -> None:

@@ -42,7 +42,7 @@ def test_a_data_directory_in_use_is_refused(tmp_path: Path) -> None:
     assert f"is in use by another node (process {os.getpid()})" in stderr
 
 
-def test_closed_data_directory_can_be_reopened_and_keeps_its_addresses(tmp_path: Path) -> None:
+def test_reopened_data_directory_keeps_the_saved_listen_addresses(tmp_path: Path) -> None:
     DataDir.open(tmp_path).close()
     again = DataDir.open(tmp_path)
     again.remember_addresses({"rpc": "127.0.0.1:1234"})
@@ -59,7 +59,9 @@ def test_a_data_directory_that_is_a_file_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"{", b'{"sql":5}', b'{"sql":"nowhere"}', b"\xff"])
-def test_corrupt_addresses_file_is_reported_with_a_hint(tmp_path: Path, content: bytes) -> None:
+def test_corrupt_file_of_saved_listen_addresses_is_reported_with_a_hint(
+    tmp_path: Path, content: bytes
+) -> None:
     data = DataDir.open(tmp_path)
     (tmp_path / "addresses").write_bytes(content)
     with pytest.raises(StoreError, match="addresses is damaged: ") as caught:
@@ -87,7 +89,7 @@ def test_harmless_extra_files_in_the_data_directory_are_accepted(tmp_path: Path)
 
 
 def test_unresolvable_listen_address_is_named_in_the_error(tmp_path: Path) -> None:
-    """The address names a nonexistent interface, so resolving it fails without a DNS query."""
+    """The listen address refers to a nonexistent network interface, so it fails to resolve without a DNS query."""
     code, stderr = start("--data", str(tmp_path / "data"), "--rpc", "[fe80::1%nowhere]:0", "--insecure")
     assert (code, stderr.count("\n")) == (1, 1)
     assert "cannot listen on --rpc fe80::1%nowhere:0: " in stderr
@@ -144,7 +146,7 @@ def test_malformed_option_fails_with_a_one_line_error(
     assert not (tmp_path / "data" / "log").exists(), "the failed start initialized a cluster"
 
 
-def test_start_requires_a_data_directory() -> None:
+def test_start_command_requires_a_data_directory() -> None:
     code, stderr = start()
     assert code == 2
     assert "--data DIR is required" in stderr
@@ -188,7 +190,7 @@ def test_multi_line_error_is_formatted_as_one_line() -> None:
     assert explain(error) == "refused Is it running?. See there."
 
 
-def test_init_without_join_is_refused(tmp_path) -> None:
-    """Without `--join`, the node would initialize a new cluster whenever its disk was empty."""
+def test_start_command_rejects_the_init_flag_without_the_join_flag(tmp_path) -> None:
+    """With `--init` but no `--join`, a node would create a new cluster whenever it started with an empty disk."""
     code, stderr = start("--data", str(tmp_path), "--init", "--clock", "none")
     assert code == 1 and "--init needs --join" in stderr

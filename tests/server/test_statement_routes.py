@@ -16,7 +16,7 @@ from txndb.sql.session import streaming
 
 
 class Kind(NamedTuple):
-    """A test statement that returns the number 2, and whether it deletes rows, takes locks or sends a notification."""
+    """A SQL statement that returns the number 2, with flags for its side effects: deleting, locking and notifying."""
 
     sql: str
     deletes: bool = False
@@ -96,7 +96,7 @@ def database():
 
 
 def numbers(messages):
-    """Return the values in the rows or the COPY data of a reply."""
+    """Return the integers that the server sent in DataRow messages (first column only) and CopyData messages."""
     rows = [message.values[0] for message in messages if isinstance(message, DataRow)]
     lines = [message.data for message in messages if isinstance(message, frontend.CopyData)]
     return list(map(int, rows + lines))

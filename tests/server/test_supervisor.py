@@ -71,7 +71,7 @@ def machine(tmp_path):
         node.stop()
 
 
-def test_two_workers_share_one_address_restart_after_a_kill_and_stop_together(machine):
+def test_worker_processes_share_a_sql_address_are_restarted_if_killed_and_stop_together(machine):
     assert (machine.info.nodes, machine.info.pid) == ((1, 2), machine.process.pid)
     assert gateways(machine) == {1, 2}
     with urlopen(f"http://{machine.info.http}/metrics") as answer:
@@ -111,7 +111,7 @@ def test_two_workers_share_one_address_restart_after_a_kill_and_stop_together(ma
     assert "holds the data of 2 processes" in start_error(machine)
 
 
-def test_workers_exit_when_the_supervisor_is_killed_and_can_be_decommissioned(machine):
+def test_worker_processes_exit_with_a_killed_supervisor_and_one_can_be_decommissioned_after_restart(machine):
     query(machine, "CREATE TABLE t AS SELECT 7")
     assert "is in use by another node" in start_error(machine, "--processes", "2", "--sql", "127.0.0.2")
     pids = [worker_pid(machine, directory) for directory in (".", "processes/2")]
@@ -128,7 +128,7 @@ def test_workers_exit_when_the_supervisor_is_killed_and_can_be_decommissioned(ma
     assert "are decommissioned" in start_error(machine, "--processes", "2")
 
 
-def test_second_worker_increments_both_its_rpc_port_and_its_advertised_port(tmp_path):
+def test_second_worker_process_uses_rpc_and_advertised_ports_one_above_the_first(tmp_path):
     config = ServerConfig(tmp_path, advertise="db1:7000")
     supervisor = Supervisor(config, MachineDir(tmp_path), 2)
     second = supervisor._config_of(supervisor._workers[1], config, config.listeners({})["rpc"])

@@ -34,7 +34,9 @@ def test_kernel_time_source_requires_a_synchronized_clock() -> None:
 
 
 @pytest.mark.parametrize(("status", "offset"), [(0, -40_000), (0x2000, 39_999_001)], ids=["micro", "nano"])
-def test_error_bound_includes_the_offset_that_the_kernel_has_yet_to_correct(status: int, offset: int) -> None:
+def test_clock_error_bound_includes_the_offset_that_the_kernel_has_yet_to_correct(
+    status: int, offset: int
+) -> None:
     def adjtimex(reference) -> int:  # a fake, to avoid adjusting this machine's clock
         reference._obj.status, reference._obj.offset, reference._obj.maxerror = status, offset, 500
         return 0

@@ -1,4 +1,4 @@
-"""Tests of the transport between nodes over loopback sockets: frames, RPCs, snapshots and failures."""
+"""Tests of node-to-node networking over loopback sockets: message frames, RPCs, Raft snapshots and their failures."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Member:
 
 
 async def pair() -> tuple[Member, Member]:
-    """Return two members that are connected to each other."""
+    """Return two nodes whose transports are connected to each other."""
     a, b = (await Member(1).listen()).start(), (await Member(2).listen()).start()
     a.transport.set_address(b.node, b.address)
     b.transport.set_address(a.node, a.address)
@@ -84,7 +84,7 @@ async def dial(address: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter
 
 
 async def handshake_error(member: Member, hello: Hello) -> str:
-    """Send `hello` to a member, and return the error in its reply, which is empty on success."""
+    """Send the handshake `hello` to a node. Return its reason for rejecting the handshake, or "" if it accepts."""
     reader, writer = await dial(member.address)
     writer.write(encode_hello(hello))
     frames: list[bytes] = []
@@ -96,7 +96,7 @@ async def handshake_error(member: Member, hello: Hello) -> str:
 
 
 async def is_closed(reader: asyncio.StreamReader) -> bool:
-    """Whether the other side closes the connection."""
+    """Wait for one byte, and return whether the remote end closed or reset the connection instead."""
     try:
         return await reader.read(1) == b""
     except ConnectionResetError:
@@ -151,7 +151,9 @@ def test_a_peer_that_moved_is_reached_at_its_new_address() -> None:
 
 @pytest.mark.parametrize("bad", ["[::1]", "db..example:7433", "x" * 70 + ":7433", "h\u00e9..:5", "a\0b:5"])
 def test_invalid_peer_address_is_logged_and_ignored(bad: str) -> None:
-    """A stored member record may contain an invalid address. The node must still start and reach its other peers."""
+    """The cluster's stored membership may list an invalid address for a peer. A node must still start and reach its
+    other peers.
+    """
 
     async def scenario() -> None:
         a, b = (await Member(1).listen()).start(), (await Member(2).listen()).start()
@@ -164,8 +166,10 @@ def test_invalid_peer_address_is_logged_and_ignored(bad: str) -> None:
     run(scenario)
 
 
-def test_peer_connects_to_a_new_address_after_an_invalid_hostname(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Dialing the invalid name raises `UnicodeError` instead of `OSError`, which must not stop the reconnect loop."""
+def test_peer_is_reached_once_its_invalid_hostname_is_replaced_by_a_valid_address(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Connecting to an invalid hostname raises `UnicodeError`, not `OSError`. The reconnect loop must survive it."""
     monkeypatch.setattr("txndb.server.peers.links.parse_address", lambda address: address.rsplit(":", 1))
 
     async def scenario() -> None:
@@ -218,7 +222,7 @@ def test_invalid_handshake_is_rejected_with_a_reason(hello: Hello, error: str) -
     run(scenario)
 
 
-def test_handshakes_and_rpcs_are_rejected_until_the_node_has_joined() -> None:
+def test_handshakes_and_rpcs_are_rejected_until_the_node_has_joined_a_cluster() -> None:
     async def scenario() -> None:
         member, caller = await Member(1).listen(), await Member(2).listen()
         assert "not a member yet" in await handshake_error(member, Hello(VERSION, CLUSTER, 2, 1, 1))
@@ -240,7 +244,7 @@ def test_handshakes_and_rpcs_are_rejected_until_the_node_has_joined() -> None:
         encode_hello(Hello(VERSION, CLUSTER, 2, 1, 1)) + b"\x04\x00\x00\x00\x00\x00\x00\x00\x09\x00\x00\x00",
     ],
 )
-def test_garbage_closes_only_the_connection_that_sent_it(garbage: bytes) -> None:
+def test_node_closes_only_the_peer_connection_that_sent_invalid_bytes(garbage: bytes) -> None:
     async def scenario() -> None:
         a, b = await pair()
         reader, writer = await dial(a.address)
@@ -255,7 +259,9 @@ def test_garbage_closes_only_the_connection_that_sent_it(garbage: bytes) -> None
     run(scenario)
 
 
-def test_number_of_unidentified_connections_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_peer_connections_that_have_sent_nothing_is_limited(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("txndb.server.peers.transport.UNIDENTIFIED_MAX", 2)
 
     async def scenario() -> None:
@@ -309,8 +315,12 @@ def test_rpc_returns_its_result_or_raises_the_original_error_class() -> None:
     run(scenario)
 
 
-def test_rpc_timeout_does_not_cancel_other_rpcs_or_snapshots(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The calls share a gRPC channel. Replacing it after repeated timeouts must not close it while it is in use."""
+def test_rpc_timeout_does_not_cancel_other_rpcs_or_snapshot_transfers(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """RPCs to one node share a gRPC channel, which is replaced after repeated timeouts. The old channel must stay
+    open until the calls that use it have finished.
+    """
     monkeypatch.setattr("txndb.server.peers.rpc.SILENT_CALLS_MAX", 2)
 
     async def scenario() -> None:
@@ -341,7 +351,9 @@ def test_rpc_timeout_does_not_cancel_other_rpcs_or_snapshots(monkeypatch: pytest
 
 
 def test_closing_the_transport_closes_proxied_grpc_connections(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The event loop cannot close while a connection is open, so the transport must not wait for gRPC to close it."""
+    """The event loop cannot shut down while a connection is open. The transport must therefore close the connections
+    that it forwards to the gRPC server, without waiting for that server.
+    """
     caller, slow_server = socket.socket(), socket.create_server(("127.0.0.1", 0))
     caller.setblocking(False)
     slow_server.setblocking(False)
@@ -364,7 +376,7 @@ def test_closing_the_transport_closes_proxied_grpc_connections(monkeypatch: pyte
 
 
 def test_closing_the_rpc_client_fails_pending_calls_with_unavailable_error() -> None:
-    """A `CancelledError` would silently end the calling task, although that task was never cancelled."""
+    """If a pending RPC raised `CancelledError` instead, the calling task would end silently, as if cancelled."""
 
     async def scenario() -> None:
         a, b = await pair()
@@ -403,7 +415,7 @@ def test_corrupt_rpc_request_is_not_executed_and_corrupt_reply_is_rejected(
     run(scenario)
 
 
-def test_corrupt_snapshot_header_is_rejected() -> None:
+def test_raft_snapshot_with_a_corrupt_header_is_rejected() -> None:
     async def scenario() -> None:
         import grpc.aio
 
@@ -426,7 +438,7 @@ def flipped(message: bytes) -> bytes:
     return message[:-1] + bytes([message[-1] ^ 4])
 
 
-def test_snapshot_is_streamed_and_a_receiver_error_reaches_the_sender() -> None:
+def test_raft_snapshot_is_streamed_and_a_receiver_error_reaches_the_sender() -> None:
     async def chunks() -> AsyncIterator[bytes]:
         for i in range(40):
             yield bytes([i]) * 100_000
@@ -446,7 +458,7 @@ def test_snapshot_is_streamed_and_a_receiver_error_reaches_the_sender() -> None:
     run(scenario)
 
 
-def test_snapshot_times_out_when_the_sender_stalls(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_raft_snapshot_transfer_times_out_when_the_sender_stalls(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("txndb.server.peers.rpc.STREAM_IDLE_S", 0.1)
 
     async def scenario() -> None:
@@ -496,7 +508,7 @@ def test_listening_on_an_address_in_use_fails() -> None:
     run(scenario)
 
 
-def test_run_helper_closes_listeners_when_a_test_raises() -> None:
+def test_scenario_runner_closes_listening_sockets_when_the_scenario_raises() -> None:
     async def scenario() -> None:
         await pair()
         raise KeyError

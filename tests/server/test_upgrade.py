@@ -58,7 +58,10 @@ def old(tmp_path, version):
 
 
 def write_pairs(url, acknowledged, stop, progress):
-    """Keep inserting pairs of rows that span two ranges, and record the acknowledged keys."""
+    """Until `stop` is set, insert two rows per statement, each into a different key range of the table.
+
+    The positive key of each successful INSERT is appended to `acknowledged`.
+    """
     key = 0
     while not stop.wait(0.01):
         key += 1

@@ -1,4 +1,4 @@
-"""Scripts, backslash commands and completion, against a real database."""
+"""Tests of the SQL shell's scripts, backslash commands and tab completion, against an embedded database."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def database() -> Iterator[Connection]:
 
 @pytest.fixture
 def run(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """Return a function that runs a script file, and returns its CSV output and its messages."""
+    """Return a function that runs a script in the SQL shell and returns (CSV output, error and status messages)."""
     monkeypatch.chdir(tmp_path)
 
     def run_file(script: str | bytes) -> tuple[str, str]:
@@ -92,13 +92,13 @@ def test_script_error_reports_its_file_and_line(run: Run, script: str | bytes, e
     assert run(script)[1].startswith(expected_error)
 
 
-def test_describe_commands_and_help_print_their_sections(run: Run) -> None:
+def test_backslash_d_commands_and_help_print_the_expected_sections(run: Run) -> None:
     output, _ = run('\\dn\n\\du\n\\pset format aligned\n\\d+ people\n\\d "Pets"\n\\d+ names\nhelp')
     wanted = ("public,", "Superuser", "in full", "Referenced by", "Foreign-key", "View definition", "\\watch")
     assert [text for text in wanted if text not in output] == []
 
 
-def test_privileges_and_policies_are_listed(run: Run) -> None:
+def test_backslash_commands_list_privileges_and_row_security_policies(run: Run) -> None:
     output, _ = run(
         "BEGIN; CREATE ROLE staff; CREATE USER ann IN ROLE staff; CREATE TABLE g (k int);"
         "GRANT SELECT, UPDATE (k) ON g TO ann; CREATE POLICY p ON g FOR SELECT USING (k > 0);\n"
@@ -108,7 +108,7 @@ def test_privileges_and_policies_are_listed(run: Run) -> None:
     assert [text for text in wanted if text not in output] == []
 
 
-def test_copy_and_output_commands_use_local_files(run: Run) -> None:
+def test_backslash_copy_and_backslash_o_use_files_on_the_client(run: Run) -> None:
     output, messages = run(
         "CREATE TEMP TABLE t (a TEXT);\n\\copy (SELECT 'to' FROM (VALUES (1)) v) TO 'a b.csv' csv header\n"
         "\\copy t FROM 'a b.csv' (FORMAT csv, HEADER)\n\\o out\nTABLE t;\n\\o\n\\copy no TO out"
@@ -116,7 +116,7 @@ def test_copy_and_output_commands_use_local_files(run: Run) -> None:
     assert (output, Path("out").read_text(), messages[:8]) == ("", "a\nto\n", "a.sql:7:")
 
 
-def test_edit_command_opens_the_last_statement_and_runs_the_result(
+def test_edit_command_opens_the_last_statement_in_an_editor_and_runs_the_edited_text(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("VISUAL", "perl -pi -e s/1/2/")
@@ -175,7 +175,7 @@ def test_shell_restores_a_pg_dump_script(run: Run, postgres_url: str) -> None:
         ("\\c def|", ["defaultdb"]),
     ],
 )
-def test_completions_depend_on_the_cursor_context(
+def test_tab_completions_depend_on_the_surrounding_sql(
     database: Connection, typed: str, offered: list[str]
 ) -> None:
     completer = SqlCompleter(Runner(database, Display("csv", print), print, dispatch))

@@ -12,7 +12,9 @@ EXPECTED_OUTPUT = TEXT + "4,\n"
 
 
 def load(data: bytes, options: str = "FORMAT csv, HEADER match") -> Result:
-    """Load the data into a table of a new in-memory database, and print the table."""
+    """Pipe `data` to COPY FROM STDIN in `txndb sql :memory:`. Return the command's result, which lists the table as
+    CSV.
+    """
     statements = (
         "CREATE TABLE t (id int PRIMARY KEY, name text)",
         f"COPY t FROM STDIN ({options})",
@@ -91,7 +93,9 @@ def test_wrong_or_missing_byte_order_mark_gives_a_specific_error(
     ],
     ids=lambda value: str(value)[:20],
 )
-def test_wrong_delimiter_error_suggests_the_right_one(data: str, options: str, hint: str | None) -> None:
+def test_copy_with_the_wrong_delimiter_suggests_the_delimiter_found_in_the_data(
+    data: str, options: str, hint: str | None
+) -> None:
     refused = load(data.encode(), options)
     assert refused.exit_code == 1
     assert f"{hint}\n" in refused.stderr if hint else "HINT" not in refused.stderr

@@ -33,7 +33,7 @@ def test_statements_end_at_semicolons_outside_quotes(text: str, statements: list
 
 
 @given(st.text(alphabet="a;'\"$-/*\n \\E", max_size=40))
-def test_splitting_any_input_preserves_the_unfinished_remainder(text: str) -> None:
+def test_splitting_arbitrary_text_into_statements_keeps_the_unterminated_remainder(text: str) -> None:
     statements, rest = cut(text)
     assert text.endswith(rest)
     assert all(statement in text for statement in statements)

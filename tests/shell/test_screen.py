@@ -1,4 +1,4 @@
-"""Output to a terminal: the pager, expanded display for wide rows, and escaping of control characters."""
+"""Tests of the SQL shell's terminal output: the pager, expanded wide rows, and escaped control characters."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def database() -> Iterator[Connection]:
 
 @pytest.fixture
 def show(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Show:
-    """Return a function that runs a script, and returns its direct output and its paged output."""
+    """Return a function that runs a script in the SQL shell and returns (text printed, text sent to the pager)."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("PSQL_PAGER", raising=False)
     monkeypatch.setenv("PAGER", "cat >> paged")
@@ -58,11 +58,13 @@ def show(database: Connection, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         ("\\?", True),
     ],
 )
-def test_output_that_does_not_fit_is_paged(show: Show, script: str, is_paged: bool) -> None:
+def test_output_larger_than_the_terminal_is_sent_to_the_pager(
+    show: Show, script: str, is_paged: bool
+) -> None:
     assert tuple(map(bool, show(script))) == (not is_paged, is_paged)
 
 
-def test_psql_pager_variable_selects_the_pager_and_an_unusable_one_is_skipped(
+def test_psql_pager_environment_variable_selects_the_pager_and_an_unusable_pager_is_bypassed(
     show: Show, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table, _ = show(LONG, terminal=False)
@@ -78,7 +80,7 @@ def test_psql_pager_variable_selects_the_pager_and_an_unusable_one_is_skipped(
     assert show("SELECT repeat('x', 200000);") == ("", "")
 
 
-def test_the_pager_on_windows_gets_the_consoles_code_page(
+def test_text_sent_to_the_pager_on_windows_is_encoded_in_the_console_code_page(
     show: Show, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("txndb.shell.pager.WINDOWS", True, raising=False)
@@ -89,7 +91,7 @@ def test_the_pager_on_windows_gets_the_consoles_code_page(
     assert "Ж" in show("\\pset pager always\nSELECT 'Ж';")[0], "unencodable text must skip the pager"
 
 
-def test_wide_row_is_expanded_only_on_a_terminal(show: Show) -> None:
+def test_wide_row_switches_to_vertical_display_only_on_a_terminal(show: Show) -> None:
     assert show(WIDE)[0].startswith("-[ RECORD 1 ]")
     assert "RECORD" not in show(WIDE.replace("18", "17", 1))[0]
     table, _ = show(WIDE, terminal=False)

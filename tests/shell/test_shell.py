@@ -1,4 +1,4 @@
-"""`txndb sql` as a user runs it: over a pipe, and on a pseudo-terminal."""
+"""End-to-end tests of the `txndb sql` command, with input from a pipe or a pseudo-terminal."""
 
 from __future__ import annotations
 
@@ -165,7 +165,7 @@ class Terminal:
         os.write(self._master, text.encode())
 
     def expect(self, text: str) -> None:
-        """Wait until the text appears in the output after the previous match."""
+        """Wait until the shell prints `text`, and discard the output up to the end of that text."""
         deadline = time.monotonic() + BOUND_S
         while text not in self.seen:
             ready, _, _ = select.select([self._master], [], [], max(0, deadline - time.monotonic()))
@@ -222,7 +222,7 @@ def test_interactive_session_supports_prompts_ctrl_c_and_history(
     assert "SELECT 40 +" in (tmp_path / "history").read_text()
 
 
-def test_interactive_session_accepts_copy_data_and_commands_within_a_statement(
+def test_interactive_shell_accepts_typed_copy_data_and_backslash_commands_in_mid_statement(
     server: Serving, terminal: Terminal
 ) -> None:
     prompt = f"root@127.0.0.1:{server.port}/defaultdb"
@@ -246,7 +246,7 @@ def test_interactive_session_accepts_copy_data_and_commands_within_a_statement(
     terminal.expect(f"{prompt}>")
 
 
-def test_lost_connection_reports_the_lost_transaction_and_resets_the_prompt(
+def test_shell_reports_the_lost_transaction_and_resets_its_prompt_after_a_disconnect(
     server: Serving, terminal: Terminal
 ) -> None:
     prompt = f"root@127.0.0.1:{server.port}/defaultdb"

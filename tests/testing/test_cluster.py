@@ -1,5 +1,6 @@
-"""Tests of `RealCluster`, which runs node processes, injects network faults by proxy and skews clocks with
-libfaketime.
+"""Tests of `RealCluster`, which runs real node processes for application tests.
+
+It injects network faults through a TCP proxy, and skews clocks with libfaketime.
 """
 
 from __future__ import annotations
@@ -41,7 +42,9 @@ def balances(cluster: RealCluster) -> list[tuple[int, ...]]:
 
 
 @pytest.mark.parametrize("at", [1, 2, 3])
-def test_forced_retry_error_at_any_statement_is_retried(cluster: RealCluster, at: int) -> None:
+def test_transaction_is_retried_after_a_serialization_failure_injected_at_any_statement(
+    cluster: RealCluster, at: int
+) -> None:
     plan = cluster.force_retry_errors(2, at)
     run_transaction(cluster.connect(), transfer)
     assert plan.fired == 2 and balances(cluster) == [(99,), (101,)]
@@ -50,8 +53,12 @@ def test_forced_retry_error_at_any_statement_is_retried(cluster: RealCluster, at
 
 @pytest.mark.parametrize("at", [1, 2, 3])
 @pytest.mark.parametrize("prepare", [None, 0])
-def test_psycopg_receives_the_forced_retry_error(cluster: RealCluster, at: int, prepare: int | None) -> None:
-    """With and without prepared statements, psycopg gets 40001, and the connection is usable after a rollback."""
+def test_psycopg_receives_an_injected_serialization_failure(
+    cluster: RealCluster, at: int, prepare: int | None
+) -> None:
+    """The error (SQLSTATE 40001) arrives with and without prepared statements. After a rollback, the connection
+    works.
+    """
     cluster.force_retry_errors(1, at)
     with psycopg.connect(cluster.node_url(1)) as connection:
         connection.prepare_threshold = prepare
@@ -73,11 +80,11 @@ def leaseholder(cluster: RealCluster) -> int:
         return int(dict(zip(names, shown.fetchall()[0], strict=True))["leaseholder"])
 
 
-def test_a_minority_cannot_commit(cluster: RealCluster) -> None:
-    """An UPDATE through a partitioned node fails.
+def test_node_cut_off_from_the_majority_cannot_commit(cluster: RealCluster) -> None:
+    """An UPDATE fails if it is sent to a node that a network partition has isolated.
 
-    The test isolates a follower, because an isolated leaseholder would propose the commit and keep waiting for its
-    outcome.
+    The test isolates a Raft follower, because an isolated leaseholder would propose the commit and keep waiting for
+    the outcome instead of failing.
     """
     number = leaseholder(cluster) % 3 + 1
     alone = cluster.connect(number, autocommit=True)
@@ -105,7 +112,7 @@ def test_transactions_commit_while_one_node_is_crashed_or_paused(cluster: RealCl
 
 
 def test_a_new_cluster_survives_the_loss_of_its_first_node(tmp_path: Path) -> None:
-    """A node is ready before its ranges are replicated, so `RealCluster` must wait for full replication at startup."""
+    """A node reports readiness before its data is replicated, so `RealCluster` must also wait for replication."""
     with RealCluster(tmp_path) as cluster:
         cluster.crash(1)
         with cluster.connect(2, autocommit=True) as connection:
@@ -125,7 +132,7 @@ def test_a_new_cluster_survives_the_loss_of_its_first_node(tmp_path: Path) -> No
         ({1: []}, False),
     ],
 )
-def test_range_counts_as_replicated_once_all_its_nodes_report_all_replicas(
+def test_replication_is_complete_only_when_every_replica_reports_the_full_replica_set(
     held: dict[int, list[int]], whole: bool
 ) -> None:
     statuses = [
@@ -134,7 +141,7 @@ def test_range_counts_as_replicated_once_all_its_nodes_report_all_replicas(
     assert replicated(statuses) is whole
 
 
-def test_skew_shifts_the_clock_of_a_node(tmp_path: Path) -> None:
+def test_injected_clock_skew_shifts_the_time_that_a_node_reports(tmp_path: Path) -> None:
     if faketime_library() is None:
         pytest.skip("libfaketime is not installed (Debian: faketime)")
     with RealCluster(tmp_path, 1, clocks=True) as cluster, cluster.connect(autocommit=True) as connection:
@@ -147,7 +154,9 @@ def test_skew_shifts_the_clock_of_a_node(tmp_path: Path) -> None:
         assert 3_590 < now() - before < 3_660
 
 
-def test_skew_requires_the_clocks_option(cluster: RealCluster) -> None:
+def test_injecting_clock_skew_fails_unless_the_cluster_was_created_with_clocks_enabled(
+    cluster: RealCluster,
+) -> None:
     with pytest.raises(ValueError, match="clocks=True"):
         cluster.skew(1, 5)
     assert cluster.url.count(",") == 2

@@ -1,4 +1,4 @@
-"""Tests of the pytest plugin, which run pytest in a subprocess."""
+"""Tests of txndb's pytest plugin. Most of them run pytest in a subprocess."""
 
 from __future__ import annotations
 
@@ -67,14 +67,14 @@ def test_failure_report_shows_the_seed_and_the_injected_faults(tmp_path: Path) -
     assert "partition [[1], [2, 3]]" in out and "n2 lost power" in out
 
 
-def test_clocks_marker_enables_skew_on_a_real_cluster(tmp_path: Path) -> None:
+def test_pytest_marker_with_clocks_enabled_allows_clock_skew_on_a_real_cluster(tmp_path: Path) -> None:
     if faketime_library() is None:
         pytest.skip("libfaketime is not installed (Debian: faketime)")
     out = run(tmp_path, tests=TEST_OF_CLOCKS)
     assert "1 passed" in out, out
 
 
-def test_report_header_shows_the_seed(request: pytest.FixtureRequest) -> None:
-    """The plugin also chose a seed for the pytest session that runs this test."""
+def test_pytest_header_shows_the_random_seed(request: pytest.FixtureRequest) -> None:
+    """No subprocess is needed, because the plugin is also active in the pytest session that runs this test."""
     drawn = request.config.getoption("--txndb-seed")
     assert drawn is not None and pytest_report_header(request.config) == f"txndb: --txndb-seed={drawn}"

@@ -1,4 +1,4 @@
-"""The fault proxy preserves the byte order of a TCP stream."""
+"""Tests that the fault-injecting TCP proxy forwards bytes in the order in which it received them."""
 
 import socket
 import threading
@@ -7,7 +7,7 @@ from contextlib import closing
 from txndb.tools.proxy import FaultProxy
 
 
-def test_bytes_stay_in_order_when_a_delay_ends():
+def test_proxy_does_not_reorder_bytes_when_an_injected_delay_ends():
     held = threading.Event()
 
     class LateOnce(FaultProxy):

@@ -32,14 +32,18 @@ def test_driver_commits_a_transaction_on_the_simulated_cluster(world: SimulatedC
 
 
 @pytest.mark.parametrize("at", [1, 2, 3])
-def test_forced_retry_error_at_any_statement_is_retried(world: SimulatedCluster, at: int) -> None:
-    """Statement `at` fails in the first two attempts. The third commits, so the transfer is applied once."""
+def test_transaction_is_retried_after_a_serialization_failure_injected_at_any_statement(
+    world: SimulatedCluster, at: int
+) -> None:
+    """Statement number `at` of a bank transfer fails in the first two attempts. The third attempt commits, so the
+    money moves exactly once.
+    """
     plan = world.force_retry_errors(2, at)
     run_transaction(world.connect(), transfer)
     assert plan.fired == 2 and balances(world) == [(99,), (101,)]
 
 
-def test_forced_retry_error_at_commit_rolls_the_transaction_back(world: SimulatedCluster) -> None:
+def test_serialization_failure_injected_at_commit_rolls_back_the_transaction(world: SimulatedCluster) -> None:
     world.force_retry_errors(1, at=3)
     connection = world.connect()
     transfer(connection)
@@ -63,7 +67,7 @@ def test_failed_transaction_rejects_statements_until_rollback(world: SimulatedCl
 
 
 def test_driver_fails_over_when_its_node_crashes(world: SimulatedCluster) -> None:
-    """The driver continues on another node within ten seconds of virtual time."""
+    """The driver commits its next transaction on another node within ten seconds of simulated time."""
     connection = world.connect(1)
     run_transaction(connection, transfer)
     world.crash(1)
@@ -74,7 +78,7 @@ def test_driver_fails_over_when_its_node_crashes(world: SimulatedCluster) -> Non
     assert world.connect(1).execute("SELECT sum(balance) FROM account").fetchall() == [(200,)]
 
 
-def test_a_minority_cannot_commit(world: SimulatedCluster) -> None:
+def test_node_cut_off_from_the_majority_cannot_commit(world: SimulatedCluster) -> None:
     alone = world.connect(3)
     world.partition([3])
     with pytest.raises(OperationalError):
@@ -94,7 +98,7 @@ def test_resumed_node_sees_writes_committed_while_it_was_paused(world: Simulated
     ).fetchall() == [(99,)]
 
 
-def test_transactions_commit_with_clock_skew_within_the_bound(world: SimulatedCluster) -> None:
+def test_transactions_commit_when_skew_is_within_the_clock_error_bound(world: SimulatedCluster) -> None:
     world.skew(1, 2_000)
     world.skew(2, -2_000)
     for node in (1, 2, 3, 1, 2):
@@ -158,6 +162,6 @@ def run_scenario(seed: int) -> tuple[float, list[str]]:
         return world.now_s, world.story
 
 
-def test_same_seed_gives_the_same_run() -> None:
+def test_same_seed_gives_the_same_simulated_events_and_duration() -> None:
     assert run_scenario(3) == run_scenario(3)
     assert run_scenario(3) != run_scenario(4)

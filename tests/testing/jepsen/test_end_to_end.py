@@ -33,7 +33,7 @@ from txndb.workloads.api import ConnectionLostError
 
 
 @pytest.mark.process
-def test_append_workload_passes_under_kills_and_pauses(
+def test_list_append_workload_finds_no_violation_while_nodes_are_killed_and_paused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(nemesis, "HOLD_S", (0.5, 1.0))  # Keep faults short, so that both kinds run.
@@ -55,7 +55,7 @@ def test_append_workload_passes_under_kills_and_pauses(
 
 
 def processes_of(directory: Path) -> list[int]:
-    """The processes whose command line names a directory."""
+    """Return the ids of the processes whose command line contains the path `directory`."""
     found = []
     for entry in Path("/proc").iterdir():
         with contextlib.suppress(OSError):  # The process has just exited.
@@ -66,7 +66,9 @@ def processes_of(directory: Path) -> list[int]:
 
 @pytest.mark.process
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_interrupted_run_leaves_no_processes_or_namespaces(tmp_path: Path, number: signal.Signals) -> None:
+def test_interrupted_jepsen_run_leaves_no_processes_or_network_namespaces(
+    tmp_path: Path, number: signal.Signals
+) -> None:
     command = [sys.executable, "-m", "txndb.shell.cli", "jepsen", "--workload", "bank", "--nemesis"]
     command += ["kill,partition", "--nodes", "2", "--seconds", "100", "--dir", str(tmp_path / "run")]
     with subprocess.Popen(
@@ -104,7 +106,9 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[int, str, i
 
 @pytest.mark.process
 @pytest.mark.parametrize("seed", range(6))
-def test_connection_works_in_each_protocol_mode(node: tuple[int, str, int], seed: int) -> None:
+def test_jepsen_connection_runs_statements_in_each_query_protocol_mode(
+    node: tuple[int, str, int], seed: int
+) -> None:
     async def scenario() -> None:
         connection = await WireConnection.open(node, Random(seed), 10.0)
         for _ in range(4):  # Repeat until the driver has prepared the statement.
@@ -147,7 +151,7 @@ def test_deadlock_raises_a_retry_error_not_a_lost_connection(node: tuple[int, st
 
 
 @pytest.mark.process
-def test_response_timeout_raises_connection_lost(node: tuple[int, str, int]) -> None:
+def test_response_timeout_raises_a_connection_lost_error(node: tuple[int, str, int]) -> None:
     async def scenario() -> Any:
         one, two = [await WireConnection.open(node, Random(n), 0.5) for n in range(2)]
         await one.execute("CREATE TABLE IF NOT EXISTS held (a INT PRIMARY KEY)")
@@ -164,7 +168,7 @@ def test_response_timeout_raises_connection_lost(node: tuple[int, str, int]) -> 
 
 
 @pytest.mark.process
-def test_unreachable_node_raises_connection_lost() -> None:
+def test_connecting_to_an_unreachable_node_raises_a_connection_lost_error() -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         with pytest.raises(ConnectionLostError, match="cannot connect to node 9"):
@@ -193,7 +197,9 @@ _DIAL = "import socket,sys; socket.create_connection((sys.argv[1], 7433), 0.7)"
 
 
 def reaches(links: NamespaceLinks, sender: int, host: str) -> bool:
-    """Return whether node `sender` can connect to `host`. Sender 0 is outside the namespaces."""
+    """Return whether `host` is reachable from node `sender`'s network namespace, or from the test's own if `sender`
+    is 0.
+    """
     prefix = ["ip", "netns", "exec", f"{links.tag}-n{sender}"] if sender else []
     done = subprocess.run(
         [*prefix, sys.executable, "-S", "-c", _DIAL, host], capture_output=True, check=False
@@ -234,10 +240,10 @@ print(time.monotonic() - began)
 """
 
 
-def test_delay_affects_only_the_selected_links(
+def test_injected_packet_delay_affects_only_the_selected_node_pairs(
     links: NamespaceLinks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the kernel has no netem, a rate-limiting qdisc stands in for it."""
+    """If the kernel lacks netem, Linux's network delay emulator, the test slows packets with a rate limit instead."""
     if not links.can_delay:
         monkeypatch.setattr(namespaces, "_DELAY", "tbf rate 8kbit burst 100 limit 100000")
     places = {node: links.place(node) for node in (1, 2, 3)}
@@ -255,7 +261,9 @@ def test_delay_affects_only_the_selected_links(
     assert min(slow_s) > 0.4 > max([*others_s, refused_after_s(1, 2)])
 
 
-def test_cleanup_removes_only_the_namespaces_of_dead_runs(links: NamespaceLinks) -> None:
+def test_cleanup_removes_only_network_namespaces_whose_jepsen_process_has_exited(
+    links: NamespaceLinks,
+) -> None:
     gone = subprocess.Popen([sys.executable, "-c", "pass"])
     gone.wait()
     left = f"{namespaces.PREFIX}-{gone.pid}-1-n1"
@@ -269,7 +277,7 @@ def test_cleanup_removes_only_the_namespaces_of_dead_runs(links: NamespaceLinks)
     assert owner_lives(f"{owner_tag()}-hub") and not owner_lives(left)
 
 
-def test_a_small_disk_fills_up_and_is_released(tmp_path: Path) -> None:
+def test_filled_test_disk_rejects_writes_until_its_space_is_freed(tmp_path: Path) -> None:
     require(Capability.MOUNTS)
     small = disk.SmallDisk(tmp_path / "data", 4 * 1024 * 1024)
     try:
@@ -286,7 +294,7 @@ def test_a_small_disk_fills_up_and_is_released(tmp_path: Path) -> None:
     assert not os.path.ismount(tmp_path / "data")
 
 
-def test_namespace_network_can_be_recreated_right_after_closing() -> None:
+def test_network_namespaces_can_be_recreated_immediately_after_removal() -> None:
     require(Capability.NETWORK_FAULTS)
     for _ in range(2):
         links = NamespaceLinks()

@@ -1,4 +1,7 @@
-"""`Fleet` tracks which node processes were paused, killed or exited, and clients record unknown commit outcomes."""
+"""Tests of the bookkeeping in `txndb jepsen`.
+
+`Fleet` must track which node processes are paused or down, and clients must record commits whose outcome is unknown.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
 
 
 @pytest.mark.process
-def test_node_counts_as_disturbed_only_while_it_is_paused(fleet: Fleet) -> None:
+def test_recorded_outage_of_a_paused_node_lasts_from_pause_to_resume(fleet: Fleet) -> None:
     before_s = time.monotonic()
     fleet.pause(1)
     paused_s = time.monotonic()
@@ -68,7 +71,7 @@ def test_node_exit_is_reported_unless_it_was_expected(fleet: Fleet) -> None:
 
 
 @pytest.mark.process
-def test_a_graceful_stop_ends_with_status_0(fleet: Fleet) -> None:
+def test_gracefully_stopped_node_exits_with_status_0(fleet: Fleet) -> None:
     assert fleet.stop(1) == 0 and fleet.state(1) is NodeState.DOWN
     assert fleet.restart_down_nodes()
 
@@ -92,7 +95,7 @@ class FailingCommitConnection:
 
 
 class Gateways:
-    """A stub fleet with a single gateway."""
+    """A stub for `Fleet` that lists a single node for clients to connect to."""
 
     def gateways(self) -> list[tuple[int, str, int]]:
         return [(3, "nowhere", 1)]
@@ -106,7 +109,7 @@ class Gateways:
         (Error("there is one", sqlstate="23505"), ["error_23505", "fail"]),
     ],
 )
-def test_commit_error_is_recorded_as_unknown_unless_it_is_definite(
+def test_commit_outcome_is_recorded_as_unknown_unless_the_error_proves_a_rollback(
     monkeypatch: pytest.MonkeyPatch, error: Error, counted: list[str]
 ) -> None:
     async def open_stub(*_: object, **__: object) -> WireConnection:

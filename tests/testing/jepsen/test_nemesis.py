@@ -1,4 +1,4 @@
-"""Each nemesis (fault injector) has a measurable effect on a real cluster under load, and causes no violation."""
+"""Tests that each nemesis (fault injector) measurably affects a busy real cluster without breaking consistency."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ def dropped_packets(fleet: Fleet) -> float:
 
 
 def clock_error_s(fleet: Fleet) -> float:
-    """Return the largest injected clock offset, or 0 if a node's reported time does not match its offset."""
+    """Return the largest clock offset injected into any node, in seconds.
+
+    Return 0 if the time that some node reports shows that its offset has not taken effect.
+    """
     moved_s = [0.0]
     for node in fleet.running():
         offset_s = float((fleet.directory / f"node{node.number}" / "clock").read_text())
@@ -53,7 +56,7 @@ def clock_error_s(fleet: Fleet) -> float:
 
 
 def missing_bytes(fleet: Fleet) -> float:
-    """Return how many more free bytes the small disk needs before its node accepts writes."""
+    """Return how many bytes must be freed on the deliberately filled disk before its node accepts writes again."""
     (number,) = fleet.setup.small_disks
     free = shutil.disk_usage(fleet.directory / f"node{number}" / "data").free
     return float(LOG_ROOM_BYTES_MIN - free)
@@ -70,7 +73,10 @@ EFFECTS: Final[dict[str, Callable[[Fleet], float]]] = {
 
 @pytest.fixture
 def max_effects(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
-    """Record the largest effect of each nemesis. Faults are made short and severe, so that all kinds run."""
+    """Return a dict that collects the largest measured effect of each kind of fault, such as the packets dropped.
+
+    The fixture also makes faults short and severe, so that every kind is injected during a short test.
+    """
     effects: dict[str, float] = {}
 
     class MeasuringContext(nemesis.FaultContext):
@@ -96,7 +102,7 @@ def max_effects(monkeypatch: pytest.MonkeyPatch) -> dict[str, float]:
 
 
 def run_until_all_faults_complete(kinds, monkeypatch):
-    """Extend the run until each kind of fault has completed once, however slow the machine is."""
+    """Make `txndb jepsen` run for up to 90 s longer, until each kind of fault has been injected and ended once."""
     left, none_left = set(kinds), threading.Event()
     end, stop = nemesis.Journal.end, nemesis.Nemesis.stop
 
@@ -130,7 +136,7 @@ def jepsen(directory: Path, workload: str, kinds: str, nodes: int, seconds: int)
         ("append", ("clock-beyond",)),
     ],
 )
-def test_each_nemesis_takes_effect_without_causing_a_violation(
+def test_each_injected_fault_takes_effect_without_causing_a_consistency_violation(
     tmp_path: Path, max_effects: dict[str, float], workload: str, kinds: tuple[str, ...], monkeypatch
 ) -> None:
     # Counting dropped packets needs network namespaces, as "loss" does.
@@ -147,10 +153,10 @@ def test_each_nemesis_takes_effect_without_causing_a_violation(
 
 
 @pytest.mark.process
-def test_delays_make_every_write_slow(
+def test_injected_network_delay_slows_every_write(
     tmp_path: Path, max_effects: dict[str, float], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the kernel has no netem, the proxy injects the delay."""
+    """If the kernel lacks netem, Linux's network delay emulator, a TCP proxy between the nodes injects the delay."""
     monkeypatch.setattr(nemesis, "HOLD_S", (2.5, 2.5))  # Use one fault, long enough for many writes.
     monkeypatch.setattr(nemesis, "_some_links", lambda context: halves([1], [2, 3]) + halves([2], [3]))
     code, report = jepsen(tmp_path, "register", "delay", 3, 3)
@@ -185,16 +191,17 @@ def delayed_write_durations(directory: Path) -> list[float]:
 
 
 @pytest.mark.process
-def test_lost_commit_response_from_a_healthy_gateway_is_a_violation(
+def test_jepsen_reports_a_violation_if_a_commit_response_from_a_healthy_node_is_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This checks that the harness detects unknown outcomes that no injected fault explains."""
+    """`txndb jepsen` must fail if a client does not learn a commit's outcome although no fault was injected."""
     commits = 0
 
     class LossyCursor(psycopg.AsyncRawCursor[Any]):
         async def execute(self, query: Any, *args: Any, **options: Any) -> Any:
-            """Discard two COMMIT responses. Shutting down the socket would not suffice: a fast response still
-            arrives.
+            """Run the query, but report a lost connection after the fifth and the tenth COMMIT.
+
+            Shutting down the socket instead would be unreliable, because the server's response might arrive first.
             """
             nonlocal commits
             cursor = await super().execute(query, *args, **options)

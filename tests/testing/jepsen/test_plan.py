@@ -1,4 +1,4 @@
-"""How `txndb jepsen` groups nemeses into rounds and chooses network partitions."""
+"""Tests of how `txndb jepsen` assigns fault injectors (nemeses) to test rounds and chooses network partitions."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ WITHOUT_DELAY = tuple(n for n in NEMESES if n not in ("delay", "clock-beyond"))
 WITHOUT_LOSS = tuple(n for n in NEMESES if n not in ("loss", "clock-beyond"))
 
 
-def test_running_all_nemeses_needs_three_kinds_of_rounds() -> None:
+def test_injecting_every_kind_of_fault_needs_three_jepsen_round_configurations() -> None:
     beyond = tuple(n for n in NEMESES if n not in ("delay", "clock"))
     assert kinds_of(NEMESES, True, False) == [
         RoundKind(NETNS, WITHOUT_DELAY),
@@ -46,13 +46,13 @@ def test_running_all_nemeses_needs_three_kinds_of_rounds() -> None:
         ((), False, False, [RoundKind(PROXY, ())]),
     ],
 )
-def test_incompatible_nemeses_get_separate_rounds(
+def test_incompatible_faults_are_injected_in_separate_jepsen_rounds(
     nemeses: tuple[str, ...], has_namespaces: bool, has_netem: bool, kinds: list[RoundKind]
 ) -> None:
     assert kinds_of(nemeses, has_namespaces, has_netem) == kinds
 
 
-def test_plan_divides_the_time_among_rounds_and_lists_skipped_nemeses() -> None:
+def test_jepsen_plan_divides_the_duration_among_rounds_and_lists_skipped_faults() -> None:
     rounds = plan_rounds(
         ("bank", "append"), ("kill", "loss"), {"loss": "no root"}, nodes=3, seconds=60, clients=5, seed=7
     )
@@ -64,7 +64,7 @@ def test_plan_divides_the_time_among_rounds_and_lists_skipped_nemeses() -> None:
     assert rounds[0].setup().small_disks == frozenset() and rounds[0].real_time
 
 
-def test_seeds_rotate_which_workload_runs_with_clocks_beyond_the_bound() -> None:
+def test_seed_selects_which_workload_runs_with_skew_beyond_the_clock_error_bound() -> None:
     workloads = ("bank", "append", "register")
     found = {
         seed: [
@@ -84,7 +84,7 @@ def test_unknown_nemesis_is_rejected_with_a_list_of_valid_ones() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_partition_blocks_the_links_that_its_description_names(seed: int) -> None:
+def test_random_network_partition_blocks_links_that_match_its_description(seed: int) -> None:
     nodes = [1, 2, 3, 4, 5]
     name, links = draw_partition(Random(seed), nodes, lambda: [4, 2])
     assert links and len(links) == len(set(links)) and all(a != b for a, b in links)
@@ -101,7 +101,7 @@ def test_partition_blocks_the_links_that_its_description_names(seed: int) -> Non
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 4])
-def test_partition_of_a_small_cluster_blocks_at_least_one_link(nodes: int) -> None:
+def test_network_partition_of_a_small_cluster_blocks_at_least_one_link(nodes: int) -> None:
     drawn = [draw_partition(Random(seed), range(1, nodes + 1), lambda: []) for seed in range(60)]
     assert all(links for _, links in drawn)
     assert any(name.startswith("ring") for name, _ in drawn) == (nodes > 3)

@@ -1,4 +1,4 @@
-"""The output of `txndb jepsen`: the history, fault journal, statistics, plot, and tracebacks from node logs."""
+"""Tests of what `txndb jepsen` reports: operation history, injected faults, statistics, plot and node tracebacks."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def history() -> History:
     return made
 
 
-def test_report_counts_operations_faults_and_the_longest_gap() -> None:
+def test_jepsen_report_has_operation_counts_fault_counts_and_the_longest_time_without_a_success() -> None:
     ops = history().ops
     assert by_f(ops) == {"txn": {"ok": 2, "fail": 0, "info": 1}}
     assert lost_writes("append", ops) == 0, "an unacknowledged write does not count as lost"
@@ -38,13 +38,13 @@ def test_report_counts_operations_faults_and_the_longest_gap() -> None:
     assert fault_counts([JournalEntry(0, 1, "kill", ""), JournalEntry(0, 0, "note", "")]) == {"kill": 1}
 
 
-def test_an_acknowledged_append_that_the_last_read_misses_is_lost() -> None:
+def test_acknowledged_append_missing_from_the_final_read_is_counted_as_a_lost_write() -> None:
     ops = history().ops
     ops[-1].value = [["r", 1, [8]]]
     assert lost_writes("append", ops) == 1
 
 
-def test_an_acknowledged_element_that_the_last_read_misses_is_lost() -> None:
+def test_acknowledged_set_element_missing_from_the_final_read_is_counted_as_a_lost_write() -> None:
     made = History()
     for element in (3, 4):
         made.add(element, "ok", "add", element, 0, 0)
@@ -78,7 +78,7 @@ def test_plot_of_an_empty_history_is_valid_xml() -> None:
     ElementTree.fromstring(draw("nothing", [], []))
 
 
-def test_journal_writes_one_json_line_per_event(tmp_path: Path) -> None:
+def test_fault_journal_writes_one_json_line_per_event(tmp_path: Path) -> None:
     journal = Journal(tmp_path / "nemesis.jsonl", began_s=0.0)
     fault = journal.begin("kill", "nodes [1]")
     journal.note("node 2 did not come up")
@@ -97,7 +97,7 @@ def test_journal_writes_one_json_line_per_event(tmp_path: Path) -> None:
 STAMP = "2026-11-20T17:02:46.122Z"
 
 
-def test_a_traceback_in_a_log_is_found(tmp_path: Path) -> None:
+def test_traceback_in_a_node_log_is_reported(tmp_path: Path) -> None:
     log = tmp_path / "node.log"
     log.write_text(
         f'{STAMP} well\n{STAMP} connection 3 ended by a fault\nTraceback (most recent call last):\n  File "x"\n'
@@ -110,7 +110,7 @@ def test_a_traceback_in_a_log_is_found(tmp_path: Path) -> None:
     )
 
 
-def test_traceback_of_a_deliberate_fatal_error_is_not_reported(tmp_path: Path) -> None:
+def test_traceback_is_not_reported_when_a_node_stops_on_a_fatal_storage_error(tmp_path: Path) -> None:
     log = tmp_path / "node.log"
     log.write_text(
         f'{STAMP} Exception in callback\nhandle: <Handle>\nTraceback (most recent call last):\n  File "x"\n'
