@@ -98,7 +98,9 @@ def test_row_ids_cached_before_a_restore_do_not_overwrite_restored_rows(one, oth
     ]
 
 
-def test_table_restore_includes_dependencies_and_refuses_conflicts(one, other, tmp_path):
+def test_table_restore_includes_dependencies_and_refuses_conflicts_with_existing_objects(
+    one, other, tmp_path
+):
     one.execute("""
         CREATE SCHEMA s; CREATE TYPE s.mood AS ENUM ('low', 'high'); CREATE SEQUENCE tickets;
         CREATE FUNCTION up() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN NEW.m := 'high'; RETURN NEW; END $$;
@@ -122,7 +124,7 @@ def test_table_restore_includes_dependencies_and_refuses_conflicts(one, other, t
         assert rows(conn, "SELECT m FROM s.t WHERE m <= 'high'::s.mood ORDER BY k") == [("low",), ("high",)]
 
 
-def test_damaged_or_missing_file_fails_verification_and_restore(one, other, tmp_path):
+def test_damaged_or_missing_backup_file_fails_verification_and_restore(one, other, tmp_path):
     one.execute("CREATE TABLE t AS SELECT 1 AS v")
     one.execute(f"BACKUP INTO '{tmp_path}'")
     one.execute("INSERT INTO t VALUES (2)")
@@ -189,7 +191,7 @@ def test_backup_into_another_clusters_location_requires_allow_other_cluster(one,
 
 
 @pytest.mark.parametrize("fault", ["58030", "58P01"], ids=["damaged", "missing"])
-def test_bad_manifest_does_not_affect_earlier_or_later_backups(one, other, tmp_path, fault):
+def test_damaged_or_missing_manifest_does_not_affect_earlier_or_later_backups(one, other, tmp_path, fault):
     one.execute("CREATE TABLE t AS SELECT 1 AS v")
     (first,) = rows(one, f"BACKUP INTO '{tmp_path}'")
     one.execute(f"BACKUP INTO '{tmp_path}' WITH no_hold")
@@ -248,7 +250,7 @@ def test_database_restore_includes_its_extensions(one, other, tmp_path):
     assert code(other, "DROP EXTENSION citext") == code(other, "DROP EXTENSION pg_trgm") == "2BP01"
 
 
-def test_table_restore_includes_only_the_extensions_that_it_uses(one, other, tmp_path):
+def test_table_restore_includes_only_the_extensions_that_the_table_uses(one, other, tmp_path):
     one.execute(
         "CREATE SCHEMA s; CREATE EXTENSION citext SCHEMA s; CREATE EXTENSION pgcrypto; CREATE TABLE t (a s.citext)"
     )
@@ -298,7 +300,7 @@ def test_disabled_foreign_keys_stay_disabled_after_restore(one, other, tmp_path,
     assert code(other, "DELETE FROM p") == "23503"
 
 
-def test_hash_sharded_keys_are_restored_with_their_ranges(one, other, tmp_path):
+def test_hash_sharded_table_is_restored_with_one_range_per_bucket(one, other, tmp_path):
     one.execute(
         "CREATE TABLE t (k int PRIMARY KEY WITH (bucket_count = 3), v int UNIQUE WITH (bucket_count = 2))"
     )

@@ -54,7 +54,7 @@ def test_a_manifest_that_was_altered_or_replaced_is_refused(one, tmp_path):  # n
     assert code(one, f"BACKUP INTO '{tmp_path}/clear' WITH {KEY}") == "55000"
 
 
-def test_invalid_keys_are_refused_without_appearing_in_the_error(one, tmp_path):  # noqa: F811
+def test_invalid_encryption_options_are_refused_without_appearing_in_the_error(one, tmp_path):  # noqa: F811
     for options, expected in {
         "encryption_key = 'sesame'": "22023",
         "encryption_passphrase = ''": "42601",
@@ -81,7 +81,7 @@ def test_the_command_line_reads_a_passphrase_from_a_file(tmp_path):
 
 
 @pytest.mark.parametrize("secret", ["'sesame'", '"sesame"', "sesame", "0sesame", "'open 'sesame'"])
-def test_a_secret_is_redacted_even_if_it_is_misquoted(secret):
+def test_a_backup_passphrase_is_redacted_even_if_it_is_misquoted(secret):
     sql = f"BACKUP INTO '/b' WITH encryption_passphrase = {secret}, detached"
     assert "sesame" not in for_log(sql) + fingerprint(sql)
     assert for_log(sql).endswith("detached") == (secret == "'sesame'")

@@ -11,7 +11,7 @@ from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 
 
-def test_history_pages_of_any_size_return_each_version_exactly_once():
+def test_mvcc_history_pages_of_any_size_return_each_version_exactly_once():
     rng = Random(1)
     for _ in range(200):
         keys = [b"a", b"a\0", b"a\0\1", b"ab", b"b"]

@@ -53,7 +53,7 @@ def with_chain(world):
 
 
 def run_partway(world, sql, fraction=0.3):
-    """Start a job's statement on node 2, and wait until the job is partly done.
+    """Start `sql` on node 2, and wait until the job that it creates has done `fraction` of its work.
 
     Return the connection, the statement's task and the job id.
     """
@@ -116,7 +116,7 @@ def test_backup_paused_beyond_the_gc_ttl_resumes_on_another_node(canaries):
         assert values(world) == [(0, ROWS)]
 
 
-def test_stalled_gc_keeps_the_versions_of_a_backup_that_started_meanwhile(monkeypatch):
+def test_stalled_gc_keeps_the_mvcc_versions_needed_by_a_backup_that_started_meanwhile(monkeypatch):
     """Regression test (seed 94038): GC read the protected timestamps, stalled, and then read the clock, so it
     missed the protected timestamp of a backup that started during the stall.
     """
@@ -141,7 +141,7 @@ def test_stalled_gc_keeps_the_versions_of_a_backup_that_started_meanwhile(monkey
     assert outcome(world, job_id) == ("succeeded", 2)
 
 
-def test_backup_and_restore_resume_from_a_checkpoint_within_one_rows_history(monkeypatch):
+def test_backup_and_restore_resume_from_a_checkpoint_between_two_mvcc_versions_of_one_row(monkeypatch):
     async def save_and_stop(self, *arguments):
         await save(self, *arguments)
         if self.run < 7:
@@ -174,7 +174,7 @@ def test_a_restore_resumes_from_its_checkpoint(monkeypatch):
     assert len(of_full) <= len(set(of_full)) + 1
 
 
-def test_another_node_resumes_an_index_build_when_its_node_dies():
+def test_another_node_resumes_an_index_build_when_the_node_running_the_build_dies():
     world = cluster_with_rows()
     _, task, job_id = run_partway(world, "CREATE INDEX CONCURRENTLY i ON t (v, k)")
     task.cancel()
@@ -235,7 +235,7 @@ def test_restore_canceled_while_its_node_is_paused_stays_canceled(canaries):
 
 
 @pytest.mark.parametrize("sql", ["BACKUP INTO 'c'", "RESTORE FROM 'b'"])
-def test_a_statement_timeout_cancels_the_job(sql):
+def test_a_statement_timeout_cancels_a_backup_or_restore_job(sql):
     world = with_chain(cluster_with_rows()) if sql.startswith("RESTORE") else cluster_with_rows()
     assert code(world, "SET statement_timeout = 200", sql) == "57014"
     world.wait(4)
@@ -244,7 +244,7 @@ def test_a_statement_timeout_cancels_the_job(sql):
     assert stored_rows(world) == 0 if sql.startswith("RESTORE") else values(world) == [(0, ROWS)]
 
 
-def test_a_statement_waits_for_its_paused_job_until_it_is_canceled():
+def test_a_statement_waits_for_its_paused_job_until_the_statement_is_canceled():
     world = cluster_with_rows()
     connection, task, job_id = run_partway(world, "CREATE INDEX CONCURRENTLY i ON t (v)")
     world.at(1, f"PAUSE JOB {job_id}")
@@ -293,7 +293,7 @@ def test_only_a_node_that_sees_the_directory_adopts_the_job():
     assert len(world.at(2, "SHOW BACKUPS IN '/local/b' WITH check_files")) == 1
 
 
-def test_a_backup_whose_files_were_deleted_meanwhile_fails():
+def test_backup_fails_if_one_of_its_files_is_deleted_before_completion():
     world = cluster_with_rows()
     _, task, job_id = run_partway(world, "BACKUP TABLE t INTO 'b'")
     world.at(1, f"PAUSE JOB {job_id}")
@@ -303,7 +303,7 @@ def test_a_backup_whose_files_were_deleted_meanwhile_fails():
         world.finish(task)
 
 
-def test_incremental_backup_fails_if_its_base_is_deleted_while_it_runs():
+def test_incremental_backup_fails_if_its_base_backup_is_deleted_before_completion():
     world = cluster_with_rows()
     ((base, *_),) = world.at(1, "BACKUP TABLE t INTO 'b'")
     ((job_id,),) = world.at(1, "BACKUP TABLE t INTO LATEST IN 'b' WITH detached")
@@ -397,7 +397,7 @@ def test_a_job_stores_only_the_beginning_of_a_long_error():
     assert job[4] == "failed" and job[10].startswith("invalid input syntax") and len(job[10]) <= 2000
 
 
-def test_statements_run_without_jobs_at_an_old_cluster_version():
+def test_backup_restore_and_index_builds_run_without_jobs_at_an_old_cluster_version():
     world = with_chain(cluster_with_rows(binary_version=Since.JOBS - 1))
     world.at(2, "RESTORE FROM 'b'", "CREATE INDEX CONCURRENTLY i ON t (v)")
     assert (values(world), world.at(1, VALID), world.at(1, "SHOW JOBS")) == ([(2, ROWS)], [(True,)], [])

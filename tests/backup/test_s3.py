@@ -43,14 +43,14 @@ def bucket(endpoint, monkeypatch):
     return "s3://backups"
 
 
-def test_a_missing_object_is_reported_like_a_missing_file(bucket):
+def test_a_missing_s3_object_is_reported_like_a_missing_file(bucket):
     with pytest.raises(SqlError) as caught:
         asyncio.run(open_location(bucket).read("gone"))
     assert caught.value.message == f"could not read {bucket}/gone: No such file or directory"
 
 
 @pytest.mark.process
-def test_a_cluster_is_restored_into_a_new_one(bucket, tmp_path):
+def test_cluster_backup_in_s3_is_restored_into_a_new_cluster(bucket, tmp_path):
     with LocalCluster(tmp_path / "old", 1) as old, LocalCluster(tmp_path / "new", 1) as new:
         with psycopg.connect(old.nodes[0].url, autocommit=True) as conn:
             conn.execute(
@@ -70,7 +70,11 @@ def test_a_cluster_is_restored_into_a_new_one(bucket, tmp_path):
 
 
 class Proxy(ThreadingHTTPServer):
-    """A proxy for the S3 server. Each item of `faults` fails one request: a status, "hang", "stall" or "drop"."""
+    """An HTTP proxy that injects faults in front of the mock S3 server.
+
+    Each item of `faults` fails one request. An item is an HTTP status to return, "hang" (never reply), "stall" (send
+    half of the body) or "drop" (close the connection).
+    """
 
     def __init__(self, upstream):
         super().__init__(("127.0.0.1", 0), ProxyHandler)

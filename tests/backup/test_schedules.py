@@ -1,4 +1,4 @@
-"""Backup schedules and their retention."""
+"""Tests of backup schedules, and of how they delete backups after the retention period."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -16,7 +16,7 @@ JOBS = "SELECT status, description LIKE '%LATEST%' FROM txndb_internal.jobs WHER
 
 @pytest.fixture
 def world(monkeypatch):
-    """A cluster in which a cron expression is a period in seconds."""
+    """Yield a simulated cluster whose backup schedules take a period in seconds in place of a cron expression."""
     monkeypatch.setattr(
         schedules, "next_time", lambda text, us: (us // (int(text) * 10**6) + 1) * int(text) * 10**6
     )
@@ -208,7 +208,7 @@ def test_retention_keeps_another_clusters_encrypted_backup_in_the_same_location(
         ("DATABASE d", "DROP DATABASE d"),
     ],
 )
-def test_a_schedule_fails_once_its_target_is_gone(world, target, mistake):
+def test_scheduled_backups_fail_after_their_table_or_database_is_dropped_or_renamed(world, target, mistake):
     world.at(
         1,
         "CREATE DATABASE d",

@@ -59,7 +59,7 @@ class Tenants:
         return [self.outcome(self.start(session.execute(sql))) for sql in statements]
 
     def flood(self, user, count, sql, node=1):
-        """Start sessions that repeat a statement without a pause, and count their results in `done`."""
+        """Start `count` sessions of `user` that run `sql` in a loop, counting executions in `self.done`."""
 
         async def repeat(session):
             while not self.is_stopping:
@@ -109,7 +109,7 @@ def test_q5_cpu_time_is_shared_by_weight_not_by_connection_count(tenants, sql):
 
 
 @pytest.mark.parametrize("gateway", [1, 2])
-def test_light_tenant_is_not_delayed_by_a_tenant_that_overloads_the_node(tenants, gateway):
+def test_lightly_loaded_tenant_is_not_delayed_by_a_tenant_that_overloads_the_node(tenants, gateway):
     """One tenant's scan stays fast while another tenant runs scans in 100 sessions, whether those sessions are on
     the same node or send their requests from node 2.
     """
@@ -210,7 +210,7 @@ def test_q4_overload_refuses_only_the_first_query_of_a_transaction(tenants):
     assert tenants.seconds_for(holder, "COMMIT") < 0.05
 
 
-def test_k3_retry_refused_by_admission_keeps_its_transaction_age(tenants):
+def test_k3_retry_refused_by_admission_control_keeps_its_original_transaction_priority(tenants):
     """Regression test (seed 93284): each time admission control refused a retry, the transaction got a new start
     time. As the youngest transaction, it was then the victim of every deadlock.
     """
@@ -260,7 +260,7 @@ def test_queued_statement_is_ended_by_cancel_timeout_or_session_termination(tena
     assert tenants.ask(sessions[0], READ) == [1]
 
 
-def test_background_work_yields_and_does_not_starve(tenants):
+def test_background_work_gets_a_small_but_nonzero_cpu_share_under_overload(tenants):
     async def work():
         while True:
             await asyncio.sleep(0)
@@ -334,7 +334,7 @@ def test_extended_protocol_commit_does_not_wait_for_admission(tenants):
     assert tenants.world.finish(tenants.start(write_and_sync())) < 1
 
 
-def test_refused_transactions_do_not_use_up_their_tenants_limit(tenants):
+def test_refused_transactions_do_not_use_up_their_tenants_cpu_limit(tenants):
     tenants.admin("ALTER ROLE ann SET txndb.cpu_limit = 10", "ALTER ROLE ann SET txndb.max_queue_length = 1")
 
     async def retry(session):

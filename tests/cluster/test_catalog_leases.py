@@ -34,7 +34,7 @@ WHOLE_LEASES = pytest.mark.parametrize("build", [1], indirect=True)
 
 @pytest.fixture(params=[1, 2])
 def build(request: pytest.FixtureRequest) -> Build:
-    """Return a factory for clusters. Its arguments name the rules to disable."""
+    """Return a factory for simulated clusters. The factory's arguments name the protocol rules to disable."""
     return partial(leased, binary_version=request.param)
 
 
@@ -68,13 +68,15 @@ def _truncate_while_node_is_paused(world: LeaseWorld) -> list[tuple[int, ...]]:
     return world.execute(reader, "SELECT k FROM t")
 
 
-def test_d1_transaction_must_retry_if_its_lease_expired_while_the_node_was_paused(world: LeaseWorld) -> None:
+def test_d1_transaction_must_retry_if_its_catalog_lease_expired_while_the_node_was_paused(
+    world: LeaseWorld,
+) -> None:
     with pytest.raises(RetryError):
         _truncate_while_node_is_paused(world)
     assert world.at(3, "SELECT k FROM t") == []
 
 
-def test_lease_acquisition_is_retried_if_its_outcome_arrives_too_late(world: LeaseWorld) -> None:
+def test_catalog_lease_acquisition_is_retried_if_its_outcome_arrives_too_late(world: LeaseWorld) -> None:
     """By the time the node learns that it acquired a catalog lease, the catalog at the lease's timestamp has been
     garbage-collected. The statement that waits for the lease must not fail.
     """
@@ -94,8 +96,10 @@ def test_lease_acquisition_is_retried_if_its_outcome_arrives_too_late(world: Lea
     assert world.finish(waiting).rows == [(1,)]
 
 
-def test_d4_lease_release_times_out_if_its_commit_gets_no_reply(world: LeaseWorld) -> None:
-    """A commit that was sent cannot be cancelled (M7), so a graceful stop gives up and lets the lease expire."""
+def test_d4_catalog_lease_release_times_out_if_its_commit_gets_no_reply(world: LeaseWorld) -> None:
+    """A node releases its catalog lease in a transaction, whose commit cannot be cancelled once sent (rule M7). If no
+    reply comes, a graceful shutdown stops waiting and lets the lease expire.
+    """
     node, process = world.node(3), world.hosts[2].incarnation
     assert process is not None
     giving = process.spawn(node.sql.leases.give_up())
@@ -112,10 +116,12 @@ def test_d4_lease_release_times_out_if_its_commit_gets_no_reply(world: LeaseWorl
     assert closing.done(), "closing the node must stop the wait for the commit's outcome"
 
 
-def test_unknown_outcome_of_a_lease_acquisition_is_reported_as_unavailable(
+def test_unknown_outcome_of_a_catalog_lease_acquisition_is_reported_as_unavailable(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression test: a SELECT that waited for the lease was told that its own commit might have happened."""
+    """Regression test: when the commit of a catalog lease acquisition had an unknown outcome, a SELECT that waited
+    for the lease failed with "outcome unknown", as if the SELECT itself might have committed.
+    """
     leases = world.node(3).sql.leases
     assert isinstance(leases, NodeLeases)
 
@@ -128,7 +134,7 @@ def test_unknown_outcome_of_a_lease_acquisition_is_reported_as_unavailable(
         world.at(3, "SELECT k FROM t")
 
 
-def test_d4_lease_release_cancels_a_pending_acquisition(world: LeaseWorld) -> None:
+def test_d4_catalog_lease_release_cancels_a_pending_acquisition(world: LeaseWorld) -> None:
     """Regression test: a catalog lease acquisition was blocked by DDL while its node shut down.
 
     It resumed when the DDL finished, and left a lease that belonged to a stopped node.
@@ -159,11 +165,11 @@ def test_d4_lease_release_cancels_a_pending_acquisition(world: LeaseWorld) -> No
     assert world.loop.now_us - before_us < LEASE_US // 4, "DDL must not wait for a stopped node"
 
 
-def test_d1_without_lease_expiry_a_paused_node_reads_with_a_stale_catalog(build: Build) -> None:
+def test_d1_without_catalog_lease_expiry_a_paused_node_reads_with_a_stale_catalog(build: Build) -> None:
     assert _truncate_while_node_is_paused(build("D1")) == [(1,)]
 
 
-def test_d1_expired_lease_fails_the_commit_of_a_transaction_without_writes(world: LeaseWorld) -> None:
+def test_d1_expired_catalog_lease_fails_the_commit_of_a_transaction_without_writes(world: LeaseWorld) -> None:
     reader = world.connect(3)
     world.execute(reader, "BEGIN", "SELECT 1")
     world.pause(3)
@@ -213,14 +219,17 @@ def test_d2_ddl_waits_for_an_older_transaction(world: LeaseWorld) -> None:
     assert _truncate_during_older_insert(world) == [(0,)], "TRUNCATE must commit after the INSERT"
 
 
-def test_d2_without_lease_revocation_an_acknowledged_row_is_lost(build: Build) -> None:
+def test_d2_without_catalog_lease_revocation_an_acknowledged_row_is_lost(build: Build) -> None:
     assert _truncate_during_older_insert(build("D2")) == [(1,)], (
         "the row inserted after TRUNCATE should be lost"
     )
 
 
 def _two_ddls_on_one_version(world: LeaseWorld) -> list[str]:
-    """Pause node 3's ALTER TABLE while another one commits, then commit it. Return the table's column names."""
+    """Run ALTER TABLE in a transaction on node 3, and pause that node while node 1 alters the same table.
+
+    Then commit node 3's transaction, and return the table's column names.
+    """
     late = world.connect(3)
     world.execute(late, "BEGIN", "ALTER TABLE t ADD COLUMN late INT")
     world.pause(3)
@@ -265,7 +274,9 @@ def _renew_after_missed_ddl(world: LeaseWorld) -> tuple[str, list[tuple[int, ...
         return violation, []
 
 
-def test_d3_renewal_after_missed_ddl_does_not_extend_open_transactions(world: LeaseWorld) -> None:
+def test_d3_catalog_lease_renewal_after_missed_ddl_does_not_extend_the_lease_of_open_transactions(
+    world: LeaseWorld,
+) -> None:
     assert _renew_after_missed_ddl(world) == ("", [])
 
 
@@ -273,7 +284,9 @@ def test_d3_without_a_version_check_on_renewal_a_transaction_uses_a_stale_catalo
     assert _renew_after_missed_ddl(build("D3")) == ("catalog leases, invariant 7", [(1, 10)])
 
 
-def test_d3_renewal_at_the_same_catalog_version_extends_open_transactions(world: LeaseWorld) -> None:
+def test_d3_catalog_lease_renewal_at_the_same_catalog_version_extends_the_lease_of_open_transactions(
+    world: LeaseWorld,
+) -> None:
     user = world.connect(2)
     world.execute(user, "BEGIN", "INSERT INTO t VALUES (2, 20)")
     world.wait(3 * LEASE_S)
@@ -282,7 +295,10 @@ def test_d3_renewal_at_the_same_catalog_version_extends_open_transactions(world:
 
 
 def _alter_while_node_ignores_revocations(world: LeaseWorld) -> tuple[bool, list[tuple[int, ...]]]:
-    """Run ALTER while node 3 ignores revocations. Return whether it finished early, and the rows node 3 reads."""
+    """Run ALTER TABLE while node 3 ignores catalog lease revocations.
+
+    Return whether the ALTER finished without waiting for node 3's lease to expire, and the rows that node 3 read.
+    """
     world.node(3).sql.leases.on_message = lambda sender, payload: None  # type: ignore[method-assign]
     reader = world.connect(3)
     alter = world.start(world.connect(1).execute("ALTER TABLE t ADD COLUMN w INT DEFAULT 5"))
@@ -293,16 +309,20 @@ def _alter_while_node_ignores_revocations(world: LeaseWorld) -> tuple[bool, list
     return done, rows
 
 
-def test_d4_ddl_waits_for_an_unreleased_lease_to_expire(world: LeaseWorld) -> None:
+def test_d4_ddl_waits_for_an_unreleased_catalog_lease_to_expire(world: LeaseWorld) -> None:
     assert _alter_while_node_ignores_revocations(world) == (False, [(1, 10)])
     assert world.at(3, "SELECT * FROM t") == [(1, 10, 5)]
 
 
-def test_d4_without_waiting_for_unreleased_leases_a_node_reads_with_a_stale_catalog(build: Build) -> None:
+def test_d4_without_waiting_for_unreleased_catalog_leases_a_node_reads_with_a_stale_catalog(
+    build: Build,
+) -> None:
     assert _alter_while_node_ignores_revocations(build("D4")) == (True, [(1, 10)])
 
 
-def test_d4_restarted_node_does_not_release_the_lease_of_its_previous_process(world: LeaseWorld) -> None:
+def test_d4_restarted_node_does_not_release_the_catalog_lease_of_its_previous_process(
+    world: LeaseWorld,
+) -> None:
     world.restart(3)
     before_us = world.loop.now_us
     leases = world.node(3).sql.leases  # The new process has not acquired a lease yet.
@@ -313,7 +333,7 @@ def test_d4_restarted_node_does_not_release_the_lease_of_its_previous_process(wo
     )
 
 
-def test_d4_graceful_stop_releases_the_lease(world: LeaseWorld) -> None:
+def test_d4_graceful_stop_releases_the_catalog_lease(world: LeaseWorld) -> None:
     user = world.connect(3)
     world.execute(user, "BEGIN", "INSERT INTO t VALUES (3, 30)")
     world.run(world.hosts[2].stop())
@@ -327,7 +347,7 @@ def test_d4_graceful_stop_releases_the_lease(world: LeaseWorld) -> None:
     ("canaries", "usable", "violation"),
     [((), False, ""), (("D5",), True, "catalog leases, invariant 1")],
 )
-def test_d5_lease_revoked_before_it_is_installed_is_unusable(
+def test_d5_catalog_lease_revoked_before_it_is_installed_is_unusable(
     build: Build, canaries: tuple[str, ...], usable: bool, violation: str
 ) -> None:
     world = build(*canaries)
@@ -346,7 +366,7 @@ def test_d5_lease_revoked_before_it_is_installed_is_unusable(
     assert _violated_invariant(world, 3) == violation
 
 
-def test_late_acquisition_does_not_replace_a_newer_lease(world: LeaseWorld) -> None:
+def test_delayed_lease_acquisition_does_not_replace_a_newer_catalog_lease(world: LeaseWorld) -> None:
     """While one catalog lease acquisition is committing, another obtains a lease on a newer catalog version.
 
     The newer lease must stay current, so that the next DDL waits for the transactions that use it.
@@ -372,10 +392,10 @@ def test_late_acquisition_does_not_replace_a_newer_lease(world: LeaseWorld) -> N
 
 
 def _older_txn_joins_blocked_acquisition(world: LeaseWorld) -> tuple[bool, str]:
-    """Return whether an older transaction gets a lease despite waiting DDL, and the violated invariant, if any.
+    """Request a catalog lease on node 3 for a transaction that began before a blocked DDL transaction.
 
-    The DDL waits for an old transaction on node 3, and a younger transaction's lease acquisition there waits for the
-    DDL.
+    The DDL is blocked by another open transaction on node 3, and itself blocks a lease acquisition that a later query
+    started there. Return whether the request succeeds promptly, and the violated invariant, if any.
     """
     user, joiner, ddl = world.connect(3), world.connect(3), world.connect(1)
     world.execute(user, "BEGIN", "SELECT k FROM t WHERE k = 1")
@@ -399,17 +419,19 @@ def _older_txn_joins_blocked_acquisition(world: LeaseWorld) -> tuple[bool, str]:
 
 
 @WHOLE_LEASES
-def test_d6_lease_acquisition_inherits_the_age_of_its_oldest_waiter(world: LeaseWorld) -> None:
+def test_d6_catalog_lease_acquisition_inherits_the_priority_of_the_oldest_waiting_transaction(
+    world: LeaseWorld,
+) -> None:
     assert _older_txn_joins_blocked_acquisition(world) == (True, "")
 
 
 @WHOLE_LEASES
-def test_d6_without_age_inheritance_an_older_transaction_waits_behind_younger_ddl(build: Build) -> None:
+def test_d6_without_priority_inheritance_an_older_transaction_waits_behind_younger_ddl(build: Build) -> None:
     assert _older_txn_joins_blocked_acquisition(build("D6")) == (False, "catalog leases, invariant 3")
 
 
 def _lease_number(leases: NodeLeases) -> int:
-    """Return the sequence number of the node's current lease."""
+    """Return the sequence number of the node's current catalog lease."""
     assert leases._table.current is not None
     return leases._table.current.number
 
@@ -421,9 +443,10 @@ def _is_committing(world: LeaseWorld, number: int) -> bool:
 
 
 @WHOLE_LEASES
-def test_d6_lease_acquisition_replaced_during_its_commit_is_not_retried(world: LeaseWorld) -> None:
-    """Node 3 is partitioned while it commits a catalog lease acquisition, and an older transaction starts a second
-    acquisition. When the first turns out to have aborted, it must not be retried.
+def test_d6_catalog_lease_acquisition_replaced_during_its_commit_is_not_retried(world: LeaseWorld) -> None:
+    """Node 3 is cut off from the network while it commits a catalog lease acquisition for transaction A. Transaction
+    B, which began before A, then starts a replacement acquisition. When A's acquisition turns out to have aborted,
+    the node must not retry it.
     """
     leases = world.node(3).sql.leases
     older, younger = world.connect(3), world.connect(3)
@@ -446,7 +469,7 @@ def test_d6_lease_acquisition_replaced_during_its_commit_is_not_retried(world: L
 
 
 @pytest.mark.parametrize("gateway", [1, 2])
-def test_d6_lease_of_an_older_idle_transaction_is_renewed_while_ddl_waits(
+def test_d6_catalog_lease_of_an_older_idle_transaction_is_renewed_while_ddl_waits(
     world: LeaseWorld, gateway: int
 ) -> None:
     """A node renews a revoked catalog lease with the priority (age) of its oldest transaction.
@@ -506,8 +529,10 @@ def test_lock_timeout_limits_how_long_ddl_waits_for_an_idle_transaction(world: L
     assert world.at(3, "SELECT v FROM t") == [(11,)]
 
 
-def test_lease_of_an_isolated_node_expires_and_unblocks_ddl(world: LeaseWorld) -> None:
-    """The DDL waits only until the lease expires, and the isolated node's transaction must then retry (rule D1)."""
+def test_catalog_lease_of_an_isolated_node_expires_and_unblocks_ddl(world: LeaseWorld) -> None:
+    """DDL waits for an unreachable node only until that node's catalog lease expires. The open transaction on that
+    node must then retry (rule D1).
+    """
     older = world.connect(3)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
     world.isolate(3)
@@ -541,11 +566,12 @@ def test_d7_older_writer_forces_create_index_to_retry(world: LeaseWorld) -> None
     assert world.at(3, "SELECT count(*) FROM pg_indexes WHERE indexname = 't_v'") == [(0,)]
 
 
-def test_d2_concurrent_acquisitions_keep_track_of_all_lease_users(
+def test_d2_concurrent_catalog_lease_acquisitions_track_every_transaction_that_uses_a_lease(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Regression test (seed 72895): a transaction started using the first lease while the second acquisition was
-    loading the catalog. The next DDL missed that transaction, which then read a truncated table.
+    """Regression test (seed 72895): a node acquired two catalog leases concurrently, and lost track of a transaction
+    that started using one lease while the other was still loading the catalog. The next DDL ignored that transaction,
+    which then read a truncated table.
     """
     node, process = world.node(3), world.hosts[2].incarnation
     leases = node.sql.leases
@@ -581,7 +607,7 @@ def test_d2_concurrent_acquisitions_keep_track_of_all_lease_users(
     leases.release(lease, Timestamp(0))
 
 
-def test_d2_abandoned_copy_does_not_block_ddl(world: LeaseWorld) -> None:
+def test_d2_abandoned_copy_statement_does_not_block_ddl(world: LeaseWorld) -> None:
     """Regression test: the implicit transaction of a COPY outlived its session, and DDL waited for it forever."""
     process = world.hosts[2].incarnation
     assert process is not None

@@ -30,7 +30,7 @@ Build = Callable[..., LeaseWorld]
 
 @pytest.fixture
 def build() -> Build:
-    """Return a factory for clusters with two tables. Its arguments name the rules to disable."""
+    """Return a factory for clusters with two tables. The factory's arguments name the protocol rules to disable."""
     return partial(leased, tables=("t", "other"))
 
 
@@ -63,7 +63,7 @@ def test_d9_ddl_does_not_wait_for_an_idle_transaction_on_other_tables(
 
 
 def test_d9_ddl_does_not_wound_transactions_on_other_tables(world: LeaseWorld) -> None:
-    """The DDL transaction begins first, so it would wound the younger writers if they conflicted with it."""
+    """The DDL transaction begins before the writers, so it has priority and would abort (wound) them in a conflict."""
     ddl, writers = world.connect(1), [world.connect(number) for number in (1, 2, 3)]
     world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)", "DROP TABLE other")
     for k, writer in enumerate(writers, 2):
@@ -86,7 +86,9 @@ def test_d9_creating_or_using_different_extensions_does_not_conflict(world: Leas
 
 
 def test_d9_alter_table_waits_only_for_transactions_that_use_the_table(world: LeaseWorld) -> None:
-    """The waiting ALTER does not block statements on its table, lease renewals or other DDL."""
+    """While ALTER TABLE waits for a reader, it does not block statements on the same table, catalog lease renewals or
+    other DDL.
+    """
     reader, unrelated = world.connect(2), world.connect(3)
     world.execute(unrelated, "BEGIN", "SELECT k FROM other")
     world.execute(reader, "BEGIN", "SELECT k FROM t WHERE k = 1")
@@ -104,8 +106,10 @@ def test_d9_alter_table_waits_only_for_transactions_that_use_the_table(world: Le
     assert world.execute(unrelated, "SELECT count(w) FROM t") == [(13,)]
 
 
-def test_d9_lookup_of_a_missing_name_is_part_of_the_read_set(world: LeaseWorld) -> None:
-    """Two transactions create the same table: the younger one waits, and then finds that it exists."""
+def test_d9_lookup_of_a_missing_name_is_part_of_the_catalog_read_set(world: LeaseWorld) -> None:
+    """Two transactions create the same table. The one that began later waits, and then fails because the table
+    exists.
+    """
     older, younger = world.connect(2), world.connect(3)
     world.execute(older, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)")
     second = world.start(younger.execute("CREATE TABLE u (k INT PRIMARY KEY, another INT)"))
@@ -118,7 +122,9 @@ def test_d9_lookup_of_a_missing_name_is_part_of_the_read_set(world: LeaseWorld) 
 
 
 def _older_txn_proceeds_during_ddl(world: LeaseWorld) -> bool:
-    """Return whether an older transaction can start using a table while DDL on it waits for an unresponsive node."""
+    """Return whether a transaction that began before an ALTER TABLE can start using the table while the ALTER waits
+    for an unresponsive node.
+    """
     older, younger = world.connect(3), world.connect(3)
     world.execute(older, "BEGIN")
     world.node(2).sql.leases.on_message = lambda sender, payload: None  # type: ignore[method-assign]
@@ -145,12 +151,12 @@ def test_d6_an_older_transaction_does_not_wait_for_a_younger_ddl(world: LeaseWor
     assert _older_txn_proceeds_during_ddl(world)
 
 
-def test_d6_without_age_inheritance_an_older_transaction_waits_for_younger_ddl(build: Build) -> None:
+def test_d6_without_priority_inheritance_an_older_transaction_waits_for_younger_ddl(build: Build) -> None:
     assert not _older_txn_proceeds_during_ddl(build("D6"))
 
 
 @pytest.mark.parametrize(("canaries", "may"), [((), False), (("D5",), True)])
-def test_d5_change_notice_applies_to_a_lease_that_is_still_being_acquired(
+def test_d5_ddl_notification_applies_to_a_catalog_lease_that_is_still_being_acquired(
     build: Build, canaries: tuple[str, ...], may: bool
 ) -> None:
     """Node 3 is notified that DDL changed table t before it learns that its earlier catalog lease renewal
@@ -204,7 +210,7 @@ def test_d9_new_table_is_visible_to_open_transactions(world: LeaseWorld, begin: 
         assert world.execute(user, "SELECT k FROM u", "COMMIT") == []
 
 
-def test_d9_snapshot_does_not_see_later_ddl(world: LeaseWorld) -> None:
+def test_d9_read_only_transaction_does_not_see_later_ddl(world: LeaseWorld) -> None:
     reader = world.connect(3)
     world.execute(reader, "BEGIN READ ONLY", "SELECT k FROM t")
     world.at(1, "CREATE TABLE u (k INT PRIMARY KEY)", "ALTER TABLE other ADD COLUMN w INT")
@@ -222,7 +228,7 @@ def test_d10_transaction_that_listed_tables_survives_ddl_and_sees_the_new_table(
     assert world.at(1, "SELECT k FROM t") == [(1,), (3,)]
 
 
-def test_d10_a_snapshot_keeps_the_catalog_of_its_first_query(world):
+def test_d10_a_read_only_transaction_keeps_the_catalog_of_its_first_query(world):
     reader, listing = world.connect(2), "SELECT count(*) FROM pg_tables WHERE schemaname = 'public'"
     assert world.execute(reader, "BEGIN READ ONLY", listing) == [(2,)]
     _run_without_waiting(
@@ -233,7 +239,7 @@ def test_d10_a_snapshot_keeps_the_catalog_of_its_first_query(world):
 
 
 @pytest.mark.parametrize(("log_versions", "incremental"), [(256, True), (1, False)])
-def test_catalog_is_loaded_incrementally_if_the_change_log_covers_the_gap(
+def test_catalog_is_loaded_incrementally_if_the_change_log_covers_all_missed_versions(
     world, monkeypatch, log_versions, incremental
 ):
     monkeypatch.setattr(store, "CHANGE_LOG_VERSIONS", log_versions)
@@ -313,7 +319,9 @@ def test_d10_catalog_function_called_through_a_view_sees_the_newest_catalog(worl
 def test_d9_ddl_is_correct_while_nodes_disagree_on_the_cluster_version(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One node revokes whole catalog leases, while another invalidates only the objects that it changes."""
+    """DDL statements alternate between the old protocol, which revokes whole catalog leases, and the new protocol,
+    which invalidates only the changed objects.
+    """
     reader = world.connect(3)
     for turn in range(6):
         monkeypatch.setattr(Since, "CATALOG_READ_SETS", 2 + turn % 2)
@@ -350,15 +358,15 @@ def test_d9_transaction_on_an_unreachable_node_is_aborted_if_its_table_changed(w
         _insert_during_truncate(world)
 
 
-def test_d9_without_the_read_set_check_an_acknowledged_row_is_lost(build: Build) -> None:
+def test_d9_without_the_catalog_read_set_check_an_acknowledged_row_is_lost(build: Build) -> None:
     assert _insert_during_truncate(build("D9")) == []
 
 
-def test_d9_name_looked_up_after_a_lease_renewal_is_checked_for_conflicts(
+def test_d9_name_looked_up_after_a_catalog_lease_renewal_is_checked_for_conflicts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """CREATE TABLE waits for object ids and then looks up its name in the catalog that it began with. Meanwhile,
-    another node creates a table with that name.
+    """While CREATE TABLE waits for object ids, another node creates a table with the same name. The waiting statement
+    then looks the name up in an outdated catalog version, but must still detect the conflict.
     """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k INT PRIMARY KEY)")
@@ -386,7 +394,7 @@ def test_d9_name_looked_up_after_a_lease_renewal_is_checked_for_conflicts(
     assert world.at(3, "SELECT b FROM u") == [(2,)]
 
 
-def test_d9_leases_on_unused_catalog_versions_do_not_accumulate(world):
+def test_d9_catalog_leases_on_unused_catalog_versions_do_not_accumulate(world):
     """Regression test: each DDL statement iterated over the leases of all recent catalog versions."""
     reader = world.connect(1)
     world.execute(reader, "BEGIN READ ONLY", "SELECT * FROM t")

@@ -1,4 +1,4 @@
-"""Nodes notice that their ICU library does not match an index, or the library of another node."""
+"""A node detects that its ICU library differs from the one that built an index, or from another node's."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_single_outdated_collation_key_is_detected_in_an_index_without_a_fingerp
     assert_insert_is_refused(world, "1300", "55000")
 
 
-def test_valid_old_indexes_get_fingerprints_after_the_upgrade():
+def test_valid_old_indexes_get_collation_fingerprints_after_the_upgrade():
     world = world_with_index(OLD_VERSION)
     world.at(
         1,
@@ -86,7 +86,7 @@ def test_valid_old_indexes_get_fingerprints_after_the_upgrade():
     assert not world.node(1).health.warnings()
 
 
-def test_node_with_mismatched_icu_is_unhealthy_if_another_node_matches(monkeypatch):
+def test_node_whose_icu_mismatches_an_index_is_unhealthy_if_a_peer_has_the_matching_icu(monkeypatch):
     async def report(_):
         return CollationReport("ICU 1.0", outdated_count=0)
 
@@ -99,7 +99,7 @@ def test_node_with_mismatched_icu_is_unhealthy_if_another_node_matches(monkeypat
     assert "REINDEX" in world.node(2).health.why_not_serving()
 
 
-def test_checks_of_unreadable_indexes_share_one_timeout():
+def test_collation_checks_of_unreadable_indexes_share_one_timeout():
     world = world_with_index(OLD_VERSION)
     world.at(1, "CREATE INDEX ON t (s, k)", "CREATE INDEX ON t (k, s)", "TABLE t")
     sql = world.node(1).sql

@@ -26,8 +26,9 @@ A, B, Y, Z = (PREFIX + letter for letter in (b"a", b"b", b"y", b"z"))
 
 
 class Cluster(LeaseWorld):
-    """A cluster that records the requests that its gateway, node 2, sends for the test keys, and can block a chosen
-    request.
+    """A simulated cluster that records the requests that node 2, the gateway, sends for the test keys.
+
+    Set `held_back` to a request type and a key to block matching requests forever.
     """
 
     def __init__(self, policy: Policy = Policy()) -> None:
@@ -72,7 +73,7 @@ def world() -> Iterator[Cluster]:
     cluster.loop.close()
 
 
-def test_an_insert_into_one_range_is_one_request(world: Cluster) -> None:
+def test_an_insert_into_one_range_commits_with_a_single_request(world: Cluster) -> None:
     txn = world.begin_with_writes(A, B)
     txn.expect_absent([A])
     world.run(txn.commit())
@@ -136,7 +137,9 @@ def test_M8_acknowledged_commit_survives_a_gateway_crash_before_the_decision_is_
 
 
 @pytest.mark.parametrize("missing", [A, Y], ids=["the anchor", "another"])
-def test_M8_a_gateway_that_dies_between_its_prepares_commits_nothing(world: Cluster, missing: bytes) -> None:
+def test_M8_a_gateway_that_dies_between_its_prepare_requests_commits_nothing(
+    world: Cluster, missing: bytes
+) -> None:
     world.held_back = (api.Prepare, missing)
     committing = world.start(world.begin_with_writes(A, Y).commit())
     world.wait(0.5)
@@ -145,7 +148,9 @@ def test_M8_a_gateway_that_dies_between_its_prepares_commits_nothing(world: Clus
     assert world.read() == [None] * 4
 
 
-def test_M8_a_cancel_between_the_prepares_is_reported_only_when_the_abort_is_recorded(world: Cluster) -> None:
+def test_M8_a_cancel_between_prepare_requests_is_reported_only_when_the_abort_is_recorded(
+    world: Cluster,
+) -> None:
     world.held_back = (api.Prepare, Y)
     txn = world.begin_with_writes(A, Y)
     committing = world.start(txn.commit())
@@ -183,8 +188,8 @@ def test_M7_commit_that_no_leader_accepted_fails_unambiguously(
 
 
 def test_M7_commit_proposed_after_quorum_loss_has_an_unknown_outcome(world: Cluster) -> None:
-    """The leader still has its lease, so it proposes the write, which may commit later. Reporting a failure would be
-    wrong.
+    """A leader that has just lost its quorum still holds the range lease, so it proposes the write to Raft. The write
+    may commit later, so reporting a definite failure would be wrong.
     """
     leader = world.node(1)
     for number in (2, 3):
@@ -202,7 +207,7 @@ def test_M7_commit_proposed_after_quorum_loss_has_an_unknown_outcome(world: Clus
 @pytest.mark.parametrize(
     "step", [api.TransferLocks, api.Recover, api.Release], ids=lambda step: step.__name__
 )
-def test_K2_lock_transfer_to_a_successor_survives_a_split(world: Cluster, step: type) -> None:
+def test_K2_lock_transfer_to_a_successor_attempt_survives_a_split(world: Cluster, step: type) -> None:
     holder = world.node(3).begin()
     world.run(holder.get([Z]))
     txn = world.begin_with_writes(Z, read=(A, B))
@@ -225,7 +230,9 @@ def test_K2_lock_transfer_to_a_successor_survives_a_split(world: Cluster, step: 
 
 
 @pytest.mark.parametrize("exists", [False, True], ids=["busy", "exists"])
-def test_K2_declined_commit_succeeds_if_a_duplicate_request_committed(world: Cluster, exists: bool) -> None:
+def test_K2_commit_succeeds_if_its_request_is_declined_but_a_duplicate_request_committed(
+    world: Cluster, exists: bool
+) -> None:
     sender: Any = world.node(2).sender
     send = sender.send
 
@@ -271,7 +278,7 @@ def merge(world: Cluster) -> None:
         cache.insert(descriptor)
 
 
-def test_M8_recovery_fence_still_rejects_a_late_prepare_after_a_merge() -> None:
+def test_M8_recovery_fence_still_rejects_a_late_prepare_after_a_range_merge() -> None:
     world = Cluster(Policy(settings=ClusterSettings(range_merge_after=1)))
     txn, sender = world.begin_with_writes(A, Y), world.node(3).sender
     assert world.run(recovery.fence(sender, txn.attempt_id, [Y], sender.deadline_us())) is None
@@ -281,7 +288,7 @@ def test_M8_recovery_fence_still_rejects_a_late_prepare_after_a_merge() -> None:
     assert world.run(sender.send(Y, late, sender.deadline_us())) == api.Wounded("it was aborted by recovery")
 
 
-def test_M8_a_gateway_that_has_missed_a_merge_commits_at_one_timestamp() -> None:
+def test_M8_a_gateway_that_has_missed_a_range_merge_commits_at_one_timestamp() -> None:
     world = Cluster(Policy(settings=ClusterSettings(range_merge_after=1)))
     merge(world)
     at = world.run(world.begin_with_writes(A, Y).commit())

@@ -57,7 +57,9 @@ def count_aborts(world: LeaseWorld, statements: Callable[[int], list[str]], node
 
 
 @pytest.mark.parametrize("version", [BINARY_VERSION, Since.WOUND_AFTER_GRACE - 1])
-def test_inserting_a_child_then_updating_its_parent_aborts_only_at_old_cluster_versions(version: int) -> None:
+def test_inserting_a_child_row_then_updating_its_parent_row_aborts_only_at_old_cluster_versions(
+    version: int,
+) -> None:
     world = accounts(apart=True, version=version)
     world.at(1, "CREATE TABLE child (parent INT REFERENCES t)")
     aborts = count_aborts(world, lambda _: ["INSERT INTO child VALUES (1)", add(1)])
@@ -73,7 +75,9 @@ def test_updates_in_key_order_cause_no_aborts() -> None:
 
 
 @pytest.mark.parametrize("apart", [False, True], ids=["one range", "three ranges"])
-def test_deadlock_is_broken_before_the_grace_period_ends_and_the_oldest_wins(apart: bool) -> None:
+def test_deadlock_is_broken_before_the_wound_wait_grace_period_ends_and_the_oldest_transaction_wins(
+    apart: bool,
+) -> None:
     world = accounts(apart=apart)
     sessions = [world.connect(number) for number in (1, 2, 3)]
     for key, session in enumerate(sessions):
@@ -91,7 +95,7 @@ def test_deadlock_is_broken_before_the_grace_period_ends_and_the_oldest_wins(apa
         world.execute(sessions[1], "COMMIT")
 
 
-def test_select_takes_update_locks_only_while_it_is_usually_followed_by_an_update() -> None:
+def test_select_takes_update_locks_only_if_its_recent_executions_were_followed_by_an_update() -> None:
     world = accounts(apart=False)
     read = "SELECT v FROM t WHERE k = 0"
     assert count_aborts(world, lambda _: [read, add(0)], nodes=1) > 0
@@ -101,7 +105,7 @@ def test_select_takes_update_locks_only_while_it_is_usually_followed_by_an_updat
         world.execute(reader, "SET lock_timeout = '10ms'", "BEGIN", read)
 
 
-def test_grace_period_is_skipped_if_the_lock_holder_is_already_wounded() -> None:
+def test_wound_wait_grace_period_is_skipped_if_the_lock_holder_is_already_wounded() -> None:
     world = accounts(apart=True)
     hasty, patient, loser = (world.connect(number) for number in (1, 2, 3))
     world.execute(hasty, "SET deadlock_timeout = '1ms'", "BEGIN", "SELECT 1")

@@ -66,7 +66,7 @@ def test_exported_snapshot_stays_readable_beyond_the_gc_ttl() -> None:
     assert world.run(read_protected_timestamps(world.node(1))) == []
 
 
-def test_parent_delete_with_foreign_keys_disabled_still_waits_for_a_child_insert() -> None:
+def test_parent_row_delete_with_foreign_keys_disabled_still_waits_for_a_child_insert() -> None:
     world = LeaseWorld()
     world.at(1, *PARENT_AND_CHILD)
     inserter, deleter = world.connect(1), world.connect(2)
@@ -88,7 +88,7 @@ def test_old_cluster_version_cannot_disable_foreign_keys_or_export_snapshots() -
 
 
 @pytest.mark.process
-def test_a_forced_drop_ends_the_sessions_of_the_database_on_another_node(tmp_path: Path) -> None:
+def test_drop_database_with_force_ends_the_sessions_of_the_database_on_another_node(tmp_path: Path) -> None:
     with (
         LocalCluster(tmp_path, 2) as cluster,
         psycopg.connect(cluster.nodes[0].url, autocommit=True) as admin,

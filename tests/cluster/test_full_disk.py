@@ -38,7 +38,9 @@ def test_leader_with_a_full_disk_transfers_its_leases_and_writes_continue() -> N
 
 
 def test_writes_fail_but_reads_continue_when_a_majority_of_disks_are_full() -> None:
-    """A proposed write would wait forever for the full followers, and would block catalog lease renewals."""
+    """The leader must refuse a write instead of proposing it to Raft. The entry would wait forever for the followers
+    whose disks are full, and would block catalog lease renewals.
+    """
     world = cluster_with_table()
     leads = leader(world)
     for number in (1, 2, 3):
@@ -72,7 +74,7 @@ def test_follower_with_a_full_disk_reserves_space_to_restart_and_catch_up() -> N
     assert digests[0] == digests[1] == digests[2]
 
 
-def test_p1_index_backfill_counts_as_a_write_that_a_full_disk_refuses() -> None:
+def test_p1_index_backfill_is_classified_as_a_write_that_a_full_disk_refuses() -> None:
     assert brings_data(IngestCommand(1, 1, Timestamp(1), [(b"\x80key", b"value")]))
 
 
@@ -105,7 +107,7 @@ def test_reads_continue_during_a_write_stall_longer_than_the_catalog_lease(monke
     assert read.done() and not read.exception()
 
 
-def test_follower_with_a_full_disk_accepts_only_limited_statistics_writes(monkeypatch) -> None:
+def test_follower_with_a_full_disk_accepts_only_a_limited_amount_of_table_statistics(monkeypatch) -> None:
     monkeypatch.setattr("txndb.cluster.replicas.store.capacity.LATE_STATISTICS_BYTES_MAX", 100_000)
     world = cluster_with_table()
     world.at(1, "INSERT INTO t SELECT k, repeat('x', 900) || k FROM generate_series(1, 50) k")

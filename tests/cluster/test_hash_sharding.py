@@ -18,7 +18,7 @@ def range_start_keys(world):
     return [key for (key,) in found]
 
 
-def test_each_bucket_has_a_range_that_is_not_merged_away():
+def test_each_hash_bucket_has_a_range_that_is_not_merged_away():
     world = PlaceWorld(range_merge_after=1)
     world.sql("BEGIN", CREATE, "ROLLBACK")
     assert len(world.ranges()) == 1
@@ -35,7 +35,7 @@ def test_each_bucket_has_a_range_that_is_not_merged_away():
     world.until(lambda: range_start_keys(world) == BUCKETS)
 
 
-def test_failed_bucket_splits_are_retried_by_garbage_collection(monkeypatch):
+def test_failed_hash_bucket_splits_are_retried_by_garbage_collection(monkeypatch):
     async def fail(self, key):
         raise UnavailableError("no leader")
 
@@ -49,7 +49,7 @@ def test_failed_bucket_splits_are_retried_by_garbage_collection(monkeypatch):
 
 
 @pytest.mark.parametrize("level", ["SERIALIZABLE", "READ COMMITTED"])
-def test_an_ordered_scan_locks_its_gaps_and_only_the_rows_that_it_returns(level):
+def test_an_ordered_scan_locks_the_scanned_key_gaps_and_only_the_rows_that_it_returns(level):
     world = PlaceWorld()
     world.sql(CREATE, FILL, f"BEGIN ISOLATION LEVEL {level}")
     assert world.sql("SELECT id FROM s ORDER BY id LIMIT 2 FOR UPDATE") == [(10,), (20,)]
@@ -63,14 +63,14 @@ def test_an_ordered_scan_locks_its_gaps_and_only_the_rows_that_it_returns(level)
         assert caught.value.code == "55P03"
 
 
-def test_the_splits_of_a_new_index_leave_no_locks_behind():
+def test_splitting_a_new_hash_sharded_index_into_ranges_leaves_no_locks_behind():
     with txndb.connect(autocommit=True) as connection:
         for statement in (CREATE, FILL, "CREATE INDEX ON s (v) USING HASH"):
             connection.execute(statement)
         assert len(connection.execute("SELECT FROM s FOR UPDATE SKIP LOCKED").fetchall()) == 60
 
 
-def test_conflict_error_shows_the_key_without_its_bucket():
+def test_conflict_error_shows_the_key_without_its_hash_bucket():
     world = PlaceWorld()
     world.sql(CREATE, FILL, "BEGIN", "SELECT FROM s WHERE id = 10")
     younger = world.connect(2)

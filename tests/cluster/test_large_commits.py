@@ -13,7 +13,7 @@ from txndb.txn.commit.committer import Committer
 from txndb.txn.commit.participants import Participants
 
 
-def test_r5_commit_survives_a_split_that_leaves_a_range_without_writes(
+def test_r5_commit_survives_a_split_that_creates_a_range_with_none_of_the_transactions_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """One batch of writes spans tables a and z. Before the commit collects its timestamp bounds, table m between them
@@ -42,7 +42,7 @@ def test_r5_commit_survives_a_split_that_leaves_a_range_without_writes(
 
 
 @pytest.mark.parametrize(("points_max", "is_older"), [(1_000_000, False), (100, False), (100, True)])
-def test_large_commit_does_not_lock_a_table_between_the_tables_it_writes(
+def test_large_commit_does_not_lock_an_unrelated_table_whose_keys_lie_between_the_written_tables(
     monkeypatch: pytest.MonkeyPatch, points_max: int, is_older: bool
 ) -> None:
     """While a large transaction commits, another one writes to an unrelated table. If the writer is younger it must

@@ -1,4 +1,6 @@
-"""Lock waits on three nodes: timeouts apply from every gateway, but never interrupt a commit that was sent."""
+"""Lock waits on three nodes: timeouts work whichever node the client uses, but never interrupt a commit request that
+has already been sent.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +50,9 @@ def test_lock_wait_behind_an_idle_transaction_times_out_by_default(world: LeaseW
 
 
 def test_m7_statement_timeout_does_not_interrupt_a_commit_in_flight(world: LeaseWorld) -> None:
-    """The timeout fires while the one-phase commit is in the isolated leader's log. The reply waits for a quorum."""
+    """`statement_timeout` expires while a one-phase commit is in the Raft log of a leader that is cut off from its
+    followers. The statement must keep waiting, and succeed once the leader reaches a quorum.
+    """
     leader = next(n for n in range(1, NODES + 1) if world.node(n).store.leaders())
     session = world.connect(leader)
     world.execute(session, "SET statement_timeout = '50ms'")

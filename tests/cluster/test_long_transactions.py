@@ -22,9 +22,11 @@ def world() -> LeaseWorld:
     return world
 
 
-def test_M6_transaction_older_than_the_outcome_ttl_can_commit(world: LeaseWorld) -> None:
-    """While a transaction holds locks in a range, the range keeps the outcome records of transactions as old as it
-    is, so its commit is not rejected as too old.
+def test_M6_transaction_older_than_the_retention_period_of_outcome_records_can_commit(
+    world: LeaseWorld,
+) -> None:
+    """While a transaction holds locks in a range, the range keeps all transaction outcome records from that
+    transaction's start onwards. The commit is therefore not rejected as too old.
     """
     connection = world.connect(2)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 7 WHERE k = 1")
@@ -44,13 +46,13 @@ def test_M6_transaction_too_old_to_commit_gets_a_retry_error(world: LeaseWorld) 
 
 
 def wait_outcome_ttls(world: LeaseWorld, times: int) -> None:
-    """Advance virtual time by `times` retention periods of commit outcomes."""
+    """Advance simulated time by `times` retention periods of transaction outcome records."""
     ttl_us = world.node(1).options.outcome_ttl_us
     for _ in range(times):
         world.run(asyncio.sleep(ttl_us / 1e6), bound_s=ttl_us / 1e6 + 1)
 
 
-def test_K5_resumed_node_does_not_abort_its_own_transactions() -> None:
+def test_K5_node_resuming_from_a_pause_does_not_abort_its_own_transactions() -> None:
     """A node that resumes after a pause has not heard from any gateway recently, including itself.
 
     It must not treat its own transactions as abandoned.
@@ -70,7 +72,9 @@ def test_K5_resumed_node_does_not_abort_its_own_transactions() -> None:
 def test_D3_slow_commit_outlasts_a_catalog_lease_without_blocking_readers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A reader waits only briefly, not for the whole commit (rule M3)."""
+    """While a slow commit takes longer than a catalog lease lasts, each read of one of its rows waits less than half
+    a second (rule M3).
+    """
     monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 1)
     world = LeaseWorld()
     world.at(

@@ -39,7 +39,7 @@ def run_failing_task(error: Exception) -> StoreWorld:
 
 
 @pytest.mark.parametrize("kind", [StoreError, CorruptionError, InternalError])
-def test_P1_storage_or_internal_error_in_a_task_stops_the_node(kind: type[TxndbError]) -> None:
+def test_P1_storage_or_internal_error_in_a_background_task_stops_the_node(kind: type[TxndbError]) -> None:
     """A task that fails unexpectedly may leave a change half applied, so the node must stop instead of serving
     inconsistent state.
     """
@@ -49,20 +49,22 @@ def test_P1_storage_or_internal_error_in_a_task_stops_the_node(kind: type[TxndbE
 
 @pytest.mark.parametrize("kind", [StoreError, CorruptionError, InternalError])
 def test_error_received_from_a_peer_does_not_stop_the_node(kind: type[TxndbError]) -> None:
-    """A peer with a failed disk, or from another cluster, replies with error types that are fatal if raised locally."""
+    """A peer that has a failed disk, or belongs to another cluster, replies with error types that would stop this
+    node if they were raised locally. Receiving such an error must only end the task.
+    """
     world = run_failing_task(from_wire(to_wire(kind("mine is broken"))))
     assert not world.failures and "some work: mine is broken" in world.story
 
 
 @pytest.mark.parametrize("kind", [UnavailableError, DiskFullError])
-def test_transient_error_ends_the_task_but_not_the_node(kind: type[TxndbError]) -> None:
+def test_transient_error_ends_the_background_task_but_not_the_node(kind: type[TxndbError]) -> None:
     world = run_failing_task(kind("not now"))
     assert not world.failures and "some work: not now" in world.story
 
 
 def test_M7_split_just_before_transaction_recovery_runs_does_not_stop_the_node() -> None:
-    """A split removes the right-hand range's keys from a prepare record, after recovery of that record was
-    scheduled but before it runs.
+    """Recovery of a prepared transaction is scheduled. Before the recovery runs, a range split moves all keys of the
+    transaction's prepare record to the new range.
     """
     txn = TxnMeta(AttemptId(bytes(16)), Timestamp(1), bytes(16), NodeId(9), 1)
     record = PreparedAttempt(ListingPrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
@@ -86,7 +88,7 @@ def test_M7_split_just_before_transaction_recovery_runs_does_not_stop_the_node()
     assert not world.failures and node.background_tasks._recovering
 
 
-def test_close_does_not_hang_on_a_task_that_just_finished() -> None:
+def test_closing_a_node_does_not_hang_on_a_task_that_just_finished() -> None:
     """Regression test: one graceful stop in twenty hung.
 
     Since Python 3.12, awaiting finished tasks does not yield to the event loop, so `close()` cannot rely on their

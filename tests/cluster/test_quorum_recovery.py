@@ -36,7 +36,7 @@ def test_node_ids_are_not_reused_after_their_counter_is_lost():
     assert world.node(4).node == 4
 
 
-def test_recovery_reports_ranges_whose_local_replica_is_uninitialized():
+def test_loss_of_quorum_recovery_reports_ranges_whose_local_replica_is_uninitialized():
     world = PlaceWorld(3, 2)
     node = world.node(3)
     world.until(lambda: not world.node(1).background_tasks.index.due, 3)
@@ -49,7 +49,7 @@ def test_recovery_reports_ranges_whose_local_replica_is_uninitialized():
     assert [one.range_id for one in recovery.ranges_without_state()] == [2]
 
 
-def test_recovery_advances_the_object_id_and_row_id_counters():
+def test_loss_of_quorum_recovery_advances_the_object_id_and_row_id_counters():
     world = PlaceWorld(3, 2)
     world.isolate(3)
     world.sql("CREATE TABLE unheard_of (a INT)", "INSERT INTO unheard_of VALUES (1)")
@@ -61,7 +61,7 @@ def test_recovery_advances_the_object_id_and_row_id_counters():
         assert kept > lost
 
 
-def test_control_characters_in_the_name_of_a_table_are_escaped():
+def test_loss_of_quorum_recovery_escapes_control_characters_in_table_names():
     world = PlaceWorld(3, 2)
     world.sql('ALTER TABLE t RENAME TO "é\n\x1b[2J"')
     world.wait(0.2)

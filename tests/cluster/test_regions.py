@@ -78,7 +78,7 @@ def test_statements_take_the_expected_cross_region_round_trips(node, statements,
         assert cross_region_ms(world, session, *statements) == expected_ms
 
 
-def test_nextval_from_a_cached_block_adds_no_round_trip():
+def test_nextval_from_cached_sequence_values_adds_no_round_trip():
     world = multi_region_cluster()
     world.at(1, "CREATE SEQUENCE s START 2")
     session, insert = world.connect(3), "INSERT INTO t (k) VALUES (nextval('s'))"

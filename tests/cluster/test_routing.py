@@ -10,7 +10,7 @@ from txndb.txn.routing import RangeCache
 
 
 def test_node_finds_range_1_through_peers_when_its_only_cached_replica_is_dead() -> None:
-    """The node's cache dates from when node 1 had the only replica of range 1, and node 1 is permanently down."""
+    """Node 3's range cache lists node 1 as the only replica of range 1, and node 1 is permanently down."""
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     world.hosts[0].kill()

@@ -6,7 +6,9 @@ from tests.support.cluster.lease_world import LeaseWorld
 
 
 @pytest.mark.parametrize("pause_s", [0.0, 0.4, 0.8])
-def test_node_that_misses_the_setval_notice_stops_using_its_cached_values(pause_s, monkeypatch):
+def test_node_that_misses_the_setval_notification_stops_using_its_cached_sequence_values(
+    pause_s, monkeypatch
+):
     async def unanswered(node, question):
         return None
 

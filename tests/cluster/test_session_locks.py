@@ -33,14 +33,14 @@ def _session(world: LeaseWorld, number: int = GATEWAY) -> Session:
 
 
 def _start(world: LeaseWorld, work: Coroutine[Any, Any, T], number: int = GATEWAY) -> asyncio.Task[T]:
-    """Start a task in a node's process."""
+    """Start `work` as a task in the simulated process of node `number`."""
     process = world.hosts[number - 1].incarnation
     assert process is not None
     return process.spawn(work)
 
 
 def _advance_until(world: LeaseWorld, happened: Callable[[], bool]) -> None:
-    """Advance time in steps shorter than the network latency until the condition holds."""
+    """Advance simulated time, in steps shorter than the network latency, until `happened()` is true."""
     for _ in range(100_000):
         if happened():
             return
@@ -49,7 +49,9 @@ def _advance_until(world: LeaseWorld, happened: Callable[[], bool]) -> None:
 
 
 @pytest.mark.parametrize("how", ["cancel", "statement_timeout"])
-def test_cancel_during_a_commit_that_aborts_prevents_the_retry(world: LeaseWorld, how: str) -> None:
+def test_cancel_during_a_commit_that_aborts_prevents_the_automatic_statement_retry(
+    world: LeaseWorld, how: str
+) -> None:
     """Regression test: a cancel or timeout was discarded while the commit was in flight and could not be interrupted.
     The commit then aborted, and the automatic retry waited for a lock.
     """
@@ -140,7 +142,9 @@ def test_failed_transaction_block_releases_its_locks(
 def test_isolated_gateway_reports_syntax_and_bind_errors_promptly(
     world: LeaseWorld, fault: Callable[[Session], Coroutine[Any, Any, None]]
 ) -> None:
-    """Regression test: instead of its syntax error, the client got 57P03 after a minute, and could not cancel."""
+    """Regression test: on a node cut off from the cluster, a statement with a syntax error hung for a minute, could
+    not be cancelled, and then failed with SQLSTATE 57P03 (cannot_connect_now).
+    """
     session = _session(world)
     for sql in ("BEGIN", "UPDATE t SET v = 11 WHERE k = 1"):
         world.finish(_start(world, session.execute(sql)))

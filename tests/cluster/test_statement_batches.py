@@ -72,7 +72,7 @@ def clients():
     return Clients()
 
 
-def test_batched_statements_share_one_log_entry_and_see_earlier_writes(clients):
+def test_batched_statements_share_one_raft_log_entry_and_see_earlier_writes(clients):
     store = clients.world.node(1).store
     before = store.flush_loop.applied_count
     assert clients.together(*[ADD.format(1)] * 5, INSERT.format(3, "c", 7, 2), ADD.format(9)) == [
@@ -177,14 +177,14 @@ def test_b4_batched_statements_keep_their_own_roles_and_row_security_policies(cl
         ),
     ],
 )
-def test_b4_statements_that_could_observe_a_shared_transaction_are_not_batched(
+def test_b4_statements_that_could_detect_sharing_a_transaction_are_not_batched(
     clients, definition, statement
 ):
     clients.warm(*definition.split(";\n"), statement)
     clients.together(statement, batches=0, batched=0)
 
 
-def test_k3_statements_leaving_batches_of_equal_age_get_distinct_transaction_ages(clients):
+def test_k3_statements_leaving_batches_of_equal_priority_get_distinct_wound_wait_priorities(clients):
     clients.hold(ADD.format(1))
     tasks = []
 

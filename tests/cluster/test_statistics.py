@@ -42,7 +42,7 @@ def stored_keys(world):
     return world.run(scan())
 
 
-def test_statistics_reach_every_node_and_are_dropped_with_their_table(world):
+def test_table_statistics_reach_every_node_and_are_dropped_with_their_table(world):
     world.hosts[2].kill()
     world.at(1, "ALTER TABLE t SET (autovacuum_enabled = off)", FILL.format(1, 200), "ANALYZE t")
     assert planner_stats(world, 1).columns[1].distinct == 5
@@ -57,7 +57,7 @@ def test_statistics_reach_every_node_and_are_dropped_with_their_table(world):
     assert [world.node(number).sql.services.statistics.cache.summaries for number in (1, 2, 3)] == [{}] * 3
 
 
-def test_a_table_is_analyzed_once_after_enough_changes_on_all_nodes(world):
+def test_a_table_is_analyzed_exactly_once_when_changes_summed_over_nodes_reach_the_threshold(world):
     world.at(1, FILL.format(1, 1200))
     world.wait(3)
     assert counters(world, 2, "n_live_tup, n_tup_ins, n_mod_since_analyze, autoanalyze_count") == (
@@ -108,7 +108,7 @@ def test_a_restored_table_is_analyzed(world):
 
 
 @pytest.mark.parametrize("world", [Since.STATISTICS - 1], indirect=True)
-def test_statistics_are_local_to_each_node_at_an_old_cluster_version(world):
+def test_table_statistics_are_local_to_each_node_at_an_old_cluster_version(world):
     world.at(1, "ALTER TABLE t SET (autovacuum_enabled = off)", FILL.format(1, 300), "ANALYZE t")
     planner_stats(world, 2)
     world.wait(3)
@@ -118,7 +118,7 @@ def test_statistics_are_local_to_each_node_at_an_old_cluster_version(world):
         world.at(1, "CREATE EXTENSION pg_stat_statements")
 
 
-def test_pg_stat_statements_adds_up_all_nodes(world):
+def test_pg_stat_statements_sums_the_counters_of_all_nodes(world):
     listed = (
         "SELECT query, calls, rows FROM pg_stat_statements WHERE query LIKE 'SELECT v%' OR query LIKE '<%'"
     )

@@ -39,7 +39,7 @@ from txndb.sql.session.session import Session
 
 
 class Story:
-    """The cluster and the sessions of one script."""
+    """Runs the commands of one golden script against a simulated cluster, and holds the script's SQL sessions."""
 
     def __init__(self) -> None:
         self._world = LeaseWorld()
@@ -159,5 +159,5 @@ def _state(host: SimHost) -> str:
 
 @pytest.mark.golden
 @pytest.mark.parametrize("path", golden_paths("stories"), ids=lambda path: path.stem)
-def test_story_matches_its_golden_output(path: Path) -> None:
+def test_cluster_fault_script_matches_its_golden_output(path: Path) -> None:
     run_golden(path, Story().handle)

@@ -70,7 +70,7 @@ def test_nodes_can_be_downgraded_until_the_cluster_version_rises() -> None:
     assert in_use(world) == [1, 1, 1]
 
 
-def test_down_node_keeps_the_cluster_version_from_rising() -> None:
+def test_stopped_node_keeps_the_cluster_version_from_rising() -> None:
     world = releases(1, 1, 1)
     world.hosts[2].kill()
     for number in (1, 2):
@@ -88,7 +88,7 @@ def test_old_binary_refuses_a_store_with_a_newer_cluster_version() -> None:
     assert startup_error(world, host) == "the data directory needs cluster version 2; this release supports 1"
 
 
-def test_identity_of_a_newer_store_is_unreadable_by_the_first_release() -> None:
+def test_identity_record_of_a_newer_data_directory_is_unreadable_by_the_first_release() -> None:
     """The first release has no version check, but must not open a newer store.
 
     It fails to decode the newer identity record, whose first field is a string instead of bytes.
@@ -110,7 +110,7 @@ def test_old_binary_cannot_join_a_newer_cluster() -> None:
     )
 
 
-def test_version_raise_fails_if_a_node_joined_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cluster_version_upgrade_fails_if_a_node_joined_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
     """If a node joins after the members' binary versions were checked, the cluster version must not rise.
 
     The new node might be unable to decode the new version's messages.

@@ -41,7 +41,9 @@ def _restart(world: LeaseWorld, number: int, kernel_us: int) -> AutoClock:
 
 
 def test_t1_restarted_node_of_a_multi_host_cluster_does_not_assume_a_shared_clock() -> None:
-    """Each node is on its own host. One restarts while its kernel reports an error far above the bound."""
+    """Each node runs on its own host. One node restarts while its kernel reports a clock error far above the
+    cluster's clock error bound, and must not serve until the error shrinks.
+    """
     world = LeaseWorld(seed=3)
     clock = _restart(world, 2, 5_000_000)
     assert not world.hosts[1].ready
@@ -59,7 +61,7 @@ def test_nodes_on_one_host_still_share_its_clock_after_a_restart() -> None:
     assert world.hosts[1].ready
 
 
-def test_t1_join_from_another_host_raises_the_clock_bound_to_cover_its_kernel_error() -> None:
+def test_t1_join_from_another_host_raises_the_clock_error_bound_to_cover_that_hosts_clock_error() -> None:
     world = LeaseWorld(seed=3)
     newcomer = world.hosts[2].duplicate()
     newcomer.wipe()
@@ -73,7 +75,7 @@ def test_t1_join_from_another_host_raises_the_clock_bound_to_cover_its_kernel_er
 
 
 def _admit(world: LeaseWorld, admitting: int, error_us: int) -> asyncio.Task[bytes]:
-    """Send a member a join request from a node on another host. That node never starts."""
+    """Send node `admitting` a join request on behalf of a fictitious node on another host."""
     return world.start(world.node(admitting).on_call("join", join_request(world, admitting, error_us)))
 
 
@@ -109,7 +111,9 @@ def _bounds_of(world: LeaseWorld, number: int) -> tuple[int, int]:
 
 @pytest.mark.parametrize("step", [WIDEN_EARLIEST, WIDEN_LATEST])
 @pytest.mark.parametrize("again", [1, 2, 3])
-def test_t1_interrupted_raise_of_the_clock_bound_is_completed_by_the_next_join(step: int, again: int) -> None:
+def test_t1_interrupted_increase_of_the_clock_error_bound_is_completed_by_the_next_join(
+    step: int, again: int
+) -> None:
     """An increase of the clock error bound is interrupted after reaching only some members.
 
     The next join request completes it, whichever member receives that request.
@@ -122,7 +126,7 @@ def test_t1_interrupted_raise_of_the_clock_bound_is_completed_by_the_next_join(s
     assert _bounds(world) == [(10_000, 10_000)] * 3
 
 
-def test_t1_raising_the_clock_bound_does_not_skip_a_concurrently_admitted_node() -> None:
+def test_t1_raising_the_clock_error_bound_does_not_skip_a_concurrently_admitted_node() -> None:
     world = LeaseWorld()
     # After this raise, a node with the same clock error is admitted without another one.
     first = world.finish(_admit(world, 1, 5_000))
@@ -142,7 +146,7 @@ def test_t1_raising_the_clock_bound_does_not_skip_a_concurrently_admitted_node()
     assert all(latest <= narrowest.error_bound_us for _, latest in _bounds(world))
 
 
-def test_t1_node_admitted_during_a_raise_receives_the_new_clock_bound() -> None:
+def test_t1_node_admitted_while_the_clock_error_bound_increases_receives_the_new_bound() -> None:
     world = LeaseWorld()
     world.finish(_admit(world, 1, 5_000))
     for n in (1, 2, 3):
@@ -158,7 +162,7 @@ def test_t1_node_admitted_during_a_raise_receives_the_new_clock_bound() -> None:
     assert decode_join_response(admitted[0]).error_bound_us == 40_000
 
 
-def test_t1_concurrent_raises_never_lower_the_clock_bound() -> None:
+def test_t1_concurrent_increases_never_lower_the_clock_error_bound() -> None:
     world = LeaseWorld()
     joining = [_admit(world, n, error_us) for n, error_us in ((1, 20_000), (2, 30_000), (3, 25_000))]
     seen = _bounds(world)
@@ -175,7 +179,7 @@ def test_t1_concurrent_raises_never_lower_the_clock_bound() -> None:
     assert [task.exception() for task in joining].count(None) > 0
 
 
-def test_t1_larger_of_two_simultaneously_received_clock_bounds_is_kept() -> None:
+def test_t1_larger_of_two_simultaneously_received_clock_error_bounds_is_kept() -> None:
     """A node receives two new clock error bounds in one event loop iteration.
 
     The smaller must not overwrite the larger.
@@ -193,7 +197,7 @@ def test_t1_larger_of_two_simultaneously_received_clock_bounds_is_kept() -> None
     assert (node.clock.error_bound_us, identity.error_bound_us) == (40_000, 40_000)
 
 
-def test_t1_restarted_node_adopts_a_larger_clock_bound_from_its_peers() -> None:
+def test_t1_restarted_node_adopts_a_larger_clock_error_bound_from_its_peers() -> None:
     world = LeaseWorld(seed=3)
     node = world.node(3)
     identity = load_identity(node.engine)
@@ -205,7 +209,7 @@ def test_t1_restarted_node_adopts_a_larger_clock_bound_from_its_peers() -> None:
     assert _bounds(world) == [(10_000, 10_000)] * 3
 
 
-def test_join_requires_all_members_only_if_the_clock_bound_must_be_raised() -> None:
+def test_join_requires_all_members_only_if_the_clock_error_bound_must_be_raised() -> None:
     world = LeaseWorld()
     world.finish(_admit(world, 1, 5_000))
     world.hosts[2].kill()
@@ -216,7 +220,9 @@ def test_join_requires_all_members_only_if_the_clock_bound_must_be_raised() -> N
 
 
 def test_old_identity_record_without_host_fields_is_readable() -> None:
-    """In the old format, a nonzero error bound implies that the members do not share a clock."""
+    """An old node identity record has no host fields, so a nonzero clock error bound in the record is taken to mean
+    that the nodes are on different hosts.
+    """
     for bound_us in (0, 10_000):
         engine = MemoryEngine()
         save_identity(engine, Identity(b"s", b"c", NodeId(2), 7, bound_us, bound_us))
@@ -231,7 +237,7 @@ def test_old_identity_record_without_host_fields_is_readable() -> None:
         assert identity.settled_bound_us == bound_us
 
 
-def test_t1_raising_the_clock_bound_after_power_loss_still_requires_all_admitted_members() -> None:
+def test_t1_raising_the_clock_error_bound_after_power_loss_still_requires_all_admitted_members() -> None:
     world = LeaseWorld()
     world.hosts[0].power_off()
     world.isolate(1)
@@ -255,7 +261,7 @@ def test_t1_member_list_received_on_join_survives_power_loss() -> None:
         assert {member.node for member in load_members(newcomer.store.open(1_000_000))} >= {1, 2, 3}
 
 
-def test_t1_clock_bound_rises_as_the_kernel_clock_error_grows() -> None:
+def test_t1_clock_error_bound_rises_as_the_kernel_clock_error_grows() -> None:
     """The kernel's clock error estimate grows by 500 us per second, as it does between NTP updates."""
     world = LeaseWorld(seed=3)
     clocks = [_restart(world, number, 1_000) for number in (1, 2, 3)]
@@ -269,7 +275,7 @@ def test_t1_clock_bound_rises_as_the_kernel_clock_error_grows() -> None:
 
 
 @pytest.mark.parametrize("error_us", [600_000, 1 << 62])
-def test_t1_clock_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_one(
+def test_t1_clock_error_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_one(
     error_us: int,
 ) -> None:
     """The clock error bound must grow to cover the synchronized clocks, or their nodes would stop serving.
@@ -290,8 +296,8 @@ def test_t1_clock_bound_is_raised_for_healthy_clocks_despite_an_unsynchronized_o
     assert world.node(3).clock.within_bound()
 
 
-def test_constant_clock_error_equal_to_the_clock_bound_does_not_raise_it() -> None:
-    """The clock error bound needs a safety margin only above a clock error that is growing."""
+def test_constant_clock_error_equal_to_the_clock_error_bound_does_not_increase_the_bound() -> None:
+    """A node increases the clock error bound in advance only if its clock error is growing towards the bound."""
     world = LeaseWorld(seed=3)
     before = _bounds(world)
     _restart(world, 2, before[0][1])
@@ -299,7 +305,7 @@ def test_constant_clock_error_equal_to_the_clock_bound_does_not_raise_it() -> No
     assert _bounds(world) == before
 
 
-def test_t1_node_whose_error_exceeds_the_clock_bound_recovers_when_all_members_are_up() -> None:
+def test_t1_node_whose_error_exceeds_the_clock_error_bound_recovers_when_all_members_are_up() -> None:
     world = LeaseWorld(seed=3)
     clock = _restart(world, 1, 1_000)
     world.hosts[2].kill()
@@ -312,7 +318,7 @@ def test_t1_node_whose_error_exceeds_the_clock_bound_recovers_when_all_members_a
     assert len(set(_bounds(world))) == 1
 
 
-def test_t1_unsynchronized_clock_stops_its_node_without_raising_the_clock_bound() -> None:
+def test_t1_unsynchronized_clock_stops_its_node_without_raising_the_clock_error_bound() -> None:
     world = LeaseWorld(seed=3)
     clock = _restart(world, 1, 1_000)
     before = _bounds(world)
@@ -323,7 +329,7 @@ def test_t1_unsynchronized_clock_stops_its_node_without_raising_the_clock_bound(
     assert _bounds(world) == before
 
 
-def test_t1_node_at_another_members_address_cannot_acknowledge_a_clock_bound_for_it() -> None:
+def test_t1_node_reusing_a_members_address_cannot_acknowledge_a_clock_error_bound_for_that_member() -> None:
     """A node that reuses a stopped member's address must not acknowledge a new clock error bound on its behalf.
 
     The member could otherwise return at another address and still use the old bound.
@@ -342,14 +348,16 @@ def test_t1_node_at_another_members_address_cannot_acknowledge_a_clock_bound_for
 
 
 class _KernelClock(SimClock):
-    """Simulates `--clock kernel`: the error is 1.5 ms after each time daemon update, and then grows by 500 ppm."""
+    """Simulates `--clock kernel`: the clock error is 1.5 ms after each NTP update, and grows 0.5 ms per second."""
 
     def error_us(self, off_host: bool = False) -> int:
         return 1_500 + (self._loop.now_us % 64_000_000) // 2_000
 
 
-def test_first_node_raises_the_clock_bound_when_its_own_clock_error_grows() -> None:
-    """Regression test: the bound stayed at the error measured at the first start, so the node might never serve."""
+def test_first_node_raises_the_clock_error_bound_when_its_own_clock_error_grows() -> None:
+    """Regression test: the clock error bound stayed at the clock error measured at the first start. Once the error
+    grew beyond the bound, the node might never serve.
+    """
     world = LeaseWorld(seed=3, started=0)
     host = world.hosts[0]
     host.clock = _KernelClock(host.shared.loop, derive(1, "kernel"), host.shared.clock)
@@ -361,7 +369,7 @@ def test_first_node_raises_the_clock_bound_when_its_own_clock_error_grows() -> N
     assert world.hosts[1].ready
 
 
-def test_cluster_restarts_when_all_addresses_change_and_the_clock_bound_must_rise() -> None:
+def test_cluster_restarts_when_all_addresses_change_and_the_clock_error_bound_must_rise() -> None:
     world = LeaseWorld(seed=3)
     world.wait(3.0)
     for host in world.hosts:

@@ -1,4 +1,4 @@
-"""Timestamps pass 2^63 in May 2041, and end at 2^64 in 2112."""
+"""Tests with clocks set far in the future: timestamps exceed 2^63 in May 2041 and overflow 64 bits in 2112."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def test_cluster_works_when_timestamps_exceed_63_bits(monkeypatch, seed, workloa
     assert report.ok, story
 
 
-def test_a_clock_beyond_the_last_timestamp_is_refused(monkeypatch):
+def test_a_system_time_beyond_the_largest_representable_timestamp_is_refused(monkeypatch):
     monkeypatch.setattr("time.time_ns", lambda: 2 * MAY_2041_US * 1000)
     with pytest.raises(StoreError, match="the year 2112"):
         make_time_source("auto")

@@ -19,7 +19,9 @@ from txndb.sql.catalog.store import bootstrap_rows
     "read", ["SELECT v FROM t ORDER BY k", "SELECT v FROM t WHERE k = 1", "BEGIN READ ONLY"]
 )
 def test_t1_gateway_with_an_untrusted_clock_never_returns_stale_rows(read: str) -> None:
-    """The clock is three seconds slow and reports a large error. A snapshot at its time would miss recent commits."""
+    """The gateway's clock is three seconds slow and reports a large clock error. A read at that clock's time would
+    miss recent commits.
+    """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1), (2, 1)")
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (2)")
@@ -42,7 +44,9 @@ def _gc_thresholds(world: LeaseWorld) -> list[int]:
 
 
 def test_t1_leader_with_an_untrusted_clock_collects_no_garbage() -> None:
-    """The clock is far ahead and reports a large error. A GC threshold based on it would be in the future."""
+    """Every node's clock is ten seconds fast and reports a large clock error. A garbage collection threshold computed
+    from such a clock would lie in the future.
+    """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     for host in world.hosts:
@@ -76,7 +80,7 @@ def _skew_clocks(world: LeaseWorld) -> None:
     world.hosts[1].clock.jump(2_500_000)
 
 
-def test_t2_future_read_caused_by_clock_skew_is_reported_as_unavailable() -> None:
+def test_t2_read_at_a_future_timestamp_caused_by_clock_skew_is_reported_as_unavailable() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     connection = world.connect(2)
@@ -101,7 +105,9 @@ def test_t2_startup_waits_until_clock_skew_is_corrected() -> None:
 def test_t2_bootstrap_is_retried_when_the_clock_is_trusted_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The clock is untrusted for one second, between a new cluster's first read and its first commit."""
+    """The first node's clock error exceeds the bound for one second, between the read and the commit that initialize
+    a new cluster.
+    """
     world = LeaseWorld(started=0)
     host = world.hosts[0]
     attempts = []
@@ -141,7 +147,7 @@ def test_d4_ddl_does_not_wait_for_the_clock_of_a_node_that_is_ahead() -> None:
     assert _seconds(world, lambda: world.finish(ddl)) < 6
 
 
-def test_d1_commit_beyond_its_catalog_lease_aborts_without_commit_wait() -> None:
+def test_d1_commit_timestamped_after_catalog_lease_expiry_aborts_without_commit_wait() -> None:
     """A wrong clock chooses a commit timestamp far beyond the catalog lease's expiry.
 
     The transaction must abort at once instead of holding its locks until that time.
@@ -178,7 +184,7 @@ def test_joining_node_is_admitted_once_its_clock_synchronizes() -> None:
     assert world.node(3).node == 4
 
 
-def test_t1_leader_with_an_untrusted_clock_gives_up_its_leases() -> None:
+def test_t1_leader_with_an_untrusted_clock_gives_up_its_range_leases() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     first = next(n for n in (1, 2, 3) if any(r.range_id == 1 for r in world.node(n).store.leaders()))
@@ -224,7 +230,9 @@ def test_t1_clock_stays_trusted_unless_a_majority_disagrees_with_it() -> None:
 
 
 def test_t1_skew_between_nodes_that_claim_a_shared_clock_is_detected() -> None:
-    """Clones of a running machine have the same boot id, so the error bound is zero although their clocks differ."""
+    """Clones of a running machine have the same boot id, so their nodes assume a shared clock and use a clock error
+    bound of zero, although their clocks differ.
+    """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
     world.hosts[1].clock.jump(2_000)
@@ -240,7 +248,7 @@ def test_t1_skew_between_nodes_that_claim_a_shared_clock_is_detected() -> None:
 
 @pytest.mark.parametrize("declared_error_us", [0, 5_000])
 @pytest.mark.parametrize("empty", [True, False], ids=["newcomer", "restarted"])
-def test_t1_joining_node_that_wrongly_claims_a_shared_clock_raises_the_clock_bound(
+def test_t1_joining_node_that_wrongly_claims_a_shared_clock_raises_the_clock_error_bound(
     empty: bool, declared_error_us: int
 ) -> None:
     """A joining node has the cluster's host id, but its clock is 2 ms ahead.
@@ -266,7 +274,7 @@ def test_t1_joining_node_that_wrongly_claims_a_shared_clock_raises_the_clock_bou
 
 
 @pytest.mark.parametrize("empty", [True, False], ids=["newcomer", "restarted"])
-def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_clock_bound(
+def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_clock_error_bound(
     monkeypatch: pytest.MonkeyPatch, empty: bool
 ) -> None:
     """NTP may step the host's clock back soon after boot.
@@ -298,7 +306,7 @@ def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_clock_boun
 
 
 @pytest.mark.parametrize(("seed", "off_us"), [(1, 2_000), (3, -300_000)], ids=["one-host", "several-hosts"])
-def test_t1_node_reusing_a_dead_members_address_counts_once_in_clock_comparisons(
+def test_t1_node_reusing_a_dead_members_address_is_counted_only_once_in_clock_comparisons(
     seed: int, off_us: int
 ) -> None:
     """A live node and a dead member are registered at the same address.
@@ -318,7 +326,9 @@ def test_t1_node_reusing_a_dead_members_address_counts_once_in_clock_comparisons
 
 
 def test_t1_draining_does_not_transfer_a_lease_to_a_node_with_an_untrusted_clock() -> None:
-    """The leader stops gracefully. Both followers are up, but the clock of one has long been untrusted."""
+    """The Raft leader shuts down gracefully while one follower's clock error exceeds the cluster's bound. The range
+    lease must go to the other follower.
+    """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     world.hosts[1].clock.lose_bound(10_000_000)

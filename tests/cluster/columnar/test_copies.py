@@ -30,7 +30,7 @@ def sizes(world):
     )
 
 
-def test_large_table_gets_a_columnar_copy_on_its_second_scan_and_loses_it_when_unused(
+def test_large_table_gets_a_columnar_copy_on_its_second_scan_and_the_unused_copy_is_dropped(
     low_columnar_thresholds, monkeypatch
 ):
     world = with_table(rows=10, started=1)
@@ -162,7 +162,7 @@ def test_columnar_copies_are_disabled_when_disk_space_is_low(monkeypatch):
     assert not world.node(1).sql.columnar.copies.workers.is_running
 
 
-def test_columnar_copy_is_correct_when_a_new_column_reuses_a_rolled_back_position():
+def test_columnar_copy_is_correct_when_a_new_column_reuses_a_rolled_back_columns_position():
     world = with_table(rows=1, started=1)
     reader = forced(world)
     world.execute(

@@ -16,7 +16,7 @@ TOTAL = "SELECT v % 2, sum(v), avg(v), count(*) FROM t WHERE k > 1 GROUP BY 1 OR
 LOCKS = "the transaction takes locks, or has written to one of the tables"
 
 
-def test_every_replica_answers_with_the_latest_commit():
+def test_columnar_query_on_every_replica_sees_the_latest_commit():
     world = with_table()
     world.at(1, "ALTER TABLE t SPLIT AT VALUES (10)")
     readers = {node: forced(world, node) for node in (1, 2, 3)}
@@ -26,7 +26,7 @@ def test_every_replica_answers_with_the_latest_commit():
         assert outcome(world, reader, ROWS) == [node]
 
 
-def test_columnar_copies_are_used_only_by_reads_without_locks_or_own_writes():
+def test_columnar_copies_are_used_only_by_non_locking_reads_of_tables_the_transaction_has_not_written():
     world = with_table(started=1)
     world.at(1, "CREATE TABLE other (k int)")
     connection = forced(world)
@@ -99,7 +99,7 @@ def test_columnar_queries_raise_the_same_errors_as_the_row_engine():
     assert outcome(world, connection, query) == "DuckDB has stopped with OutOfRangeException"
 
 
-def test_row_security_applies_and_user_text_never_enters_duckdb_sql(monkeypatch):
+def test_row_security_applies_and_identifiers_and_literals_cannot_inject_sql_into_duckdb(monkeypatch):
     world, texts, query = with_table(started=1), [], DuckConnection.query
     monkeypatch.setattr(DuckConnection, "query", lambda *args: texts.append(args[1][0]) or query(*args))
     world.at(
@@ -156,7 +156,7 @@ def test_explain_reports_an_old_cluster_version_or_missing_duckdb(monkeypatch):
 
 
 def _place(world, *placement):
-    """Move the ranges of the table to these nodes, and return their leaseholders."""
+    """Move each range of table t to the corresponding nodes in `placement`, and return the ranges' leaseholders."""
     for one, nodes in zip(world.ranges(), placement, strict=True):
         for node in world.running():
             node.placement.replicate_queue.pinned[one.range_id] = nodes
@@ -181,7 +181,7 @@ SPREAD = (1, 2, 3), (3, 4, 5), (1, 4, 5)
 GROUPS = "SELECT w % 3, sum(w), avg(w), count(*), min(v) FROM t WHERE k > 1 GROUP BY 1 ORDER BY 1"
 
 
-def test_query_runs_on_one_node_that_has_all_ranges_even_after_replicas_move():
+def test_columnar_query_runs_on_one_node_that_has_all_ranges_even_after_replicas_move():
     world = _five_nodes()
     _place(world, (1, 2, 3), (1, 2, 3), (1, 2, 3))
     connections = {node: forced(world, node) for node in (3, 5)}
@@ -230,7 +230,7 @@ def test_followers_compute_partial_aggregates(fragments):
 
 
 @pytest.mark.parametrize("fault", ["fails", "is slow"])
-def test_only_the_fragment_of_a_failed_or_slow_replica_is_recomputed(fault, fragments, monkeypatch):
+def test_only_the_query_fragment_of_a_failed_or_slow_replica_is_recomputed(fault, fragments, monkeypatch):
     world = _five_nodes()
     _place(world, *SPREAD)
     connection = forced(world, 2)

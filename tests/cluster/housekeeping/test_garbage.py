@@ -1,4 +1,6 @@
-"""Garbage collection is cheap: dropped tables use range deletions, and data is not rescanned needlessly."""
+"""Tests that garbage collection is cheap: it deletes a dropped table's whole key span in one storage operation, and
+does not rescan data needlessly.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +69,7 @@ def test_dropped_large_table_is_readable_until_gc_removes_it_without_tombstones(
         count_keys(world, TABLES, prefix_end(TABLES), before)
 
 
-def test_range_deletion_makes_earlier_snapshots_too_old_even_without_mvcc_gc(
+def test_bulk_deletion_of_a_dropped_table_makes_earlier_snapshots_too_old_even_without_mvcc_gc(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(GarbageCollector, "_versions", lambda *_: None)
@@ -126,7 +128,7 @@ def test_old_cluster_version_deletes_a_large_table_key_by_key() -> None:
     assert versions(world) == {2 * ROWS}
 
 
-def test_commit_outcomes_are_scanned_for_gc_once_per_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_transaction_outcome_records_are_scanned_for_gc_once_per_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     walks, walk = [], maintenance.apply_outcome_gc
     monkeypatch.setitem(apply._HANDLERS, OutcomeGcCommand, lambda *args: walks.append(1) or walk(*args))
     world = with_table(LeaseWorld(started=1))

@@ -63,7 +63,7 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
 
 
 def test_split_waits_for_a_long_running_transaction_in_the_range(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a split, another node may lead the new right-hand range, and the transaction would lose its locks there."""
+    """A split could make an open transaction lose its locks, because another node may lead the new range."""
     _set_max_range_bytes(monkeypatch, 40_000)
     world = LeaseWorld()
     worker, writer = world.connect(1), world.connect(2)
@@ -134,7 +134,7 @@ def test_old_mvcc_versions_cause_a_split_only_at_eight_times_the_size_limit(
         assert len(world.execute(connection, "SHOW RANGES FROM TABLE t")) == ranges
 
 
-def test_range_too_large_for_a_snapshot_is_split_before_it_is_replicated(
+def test_range_too_large_for_a_raft_snapshot_is_split_before_it_is_replicated(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Adding a second voter that cannot receive its snapshot would block the range forever, because the quorum of a
@@ -156,7 +156,7 @@ def test_range_too_large_for_a_snapshot_is_split_before_it_is_replicated(
     assert world.at(3, "SELECT count(*), sum(k) FROM t") == [(400, sum(range(400)))]
 
 
-def test_unsplittable_range_too_large_for_a_snapshot_is_replicated_after_gc(
+def test_unsplittable_range_too_large_for_a_raft_snapshot_is_replicated_after_gc(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     _set_max_range_bytes(monkeypatch, 40_000)
@@ -175,7 +175,7 @@ def test_unsplittable_range_too_large_for_a_snapshot_is_replicated_after_gc(
 def test_ranges_with_two_replicas_get_a_third_before_others_get_a_second(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A range with two replicas is unavailable if either one fails."""
+    """A range with two replicas loses its quorum if either fails, so few ranges should be in that state at once."""
     _set_max_range_bytes(monkeypatch, 10_000)
     world = LeaseWorld(started=1)
     _fill(world, 400)
@@ -222,8 +222,8 @@ def test_meta_index_write_with_an_unknown_outcome_is_retried(
 
 @pytest.mark.parametrize("binary_version", [2, 3])
 def test_node_gets_no_replica_until_it_has_joined(binary_version: int) -> None:
-    """Regression test for a deadlock in new clusters: the range waited for its new voter, which cannot reply until it
-    is admitted, and the admission needed a write to that same range.
+    """Regression test for a deadlock in new clusters: a range made a joining node a Raft voter and waited for its
+    reply. The node could not reply until it had joined, and joining required a write to that same range.
     """
     world = LeaseWorld(started=1, binary_version=binary_version)
     world.wait(1.0)
@@ -240,8 +240,10 @@ def test_node_gets_no_replica_until_it_has_joined(binary_version: int) -> None:
     assert _replica_counts(world) == {2}
 
 
-def test_joining_node_does_not_become_a_voter_early_when_its_seed_restarts() -> None:
-    """The joining node learns of the restart before it is admitted, and could then look like a live member."""
+def test_joining_node_does_not_become_a_voter_early_when_its_seed_node_restarts() -> None:
+    """A joining node learns that its seed node restarted before the join is complete. The seed node must not mistake
+    it for a live member and make it a Raft voter.
+    """
     world = LeaseWorld(started=1, binary_version=2)
     world.wait(1.0)
     host = world.hosts[1]

@@ -24,7 +24,7 @@ def _startup_error(world: LeaseWorld, copy: SimHost) -> str:
     return errors[0].message
 
 
-def test_p7_copied_data_directory_is_refused_while_the_original_runs() -> None:
+def test_p7_copied_data_directory_is_refused_while_the_original_node_runs() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     copy = world.hosts[1].duplicate()
@@ -35,7 +35,9 @@ def test_p7_copied_data_directory_is_refused_while_the_original_runs() -> None:
 
 @pytest.mark.parametrize("original_runs", [True, False])
 def test_p7_outdated_copy_of_a_data_directory_is_refused(original_runs: bool) -> None:
-    """The original restarted after it was copied, so its peers recognize the copy even if the original is down."""
+    """A node restarts after its data directory was copied. Its peers can then tell that the copy is outdated, even
+    while the original node is down.
+    """
     world = LeaseWorld()
     copy = world.hosts[1].duplicate()
     world.restart(2)

@@ -17,7 +17,10 @@ SECOND = 1_000_000
 
 
 def run_rounds(detectors, rounds, reaches):
-    """Run probe rounds. A probe and its reply are delivered only if `reaches(sender, receiver)` is true."""
+    """Run `rounds` rounds in which every failure detector probes its peers.
+
+    A probe and its reply are delivered only if `reaches(sender, receiver)` is true.
+    """
     for _ in range(rounds):
         for me, detector in detectors.items():
             detector.next_round(detectors.keys() - {me}, (), SECOND)
@@ -73,7 +76,7 @@ def reports_sent(world, monkeypatch, seconds):
 
 
 @pytest.mark.parametrize(("version", "least", "most"), [(Since.GOSSIP, 10, 25), (Since.GOSSIP - 1, 50, 50)])
-def test_idle_node_reports_to_every_peer_only_at_old_cluster_versions(
+def test_idle_node_sends_status_reports_to_every_peer_only_at_old_cluster_versions(
     one_probe, monkeypatch, version, least, most
 ):
     world = LeaseWorld(started=6, machines=6, binary_version=version)
@@ -81,7 +84,7 @@ def test_idle_node_reports_to_every_peer_only_at_old_cluster_versions(
     assert least <= reports_sent(world, monkeypatch, 10) <= most
 
 
-def test_a_paused_node_is_replaced_but_one_behind_a_broken_link_is_not(one_probe):
+def test_replicas_move_off_a_paused_node_but_not_off_a_node_with_one_broken_link(one_probe):
     world = PlaceWorld(6, rebalance=False)
     world.network.block(both(1, 2))
     world.wait(10)
@@ -100,7 +103,7 @@ def test_only_the_node_with_the_wrong_clock_stops_serving(one_probe):
         assert [number for number in range(1, 7) if world.node(number).clock.contradicted] == [5]
 
 
-def test_full_disk_is_broadcast_without_waiting_for_probes(monkeypatch):
+def test_full_disk_status_is_broadcast_without_waiting_for_probes(monkeypatch):
     monkeypatch.setattr(failure_detector, "PROBES", 0)
     world = LeaseWorld()
     world.wait(2)

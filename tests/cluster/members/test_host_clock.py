@@ -21,7 +21,7 @@ UNSYNCHRONISED_US = 1 << 62
 
 
 def _parts_on(host_id: str) -> Parts:
-    """Return the simulator's node factory (`Parts`), configured to give every node this host id."""
+    """Return a factory for simulated nodes that gives every node the host id `host_id`."""
 
     async def open_core(env: SimEnvironment) -> NodeCore:
         node = await open_node(env)
@@ -32,7 +32,10 @@ def _parts_on(host_id: str) -> Parts:
 
 
 def _start(world: LeaseWorld, number: int, host_id: str, kernel_us: int = UNSYNCHRONISED_US) -> AutoClock:
-    """Restart a node on the given host with `--clock auto`, and wait three seconds. It may not be ready by then."""
+    """Restart a node on the given host with `--clock auto`, wait three simulated seconds, and return its clock.
+
+    The node may still be starting.
+    """
     machine = world.hosts[number - 1]
     machine.kill()
     machine.shared = msgspec.structs.replace(machine.shared, parts=_parts_on(host_id))
@@ -59,8 +62,8 @@ def _identity(world: LeaseWorld, number: int) -> Identity:
 
 
 @pytest.mark.parametrize("number", [1, 3])
-def test_t1_moving_a_node_to_another_host_raises_the_clock_bound(number: int) -> None:
-    """The move is detected both for a node that has a `--join` address (node 3) and for one that has none (node 1)."""
+def test_t1_moving_a_node_to_another_host_raises_the_clock_error_bound(number: int) -> None:
+    """A node detects that it is on a new host, whether it has a `--join` address (node 3) or not (node 1)."""
     world = LeaseWorld()
     clock = _start(world, number, "elsewhere", 8_000)
     assert world.hosts[number - 1].ready
@@ -70,7 +73,7 @@ def test_t1_moving_a_node_to_another_host_raises_the_clock_bound(number: int) ->
     assert world.at(number, "SELECT 1") == [(1,)]
 
 
-def test_t1_moved_node_does_not_serve_until_the_clock_bound_is_raised() -> None:
+def test_t1_node_moved_to_another_host_does_not_serve_until_the_clock_error_bound_is_raised() -> None:
     world = LeaseWorld()
     world.hosts[0].kill()
     _start(world, 3, "elsewhere", 8_000).jump(2_000)
@@ -86,7 +89,7 @@ def test_t1_moved_node_does_not_serve_until_the_clock_bound_is_raised() -> None:
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-def test_t1_moved_node_with_an_unsynchronized_clock_does_not_start() -> None:
+def test_t1_node_moved_to_another_host_with_an_unsynchronized_clock_does_not_start() -> None:
     """A node that was moved to a host with an unsynchronized clock fails to start twice, while its peers keep
     serving.
     """
@@ -101,8 +104,10 @@ def test_t1_moved_node_with_an_unsynchronized_clock_does_not_start() -> None:
     assert world.hosts[2].ready
 
 
-def test_moved_node_stuck_in_startup_does_not_prevent_other_nodes_from_restarting() -> None:
-    """The moved node keeps retrying, so a node that restarts meanwhile sees a member on another host."""
+def test_node_stuck_in_startup_after_changing_hosts_does_not_prevent_other_nodes_from_restarting() -> None:
+    """A node that was moved to another host keeps retrying its startup. A second node that restarts meanwhile sees a
+    member on another host, but must still start.
+    """
     world = LeaseWorld()
     _start(world, 3, "elsewhere")
     assert not world.hosts[2].ready
@@ -112,7 +117,7 @@ def test_moved_node_stuck_in_startup_does_not_prevent_other_nodes_from_restartin
     assert world.at(1, "SELECT 1") == [(1,)]
 
 
-def test_t1_moved_node_waits_at_startup_until_it_reaches_its_peers() -> None:
+def test_t1_node_moved_to_another_host_waits_at_startup_until_it_reaches_its_peers() -> None:
     world = LeaseWorld()
     _stop_all(world)
     errors: list[BaseException] = []
@@ -125,7 +130,7 @@ def test_t1_moved_node_waits_at_startup_until_it_reaches_its_peers() -> None:
 
 
 def test_nodes_of_a_rebooted_host_still_share_its_clock() -> None:
-    """The nodes restart one by one without a time daemon, and the error bound stays zero."""
+    """After their host reboots, the nodes restart one by one without NTP, and the clock error bound stays zero."""
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2, 3):
@@ -164,7 +169,7 @@ def test_rebooted_node_does_not_wait_for_a_member_that_never_started() -> None:
     assert world.hosts[0].ready
 
 
-def test_t1_restarting_a_node_left_on_the_old_host_raises_the_clock_bound() -> None:
+def test_t1_restarting_a_node_left_on_the_old_host_raises_the_clock_error_bound() -> None:
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2):
@@ -198,7 +203,7 @@ def test_t1_node_that_knows_only_the_old_addresses_of_moved_peers_rejoins() -> N
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-def test_t1_node_isolated_while_its_peers_moved_rejoins_with_a_raised_clock_bound() -> None:
+def test_t1_node_isolated_while_its_peers_moved_rejoins_with_a_raised_clock_error_bound() -> None:
     world = LeaseWorld()
     _start(world, 3, "host", 8_000)
     world.isolate(3)
@@ -210,7 +215,7 @@ def test_t1_node_isolated_while_its_peers_moved_rejoins_with_a_raised_clock_boun
 
 
 def _silence(world: LeaseWorld, number: int, seconds: float) -> None:
-    """Make a node fail requests for its host id for the given time, while its connections stay open."""
+    """Make a node fail every request for its host id during the next `seconds`, without closing its connections."""
     answers_us = world.loop.now_us + int(seconds * 1e6)
     node = world.node(number)
     on_call: Callable[..., Awaitable[bytes]] = node.on_call
@@ -224,7 +229,9 @@ def _silence(world: LeaseWorld, number: int, seconds: float) -> None:
 
 
 def test_t1_unresponsive_peer_is_not_assumed_to_be_on_the_same_host() -> None:
-    """After a partition heals, the first calls over an old connection get no reply."""
+    """After a network partition heals, a node's first requests for its peers' host ids get no reply. The node must
+    not conclude that those peers share its clock.
+    """
     world = LeaseWorld()
     _start(world, 3, "host", 8_000)
     world.isolate(3)
@@ -270,7 +277,7 @@ def test_t1_moved_nodes_stuck_in_startup_do_not_make_a_healthy_clock_untrusted()
     assert world.at(3, "SELECT 1") == [(1,)]
 
 
-def test_t1_minority_on_the_old_host_does_not_serve_until_the_clock_bound_is_raised() -> None:
+def test_t1_minority_on_the_old_host_does_not_serve_until_the_clock_error_bound_is_raised() -> None:
     """After most nodes move to a new host, they keep serving, while the node left behind waits for a larger clock
     error bound.
     """
@@ -289,7 +296,7 @@ def test_t1_minority_on_the_old_host_does_not_serve_until_the_clock_bound_is_rai
     assert _bounds(world) == [(16_000, 16_000)] * 3
 
 
-def test_t1_moving_all_nodes_to_separate_hosts_raises_the_clock_bound() -> None:
+def test_t1_moving_all_nodes_to_separate_hosts_raises_the_clock_error_bound() -> None:
     world = LeaseWorld()
     _stop_all(world)
     for number in (1, 2, 3):
@@ -311,7 +318,7 @@ def test_node_of_a_multi_host_cluster_can_move_while_a_member_is_down() -> None:
     assert _identity(world, 3).host_id == "elsewhere"
 
 
-def test_old_identity_without_a_host_id_uses_the_last_announced_host() -> None:
+def test_old_identity_record_without_a_host_id_uses_the_last_announced_host() -> None:
     world = LeaseWorld()
     node: Node = world.node(3)
     save_identity(node.engine, msgspec.structs.replace(_identity(world, 3), host_id=None))

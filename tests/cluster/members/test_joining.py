@@ -3,7 +3,7 @@
 from tests.support.cluster.lease_world import LeaseWorld
 
 
-def test_join_is_completed_by_another_member_if_the_seed_dies():
+def test_join_is_completed_by_another_member_if_the_seed_node_dies():
     world = LeaseWorld(machines=4)
     newcomer = world.hosts[3]
     newcomer.start()
@@ -15,7 +15,7 @@ def test_join_is_completed_by_another_member_if_the_seed_dies():
     assert newcomer.ready
 
 
-def test_restarted_member_stops_announcing_itself_to_a_dead_seed():
+def test_restarted_member_stops_announcing_itself_to_a_dead_seed_node():
     world = LeaseWorld()
     world.hosts[0].kill()
     world.restart(3)

@@ -19,7 +19,7 @@ from txndb.versions import BINARY_VERSION
 
 
 def test_new_address_of_a_member_is_used_before_it_is_committed() -> None:
-    """Committing the address needs a quorum, and the quorum may need the node at its new address."""
+    """Storing a member's new address requires a Raft quorum, which may be reachable only through that address."""
     world = LeaseWorld()
     first = world.node(1)
     world.hosts[1].kill()
@@ -46,8 +46,8 @@ def test_new_address_of_a_member_is_used_before_it_is_committed() -> None:
 
 @pytest.mark.parametrize("address", ["[::1]", "db..example:7433", "x" * 70 + ":7433", ""])
 def test_join_with_an_invalid_address_is_refused_without_using_a_node_id(address: str) -> None:
-    """If the join were accepted, every member would store the address, because it is distributed before any node
-    connects to it.
+    """A joining node's address is distributed before any member connects to it, so every member would store an
+    invalid address unless the join is refused.
     """
     world = LeaseWorld()
     first = world.node(1)
@@ -91,7 +91,7 @@ def _all_members_run(world: LeaseWorld, newcomer: SimHost) -> bool:
 
 @pytest.mark.parametrize("lost", [1, 2])
 @pytest.mark.parametrize("how", ["answer", "outcome", "newcomer"])
-def test_retried_join_leaves_no_phantom_member(lost: int, how: str) -> None:
+def test_retried_join_does_not_register_a_second_member(lost: int, how: str) -> None:
     """A retried join must not register a second node id that no process uses. Such a member would block every
     increase of the clock error bound.
 

@@ -66,7 +66,7 @@ def split_key_for(requests, **options):
 
 
 @pytest.mark.parametrize("crossing", [False, True])
-def test_load_split_is_skipped_if_it_would_force_two_phase_commits(crossing):
+def test_load_based_split_is_skipped_if_it_would_force_two_phase_commits(crossing):
     """A busy range is not split if its transactions write on both sides of the split key.
 
     They would need two-phase commit, which matters even though most requests are reads.
@@ -99,7 +99,9 @@ def locking_read_of(keys, mode=EXCLUSIVE, **options):
     ],
     ids=["reads", "batches", "transactions", "batch-locks", "batch-locks-version-3", "transaction-locks"],
 )
-def test_load_split_may_divide_batches_if_enabled_but_never_transactions(request_of, is_divided):
+def test_load_based_split_may_divide_statement_batches_if_enabled_but_never_transactions(
+    request_of, is_divided
+):
     rng = Random(1)
     requests = [request_of([b"%05d" % rng.randrange(1000) for _ in range(6)]) for _ in range(900)]
     assert split_key_for(requests) is None
@@ -138,7 +140,7 @@ def test_allocator_converges_to_one_replica_per_site(seed):
     assert all(len({node.locality for node in voters}) == len(voters) == 3 for voters, _ in ranges)
 
 
-def test_busy_node_sheds_a_lease_even_when_lease_counts_are_equal():
+def test_busy_node_transfers_a_range_lease_away_even_when_lease_counts_are_equal():
     busy, idle = (
         NodeView(n, live=True, is_eligible=True, leases=2, load=load) for n, load in ((1, 2000), (2, 0))
     )

@@ -9,7 +9,7 @@ def members(world):
     return [sorted(node.membership.members) for node in world.running()]
 
 
-def test_drained_node_holds_no_leases_until_it_restarts():
+def test_drained_node_holds_no_range_leases_until_it_restarts():
     world = PlaceWorld(3, 6)
     world.sql("ALTER NODE 1 DRAIN")
     world.until(lambda: world.leases() == [0, 3, 3], 3)
@@ -52,7 +52,7 @@ def test_node_decommissioned_while_unreachable_stops_when_it_returns(absence):
     assert world.log_lines_with("n3 this node is decommissioned") and members(world) == [[1, 2, 4]] * 3
 
 
-def test_T1_decommissioning_a_dead_node_unblocks_raising_the_clock_bound():
+def test_T1_decommissioning_a_dead_node_unblocks_raising_the_clock_error_bound():
     world = PlaceWorld(4, spare=1)
     world.hosts[3].kill()
     world.hosts[4].move()
@@ -64,7 +64,7 @@ def test_T1_decommissioning_a_dead_node_unblocks_raising_the_clock_bound():
     assert world.node(1).clock.error_bound_us > 0
 
 
-def test_zone_of_a_dropped_table_does_not_block_decommissioning():
+def test_zone_configuration_of_a_dropped_table_does_not_block_decommissioning():
     world = PlaceWorld(4)
     world.sql("CREATE TABLE u (k int)", "ALTER TABLE u CONFIGURE ZONE USING num_replicas = 4")
     world.until(lambda: world.sql("SHOW RANGES FROM TABLE u")[0][1] == "/u")
@@ -72,7 +72,7 @@ def test_zone_of_a_dropped_table_does_not_block_decommissioning():
     world.sql("DROP TABLE u", "ALTER NODE 4 DECOMMISSION")
 
 
-def test_nodes_draining_together_do_not_bounce_leases_between_them():
+def test_nodes_draining_together_do_not_bounce_range_leases_between_them():
     world = PlaceWorld(3)
     nodes = world.running()
     for host in world.hosts:
@@ -81,7 +81,7 @@ def test_nodes_draining_together_do_not_bounce_leases_between_them():
     assert sum(node.store.flush_loop.elections_won for node in nodes) <= 3
 
 
-def test_new_node_counts_as_a_replacement_before_its_first_status_report(monkeypatch):
+def test_new_node_can_replace_a_decommissioning_node_before_its_first_status_report(monkeypatch):
     world = PlaceWorld(3, spare=1)
     with monkeypatch.context() as patch:
         patch.setattr("txndb.cluster.placement.store_pool.StorePool.greet", lambda *_, **__: None)

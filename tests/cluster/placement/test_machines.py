@@ -30,7 +30,7 @@ def test_ranges_have_one_replica_per_machine_as_machines_are_added(monkeypatch):
     world.assert_consistent()
 
 
-def test_allocator_prefers_a_new_machine_over_balance_between_regions():
+def test_allocator_prefers_a_machine_without_a_replica_over_balance_between_regions():
     def view(node, region, machine):
         return NodeView(node, (f"region={region}", *on_machines(machine)), live=True, is_eligible=True)
 
@@ -40,7 +40,7 @@ def test_allocator_prefers_a_new_machine_over_balance_between_regions():
     assert choose_change(voters, others[:1], Zone(num_replicas=4), balance=True) is None
 
 
-def test_nodes_of_one_machine_count_once_in_clock_comparisons():
+def test_nodes_of_one_machine_are_counted_as_one_clock_in_clock_comparisons():
     world = LeaseWorld(started=6, machines=6, localities=on_machines(*"abcaaa"))
     for number in (1, 4, 5, 6):
         world.hosts[number - 1].clock.jump(5_000_000)

@@ -13,7 +13,10 @@ from txndb.storage import mvcc
 
 
 def before_the_merge(monkeypatch, do):
-    """Run `do` once, when all replicas of the right range are frozen. Return a predicate for whether it has run."""
+    """Run `do` once, just before a range merge, when all replicas of the right-hand range are frozen.
+
+    Return a function that tells whether `do` has run.
+    """
     repeat_until_idle, due = MergeQueue._repeat_until_idle, [do]
 
     async def intercepted(self, key, request):
@@ -81,7 +84,7 @@ def test_P3_merge_completes_after_all_nodes_lose_power(monkeypatch, after_us):
     world.assert_consistent()
 
 
-def test_K1_merge_waits_until_locks_are_released():
+def test_K1_range_merge_waits_until_locks_are_released():
     world = PlaceWorld(3, 2, range_merge_after=1_000_000)
     world.sql("BEGIN", "UPDATE t SET v = '' WHERE k = 1")
     world.at(2, "ALTER TABLE t UNSPLIT ALL")
@@ -121,7 +124,7 @@ def test_G5_replica_that_was_uninitialized_during_a_merge_is_cleaned_up(monkeypa
     world.until(lambda: list(world.node(3).store.slots) == [1], 6)
 
 
-def test_G14_refused_merge_is_retried_with_backoff():
+def test_G14_refused_range_merge_is_retried_with_backoff():
     # Rebalancing is off because a new leader would reset the backoff.
     world = PlaceWorld(3, 2, range_merge_after=1, rebalance=False)
     world.sql("BEGIN", "UPDATE t SET v = 'y' WHERE k = 1")

@@ -6,7 +6,7 @@ from txndb.sim.machine.network import NetworkOptions
 from txndb.sim.nemesis import both
 
 
-def test_G10_a_dead_node_is_replaced_and_cleans_up_when_it_comes_back():
+def test_G10_a_dead_node_is_replaced_and_deletes_its_stale_replicas_when_it_comes_back():
     world = PlaceWorld(4, 3, rebalance=False)
     world.wait(4)  # Let the ranges quiesce.
     world.hosts[2].kill()
@@ -67,7 +67,7 @@ def test_G11_range_with_the_fewest_live_voters_is_repaired_first():
     assert next(iter(replicate_queue.changing)) == last.range_id
 
 
-def test_ranges_quiesce_while_a_node_is_down_and_it_catches_up_on_restart():
+def test_ranges_quiesce_while_a_node_is_down_and_the_node_catches_up_on_restart():
     world = PlaceWorld(3, 4)
     world.hosts[2].kill()
     world.sql("UPDATE t SET v = 'new'")
@@ -76,7 +76,7 @@ def test_ranges_quiesce_while_a_node_is_down_and_it_catches_up_on_restart():
     world.assert_consistent()
 
 
-def test_quiesced_ranges_are_repaired_despite_infrequent_scans(monkeypatch):
+def test_quiesced_ranges_are_repaired_despite_infrequent_background_checks(monkeypatch):
     monkeypatch.setattr("txndb.cluster.replicas.quiescence.RANGES_A_TURN", 1)
     monkeypatch.setattr("txndb.cluster.housekeeping.background.BackgroundTasks._collect", lambda self: None)
     world = PlaceWorld(4, 6, rebalance=False)

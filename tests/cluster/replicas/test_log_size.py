@@ -32,7 +32,7 @@ def write(range_id: int) -> OnePhaseCommand:
 
 
 def grow_and_compact(world: StoreWorld, size: int = 2 * OPTIONS.log_bytes_max) -> int:
-    """Write to the busy range, compact once, and return the size of the log's files."""
+    """Write `size` bytes to the range `BUSY`, compact the Raft log once, and return the log's size on disk."""
     for _ in range(size // WRITE_BYTES):
         world.append(BUSY, write(BUSY))
         world.settle()
@@ -68,7 +68,7 @@ def idle_entries(world: StoreWorld) -> list[int]:
 
 @pytest.mark.parametrize("ranges", [2, 20])
 @pytest.mark.parametrize("restarts", [False, True])
-def test_idle_ranges_do_not_pin_old_log_segments(ranges: int, restarts: bool) -> None:
+def test_idle_ranges_do_not_pin_old_raft_log_segments(ranges: int, restarts: bool) -> None:
     world = new_world(ranges)
     for range_id in [*range(1, ranges + 1), *[BUSY] * 30]:
         world.append(range_id, write(range_id))
@@ -78,7 +78,7 @@ def test_idle_ranges_do_not_pin_old_log_segments(ranges: int, restarts: bool) ->
     assert grow_and_compact(world, size=0) <= OPTIONS.recent_log_bytes
 
 
-def test_removed_replica_does_not_pin_log_segments() -> None:
+def test_removed_replica_does_not_pin_raft_log_segments() -> None:
     world = with_proposals(30, are_committed=False)
     world.loop.call_soon(world.store.lifecycle.destroy, world.store.slots[IDLE])
     world.settle()
@@ -86,7 +86,7 @@ def test_removed_replica_does_not_pin_log_segments() -> None:
 
 
 @pytest.mark.parametrize("silence_us", [0, HEARTBEAT_MISSED_US + 1], ids=["lagging", "dead"])
-def test_entries_are_kept_for_a_follower_only_within_the_log_size_limit(silence_us: int) -> None:
+def test_raft_entries_are_kept_for_a_follower_only_within_the_log_size_limit(silence_us: int) -> None:
     world = with_proposals(3, are_committed=True)
     world.wait_us(silence_us)
     grow_and_compact(world, size=OPTIONS.log_bytes_max // 2)
@@ -96,7 +96,9 @@ def test_entries_are_kept_for_a_follower_only_within_the_log_size_limit(silence_
 
 
 @pytest.mark.parametrize("sends_snapshot", [False, True], ids=["uncommitted", "behind a snapshot"])
-def test_compaction_moves_entries_that_are_still_needed_out_of_old_segments(sends_snapshot: bool) -> None:
+def test_raft_log_compaction_moves_entries_that_are_still_needed_out_of_old_segments(
+    sends_snapshot: bool,
+) -> None:
     world = with_proposals(3, are_committed=sends_snapshot)
     world.store.slots[IDLE].replica.is_sending_snapshot = sends_snapshot
     entries = idle_entries(world)
@@ -105,7 +107,7 @@ def test_compaction_moves_entries_that_are_still_needed_out_of_old_segments(send
     assert idle_entries(world) == entries
 
 
-def test_compaction_does_not_repeatedly_rewrite_entries_that_exceed_the_size_limit() -> None:
+def test_raft_log_compaction_does_not_repeatedly_rewrite_entries_that_exceed_the_size_limit() -> None:
     world = with_proposals(100, are_committed=False)
     grow_and_compact(world)
     flushes = world.store.flush_loop.flush_count
@@ -113,7 +115,7 @@ def test_compaction_does_not_repeatedly_rewrite_entries_that_exceed_the_size_lim
     assert world.store.flush_loop.flush_count == flushes
 
 
-def test_compaction_does_not_rewrite_entries_on_a_full_disk() -> None:
+def test_raft_log_compaction_does_not_rewrite_entries_on_a_full_disk() -> None:
     world = with_proposals(3, are_committed=False)
     world.store.capacity.free_bytes = 0
     grow_and_compact(world)

@@ -52,7 +52,7 @@ def test_idle_cluster_quiesces_and_a_statement_wakes_it() -> None:
     assert not all(quiesced_flags(world, leader_of_range_1(world)))
 
 
-def test_write_succeeds_after_a_quiesced_leader_is_killed() -> None:
+def test_write_succeeds_after_the_leader_of_a_quiesced_range_is_killed() -> None:
     world = idle_world()
     leader = leader_of_range_1(world)
     other = 1 + leader % 3
@@ -61,7 +61,7 @@ def test_write_succeeds_after_a_quiesced_leader_is_killed() -> None:
 
 
 def test_killed_quiesced_leader_is_replaced_without_any_request() -> None:
-    """The followers are quiesced too. Their nodes wake them when the connection to the leader closes."""
+    """The followers of a quiesced range wake up and hold an election when their connection to the leader closes."""
     world = idle_world()
     leader = leader_of_range_1(world)
     world.hosts[leader - 1].kill()
@@ -70,7 +70,7 @@ def test_killed_quiesced_leader_is_replaced_without_any_request() -> None:
     assert any(r.range_id == 1 for n in others for r in world.node(n).store.leaders())
 
 
-def test_write_succeeds_after_a_quiesced_leader_is_isolated() -> None:
+def test_write_succeeds_after_the_leader_of_a_quiesced_range_is_isolated() -> None:
     world = idle_world()
     leader = leader_of_range_1(world)
     other = 1 + leader % 3

@@ -1,4 +1,4 @@
-"""An unreadable Raft log entry stops the node, because the step that needs it cannot finish (rules P1 and P6)."""
+"""A node stops if it cannot read a Raft log entry, because Raft cannot continue without it (rules P1 and P6)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from txndb.sim.machine.loop import ProcessEnded
 
 
 @pytest.mark.parametrize("fault", ["rot", "read"])
-def test_p6_node_stops_if_it_cannot_read_an_old_log_entry(fault: str) -> None:
+def test_p6_node_stops_if_it_cannot_read_an_old_raft_log_entry(fault: str) -> None:
     """The test injects an I/O error or corruption into a log entry that is only on disk.
 
     A leader reads such entries to catch up a lagging follower.

@@ -26,7 +26,7 @@ NOW = Timestamp(0)
 
 
 def leader(world: StoreWorld, range_id: int = 1) -> Replica:
-    """Return the range's replica once it serves as leaseholder."""
+    """Wait until the store's replica of the range is serving as leaseholder, and return that replica."""
     world.settle()
     world.wait_us(1_000)
     replica = world.store.slots[RangeId(range_id)].replica
@@ -53,7 +53,7 @@ def prepare(world: StoreWorld, name: str, key: bytes) -> api.Response:
 
 
 def applied_replicas(replica: Replica) -> list[ReplicaId]:
-    """Return the range's replicas according to the applied descriptor."""
+    """Return the replica ids listed in the latest range descriptor that `replica` has applied."""
     assert replica.state is not None
     return list(replica.state.descriptor.replicas)
 
@@ -65,7 +65,7 @@ def fill_disk(world: StoreWorld) -> None:
 
 
 def test_R3_not_leaseholder_response_includes_the_range_descriptor() -> None:
-    """The caller's cached descriptor may be so stale that it lists no current replica."""
+    """The caller needs the current range descriptor, because its cached copy may list no current replica."""
     world = StoreWorld(descriptor(1, b"a", b"z"))
     answer = world.ask(api.Describe(b"b"))
     assert answer == api.NotLeaseholder(
@@ -122,7 +122,9 @@ def test_P1_writes_are_accepted_again_when_disk_space_is_freed() -> None:
 
 
 def test_repeated_add_replica_request_does_not_add_the_replica_twice() -> None:
-    """The second request arrives when the configuration change is committed but not yet applied."""
+    """A duplicate `AddReplica` request arrives when the original request's Raft configuration change is committed but
+    not yet applied.
+    """
     world = StoreWorld(alone())
     replica = leader(world)
     ask = api.AddReplica(b"b", NodeId(1))
@@ -139,8 +141,8 @@ def test_repeated_add_replica_request_does_not_add_the_replica_twice() -> None:
 
 
 def test_no_replica_is_added_while_a_configuration_change_is_unapplied() -> None:
-    """Regression test: a second change was based on the outdated configuration. Raft rejected it, which crashed the
-    leader.
+    """Regression test: a leader proposed a Raft configuration change before it had applied the previous change. Raft
+    rejected the proposal, which crashed the leader.
     """
     world = StoreWorld(alone())
     replica = leader(world)
@@ -166,7 +168,9 @@ def test_no_replica_is_added_while_a_configuration_change_is_unapplied() -> None
 
 
 def test_deposed_leader_neither_adds_a_replica_nor_crashes() -> None:
-    """The leader has seen a higher term, but the flush that makes it a follower has not finished."""
+    """A leader considers adding a replica after it has seen a higher Raft term, but before it has flushed that term
+    to the Raft log and stopped serving.
+    """
     world = StoreWorld(alone())
     replica = leader(world)
     split_queue = SplitQueue(cast(Any, StubNode(world)))
@@ -197,7 +201,7 @@ def test_mvcc_gc_continues_in_chunks_until_all_old_versions_are_removed(
     assert len(list(world.engine.iterate(*versions))) == 2
 
 
-def test_gc_removes_all_commit_outcomes_of_one_key_in_several_chunks(
+def test_gc_removes_all_transaction_outcome_records_stored_under_one_key_in_several_chunks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Twenty transaction outcome records are stored under the same key.
@@ -269,7 +273,7 @@ def collect(
 
 
 class StubNode:
-    """A stub with the parts of a node that background tasks use."""
+    """A stand-in for `Node` with only the attributes that the split queue and the garbage collector use."""
 
     def __init__(self, world: StoreWorld) -> None:
         self.scheduler = Scheduler(lambda: world.loop.now_us)

@@ -39,7 +39,7 @@ def start_adding_replica(**options):
     return world
 
 
-def test_interrupted_snapshot_resumes_and_does_not_block_commits():
+def test_interrupted_raft_snapshot_resumes_and_does_not_block_commits():
     world = start_adding_replica()
     began_us, incoming = world.loop.now_us, wait_for_partial_snapshot(world, 4)
     assert incoming.size_bytes < 1.2 * RATE * (world.loop.now_us - began_us) / 1e6
@@ -63,7 +63,7 @@ def test_interrupted_snapshot_resumes_and_does_not_block_commits():
 
 
 @pytest.mark.parametrize("number", [1, 4], ids=["sender", "receiver"])
-def test_snapshot_restarts_after_the_sender_or_receiver_crashes(number):
+def test_raft_snapshot_restarts_after_the_sender_or_receiver_crashes(number):
     world = start_adding_replica()
     wait_for_partial_snapshot(world, 4)
     world.hosts[number - 1].power_off()
@@ -72,14 +72,14 @@ def test_snapshot_restarts_after_the_sender_or_receiver_crashes(number):
     world.assert_consistent()
 
 
-def test_partial_snapshot_is_deleted_when_the_replica_change_is_cancelled():
+def test_partial_raft_snapshot_is_deleted_when_the_replica_change_is_cancelled():
     world = start_adding_replica()
     wait_for_partial_snapshot(world, 4)
     world.sql("ALTER RANGE default CONFIGURE ZONE DISCARD")
     world.until(lambda: not stored_key_count(world, 4) and not world.node(4).store.slots, 3)
 
 
-def test_voter_restarted_during_a_snapshot_can_still_vote():
+def test_voter_restarted_during_a_raft_snapshot_can_still_vote():
     world = PlaceWorld(raft=RaftOptions(**SHORT_LOGS), snapshot_rate=RATE)
     world.isolate(3)
     world.sql(*["UPDATE t SET v = v"] * 2)
@@ -91,7 +91,7 @@ def test_voter_restarted_during_a_snapshot_can_still_vote():
     world.assert_consistent()
 
 
-def test_writes_are_throttled_so_that_a_snapshot_need_not_be_resent(monkeypatch):
+def test_writes_are_throttled_so_that_a_raft_snapshot_need_not_be_resent(monkeypatch):
     world = start_adding_replica(
         raft=RaftOptions(keep_bytes=20_000, compact_every_us=100_000, truncate_entries_min=1)
     )
@@ -103,7 +103,7 @@ def test_writes_are_throttled_so_that_a_snapshot_need_not_be_resent(monkeypatch)
     assert world.node(1).placement.sender.sent_bytes < 1.2 * incoming.size_bytes
 
 
-def test_snapshots_are_not_resumed_before_cluster_version_3(monkeypatch):
+def test_raft_snapshots_are_not_resumed_before_cluster_version_3(monkeypatch):
     asked = []
 
     async def ask(self, to, subject, *_, **__):

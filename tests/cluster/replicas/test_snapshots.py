@@ -1,4 +1,4 @@
-"""Sending Raft snapshots: queueing, lost peers, and changes of term before the stream ends."""
+"""Tests of sending Raft snapshots: queueing, disconnected peers, and Raft term changes before delivery."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ WHOLE = descriptor(1, b"a", b"z")
 
 
 def show_an_empty_log(world: StoreWorld, range_id: int = 1) -> None:
-    """Make node 3 report an empty log, so that it needs a snapshot."""
+    """Make node 3 report an empty Raft log to the leader, so that the leader must send it a Raft snapshot."""
     world.step(range_id, AppendResponse(ME, THIRD, TERM, 10, 0, True, 0, 0))
 
 
 class FakeTransport:
-    """A fake transport that accepts snapshots and drops all other messages."""
+    """A fake network transport that records the recipients of Raft snapshots and drops all other messages."""
 
     def __init__(self) -> None:
         self.taken: list[NodeId] = []
@@ -52,7 +52,7 @@ def sender(world: StoreWorld) -> tuple[Node, FakeTransport]:
     return node_over(world), wire
 
 
-def test_snapshot_cancelled_before_its_task_starts_is_sent_again() -> None:
+def test_raft_snapshot_cancelled_before_its_task_starts_is_sent_again() -> None:
     """A task that is cancelled before it starts never runs its coroutine, so the cleanup must happen outside it.
     Otherwise Raft would wait for the snapshot forever and send the follower no entries.
     """
@@ -77,9 +77,9 @@ def test_snapshot_cancelled_before_its_task_starts_is_sent_again() -> None:
 
 
 def queue_four_snapshots() -> tuple[StoreWorld, Node, FakeTransport]:
-    """Set up a node that leads four ranges and must send node 3 a snapshot of each.
+    """Set up a node that leads four ranges and must send node 3 a Raft snapshot of each.
 
-    Its transport blocks their delivery.
+    The returned transport blocks the snapshots until its `clear` event is set.
     """
     boundaries = b"abcde"
     world = StoreWorld(
@@ -95,8 +95,8 @@ def queue_four_snapshots() -> tuple[StoreWorld, Node, FakeTransport]:
     return world, node, wire
 
 
-def test_snapshots_are_sent_one_at_a_time() -> None:
-    """Concurrent snapshots would delay commits (rule G8)."""
+def test_raft_snapshots_are_sent_one_at_a_time() -> None:
+    """Sending several Raft snapshots at once would delay transaction commits (rule G8)."""
     world, node, wire = queue_four_snapshots()
     assert wire.in_progress == 1
     wire.clear.set()
@@ -104,7 +104,7 @@ def test_snapshots_are_sent_one_at_a_time() -> None:
     assert wire.taken == [3] * 4 and not node.placement.sender.in_progress
 
 
-def test_queued_snapshots_are_requested_again_after_the_peer_reconnects() -> None:
+def test_queued_raft_snapshots_are_requested_again_after_the_peer_reconnects() -> None:
     world, node, wire = queue_four_snapshots()
     world.loop.call_soon(node.on_peer_down, NodeId(3))
     world.settle()
@@ -117,7 +117,7 @@ def test_queued_snapshots_are_requested_again_after_the_peer_reconnects() -> Non
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["follows", "leads again"])
-def test_snapshot_is_sent_only_in_the_term_in_which_it_was_requested(again: bool) -> None:
+def test_raft_snapshot_is_sent_only_in_the_term_in_which_it_was_requested(again: bool) -> None:
     """Regression test: Raft requested a snapshot before a log flush, and the node sent it afterwards, labeled with
     a newer term in which it was no longer leader.
 
@@ -141,7 +141,7 @@ def test_snapshot_is_sent_only_in_the_term_in_which_it_was_requested(again: bool
     assert not terms
 
 
-def test_snapshot_requested_during_a_flush_is_sent_after_it() -> None:
+def test_raft_snapshot_requested_during_a_log_flush_is_sent_after_the_flush() -> None:
     world = StoreWorld(WHOLE)
     replica = lead(world)
     replica.raft.propose(b"", world.loop.now_us)

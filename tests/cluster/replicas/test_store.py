@@ -36,7 +36,7 @@ LEFT, RIGHT = descriptor(1, b"a", b"m", 2), descriptor(2, b"m", b"z", 2)
 
 
 def filler(generation: int = 1) -> OutcomeGcCommand:
-    """Return a command with almost no effect, to fill the log."""
+    """Return a Raft command with almost no effect, for filling the Raft log."""
     return OutcomeGcCommand(TERM, generation, Timestamp(1), b"a", b"b", 1)
 
 
@@ -89,7 +89,7 @@ def first_append_of_right_half(world: StoreWorld) -> list[bool]:
     return [message.rejected for message in world.sent if isinstance(message, AppendResponse)]
 
 
-def test_follower_that_applies_a_split_late_needs_no_snapshot() -> None:
+def test_follower_that_applies_a_split_late_needs_no_raft_snapshot() -> None:
     world = StoreWorld(WHOLE)
     assert first_append_of_right_half(world) == []
     world.append(1)
@@ -98,15 +98,15 @@ def test_follower_that_applies_a_split_late_needs_no_snapshot() -> None:
     assert first_append_of_right_half(world) == [False]
 
 
-def test_follower_that_never_applies_a_split_eventually_requests_a_snapshot() -> None:
+def test_follower_that_never_applies_a_split_eventually_requests_a_raft_snapshot() -> None:
     world = StoreWorld(WHOLE)
     answers = [first_append_of_right_half(world) for _ in range(EARLY_APPENDS_MAX + 1)]
     assert answers == [[]] * EARLY_APPENDS_MAX + [[True]]
 
 
 def test_P5_replica_replaced_by_a_split_does_not_cause_a_double_vote() -> None:
-    """An uninitialized replica must not vote while a split replaces it. The new replica would not know of that vote,
-    and could vote again.
+    """An uninitialized replica must not vote in a Raft election while a range split is replacing it with an
+    initialized replica. The replacement would not know of that vote, and could vote again in the same term.
     """
     world = StoreWorld(WHOLE)
     world.ask_vote(2, FIRST, TERM)
@@ -124,7 +124,7 @@ def test_P5_replica_replaced_by_a_split_does_not_cause_a_double_vote() -> None:
     assert len(world.votes(TERM + 1)) == 1
 
 
-def test_L3_new_right_half_of_a_split_may_vote_immediately() -> None:
+def test_L3_replica_created_by_a_split_may_vote_immediately() -> None:
     """A replica created by a split has never acknowledged a leader, so its vote cannot break any leader's lease."""
     world = StoreWorld(WHOLE)
     world.append(1)
@@ -138,7 +138,7 @@ def test_L3_new_right_half_of_a_split_may_vote_immediately() -> None:
 # -- snapshots -------------------------------------------------------------------------------------------------
 
 
-def test_P5_snapshot_overlapping_a_split_in_progress_is_refused() -> None:
+def test_P5_raft_snapshot_overlapping_a_split_in_progress_is_refused() -> None:
     """During a split, the right-hand range's keys are in the storage engine, but no initialized replica owns them
     yet. A snapshot must not overwrite them.
     """
@@ -154,8 +154,8 @@ def test_P5_snapshot_overlapping_a_split_in_progress_is_refused() -> None:
     assert world.descriptors[2] == RIGHT
 
 
-def test_P5_snapshot_overlapping_one_being_installed_is_refused() -> None:
-    """A snapshot's key span is reserved from the moment Raft accepts it."""
+def test_P5_raft_snapshot_overlapping_another_being_installed_is_refused() -> None:
+    """Once Raft accepts a snapshot, the store reserves its key span and refuses snapshots that overlap the span."""
     world = StoreWorld()
     assert world.offer(RIGHT, 20)
     world.until_waiting(world.engine_calls)
@@ -168,7 +168,7 @@ def test_P5_snapshot_overlapping_one_being_installed_is_refused() -> None:
 
 
 @pytest.mark.parametrize("voting", [False, True], ids=["new", "voting"])
-def test_P5_snapshot_overlapping_one_that_raft_has_not_processed_is_refused(voting: bool) -> None:
+def test_P5_raft_snapshot_overlapping_another_that_raft_has_not_processed_is_refused(voting: bool) -> None:
     """A snapshot taken before a split overlaps a snapshot of the new right-hand range.
 
     Both are valid, but the second to arrive is refused and must be resent.
@@ -184,8 +184,10 @@ def test_P5_snapshot_overlapping_one_that_raft_has_not_processed_is_refused(voti
     assert not world.failures and (world.applied(1), world.applied(2)) == (15, 20)
 
 
-def test_truncation_and_validation_skip_a_range_that_is_installing_a_snapshot() -> None:
-    """During the installation, the log, the engine and the in-memory state disagree."""
+def test_log_truncation_and_validation_skip_a_range_that_is_installing_a_raft_snapshot() -> None:
+    """While a Raft snapshot is being installed, the range's Raft log, its data in the storage engine and its
+    in-memory state are inconsistent with each other.
+    """
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 300)
     world.settle()
@@ -199,8 +201,8 @@ def test_truncation_and_validation_skip_a_range_that_is_installing_a_snapshot() 
     world.store.validate()
 
 
-def test_stale_snapshot_rejected_by_raft_does_not_block_the_next_one() -> None:
-    """The follower has already applied all of the first snapshot, but needs the second."""
+def test_stale_raft_snapshot_rejected_by_raft_does_not_block_the_next_one() -> None:
+    """A follower receives a Raft snapshot older than its applied index, and then a newer one that it must install."""
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 30)
     world.settle()
@@ -214,7 +216,7 @@ def test_stale_snapshot_rejected_by_raft_does_not_block_the_next_one() -> None:
     assert world.applied(1) == 900
 
 
-def test_P4_snapshot_intent_is_durable_before_any_data_is_replaced() -> None:
+def test_P4_raft_snapshot_intent_is_durable_before_any_data_is_replaced() -> None:
     """The store logs its intent to install a snapshot first.
 
     If it crashes between writing the data and resetting the Raft log, that record lets recovery finish the
@@ -238,7 +240,7 @@ def test_P4_snapshot_intent_is_durable_before_any_data_is_replaced() -> None:
 # -- durability (P1) -------------------------------------------------------------------------------------------
 
 
-def test_P1_nothing_is_acknowledged_before_it_is_durable() -> None:
+def test_P1_raft_append_is_not_acknowledged_before_it_is_durable() -> None:
     world = StoreWorld(WHOLE)
     world.append(1)
     world.turn()
@@ -259,7 +261,9 @@ def test_P1_failed_log_flush_stops_the_node_and_sends_nothing() -> None:
 
 
 def test_flush_failure_during_close_is_not_reported_by_the_flush_loop() -> None:
-    """The closing node sees the error in its final flush. An unawaited future would report it a second time."""
+    """A node that is shutting down sees the disk error in its final Raft log flush. The flush loop must not report
+    the same error again through an unawaited future.
+    """
     world = StoreWorld(WHOLE)
     world.append(1)
     world.turn()
@@ -273,10 +277,12 @@ def test_flush_failure_during_close_is_not_reported_by_the_flush_loop() -> None:
 @pytest.mark.parametrize(
     "error", [StoreError("a write failed: EIO"), OSError("no more")], ids=["store", "system"]
 )
-def test_P1_engine_failure_while_applying_entries_stops_the_node(
+def test_P1_storage_engine_failure_while_applying_entries_stops_the_node(
     error: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The error must stop the node, and not merely fail a compaction task that is waiting for the same flush."""
+    """A storage engine error must stop the node, and not merely fail a log compaction task that is waiting for the
+    same Raft log flush.
+    """
     world = StoreWorld(WHOLE)
     world.append(1, filler(), filler())
     world.settle()
@@ -305,7 +311,9 @@ def test_P1_engine_failure_while_applying_entries_stops_the_node(
 def test_appends_to_a_lagging_follower_respect_the_inflight_byte_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The messages of one loop iteration share a frame, and an oversized frame would be dropped entirely."""
+    """Raft messages sent to a peer in one event loop iteration share a network frame, and an oversized frame would be
+    dropped entirely.
+    """
     world = StoreWorld(WHOLE)
     replica = lead(world)
     monkeypatch.setattr(replica, "apply", lambda entries: None)
@@ -355,7 +363,7 @@ def test_B5_leader_with_a_hung_disk_stops_sending_and_applying_after_one_append(
     assert world.applied(1) == index
 
 
-def test_a_committed_entry_does_not_wait_for_the_sync_of_a_later_one() -> None:
+def test_committed_raft_entry_is_applied_without_waiting_for_the_fsync_of_a_later_entry() -> None:
     world = StoreWorld(WHOLE)
     replica = lead(world)
     index = propose_and_turn(world)
@@ -384,8 +392,8 @@ def test_follower_not_needed_for_quorum_gets_entries_after_a_short_delay() -> No
 # -- log truncation (P3) ---------------------------------------------------------------------------------------
 
 
-def test_P3_log_is_truncated_only_up_to_the_index_applied_before_the_engine_sync() -> None:
-    """Entries that are applied during the sync may not be durable in the engine."""
+def test_P3_log_is_truncated_only_up_to_the_index_applied_before_the_storage_engine_sync() -> None:
+    """Entries applied while the storage engine syncs to disk may not be durable, so the Raft log must keep them."""
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 300)
     world.settle()
@@ -403,7 +411,7 @@ def test_P3_log_is_truncated_only_up_to_the_index_applied_before_the_engine_sync
     assert "sync" in world.story and log.first_index() == 311
 
 
-def test_P3_memtable_flush_directly_follows_a_sync() -> None:
+def test_P3_memtable_flush_directly_follows_a_write_ahead_log_sync() -> None:
     """RocksDB recovers from its write-ahead log, so a memtable may be flushed only when all its writes are durable."""
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 3)
@@ -423,7 +431,7 @@ def test_P3_memtable_flush_directly_follows_a_sync() -> None:
     assert not world.engine.grown
 
 
-def test_log_of_a_constantly_busy_range_is_truncated() -> None:
+def test_raft_log_of_a_constantly_busy_range_is_truncated() -> None:
     """Under load, a range always has a Raft `Ready` in progress, so truncation cannot wait for it to be idle."""
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 300)
@@ -491,7 +499,7 @@ def test_store_accepts_the_plain_handle_that_uvloop_returns_for_short_timers(
 
 
 def _commit_entries(world: StoreWorld, third: int) -> int:
-    """Commit 300 entries while the third replica acknowledges only index `third`. Return the last index."""
+    """Commit 300 Raft entries while one follower lags at log index `third`, and return the last entry's index."""
     replica = world.store.slots[RangeId(1)].replica
     for _ in range(300):
         replica.propose(filler())
@@ -505,7 +513,7 @@ def _commit_entries(world: StoreWorld, third: int) -> int:
 
 
 def _compact(world: StoreWorld) -> int:
-    """Compact the log, and return its first remaining index."""
+    """Compact the Raft log of range 1, and return the index of its first remaining entry."""
     world.loop.create_task(world.store.compactor.compact())
     world.settle()
     first: int = world.store.slots[RangeId(1)].log.first_index()
@@ -520,7 +528,9 @@ def _leader_world(monkeypatch: pytest.MonkeyPatch, keep_bytes: int = 1_000_000) 
     return world
 
 
-def test_truncation_keeps_entries_that_a_responsive_follower_needs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_truncation_keeps_entries_that_a_responsive_follower_needs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """If the leader truncated entries that a slow follower needs, it would have to send snapshots.
 
     Under load, each would be outdated on arrival, and the follower would never catch up.
@@ -530,7 +540,7 @@ def test_truncation_keeps_entries_that_a_responsive_follower_needs(monkeypatch: 
     assert _compact(world) == 21
 
 
-def test_truncation_keeps_only_recent_entries_for_an_unresponsive_follower(
+def test_log_truncation_keeps_only_recent_entries_for_an_unresponsive_follower(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     world = _leader_world(monkeypatch)

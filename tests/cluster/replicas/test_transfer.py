@@ -1,4 +1,6 @@
-"""A lease transfer passes locks and their tokens to the next term's leader. Other elections lose them (rule L4)."""
+"""A range lease transfer passes transaction locks and their tokens to the leader of the next Raft term. Any other
+change of leader loses the locks (rule L4).
+"""
 
 from __future__ import annotations
 
@@ -39,7 +41,7 @@ def _in_process(world: LeaseWorld, number: int, work: Callable[[], object]) -> N
 
 
 def _transfer(world: LeaseWorld) -> tuple[int, int]:
-    """Transfer the only range's lease to the next node, and return the old and new node numbers."""
+    """Transfer the lease of the cluster's only range, and return the old and new leaseholders' node numbers."""
     number, replica = _leader(world)
     assert replica.state is not None
     target = number % NODES + 1
@@ -72,7 +74,7 @@ def test_locks_are_lost_when_the_leaseholder_crashes(world: LeaseWorld) -> None:
         world.execute(user, "COMMIT")
 
 
-def test_transferred_locks_from_an_earlier_term_are_discarded(world: LeaseWorld) -> None:
+def test_transferred_locks_from_an_earlier_raft_term_are_discarded(world: LeaseWorld) -> None:
     number, replica = _leader(world)
     assert replica.leaseholder is not None
     user = world.connect(number % NODES + 1)
@@ -83,7 +85,7 @@ def test_transferred_locks_from_an_earlier_term_are_discarded(world: LeaseWorld)
     step = successor.step
 
     def late(message: object) -> None:
-        """Deliver the message, but make the transferred locks belong to the previous term."""
+        """Deliver a Raft message, and relabel any locks received in a lease transfer with the previous Raft term."""
         step(message)  # type: ignore[arg-type]
         if successor.handover is not None:
             seen.append(successor.handover.term)

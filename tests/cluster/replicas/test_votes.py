@@ -27,7 +27,7 @@ LOG = [
 
 
 class Storm:
-    """Applies random events to one store, and checks its invariants after each."""
+    """Applies random Raft messages, I/O completions and restarts to a store, checking invariants after each."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
@@ -39,7 +39,7 @@ class Storm:
         self.world.ask_vote(2, self.rng.choice([FIRST, THIRD]), TERM + self.rng.randrange(TERMS))
 
     def append(self) -> None:
-        """Deliver a random prefix of the log of range 1."""
+        """Send range 1 a Raft append message that contains a random prefix of `LOG`."""
         entries = LOG[: self.rng.randrange(3)]
         commit = RAFT_INITIAL_INDEX + self.rng.randrange(len(entries) + 1)
         self.world.step(1, Append(ME, FIRST, TERM, RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, entries, commit, 0))

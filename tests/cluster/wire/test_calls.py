@@ -29,7 +29,7 @@ def append(index: int, size: int) -> RaftEnvelope:
 
 
 def frames_of(*items: Item) -> list[bytes]:
-    """Queue the items together, and return the frames that are sent."""
+    """Queue the messages for one peer in a single event loop iteration, and return the network frames sent."""
     world, wire = StoreWorld(), FakeTransport()
 
     async def queue() -> None:

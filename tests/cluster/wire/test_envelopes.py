@@ -1,4 +1,4 @@
-"""Checksums on calls and snapshot streams detect corrupted, missing and reordered messages."""
+"""Checksums on RPCs and Raft snapshot streams detect corrupted, missing and reordered messages."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def flips(data: bytes) -> Iterator[bytes]:
         yield bytes(changed)
 
 
-def test_calls_replies_and_errors_round_trip() -> None:
+def test_rpc_requests_replies_and_errors_survive_encoding_and_decoding() -> None:
     call = decode_call(CALL)
     assert (call.method, call.payload) == ("join", b"\x00payload")
     assert decode_answer(ANSWER) == b"payload"
@@ -88,7 +88,7 @@ def test_decoding_arbitrary_bytes_raises_only_txndb_errors(data: bytes, has_chec
             continue
 
 
-def test_damaged_error_keeps_its_type_over_the_wire() -> None:
+def test_error_about_a_corrupted_message_keeps_its_type_over_the_wire() -> None:
     """The caller must be able to tell a corrupted request from an unreachable node."""
     assert type(from_wire(to_wire(DamagedError("x")))) is DamagedError
 
@@ -97,7 +97,7 @@ def test_damaged_error_keeps_its_type_over_the_wire() -> None:
 
 
 class SentSnapshot:
-    """The encoded messages of a small range's snapshot, in several chunks."""
+    """The encoded header and chunks of a small range's Raft snapshot."""
 
     def __init__(self, marker: bytes) -> None:
         world = StoreWorld(alone())
@@ -133,19 +133,19 @@ def received(messages: list[bytes]) -> IncomingSnapshot:
     return incoming
 
 
-def test_intact_snapshot_is_accepted(sent: SentSnapshot) -> None:
+def test_intact_raft_snapshot_is_accepted(sent: SentSnapshot) -> None:
     assert len(sent.messages) >= 2 + len(sent.pairs)
     assert set(sent.pairs) <= set(received(sent.messages).pairs)
 
 
-def test_bit_flip_in_any_snapshot_message_is_detected(sent: SentSnapshot) -> None:
+def test_bit_flip_in_any_raft_snapshot_message_is_detected(sent: SentSnapshot) -> None:
     for place, message in enumerate(sent.messages):
         for changed in flips(message):
             with pytest.raises(DamagedError):
                 received([*sent.messages[:place], changed, *sent.messages[place + 1 :]])
 
 
-def test_missing_repeated_or_reordered_snapshot_message_is_detected(sent: SentSnapshot) -> None:
+def test_missing_repeated_or_reordered_raft_snapshot_message_is_detected(sent: SentSnapshot) -> None:
     messages = sent.messages
     for place in range(1, len(messages)):
         before, message, after = messages[:place], messages[place], messages[place + 1 :]
@@ -160,7 +160,7 @@ def test_missing_repeated_or_reordered_snapshot_message_is_detected(sent: SentSn
             received(before)
 
 
-def test_a_message_of_another_snapshot_is_refused(sent: SentSnapshot) -> None:
+def test_a_message_of_another_raft_snapshot_is_refused(sent: SentSnapshot) -> None:
     other = SentSnapshot(b"b")
     assert other.messages[0] == sent.messages[0], "both snapshots must have the same header"
     for place in range(1, len(sent.messages)):
@@ -168,7 +168,7 @@ def test_a_message_of_another_snapshot_is_refused(sent: SentSnapshot) -> None:
             received([*sent.messages[:place], other.messages[place], *sent.messages[place + 1 :]])
 
 
-def test_without_checksums_a_bit_flip_corrupts_the_snapshot(sent: SentSnapshot) -> None:
+def test_without_checksums_a_bit_flip_corrupts_the_raft_snapshot(sent: SentSnapshot) -> None:
     chunk = bytearray(sent.messages[-2])
     chunk[-1] ^= 1
     messages = [*sent.messages[:-2], bytes(chunk), sent.messages[-1]]
