@@ -113,7 +113,9 @@ def test_integers_outside_64_bits_and_short_uuids_are_refused() -> None:
 
 
 @given(st.binary(max_size=12), st.booleans())
-def test_decoding_arbitrary_bytes_ends_in_a_value_or_a_value_error(data: bytes, desc: bool) -> None:
+def test_decoding_arbitrary_bytes_returns_a_value_or_raises_value_error_or_index_error(
+    data: bytes, desc: bool
+) -> None:
     try:
         value, end = keys.decode_element(data, 0, desc)
     except (ValueError, IndexError):
@@ -128,7 +130,7 @@ STAMPS = st.integers(0, keys.TIMESTAMP_MAX) | st.integers(0, 3)
 
 
 @given(USER_KEYS, STAMPS, USER_KEYS, STAMPS)
-def test_versions_of_different_keys_never_interleave(a: bytes, ts_a: int, b: bytes, ts_b: int) -> None:
+def test_mvcc_versions_of_different_keys_never_interleave(a: bytes, ts_a: int, b: bytes, ts_b: int) -> None:
     x, y = keys.data_key(a, ts_a), keys.data_key(b, ts_b)
     assert (x < y) == ((a, -ts_a) < (b, -ts_b))
     assert keys.decode_data_key(x) == (a, ts_a)
@@ -174,12 +176,14 @@ def test_the_key_space_is_divided_as_documented() -> None:
 
 
 @given(st.binary(max_size=4), st.binary(max_size=5))
-def test_prefix_end_is_the_first_key_after_the_prefix(prefix: bytes, key: bytes) -> None:
+def test_prefix_end_is_the_exclusive_upper_bound_of_the_keys_with_that_prefix(
+    prefix: bytes, key: bytes
+) -> None:
     if prefix.strip(b"\xff"):
         assert (prefix <= key < keys.prefix_end(prefix)) == key.startswith(prefix)
 
 
-def test_nulls_are_last_ascending_and_first_descending() -> None:
+def test_nulls_sort_last_in_ascending_keys_and_first_in_descending_keys() -> None:
     ascending, descending = keys.key_encoder(("int",)), keys.key_encoder(("int",), (True,))
     values = [None, keys.INT_MIN, -1, 0, keys.INT_MAX]
     order = functools.partial(sorted, reverse=False)

@@ -1,4 +1,4 @@
-"""Row codecs: round trips, short rows, dropped columns."""
+"""Tests of row encoding: round trips, and rows that were written before a column was added or dropped."""
 
 from __future__ import annotations
 

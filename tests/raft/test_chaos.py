@@ -40,7 +40,7 @@ def test_same_seed_gives_the_same_run() -> None:
     assert one.now_us == other.now_us and one.counter == other.counter
 
 
-def test_random_faults_catch_acknowledging_before_persisting() -> None:
+def test_random_faults_expose_a_replica_that_acknowledges_entries_before_persisting_them() -> None:
     with without({"ack-before-persist"}), pytest.raises(Violation):
         for seed in range(5):
             run_chaos(seed, events=400)
@@ -54,7 +54,7 @@ def broken(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 def make_group(append_bytes_max: int = 1 << 20) -> Cluster:
-    """Create a group of three members with fixed election timeouts."""
+    """Create a Raft group of three members with fixed election timeouts."""
     return Cluster(
         (1, 2, 3),
         lambda replica: Options(replica, append_bytes_max=append_bytes_max),
@@ -74,7 +74,9 @@ def test_leader_leases_never_overlap(broken: None, holders: list[int]) -> None:
 
 
 def transfer_leadership(cluster: Cluster, target: int, cut: tuple[int, int]) -> None:
-    """Transfer leadership to `target` with the link `cut` blocked, and drop the new leader's first appends."""
+    """Transfer leadership to member `target` while the network link `cut` is blocked, and drop the new leader's first
+    append messages.
+    """
     cluster.leaders()[0].up.transfer(ReplicaId(target), cluster.now_us)
     cluster.pump_all()
     late, cluster.network = cluster.network, []
@@ -152,8 +154,8 @@ def test_entry_of_an_old_term_is_not_committed_by_counting_replicas(broken: None
 def test_follower_appends_only_after_an_entry_that_matches_the_leaders_log(
     broken: None, diverges: bool
 ) -> None:
-    """A former leader holds unreplicated entries. Two terms later it receives an append whose previous index it has,
-    but with a different term.
+    """A former leader holds unreplicated entries. Two terms later it receives an append message. Its log has an entry
+    at the message's `prev_index`, but from a different term, so it must reject the message.
 
     Reference: Raft paper §5.3, figure 7 (f).
     """
@@ -180,7 +182,7 @@ def test_follower_appends_only_after_an_entry_that_matches_the_leaders_log(
 
 
 def elect(cluster: Cluster, number: int) -> None:
-    """Make a member the leader of a new term, and leave its first appends in flight."""
+    """Make member `number` the leader of a new term, and leave its first append messages undelivered."""
     cluster.now_us += 1_100_000
     candidate = cluster.members[number].up
     candidate.tick(cluster.now_us)  # A leader without contact to a quorum steps down.

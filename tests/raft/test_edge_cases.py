@@ -186,7 +186,7 @@ def test_append_with_one_entry_has_at_most_40_bytes_of_overhead() -> None:
     assert len(encode_message(append)) - 100 <= 40
 
 
-def test_uncommitted_bytes_are_bounded_and_released() -> None:
+def test_proposals_over_the_uncommitted_size_limit_are_dropped_until_entries_commit() -> None:
     log = MemoryLog()
     raft = Raft(
         Options(ONE, uncommitted_bytes_max=10), log, HardState(), Config((ONE,)), 0, 0, lambda stop: 0
@@ -215,7 +215,7 @@ def test_sole_voter_leads_at_once_unless_its_config_is_uncommitted() -> None:
     assert left.role is Role.LEADER
 
 
-def test_a_restart_finds_the_configuration_in_the_log() -> None:
+def test_restarted_replica_uses_the_latest_membership_configuration_in_its_log() -> None:
     log = MemoryLog()
     larger = Config(FIVE[:4])
     log.append([entry(1, 1), Entry(2, 1, KIND_CONFIG, larger.encode()), entry(3, 1)])
@@ -264,7 +264,7 @@ def test_advancing_only_the_commit_index_needs_no_fsync() -> None:
     assert not ready.must_persist and ready.hard_state is None
 
 
-def test_every_flush_of_entries_carries_the_commit_index() -> None:
+def test_commit_index_is_persisted_together_with_new_entries() -> None:
     rig = Rig()
     rig.elect()
     rig.accept(TWO)
@@ -298,8 +298,10 @@ def test_invalid_membership_changes_are_rejected() -> None:
             raft.propose_config(Config(voters), LATE_US)
 
 
-def test_memory_is_bounded_while_the_disk_is_stuck() -> None:
-    """While a Ready is outstanding, a follower queues only one append response and one heartbeat response."""
+def test_follower_queues_a_bounded_number_of_responses_while_its_disk_is_stalled() -> None:
+    """While a follower waits for a `Ready` batch to be written to disk, it queues only one append response and one
+    heartbeat response.
+    """
     rig = Rig()
     raft = rig.raft
     raft.step(Append(ONE, TWO, 2, 0, 0, [entry(1, 2)], 0, 0), LATE_US)
@@ -339,7 +341,7 @@ def test_conflict_hint_is_found_by_binary_search() -> None:
 
 
 def test_election_deadlines_depend_only_on_the_supplied_random_source() -> None:
-    """Two instances with equally seeded generators choose the same deadlines."""
+    """Two Raft instances whose random number generators have the same seed choose the same election deadlines."""
     runs = []
     for _ in range(2):
         rig_random = random.Random(5)
@@ -404,8 +406,12 @@ def test_only_a_leader_with_a_fully_replicated_log_quiesces() -> None:
     assert not raft.quiesce(), "an entry is not committed"
 
 
-def test_replication_resumes_when_a_follower_catches_up_before_the_snapshot_report() -> None:
-    """The follower's append response ends the snapshot state, without waiting for `report_snapshot`."""
+def test_replication_resumes_when_a_follower_catches_up_before_its_snapshot_is_reported_as_delivered() -> (
+    None
+):
+    """The leader resumes sending entries as soon as a follower's append response shows that the follower no longer
+    needs a snapshot. The leader does not wait for the call to `report_snapshot`.
+    """
     rig = Rig(terms=(1, 1, 1), term=1)
     raft = rig.elect()
     rig.accept(TWO)
@@ -423,16 +429,16 @@ def test_replication_resumes_when_a_follower_catches_up_before_the_snapshot_repo
     assert [peer.match for peer in raft.status().peers] == [4, 3]
 
 
-def test_an_unknown_message_is_malformed() -> None:
+def test_message_of_an_unknown_type_is_counted_as_malformed() -> None:
     rig = Rig()
     rig.step(Message(ONE, TWO, 0))
     assert rig.raft.status().malformed_count == 1
 
 
 def test_unresponsive_peer_does_not_cause_extra_heartbeats() -> None:
-    """Under load, appends carry the commit index.
+    """Under load, append messages announce the commit index, so the leader needs no extra heartbeats to announce it.
 
-    A peer that is down must not make the leader send a heartbeat every 10 ms.
+    A peer that is down must not make the leader send such a heartbeat every 10 ms.
     """
     rig = Rig()
     raft = rig.elect()

@@ -94,7 +94,7 @@ def test_script_without_a_complete_block_is_rejected(text: str) -> None:
 
 
 @pytest.mark.golden
-def test_text_handler_receives_the_whole_block(script: Path) -> None:
+def test_text_handler_receives_the_multiline_input_of_a_script_block(script: Path) -> None:
     script.write_text("SELECT 1,\n\n  2 -- two\n---\n21\n", encoding="utf-8")
     run_golden_text(script, lambda text: str(len(text)))
     with pytest.raises(AssertionError):
@@ -106,6 +106,6 @@ def test_command_is_parsed_into_arguments_and_options() -> None:
     assert command == Command("put", ("=x", "1=2", "plain"), {"a": "b=c"}, "a=b=c '=x' 1=2 plain", 7)
 
 
-def test_golden_script_fails_in_a_test_without_the_marker(script: Path) -> None:
+def test_golden_script_fails_in_a_test_without_the_golden_pytest_marker(script: Path) -> None:
     with pytest.raises(pytest.fail.Exception, match="make golden"):
         run_golden(script, handle)

@@ -1,6 +1,7 @@
-"""One test per sentence of the Raft paper and the dissertation.
+"""Each test checks one statement of the Raft paper or dissertation.
 
 Paper: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm (Extended Version)", 2014.
+
 Dissertation: Ongaro, "Consensus: Bridging Theory and Practice", 2014.
 """
 
@@ -38,7 +39,7 @@ from txndb.raft import (
 
 
 @pytest.mark.parametrize("role", [Role.FOLLOWER, Role.CANDIDATE, Role.LEADER])
-def test_a_larger_term_is_adopted(role: Role) -> None:
+def test_server_that_sees_a_higher_term_adopts_it_and_becomes_a_follower(role: Role) -> None:
     """If one server's current term is smaller than the other's, it updates to the larger value; a candidate or leader
     that discovers that its term is out of date reverts to follower state. Reference: paper §5.1."""
     rig = Rig()
@@ -111,7 +112,7 @@ def test_candidate_increments_its_term_and_votes_for_itself() -> None:
 
 
 @pytest.mark.parametrize(("granted", "wins"), [(1, False), (2, True)])
-def test_a_majority_of_votes_wins(granted: int, wins: bool) -> None:
+def test_candidate_becomes_leader_with_a_majority_of_votes(granted: int, wins: bool) -> None:
     """A candidate wins if it receives votes from a majority of the servers in the full cluster. Reference: §5.2."""
     rig = Rig(voters=FIVE)
     rig.step(TimeoutNow(ONE, TWO, 1))
@@ -205,7 +206,7 @@ def test_a_follower_refuses_proposals() -> None:
 
 
 @pytest.mark.parametrize(("answers", "committed"), [(1, False), (2, True)])
-def test_an_entry_on_a_majority_is_committed(answers: int, committed: bool) -> None:
+def test_entry_is_committed_once_replicated_to_a_majority(answers: int, committed: bool) -> None:
     """A log entry is committed once the leader that created the entry has replicated it on a majority of the servers.
     Reference: paper §5.3."""
     rig = Rig(voters=FIVE)
@@ -214,7 +215,7 @@ def test_an_entry_on_a_majority_is_committed(answers: int, committed: bool) -> N
     assert (raft.commit == 1) is committed
 
 
-def test_commit_covers_all_preceding_entries() -> None:
+def test_committing_an_entry_commits_all_preceding_entries() -> None:
     """Committing an entry commits all preceding entries in the leader's log, including those from previous leaders.
     Reference: paper §5.3."""
     rig = Rig(terms=(1, 1, 2), term=2)
@@ -309,7 +310,7 @@ def test_voter_rejects_a_candidate_with_a_less_up_to_date_log(
         assert [answer.granted for answer in rig.take_sent(answer_kind)] == [granted]  # type: ignore[attr-defined]
 
 
-def test_only_own_term_entries_are_committed_by_counting() -> None:
+def test_only_entries_of_the_current_term_are_committed_by_counting_replicas() -> None:
     """Raft never commits log entries from previous terms by counting replicas. Reference: paper §5.4.2."""
     rig = Rig(terms=(1, 2), term=2)
     raft = rig.elect()
@@ -341,8 +342,9 @@ def test_repeated_appends_are_idempotent() -> None:
 
 
 def test_leader_counts_toward_the_quorum_only_after_persisting_the_entry() -> None:
-    """The leader may even commit an entry before it has been written to its own disk, if a majority of followers have;
-    it counts itself only once it has. Reference: dissertation §10.2.1."""
+    """The leader counts itself toward an entry's quorum only after writing the entry to its own disk. It may commit
+    the entry earlier if enough followers have written it to form a majority. Reference: dissertation §10.2.1.
+    """
     rig = Rig(voters=FIVE)
     raft = rig.elect()
     rig.accept(*FIVE[1:])
@@ -356,7 +358,9 @@ def test_leader_counts_toward_the_quorum_only_after_persisting_the_entry() -> No
 
 
 def test_entry_overwritten_during_a_disk_write_is_not_marked_stable() -> None:
-    """Completing a Ready marks only its own entries as stable, not later ones at the same index. Reference: rule P1."""
+    """When a `Ready` batch has been written to disk, only the entries in that batch become stable (durable). An entry
+    that replaced one of them during the write does not. Reference: rule P1.
+    """
     rig = Rig()
     rig.raft.step(Append(ONE, TWO, 2, 0, 0, [entry(1, 2), entry(2, 2)], 0, 0), LATE_US)
     ready = rig.raft.ready()
@@ -368,7 +372,7 @@ def test_entry_overwritten_during_a_disk_write_is_not_marked_stable() -> None:
 
 
 def test_append_response_waits_until_its_entries_are_persisted() -> None:
-    """A response is never in an earlier Ready than the entries that it acknowledges. Reference: rule P1."""
+    """A follower never acknowledges entries before the `Ready` batch that persists them. Reference: rule P1."""
     rig = Rig()
     rig.raft.step(Append(ONE, TWO, 2, 0, 0, [entry(1, 2)], 0, 1), LATE_US)
     first = rig.raft.ready()
@@ -426,16 +430,17 @@ def test_newly_created_replica_votes_immediately() -> None:
 
 
 def test_vote_for_a_leadership_transfer_is_granted_despite_a_live_leader() -> None:
-    """A special flag in RequestVote tells that the election is permitted to disrupt a leader. Reference: dissertation
-    §4.2.3, §3.10."""
+    """During a leadership transfer, a flag in RequestVote tells servers to vote even if they recently heard from the
+    leader. Reference: dissertation §4.2.3, §3.10.
+    """
     rig = Rig()
     rig.step(Heartbeat(ONE, TWO, 2, 0, 0, 0))
     rig.step(Vote(ONE, THREE, 3, 0, 0, True))
     assert [answer.granted for answer in rig.take_sent(VoteResponse)] == [True]
 
 
-def test_leader_drops_proposals_during_a_transfer() -> None:
-    """The prior leader stops accepting new client requests. Reference: dissertation §3.10, step 1."""
+def test_leader_drops_proposals_during_a_leadership_transfer() -> None:
+    """A leader that is transferring leadership accepts no new requests. Reference: dissertation §3.10, step 1."""
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO, THREE)
@@ -447,8 +452,9 @@ def test_leader_drops_proposals_during_a_transfer() -> None:
 
 
 def test_configuration_takes_effect_when_appended_and_reverts_when_overwritten() -> None:
-    """The new configuration takes effect on each server as soon as it is added to that server's log; when it is removed
-    from there, the server falls back. Reference: dissertation §4.1."""
+    """A server uses a new configuration as soon as the entry is added to its log. If the entry is overwritten, the
+    server returns to the previous configuration. Reference: dissertation §4.1.
+    """
     rig = Rig()
     larger = Config((ONE, TWO, THREE, ReplicaId(4)))
     rig.step(Append(ONE, TWO, 2, 0, 0, [Entry(1, 2, KIND_CONFIG, larger.encode())], 0, 0))
@@ -537,7 +543,9 @@ def test_joint_config_needs_both_majorities_to_commit(half, other) -> None:
 
 @pytest.mark.parametrize("half", [FIVE[1:3], FIVE[3:]])
 def test_joint_config_needs_both_majorities_to_keep_or_elect_a_leader(half) -> None:
-    """Leases, check-quorum, pre-votes and votes each need both majorities. Reference: dissertation §4.3."""
+    """During joint consensus, leases, check-quorum, pre-votes and votes each need a majority of the old voters and a
+    majority of the new voters. Reference: dissertation §4.3.
+    """
     rig, later = joint_rig(), LATE_US + 2_000_000
     raft = rig.raft
     for voter in half:
@@ -558,8 +566,9 @@ def test_joint_config_needs_both_majorities_to_keep_or_elect_a_leader(half) -> N
 
 
 def test_snapshot_beyond_the_last_index_replaces_the_log() -> None:
-    """The snapshot will contain information not already in the recipient's log: the follower discards its entire log.
-    Reference: paper §7."""
+    """A follower discards its entire log when it receives a snapshot that goes beyond the log's last entry.
+    Reference: paper §7.
+    """
     rig = Rig(terms=(1, 1), term=3)
     rig.raft.step(SnapshotMessage(ONE, TWO, 3, 5, 2, Config((ONE, TWO))), LATE_US)
     ready = rig.raft.ready()
@@ -584,7 +593,7 @@ def test_snapshot_of_a_log_prefix_keeps_the_later_entries() -> None:
 # -- dissertation §9.6 -----------------------------------------------------------------------------------------------
 
 
-def test_pre_vote_changes_no_term() -> None:
+def test_pre_vote_changes_neither_the_candidates_nor_the_voters_term() -> None:
     """In the Pre-Vote phase a candidate only increments its term if it first learns from a majority of the cluster that
     they would be willing to grant it their votes. Reference: dissertation §9.6."""
     rig = Rig(term=4)

@@ -20,7 +20,7 @@ def _entry(points: int = 2) -> LockEntry:
     return entry
 
 
-def test_handover_round_trips() -> None:
+def test_locks_and_read_timestamp_of_a_lease_transfer_round_trip() -> None:
     sent = _entry()
     found = decode_handover(encode_handover(4, Timestamp(55), [sent]), 8)
     assert found is not None
@@ -31,7 +31,7 @@ def test_handover_round_trips() -> None:
     assert list(entry.spans) == list(sent.spans)
 
 
-def test_truncated_or_invalid_handover_decodes_to_none() -> None:
+def test_truncated_or_invalid_lease_handover_decodes_to_none() -> None:
     good = encode_handover(4, Timestamp(55), [_entry()])
     for cut in range(len(good)):
         assert decode_handover(good[:cut], 8) is None
@@ -41,5 +41,5 @@ def test_truncated_or_invalid_handover_decodes_to_none() -> None:
     assert decode_handover(encode_handover(4, Timestamp(55), [entry]), 8) is None
 
 
-def test_too_many_locks_are_not_handed_over() -> None:
+def test_lease_transfer_sends_no_locks_if_their_number_exceeds_the_limit() -> None:
     assert encode_handover(1, Timestamp(0), [_entry(handover.HANDOVER_LOCKS_MAX + 1)]) == b""

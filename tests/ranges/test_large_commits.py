@@ -11,14 +11,14 @@ from txndb.ranges.locks import LockTable
 from txndb.ranges.spans import HeldSpans
 
 
-def test_cut_below_trims_all_overlapping_spans() -> None:
+def test_cutting_held_spans_at_a_key_trims_every_span_that_contains_the_key() -> None:
     held = HeldSpans([(b"a", b"f", SHARED), (b"c", b"h", SHARED)])
     held.cut_below(b"e")
     assert not held.covers(b"d", None, SHARED)
     assert sorted(start for start, _, _ in held) == [start for start, _, _ in held]
 
 
-def test_new_leader_restores_sparse_prepared_writes_with_few_locks() -> None:
+def test_new_leader_covers_prepared_writes_to_nonconsecutive_keys_with_few_locks() -> None:
     """A new leader restores the locks of prepared writes (rule L1) quickly even for non-consecutive keys, such as
     index entries and text keys. If that took longer than an election timeout, every new leader would be deposed.
     """

@@ -1,4 +1,7 @@
-"""Golden scripts for the leaseholder's rules. A script must fail when a rule that it names is disabled."""
+"""Golden scripts (commands with expected output) for the leaseholder.
+
+A script can name the safety rules that it covers, and must fail when one of those rules is disabled.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +33,6 @@ def test_leaseholder_matches_the_golden_script(path: Path, monkeypatch: pytest.M
     [(p, rule) for p in PATHS for rule in canaries_of(p)],
     ids=lambda value: str(value)[-24:],
 )
-def test_golden_script_fails_when_its_rule_is_disabled(path: Path, rule: str) -> None:
+def test_golden_script_fails_when_the_safety_rule_it_covers_is_disabled(path: Path, rule: str) -> None:
     with without([rule]), pytest.raises((AssertionError, InternalError)):
         run_golden(path, RangeScript().handle, may_rewrite=False)

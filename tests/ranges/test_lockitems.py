@@ -46,7 +46,9 @@ def page(numbers: range) -> list[Item]:
 
 
 def timed_conflict_check(a: list[Item], b: list[Item]) -> tuple[bool, float]:
-    """Return whether two requests conflict, and the best of three timings, which include building the sets."""
+    """Return whether two lists of locks conflict, and the CPU seconds of the fastest of three checks. The time
+    includes building an `ItemSet` from each list.
+    """
     taken: list[float] = []
     for _ in range(3):
         before = time.thread_time()
@@ -62,21 +64,23 @@ def test_lock_sets_conflict_exactly_when_a_pair_of_their_locks_conflicts(
     assert ItemSet(a).conflicts(ItemSet(b)) == any(items_conflict(x, y) for x in a for y in b)
 
 
-def test_conflict_check_of_disjoint_pages_is_fast() -> None:
+def test_lock_conflict_check_between_disjoint_scan_pages_is_fast() -> None:
     count = SCAN_PAGE_ROWS_MAX
     answer, seconds = timed_conflict_check(page(range(count)), page(range(count, 2 * count)))
     assert not answer and seconds < TIME_LIMIT_S
 
 
-def test_conflict_check_of_interleaved_keys_is_fast() -> None:
+def test_lock_conflict_check_between_interleaved_keys_is_fast() -> None:
     even: list[Item] = [(row(2 * n), None, EXCLUSIVE) for n in range(SCAN_PAGE_ROWS_MAX)]
     odd: list[Item] = [(row(2 * n + 1), None, EXCLUSIVE) for n in range(SCAN_PAGE_ROWS_MAX)]
     answer, seconds = timed_conflict_check(even, odd)
     assert not answer and seconds < TIME_LIMIT_S
 
 
-def test_page_is_locked_quickly_while_a_disjoint_page_is_waiting() -> None:
-    """One transaction holds a row, a second waits for the page with that row, and a third locks the next page."""
+def test_scan_page_is_locked_quickly_while_another_transaction_waits_for_a_disjoint_page() -> None:
+    """One transaction locks a row, and a second waits to lock the scan page (batch of rows) that contains it. A third
+    transaction must still be able to lock the next page quickly.
+    """
     table = LockTable(RangeId(1), 1)
     count = SCAN_PAGE_ROWS_MAX
     a, b, c = (table.open(make_txn(name, age), b"") for age, name in enumerate("abc", 1))
@@ -88,8 +92,10 @@ def test_page_is_locked_quickly_while_a_disjoint_page_is_waiting() -> None:
     assert time.thread_time() - before < 4 * TIME_LIMIT_S, "locking the page took too long"
 
 
-def test_page_is_locked_quickly_despite_many_span_locks_of_others() -> None:
-    """A thousand readers hold one span each. The spans must be examined once in total, not once per row."""
+def test_scan_page_is_locked_quickly_while_other_transactions_hold_many_span_locks() -> None:
+    """A thousand readers hold one span lock each. When a writer locks a batch of rows, the lock table must examine
+    those spans once for the batch, not once per row.
+    """
     table = LockTable(RangeId(1), 1)
     for number in range(1000):
         reader = table.open(make_txn(f"r{number}", 10 + number), b"")
@@ -110,7 +116,7 @@ def test_consecutive_keys_are_locked_as_one_span(first: int) -> None:
     assert items_of_keys(keys, EXCLUSIVE) == [(keys[0], keys[-1] + b"\0", EXCLUSIVE)]
 
 
-def test_consecutive_keys_with_their_existence_keys_are_locked_as_one_span() -> None:
+def test_consecutive_keys_with_their_existence_lock_keys_are_locked_as_one_span() -> None:
     rows = [b"t" + encode_int(300 + n) for n in range(RUN_MIN)]
     keys = [key for row in rows for key in (row, existence_key_of(row))]
     assert items_of_keys(keys, EXCLUSIVE) == [(keys[0], keys[-1] + b"\0", EXCLUSIVE)]

@@ -8,7 +8,7 @@ from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
 
 
-def test_release_examines_only_the_next_waiter_for_the_released_key(monkeypatch):
+def test_releasing_a_lock_examines_only_the_next_waiter_for_the_released_key(monkeypatch):
     table, entries = LockTable(RangeId(1), 1), []
     for age in range(1, 301):
         name = age.to_bytes(2)

@@ -1,4 +1,7 @@
-"""Tests of the lock table, mostly golden scripts. A script must fail when a rule that it names is disabled."""
+"""Tests of the lock table, mostly golden scripts (commands with expected output).
+
+A script can name the safety rules that it covers, and must fail when one of those rules is disabled.
+"""
 
 from __future__ import annotations
 
@@ -30,13 +33,15 @@ def test_lock_table_matches_the_golden_script(path: Path) -> None:
     [(p, rule) for p in PATHS for rule in canaries_of(p)],
     ids=lambda value: str(value)[-24:],
 )
-def test_golden_script_fails_when_its_rule_is_disabled(path: Path, rule: str) -> None:
+def test_golden_script_fails_when_the_safety_rule_it_covers_is_disabled(path: Path, rule: str) -> None:
     with without([rule]), pytest.raises((AssertionError, InternalError)):
         run_golden(path, LockScript().handle, may_rewrite=False)
 
 
-def test_releasing_a_bulk_load_keeps_the_locks_of_other_transactions() -> None:
-    """Releasing very many point locks rebuilds the index, which must keep the other transactions' locks."""
+def test_releasing_the_locks_of_a_bulk_load_keeps_the_locks_of_other_transactions() -> None:
+    """When a transaction releases very many single-key locks, the lock table rebuilds its map of locked keys. The new
+    map must still contain the locks of other transactions.
+    """
     table = LockTable(RangeId(1), 1)
     load, other = table.open(make_txn("load", 1), b""), table.open(make_txn("other", 2), b"")
     assert load is not None

@@ -1,4 +1,4 @@
-"""Random sequences of requests keep the lock table valid and make progress."""
+"""Under random sequences of lock requests, the lock table keeps its invariants and transactions make progress."""
 
 from __future__ import annotations
 

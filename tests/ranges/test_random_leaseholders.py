@@ -1,4 +1,6 @@
-"""Leaseholders under seeded random faults (see `leaseholder_world`), with all rules enabled and with one disabled."""
+"""Leaseholders keep transactions serializable under seeded random faults, and the same faults expose a disabled
+safety rule. The test harness is in `leaseholder_world`.
+"""
 
 from __future__ import annotations
 
@@ -23,10 +25,10 @@ def test_same_seed_gives_the_same_run() -> None:
 
 
 @pytest.mark.parametrize(("canary", "first"), [("K2", 0), ("R4", 17)])
-def test_random_faults_catch_a_disabled_rule(
+def test_random_faults_expose_a_disabled_safety_rule(
     canary: str, first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The search starts at `first`, a seed that is known to catch the bug."""
+    """The test tries up to 40 seeds, starting at `first`, a seed that is known to expose the disabled rule."""
     if canary == "K2":  # The canary does not patch the model gateways of this test.
         monkeypatch.setattr(gateway_model, "WRITTEN", SHARED)
     with without([canary]), pytest.raises((Violation, InternalError)):

@@ -25,7 +25,7 @@ ROWS_PER_RESPONSE = ANSWER_BYTES_MAX // ROW_BYTES_MAX
 
 
 class CountingEngine(MemoryEngine):
-    """An engine that counts its lookups. A point read makes one lookup per key."""
+    """A storage engine that counts its lookups. A point read makes one lookup per key."""
 
     lookups = 0
 
@@ -70,7 +70,7 @@ def snapshot_get(keys: list[bytes]) -> api.SnapshotGet:
 
 
 @pytest.mark.parametrize("request_for", [get, snapshot_get])
-def test_get_stops_reading_once_the_response_is_too_large(
+def test_multi_key_read_stops_once_the_response_is_too_large(
     script: RangeScript, request_for: Callable[[list[bytes]], api.Request]
 ) -> None:
     answer, lookups = send(script, request_for(KEYS))
@@ -80,7 +80,7 @@ def test_get_stops_reading_once_the_response_is_too_large(
     assert isinstance(answer, api.Values) and len(answer.values) == ROWS_PER_RESPONSE
 
 
-def test_lock_only_get_reads_nothing_from_the_engine(script: RangeScript) -> None:
+def test_locking_keys_without_fetching_values_does_not_read_the_storage_engine(script: RangeScript) -> None:
     """A request that only locks a key need not read its version timestamp, because a write's commit timestamp
     exceeds every version in the range anyway (rules M3 and T4).
     """
@@ -89,7 +89,9 @@ def test_lock_only_get_reads_nothing_from_the_engine(script: RangeScript) -> Non
 
 
 def test_reads_blocked_by_one_commit_resume_in_time_limited_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each read may take milliseconds, so resuming hundreds at once could outlast the lease."""
+    """A read may take milliseconds, so resuming hundreds of blocked reads at once could stall the node until the
+    range's lease expires.
+    """
     script = RangeScript()
     lines = ["range", "time 100", "get A b x", "onephase A b=1", *["snapget 100 b"] * 5]
     for number, line in enumerate(lines):

@@ -90,7 +90,7 @@ def test_finding_a_waiters_blockers_does_not_iterate_over_all_held_spans() -> No
     assert table.blockers(waiter)[0] is holder
 
 
-def test_holder_does_not_iterate_over_its_own_spans_to_lock_or_validate() -> None:
+def test_acquiring_or_validating_locks_does_not_iterate_over_the_transactions_own_spans() -> None:
     table = LockTable(RangeId(1), 1)
     holder = holder_of_spans(table, SHARED)
     wanted: list[Item] = [(row(number), None, SHARED) for number in range(0, HELD, HELD // 16)]
@@ -118,7 +118,7 @@ def test_scan_does_not_iterate_over_the_point_locks_of_a_bulk_load() -> None:
     assert [waiter.entry for waiter in table.granted] == [reader]
 
 
-def test_release_does_not_iterate_over_the_spans_of_other_transactions() -> None:
+def test_releasing_locks_does_not_iterate_over_the_spans_of_other_transactions() -> None:
     table = LockTable(RangeId(1), 1)
     holder_of_spans(table, SHARED)
     reader = table.open(make_txn("reader", 2), b"")
@@ -128,7 +128,9 @@ def test_release_does_not_iterate_over_the_spans_of_other_transactions() -> None
 
 
 def test_new_leader_restores_the_locks_of_a_bulk_load_cheaply() -> None:
-    """If restoring the locks (L1) took longer than an election timeout, every new leader would be deposed."""
+    """A new Raft leader restores the locks of prepared transactions (rule L1). If that took longer than an election
+    timeout, every new leader would be deposed.
+    """
     table, keys = LockTable(RangeId(1), 1), [row(number) for number in range(HELD)]
     assert steps_of(lambda: table.adopt_prepared(make_txn("load", 1), Timestamp(5), [keys])) < 100 * HELD
     assert table.committing(row(0), row(1), Timestamp(9))

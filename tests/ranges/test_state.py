@@ -92,7 +92,7 @@ def run_once(entries: list[Entry]) -> tuple[MemoryEngine, list[Verdict]]:
 
 
 def keys_are_in_range(state: RangeState, command: Command) -> bool:
-    """Return whether the command's keys lie in the range, as those of any proposed command do (R3)."""
+    """Return whether all keys of the command lie within the range. A leader proposes only such commands (rule R3)."""
     descriptor = state.descriptor
     named: list[bytes] = [k for k, _ in getattr(command, "writes", [])]
     named += [command.anchor] if isinstance(command, OnePhaseCommand | DecideCommand | AbortCommand) else []
@@ -100,7 +100,7 @@ def keys_are_in_range(state: RangeState, command: Command) -> bool:
 
 
 def make_log(drawn: list[Command]) -> list[Entry]:
-    """Build a log from random commands, leaving out those that no leader could have proposed."""
+    """Build a Raft log from random commands, leaving out commands that no leader could have proposed."""
     engine = bootstrap_engine()
     state = load(engine)
     entries: list[Entry] = []
@@ -119,7 +119,7 @@ def make_log(drawn: list[Command]) -> list[Entry]:
 def test_stored_state_is_independent_of_batching_and_log_replay(
     drawn: list[Command], data: st.DataObject
 ) -> None:
-    """Recovery replays the log from the applied index, possibly with different batch boundaries."""
+    """After a crash, a replica replays the Raft log from its applied index, and may batch the entries differently."""
     entries = make_log(drawn)
     reference, verdicts = run_once(entries)
     engine = bootstrap_engine()
@@ -144,8 +144,12 @@ def test_stored_state_is_independent_of_batching_and_log_replay(
 
 @settings(max_examples=60)
 @given(st.lists(commands, max_size=25))
-def test_recorded_outcomes_never_change_and_max_applied_ts_covers_all_versions(drawn: list[Command]) -> None:
-    """COMMITTED and ABORTED are final (M5, M7), and no version is newer than `max_applied_ts` (T4)."""
+def test_transaction_outcomes_never_change_and_no_version_is_newer_than_max_applied_ts(
+    drawn: list[Command],
+) -> None:
+    """A transaction that is recorded as committed or aborted stays so (rules M5 and M7), and no MVCC version is newer
+    than the range's `max_applied_ts` (rule T4).
+    """
     state = load(bootstrap_engine())
     decided: dict[tuple[int, bytes], int] = {}
     for each in make_log([c for c in drawn if not isinstance(c, OutcomeGcCommand)]):
@@ -162,7 +166,7 @@ def test_recorded_outcomes_never_change_and_max_applied_ts_covers_all_versions(d
 # -- rule by rule --------------------------------------------------------------------------------------------
 
 
-def test_C1_command_checked_before_a_split_is_rejected_after_it() -> None:
+def test_C1_command_proposed_before_a_split_is_rejected_if_applied_after_the_split() -> None:
     """If a command validated before a split could apply after it, a one-phase commit could write keys of the
     right-hand range through the left-hand range's log.
     """
@@ -175,7 +179,7 @@ def test_C1_command_checked_before_a_split_is_rejected_after_it() -> None:
         apply(load(bootstrap_engine()), [entry(0, split), entry(1, commit)])
 
 
-def test_C1_command_from_another_term_is_rejected() -> None:
+def test_C1_command_from_another_raft_term_is_rejected() -> None:
     commit = OnePhaseCommand(TERM - 1, 1, attempt(1), Timestamp(5), b"b", [(b"b", b"1")])
     state = load(bootstrap_engine())
     assert apply(state, [entry(0, commit)]) == [Verdict.OTHER_TERM]
@@ -184,7 +188,7 @@ def test_C1_command_from_another_term_is_rejected() -> None:
         assert apply(load(bootstrap_engine()), [entry(0, commit)]) == [Verdict.APPLIED]
 
 
-def test_C1_command_checked_before_a_replica_change_is_rejected_after_it() -> None:
+def test_C1_command_proposed_before_a_membership_change_is_rejected_if_applied_after_the_change() -> None:
     state = load(bootstrap_engine())
     added = make_replica_id(NodeId(2), 2)
     config = Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_CONFIG, Config((REPLICA, added)).encode())
@@ -199,7 +203,7 @@ def test_M5_commit_decision_without_a_prepare_record_is_rejected() -> None:
     assert outcomes(state, 1, b"b") == 0
 
 
-def test_M7_first_of_abort_and_commit_determines_the_outcome() -> None:
+def test_M7_earlier_log_entry_wins_when_abort_and_commit_race() -> None:
     prepare = PrepareCommand(TERM, 1, meta(1), Timestamp(5), b"b", [(b"b", b"1")])
     abort = AbortCommand(TERM, 1, attempt(1), b"b")
     decide = DecideCommand(TERM, 1, attempt(1), Timestamp(9), b"b", [b"b", b"b"])
@@ -211,7 +215,7 @@ def test_M7_first_of_abort_and_commit_determines_the_outcome() -> None:
     assert outcomes(other, 1, b"b") == OutcomeStatus.COMMITTED and mvcc.get(other.engine, b"b") == (b"1", 9)
 
 
-def test_M6_late_command_is_rejected_after_its_outcome_was_garbage_collected() -> None:
+def test_M6_late_command_is_rejected_after_its_transaction_record_was_garbage_collected() -> None:
     """If late commands were accepted, a duplicate of an aborted one-phase commit would succeed once its ABORTED
     record is gone.
     """
@@ -225,8 +229,10 @@ def test_M6_late_command_is_rejected_after_its_outcome_was_garbage_collected() -
     assert mvcc.get(state.engine, b"b") == (None, 0) and not state.prepares
 
 
-def test_M7_outcome_is_kept_until_gc_passes_its_commit_timestamp() -> None:
-    """Even for an attempt that began long ago, the gateway needs the outcome if the response to COMMIT was lost."""
+def test_M7_transaction_record_is_kept_until_the_gc_threshold_passes_its_commit_timestamp() -> None:
+    """If the response to a commit is lost, the gateway needs the transaction record. The record's retention is
+    therefore measured from the commit timestamp, even if the transaction began long before.
+    """
     commit = OnePhaseCommand(TERM, 1, attempt(3), Timestamp(9), b"b", [(b"b", b"1")])
     state = load(bootstrap_engine())
     apply(state, [entry(0, commit), entry(1, OutcomeGcCommand(TERM, 1, Timestamp(9), b"a", b"z", 10))])
@@ -235,7 +241,7 @@ def test_M7_outcome_is_kept_until_gc_passes_its_commit_timestamp() -> None:
     assert outcomes(state, 3, b"b") == 0
 
 
-def test_M5_outcome_is_not_garbage_collected_until_all_participants_are_resolved() -> None:
+def test_M5_transaction_record_is_not_garbage_collected_until_all_participants_are_resolved() -> None:
     prepare = PrepareCommand(TERM, 1, meta(3), Timestamp(5), b"b", [(b"b", b"1")])
     decide = DecideCommand(TERM, 1, attempt(3), Timestamp(9), b"b", [b"b", b"b", b"x", b"x"])
     collect = OutcomeGcCommand(TERM, 1, Timestamp(10), b"a", b"z", 10)
@@ -247,7 +253,7 @@ def test_M5_outcome_is_not_garbage_collected_until_all_participants_are_resolved
     assert outcomes(state, 3, b"b") == 0
 
 
-def test_R1_a_split_divides_the_records_by_key() -> None:
+def test_R1_range_split_divides_prepared_writes_and_transaction_records_by_key() -> None:
     """After a split, each range has the prepared writes and outcome records for its own keys, and inherits both GC
     thresholds and `max_applied_ts`.
     """
@@ -300,7 +306,7 @@ def test_R1_replica_added_after_a_split_keeps_only_the_left_half() -> None:
 
 
 class CountingEngine(MemoryEngine):
-    """An engine that counts the key-value pairs that its iterators yield."""
+    """A storage engine that counts the key-value pairs that its iterators yield."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -315,8 +321,9 @@ class CountingEngine(MemoryEngine):
 def collect_all(
     state: RangeState, index: int, before: int, records_max: int, batches_max: int
 ) -> tuple[list[int], int]:
-    """Apply outcome GC commands until none is needed. Return the number of records that each examined, and the next
-    log index.
+    """Garbage-collect the transaction records older than `before`, in as many batches as needed.
+
+    Return the number of records that each batch examined, and the next Raft log index.
     """
     engine = state.engine
     assert isinstance(engine, CountingEngine)
@@ -348,17 +355,15 @@ def range_with_aborts(anchors: Sequence[bytes]) -> RangeState:
     return state
 
 
-def test_outcome_gc_batch_is_bounded_even_within_one_anchor_key() -> None:
-    """A million transaction outcomes can be recorded under one hot key (their anchor), too many to process in one
-    log entry.
-    """
+def test_gc_batch_is_bounded_even_if_all_transaction_records_share_one_key() -> None:
+    """A million transaction records can be stored under one hot key, too many to delete in one Raft log entry."""
     state = range_with_aborts([b"hot"] * 200)
     examined_counts, _ = collect_all(state, 200, 101, 10, 50)
     assert max(examined_counts) <= 12 and sum(examined_counts) <= 130
     assert [n for n in range(1, 201) if outcomes(state, n, b"hot")] == list(range(101, 201))
 
 
-def test_outcome_gc_skips_the_recent_outcomes_of_an_anchor_key() -> None:
+def test_gc_seeks_past_the_recent_transaction_records_of_a_hot_key() -> None:
     """GC seeks past the recent transaction outcomes recorded under a hot key.
 
     The seek must not skip neighboring keys that share its prefix or contain a zero byte.
@@ -371,7 +376,7 @@ def test_outcome_gc_skips_the_recent_outcomes_of_an_anchor_key() -> None:
     assert all(outcomes(state, n + 206, anchor) for n, anchor in enumerate(others))
 
 
-def test_M5_outcome_gc_makes_progress_past_unresolved_commits() -> None:
+def test_M5_gc_of_transaction_records_makes_progress_past_unresolved_commits() -> None:
     """One key has more unresolved commit records than a GC batch examines, so each batch must resume where the
     previous one stopped.
     """
@@ -397,7 +402,7 @@ def test_M5_outcome_gc_makes_progress_past_unresolved_commits() -> None:
     st.integers(1, 32),
     st.integers(1, 6),
 )
-def test_batched_outcome_gc_removes_exactly_the_old_outcomes(
+def test_batched_gc_removes_exactly_the_transaction_records_below_the_threshold(
     anchors: list[bytes], before: int, records_max: int
 ) -> None:
     state = range_with_aborts(anchors)
@@ -407,7 +412,7 @@ def test_batched_outcome_gc_removes_exactly_the_old_outcomes(
         assert bool(outcomes(state, n, anchor)) == (n >= before)
 
 
-def test_outcome_gc_command_in_the_old_format_decodes() -> None:
+def test_old_format_of_the_transaction_record_gc_command_is_still_decoded() -> None:
     """An `OutcomeGcCommand` from an older release lacks the resume position `after`, which defaults to the first
     transaction attempt.
     """
@@ -415,8 +420,8 @@ def test_outcome_gc_command_in_the_old_format_decodes() -> None:
     assert decode_command(old) == OutcomeGcCommand(TERM, 1, Timestamp(4), b"a", b"z", 10)
 
 
-def test_old_and_new_ingest_commands_store_the_same_data() -> None:
-    """The old format holds plain writes, and the new one holds encoded MVCC versions."""
+def test_old_and_new_formats_of_the_ingest_command_store_the_same_data() -> None:
+    """An `IngestCommand` holds plain key-value pairs in its old format, and encoded MVCC versions in its new format."""
     writes = [(b"b\x00", b"\x00one"), (b"c", b"two")]
     old = msgspec.msgpack.encode([10, TERM, 1, 4, writes])
     command = IngestCommand(TERM, 1, Timestamp(4), [], mvcc.versions(writes, 4), b"b\x00", b"c")
@@ -430,7 +435,7 @@ def test_old_and_new_ingest_commands_store_the_same_data() -> None:
     assert pairs[0] == pairs[1]
 
 
-def test_restart_after_a_split_does_not_change_the_numbering_of_prepared_parts() -> None:
+def test_restarted_and_running_replicas_store_identical_prepare_records_after_a_split() -> None:
     def part(generation: int, key: bytes) -> PrepareCommand:
         return PrepareCommand(TERM, generation, meta(1), Timestamp(5), b"b", [(key, b"v")])
 

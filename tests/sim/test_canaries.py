@@ -1,4 +1,6 @@
-"""Tests of the canary runner, which breaks one rule at a time and searches for a seed that detects the bug."""
+"""Tests of the canary runner. A canary is a deliberate bug that breaks one safety rule, and the runner searches for a
+simulator seed that detects it.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +19,12 @@ from txndb.sim.run import Request
 from txndb.sim.world import Report
 
 
-def test_canary_table_lists_exactly_the_broken_variants() -> None:
+def test_canary_list_and_bug_injection_patches_cover_the_same_rules() -> None:
     assert set(BROKEN) == {canary.rule for canary in CANARIES}
     assert len(CANARIES) == len(BROKEN)
 
 
-def test_every_broken_variant_patches_an_existing_attribute() -> None:
+def test_every_bug_injection_patch_replaces_an_existing_attribute() -> None:
     variants = [variant for found in BROKEN.values() for variant in found]
     assert [variant for variant in variants if variant.name not in vars(variant.owner)] == []
 
@@ -44,7 +46,7 @@ def test_unknown_rule_is_rejected_with_a_list_of_valid_rules(program: click.Comm
     assert "unknown rule nope; the known rules are T1, T2, " in done.stderr
 
 
-def test_finding_reports_the_number_of_seeds_between_catches() -> None:
+def test_canary_report_gives_the_number_of_seeds_needed_for_each_detection() -> None:
     by = ["", "", "checker of bank", "", "a node stopped: CorruptionError"]
     finding = judge(Canary("K1", "broken"), [SeedResult(seed, text) for seed, text in enumerate(by)])
     assert finding.distances == [3, 2] and finding.seeds == 5 and finding.median == 2.5
@@ -72,17 +74,17 @@ def test_uncaught_canary_is_reported_as_not_caught() -> None:
         ("[verdict, 9.0 s] total is 99", "checker of bank"),
     ],
 )
-def test_violation_text_identifies_the_check_that_caught_it(violation: str, by: str) -> None:
+def test_failed_check_is_identified_from_the_violation_message(violation: str, by: str) -> None:
     report = Report(1, False, violation, 0, 0.0, 0.0, {}, {}, {}, "")
     assert catcher(Request(workload="bank"), report) == by
 
 
-def test_seeds_without_a_relevant_workload_count_as_misses() -> None:
+def test_seeds_without_a_relevant_workload_are_counted_as_not_detecting_the_canary() -> None:
     canary = Canary("D3", "broken", workloads=("no such workload",))
     assert [look.by for look in hunt(canary, Request(), range(1, 500), 1)] == [""] * 499
 
 
-def test_canary_can_select_seeds_by_background_database_operation() -> None:
+def test_canary_can_be_limited_to_seeds_that_run_racing_schema_changes() -> None:
     canary = Canary("D3", "broken", workloads=("schema_race",))
     options = [Request().options(seed) for seed in range(1, 100)]
     racing = [canary.may_show(each) for each in options]

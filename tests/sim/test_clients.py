@@ -1,4 +1,6 @@
-"""A simulated client records the correct outcome (ok, fail or info) and runs each transaction on one connection."""
+"""A simulated client runs each transaction on one connection, and records the correct outcome: `ok`, `fail`, or
+`info` if the outcome is unknown.
+"""
 
 from __future__ import annotations
 
@@ -44,13 +46,15 @@ def test_transaction_is_retried_on_the_same_connection(setting: Setting) -> None
     ]
 
 
-def test_crash_before_commit_fails_the_operation_without_reconnecting(setting: Setting) -> None:
+def test_client_records_a_failure_without_reconnecting_if_its_node_crashes_before_commit(
+    setting: Setting,
+) -> None:
     setting.on_statement("UPDATE", setting.host.kill)
     assert setting.transact() == ["invoke", "fail"]
     assert setting.log == ["login", "BEGIN", "UPDATE"]
 
 
-def test_crash_during_commit_has_an_unknown_outcome(setting: Setting) -> None:
+def test_client_records_an_unknown_outcome_if_its_node_crashes_during_commit(setting: Setting) -> None:
     setting.on_statement("COMMIT", setting.host.kill)
     assert setting.transact() == ["invoke", "info"]
     assert setting.client.process == 4
@@ -88,7 +92,9 @@ def test_client_logs_in_again_after_disconnecting(setting: Setting) -> None:
     assert setting.log.count("close") == 1
 
 
-def test_commit_timeout_has_an_unknown_outcome_and_closes_the_session(setting: Setting) -> None:
+def test_client_records_an_unknown_outcome_and_closes_its_session_if_commit_times_out(
+    setting: Setting,
+) -> None:
     def pause() -> None:
         assert setting.host.incarnation is not None
         setting.host.incarnation.pause()
@@ -102,7 +108,9 @@ def test_commit_timeout_has_an_unknown_outcome_and_closes_the_session(setting: S
 
 
 def test_statement_that_arrives_together_with_the_disconnect_is_not_started(setting: Setting) -> None:
-    """In seed 700518, the statement started while its session closed, leaving a transaction open forever."""
+    """Regression for simulator seed 700518: a statement started while its session was closing, which left a
+    transaction open forever.
+    """
     setting.transact()
     before = list(setting.log)
     assert setting.host.incarnation is not None

@@ -1,4 +1,6 @@
-"""Simulated clients of the extended protocol keep transaction semantics and expose bugs in portals and batches."""
+"""Simulated clients that use PostgreSQL's extended query protocol run transactions correctly, and detect bugs
+injected into portals and statement batches.
+"""
 
 from __future__ import annotations
 
@@ -126,7 +128,7 @@ def test_portal_that_sees_later_writes_of_its_transaction_is_detected(
     assert "LookError: a portal over SELECT" in _violation("append")
 
 
-def test_batch_that_is_not_atomic_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_detects_a_statement_batch_that_is_not_atomic(monkeypatch: pytest.MonkeyPatch) -> None:
     assert _violation("bank", seed=3) == ""
     monkeypatch.setattr("txndb.sql.session.session.opens_no_implicit_block", lambda node: True)
     assert "read at" in _violation("bank", seed=3)

@@ -57,7 +57,7 @@ def test_clogged_link_delays_one_direction_and_keeps_the_order() -> None:
     net.loop.dispose()
 
 
-def test_new_frames_do_not_wait_behind_slow_ones_after_healing() -> None:
+def test_new_frames_do_not_wait_behind_slow_ones_after_the_network_is_healed() -> None:
     """Regression for seed 500118: one frame took half a minute and blocked all later frames of its connection."""
     net = Net(NetworkOptions())
     net.network.slow([(1, 2)], 100_000.0)
@@ -75,7 +75,9 @@ def test_new_frames_do_not_wait_behind_slow_ones_after_healing() -> None:
 
 
 def _disk_with_log(seed: int) -> SimDisk:
-    """Return the disk of a killed process, with a log of several segments whose last flush is recorded as synced."""
+    """Return the simulated disk of a killed process. It holds a Raft log of several segments, which ends with a
+    record that confirms that the last flush was synced.
+    """
     disk = new_disk(seed)
     log = open_log(disk, create=True)
     for first in range(1, 40, 3):
@@ -112,7 +114,7 @@ def test_p6_opening_the_log_detects_a_misdirected_write_recorded_as_synced(seed:
             open_log(disk)
 
 
-def test_misdirected_last_flush_is_classified_as_undetectable() -> None:
+def test_last_log_flush_written_to_the_wrong_place_is_classified_as_undetectable() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     append(log, 1, 1, 1)
@@ -125,7 +127,7 @@ def test_misdirected_last_flush_is_classified_as_undetectable() -> None:
     assert not rot.is_found_at_open(disk)
 
 
-def test_holds_records_is_false_until_entries_are_flushed() -> None:
+def test_disk_holds_no_raft_log_records_until_entries_are_flushed() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     assert not rot.holds_records(disk)
@@ -163,7 +165,7 @@ def test_injected_engine_sync_failure_occurs_only_once() -> None:
 # -- clocks
 
 
-def test_reported_clock_error_grows_on_lost_sync_but_not_on_a_jump() -> None:
+def test_clock_error_bound_grows_when_synchronization_is_lost_but_not_when_the_clock_jumps() -> None:
     loop = VirtualLoop()
     clock = SimClock(loop, Random(1), ClockOptions(error_bound_us=0))
     clock.jump(5_000_000)
@@ -180,7 +182,7 @@ def test_reported_clock_error_grows_on_lost_sync_but_not_on_a_jump() -> None:
 # -- clients
 
 
-def test_disconnect_during_commit_has_an_unknown_outcome() -> None:
+def test_client_that_disconnects_during_commit_records_an_unknown_outcome() -> None:
     outcomes = set()
     for seed in range(12):  # With some seeds the response arrives before the client disconnects.
         setting = Setting()
@@ -224,7 +226,7 @@ def test_after_event_hook_runs_only_for_a_live_process() -> None:
         ({1: (1, b"a"), 2: (2, b"b")}, {2: (2, b"c")}, 2),
     ],
 )
-def test_first_mismatch_finds_violations_of_log_matching(
+def test_first_mismatch_finds_violations_of_rafts_log_matching_property(
     one: dict[int, tuple[int, bytes]], other: dict[int, tuple[int, bytes]], index: int
 ) -> None:
     assert first_mismatch(one, other) == index

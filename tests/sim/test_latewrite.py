@@ -1,5 +1,5 @@
-"""A write that arrives after its catalog lease expired is rejected. With that check disabled, it violates a
-constraint.
+"""A write is rejected if it arrives after its transaction's catalog lease (the period in which the cached schema is
+valid) has expired. Without that check, the write could violate a constraint that was added in the meantime.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ def test_cancelled_timer_does_not_run() -> None:
     loop.dispose()
 
 
-def test_asyncio_timeout_and_gather_work() -> None:
+def test_asyncio_timeout_and_gather_use_virtual_time() -> None:
     loop = VirtualLoop()
 
     async def main() -> tuple[list[int], int]:
@@ -79,7 +79,7 @@ def test_asyncio_timeout_and_gather_work() -> None:
     loop.dispose()
 
 
-def test_killing_a_process_ends_its_tasks_without_running_finally() -> None:
+def test_killing_a_process_ends_its_tasks_without_running_their_finally_blocks() -> None:
     loop = VirtualLoop()
     node = Incarnation(loop, "n1")
     seen: list[str] = []

@@ -1,4 +1,4 @@
-"""Parts of a simulated machine: the crashing engine, the I/O worker, the clocks."""
+"""Tests of a simulated machine's storage engine (which can lose writes in a crash), I/O worker and clocks."""
 
 from __future__ import annotations
 
@@ -29,9 +29,7 @@ def _put(key: bytes, value: bytes) -> WriteBatch:
     st.lists(st.sampled_from(["write", "sync", "crash", "kill", "close"]), min_size=1, max_size=40),
     st.integers(),
 )
-def test_p3_crash_keeps_a_prefix_of_the_batches_including_all_synced_ones(
-    steps: list[str], seed: int
-) -> None:
+def test_p3_crash_loses_only_the_most_recent_unsynced_write_batches(steps: list[str], seed: int) -> None:
     store = EngineStore(MemoryEngine, Random(seed))
     engine = store.open(1000)
     written = synced = 0
@@ -62,7 +60,7 @@ def test_p3_crash_keeps_a_prefix_of_the_batches_including_all_synced_ones(
             synced = min(synced, written) if step != "crash" else written
 
 
-def test_p3_a_crash_sometimes_loses_unsynced_batches_and_sometimes_not() -> None:
+def test_p3_a_crash_loses_a_random_number_of_unsynced_write_batches() -> None:
     kept = set()
     for seed in range(40):
         store = EngineStore(MemoryEngine, Random(seed))
@@ -85,7 +83,7 @@ def test_p3_flushing_memtables_after_an_unsynced_write_is_refused() -> None:
     assert not engine.needs_flush()
 
 
-def test_io_calls_run_in_order_and_take_time() -> None:
+def test_io_calls_run_in_order_and_take_simulated_time() -> None:
     loop = VirtualLoop()
     process = Incarnation(loop, "n1")
     io = SimIo(process, Random(3), IoOptions())

@@ -1,4 +1,4 @@
-"""The fault "moved": a node restarts with its data directory on a host with a different clock."""
+"""Tests of the simulated fault `moved`, which restarts a node with its data on a host with a different clock."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _run() -> tuple[World, str]:
     return world, report.violation
 
 
-def test_t1_all_nodes_widen_their_clock_error_bound_after_a_node_moves() -> None:
+def test_t1_all_nodes_widen_their_clock_error_bound_after_a_node_moves_to_another_host() -> None:
     world, violation = _run()
     assert violation == ""
     for host in world.hosts:
@@ -40,7 +40,9 @@ def test_t1_all_nodes_widen_their_clock_error_bound_after_a_node_moves() -> None
         assert host.core.node.clock.error_bound_us >= ELSEWHERE_US
 
 
-def test_t1_moved_node_that_skips_the_host_check_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_t1_simulator_detects_a_node_that_does_not_notice_its_move_to_another_host(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The simulator reports a violation if a moved node does not check for a changed host, either at startup or
     when it connects to its peers.
     """

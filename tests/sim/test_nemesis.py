@@ -1,4 +1,6 @@
-"""Each kind of partition blocks the expected links, and every fault changes the network traffic."""
+"""Each kind of simulated network partition blocks the expected links, and every kind of fault has a visible effect:
+the network traffic differs from a run without faults.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +31,7 @@ class _Machine:
 
 
 def _blocked_links(kind: str, count: int, seed: int) -> set[Link]:
-    """Return the links that a fault blocks, and check that it unblocks them all when it ends."""
+    """Inject a network partition and return the links that it blocks. Check that none stays blocked afterwards."""
     net = Net(NetworkOptions(), count)
     hosts = [_Machine(number) for number in range(1, count + 1)]
     options = draw_options(1)
@@ -51,7 +53,7 @@ def _blocked_links(kind: str, count: int, seed: int) -> set[Link]:
 
 @pytest.mark.parametrize("count", [3, 4, 5, 7])
 @pytest.mark.parametrize("seed", range(4))
-def test_each_partition_kind_blocks_the_expected_links(count: int, seed: int) -> None:
+def test_each_kind_of_network_partition_blocks_the_expected_links(count: int, seed: int) -> None:
     machines = range(1, count + 1)
 
     def heard_by(cut: set[Link], machine: int) -> int:
@@ -90,7 +92,7 @@ def _traffic_hash(options: WorldOptions, *schedule: Fault) -> str:
 
 @pytest.fixture(scope="module")
 def undisturbed() -> tuple[WorldOptions, str]:
-    """The options of a run, and the hash of its network traffic without faults."""
+    """The options of a simulation without faults, and the hash of that simulation's network traffic."""
     options = draw_options(3, faults="none", workload="unique-ids", nodes=3, seconds=1.5, sql=True)
     clock = msgspec.structs.replace(options.clock, error_bound_us=10_000, elsewhere_us=20_000)
     raft = RaftOptions(**SHORT_LOGS)  # Short logs fill up after a few entries, so the engine syncs often.

@@ -1,4 +1,4 @@
-"""The simulated network: order, loss, partitions, calls and snapshot streams."""
+"""Tests of the simulated network: message order and loss, partitions, RPCs and the streaming of Raft snapshots."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ def _call(net: Net, method: str, address: str = "h2") -> bytes:
     return task.result()
 
 
-def test_call_returns_the_result_or_raises_the_callees_error() -> None:
+def test_rpc_returns_the_result_or_raises_the_callees_error() -> None:
     net = Net(NetworkOptions())
     assert _call(net, "echo") == b"echo:p"
     with pytest.raises(InternalError, match="p"):
@@ -146,7 +146,7 @@ def test_call_returns_the_result_or_raises_the_callees_error() -> None:
     net.loop.dispose()
 
 
-def test_call_to_an_unknown_address_or_without_a_response_raises_unavailable() -> None:
+def test_rpc_to_an_unknown_address_or_without_a_response_raises_unavailable() -> None:
     net = Net(NetworkOptions())
     with pytest.raises(UnavailableError, match="no node is listening"):
         _call(net, "echo", "h9")
@@ -170,7 +170,7 @@ def _snapshot(net: Net) -> asyncio.Task[bytes]:
     return sender.incarnation.spawn(sender.transport.send_snapshot(NodeId(2), b"H", _chunks(30)))
 
 
-def test_a_snapshot_arrives_whole() -> None:
+def test_streamed_snapshot_delivers_all_chunks_in_order() -> None:
     net = Net(NetworkOptions())
     task = _snapshot(net)
     net.run(2)
@@ -178,7 +178,7 @@ def test_a_snapshot_arrives_whole() -> None:
     net.loop.dispose()
 
 
-def test_a_snapshot_to_a_dying_or_unreachable_peer_fails() -> None:
+def test_sending_a_snapshot_fails_if_the_peer_is_killed_or_becomes_unreachable() -> None:
     net = Net(NetworkOptions(), 3)
     task = _snapshot(net)
     net.run(0.01)

@@ -1,4 +1,4 @@
-"""Network corruption: a damaged call has an unknown outcome, and a damaged snapshot is rejected and resent."""
+"""Network corruption: a corrupted RPC has an unknown outcome, and a corrupted Raft snapshot is rejected and resent."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_damaged_message_always_differs_from_the_original() -> None:
 
 
 def _record_calls(member: Member) -> list[str]:
-    """Return a list that collects the methods that this member executes from now on."""
+    """Return a list that collects the method name of each RPC that `member` serves from now on."""
     executed: list[str] = []
     serve = member.on_call
 
@@ -43,7 +43,7 @@ def _record_calls(member: Member) -> list[str]:
 
 
 @pytest.mark.parametrize("answer_only", [False, True], ids=["request", "answer"])
-def test_a_damaged_call_has_an_unknown_outcome(answer_only: bool) -> None:
+def test_rpc_corrupted_in_transit_has_an_unknown_outcome(answer_only: bool) -> None:
     """The caller gets `DamagedError` whether or not the call was executed."""
     net = Net(NetworkOptions())
     caller, callee = net.members
@@ -112,7 +112,7 @@ def _corrupt_snapshot_message(
     """
 
     async def skip_clock_check(watch: ClockWatch, *arguments: Any) -> None:
-        """Skip clock checks, so that no other call is in flight."""
+        """Skip comparing clocks with peers, so that those RPCs are not mistaken for snapshot messages."""
 
     monkeypatch.setattr(ClockWatch, "check", skip_clock_check)
     monkeypatch.setattr(StatisticsPeers, "_maybe_notify", lambda peers: None)

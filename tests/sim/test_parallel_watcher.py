@@ -16,7 +16,9 @@ GATEWAY, OTHER = 1, 2
 
 @pytest.mark.parametrize("sender", [GATEWAY, OTHER], ids=["gateway", "recovery"])
 @pytest.mark.parametrize("asked_before", [0, 1], ids=["before the prepare", "after it"])
-def test_only_its_gateway_may_abort_a_prepared_commit(sender: int, asked_before: int) -> None:
+def test_only_the_transactions_gateway_may_abort_a_fully_prepared_parallel_commit(
+    sender: int, asked_before: int
+) -> None:
     """The checker reports an abort of a fully prepared parallel commit unless the transaction's gateway requested
     it. This holds even if the abort request reaches the replica before the prepare request.
     """

@@ -37,7 +37,7 @@ def _failure() -> tuple[WorldOptions, Report]:
 
 
 @pytest.mark.parametrize("seed", [2, 5, 11])
-def test_the_recorded_schedule_repeats_a_run_exactly(seed: int) -> None:
+def test_recorded_fault_schedule_reproduces_a_simulation_exactly(seed: int) -> None:
     options = msgspec.structs.replace(_options(seed), database_kinds=("split", "transfer", "restart"))
     report, _ = run_options(options, TORN)
     again, _ = run_options(msgspec.structs.replace(options, schedule=report.schedule), TORN)
@@ -45,7 +45,7 @@ def test_the_recorded_schedule_repeats_a_run_exactly(seed: int) -> None:
     assert again.violation == report.violation
 
 
-def test_explicit_schedule_limits_the_injected_faults() -> None:
+def test_explicit_fault_schedule_limits_the_injected_faults() -> None:
     options, report = _failure()
     some = report.schedule[::2]
     thinner, _ = run_options(msgspec.structs.replace(options, schedule=some), TOY)
@@ -130,7 +130,7 @@ def test_pdb_option_opens_the_debugger_at_the_violation(tmp_path: Path, last: st
     assert "Traceback" not in done.stderr and done.returncode == 1
 
 
-def test_soak_writes_a_report_and_saves_failing_runs(tmp_path: Path) -> None:
+def test_soak_command_writes_a_report_and_saves_failing_runs(tmp_path: Path) -> None:
     argv = ["--minutes", "0.02", "--seconds", "1", "--jobs", "1", "--workload", "cycle"]
     argv += ["--save", str(tmp_path / "kept"), "--json", str(tmp_path / "report.json"), "--parts", TORN]
     result = CliRunner().invoke(soak.main, argv)
@@ -145,7 +145,7 @@ def test_soak_writes_a_report_and_saves_failing_runs(tmp_path: Path) -> None:
     assert f"{len(report['violations'])} violations" in result.output
 
 
-def test_soak_shrinks_only_the_first_failing_run_of_each_kind(tmp_path: Path) -> None:
+def test_soak_command_shrinks_only_the_first_run_with_each_kind_of_violation(tmp_path: Path) -> None:
     argv = ["--minutes", "0.05", "--seconds", "1", "--jobs", "1", "--workload", "cycle", "--faults", "none"]
     result = CliRunner().invoke(soak.main, [*argv, "--save", str(tmp_path), "--parts", TORN])
     assert result.exit_code == 1

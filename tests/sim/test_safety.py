@@ -14,7 +14,7 @@ from txndb.sim.safety import RaftWatch
 
 
 class _StubCore:
-    """A stub core that reports a fixed Raft state."""
+    """A stub of a simulated database node that reports a fixed Raft state."""
 
     def __init__(self, leader_terms: dict[int, int], log: dict[int, int]) -> None:
         self._leader_terms = leader_terms
@@ -66,7 +66,7 @@ def test_different_entry_applied_at_the_same_index_after_a_restart_is_detected()
     )
 
 
-def test_host_without_a_running_process_is_skipped() -> None:
+def test_raft_safety_check_skips_a_host_without_a_running_process() -> None:
     host = _StubHost(1, {7: 3}, {10: 2})
     host.core = None
     assert RaftWatch().look(cast(SimHost, host)) == ""
@@ -82,11 +82,11 @@ def test_two_holders_of_one_lease_are_detected() -> None:
 
 
 @pytest.mark.parametrize("stage", ["incoming", "installing"])
-def test_log_is_not_checked_while_a_snapshot_is_replacing_it(
+def test_raft_log_is_not_checked_while_a_snapshot_is_replacing_it(
     monkeypatch: pytest.MonkeyPatch, stage: str
 ) -> None:
-    """Raft counts a snapshot as applied as soon as it accepts it, while the old log may still hold uncommitted
-    entries.
+    """Raft advances its applied index as soon as it accepts a snapshot. Until the snapshot is installed, the old log
+    may hold uncommitted entries below that index, which the safety check must not treat as applied.
     """
     core = LeaseWorld().hosts[1].core
     assert isinstance(core, NodeCore)

@@ -44,7 +44,7 @@ class Setting:
         return self.world.run(self.race.check(client))
 
 
-def test_schema_change_overtaken_while_its_gateway_is_paused_is_rejected() -> None:
+def test_schema_change_is_rejected_if_another_commits_while_its_gateway_is_paused() -> None:
     setting = Setting()
     setting.run()
     assert setting.check() == []
@@ -69,6 +69,6 @@ def test_column_that_exists_although_its_ddl_was_rejected_is_detected() -> None:
     assert setting.check() == [f"race: column t.{refused} was refused, but exists"]
 
 
-def test_paused_node_keeps_a_lease_on_a_stale_catalog_without_rule_d3() -> None:
+def test_paused_node_keeps_a_lease_on_a_stale_catalog_if_safety_rule_d3_is_disabled() -> None:
     with pytest.raises(InternalError, match="catalog leases, invariant 7"):
         Setting("D3").run()

@@ -36,14 +36,16 @@ def test_ddl_workload_has_no_violations_under_all_faults(seed: int) -> None:
     _check(Request(seconds=3.0, workload="ddl"), seed)
 
 
-def test_failed_join_is_no_violation_while_a_members_clock_is_unsynchronized() -> None:
+def test_simulator_tolerates_a_failed_cluster_join_while_a_members_clock_is_unsynchronized() -> None:
     report, _ = run_seed(Request(seconds=3.0), 90208)
     assert report.ok, report.violation
 
 
-def test_multi_part_commits_have_no_violations_while_ranges_split(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The test gives each write its own Raft entry, so that small transactions use the multi-part commit of large
-    ones.
+def test_commits_spanning_several_raft_entries_have_no_violations_while_ranges_split(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The test limits each Raft entry to one write, so that even small transactions are prepared in several entries,
+    as large transactions are.
     """
     monkeypatch.setattr("txndb.txn.commit.write_set.ENTRY_WRITES_MAX", 1)
     report, _ = run_seed(Request(seconds=3.0, faults="database"), 9)
@@ -51,7 +53,7 @@ def test_multi_part_commits_have_no_violations_while_ranges_split(monkeypatch: p
     assert report.faults["split"] > 0
 
 
-def test_trace_does_not_depend_on_the_python_hash_seed() -> None:
+def test_simulation_trace_does_not_depend_on_the_python_hash_seed() -> None:
     hashes = {}
     for hash_seed in ("1", "815"):
         argv = ["--seed", "5", "--seconds", "1", "--nodes", "5", "--json"]

@@ -22,7 +22,9 @@ def _shape(machine: object) -> Shape:
     }
 
 
-def test_replica_that_skips_validation_is_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulator_skips_invariant_checks_only_for_unchanged_replicas(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     known: dict[WatchedReplica, tuple[Shape, Shape]] = {}
     compared = 0
     validate = WatchedReplica.validate

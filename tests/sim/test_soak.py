@@ -11,7 +11,7 @@ from pathlib import Path
 TIMEOUT_S = 60.0
 
 
-def test_terminated_soak_prints_its_report_and_stops_its_workers(tmp_path: Path) -> None:
+def test_soak_command_prints_its_report_and_stops_its_workers_on_sigterm(tmp_path: Path) -> None:
     report = tmp_path / "soak.json"
     command = [sys.executable, "-m", "txndb.sim.soak", "--minutes", "30", "--seconds", "0.3", "--jobs", "2"]
     command += ["--workload", "bank", "--faults", "none", "--json", str(report)]
@@ -28,7 +28,7 @@ def test_terminated_soak_prints_its_report_and_stops_its_workers(tmp_path: Path)
     assert json.loads(report.read_text())["minutes"] == 30
 
 
-def test_soak_runs_seeds_until_its_time_limit(tmp_path: Path) -> None:
+def test_soak_command_runs_simulations_until_its_time_limit(tmp_path: Path) -> None:
     report = tmp_path / "soak.json"
     command = [sys.executable, "-m", "txndb.sim.soak", "--minutes", "0.05", "--seconds", "0.3", "--jobs", "1"]
     command += ["--workload", "bank", "--faults", "none", "--first-seed", "7", "--json", str(report)]

@@ -87,7 +87,7 @@ def test_faults_come_only_from_the_requested_categories() -> None:
     assert all(5 < count < 55 for count in used.values()), used
 
 
-def test_seeds_select_exactly_the_registered_fault_kinds() -> None:
+def test_random_simulation_options_use_all_registered_fault_kinds_and_no_others() -> None:
     drawn = {kind for seed in range(400) for kind in draw_options(seed, sql=True).fault_kinds}
     assert sorted(drawn) == sorted(FAULTS)
 
@@ -132,9 +132,9 @@ def test_sim_command_rejects_invalid_options(argv: list[str]) -> None:
     assert _command(*argv).exit_code == 2
 
 
-def test_a_damaged_machine_is_replaced_once():
-    """Regression for seed 7878: each failed start requested a replacement, and the last request wiped the new
-    machine.
+def test_a_damaged_machine_is_replaced_only_once_despite_repeated_requests():
+    """Regression for simulator seed 7878: each failed start of a damaged machine asked the simulator to replace it,
+    and the last request wiped the machine that had already replaced it.
     """
     world = World(draw_options(1), toy_parts())
     host = world.hosts[1]

@@ -154,8 +154,8 @@ def test_simulated_disk_raises_when_full_and_after_a_scheduled_crash() -> None:
 
 
 def test_free_bytes_excludes_space_reserved_for_engine_compaction(tmp_path: Path) -> None:
-    """RocksDB writes new SST files before it deletes the old ones. Without a reserve, a compaction could stop a node
-    whose disk was not full yet.
+    """A RocksDB compaction writes new SST files before it deletes the old ones. Unless disk space is reserved for
+    that, a compaction could fill the disk and stop the node.
     """
     (tmp_path / "engine").mkdir()
     (tmp_path / "engine" / "1.sst").write_bytes(bytes(50_000_000))
@@ -167,7 +167,7 @@ def test_free_bytes_excludes_space_reserved_for_engine_compaction(tmp_path: Path
 def test_short_write_is_continued_until_done_or_the_disk_is_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A nearly full disk writes as many bytes as fit. Only the next call reports ENOSPC."""
+    """On a nearly full disk, `os.pwrite` writes as many bytes as fit, and only the next call fails with ENOSPC."""
     file = OsDisk(str(tmp_path)).create("one")
     whole = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda fd, data, offset: whole(fd, data[:2], offset))
@@ -186,7 +186,9 @@ def test_short_write_is_continued_until_done_or_the_disk_is_full(
 
 
 def test_free_bytes_caches_the_size_of_the_engine_directory(tmp_path, monkeypatch):
-    """Without the cache, every commit would make one system call per engine file."""
+    """`free_bytes` caches the size of the storage engine's directory. Otherwise every commit would make one system
+    call per file in that directory.
+    """
     listed, scandir, now_s = [], os.scandir, 0.0
     monkeypatch.setattr(os, "scandir", lambda path: listed.append(path) or scandir(path))
     monkeypatch.setattr("time.monotonic", lambda: now_s)

@@ -1,4 +1,6 @@
-"""One conformance suite for both engines, and a state machine that runs them against a dict."""
+"""Conformance tests for the in-memory and RocksDB storage engines, including a comparison with a dict under random
+operations.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +57,7 @@ def test_get_reflects_puts_and_deletes(engine: Engine) -> None:
     assert engine.get(b"a") is None
 
 
-def test_spans_are_half_open_and_ordered_both_ways(engine: Engine) -> None:
+def test_forward_and_reverse_iteration_are_sorted_and_exclude_the_end_key(engine: Engine) -> None:
     data = [(bytes([i]), b"v%d" % i) for i in range(10)]
     write(engine, *(("put", key, value) for key, value in reversed(data)))
     assert pairs(engine) == data
@@ -68,7 +70,7 @@ def test_spans_are_half_open_and_ordered_both_ways(engine: Engine) -> None:
     assert pairs(engine, b"\x07", b"\x02", reverse=True) == []
 
 
-def test_later_operations_of_a_batch_win(engine: Engine) -> None:
+def test_later_operations_in_a_write_batch_override_earlier_ones(engine: Engine) -> None:
     write(engine, ("put", b"a", b"1"), ("put", b"a", b"2"), ("put", b"b", b"1"), ("delete", b"b"))
     assert pairs(engine) == [(b"a", b"2")]
     write(engine, ("put", b"b", b"x"), ("delete_range", b"a", b"c"), ("put", b"b", b"y"), ("put", b"c", b"z"))
@@ -100,7 +102,9 @@ def test_iterator_does_not_see_writes_after_its_creation(engine: Engine, reverse
 
 @pytest.mark.parametrize("reverse", [False, True])
 def test_iterator_bounds_stay_valid_after_the_caller_frees_them(engine: Engine, reverse: bool) -> None:
-    """The engine must keep its bounds alive. The test allocates objects of the same size to overwrite freed memory."""
+    """The storage engine must keep references to an iterator's start and end keys. To expose a use after free, the
+    test allocates objects of the same size, which would overwrite the freed keys.
+    """
     write(engine, *(("put", b"\x04\x00\x01" + bytes([i]) * 8, b"v") for i in range(9)))
     for _ in range(3):
         opened = [engine.iterate(b"\x04", b"\x04\xff" + b"\xff" * i, reverse=reverse) for i in range(30)]
@@ -122,7 +126,7 @@ def test_cursor_returns_the_same_pairs_as_fresh_iterators(engine: Engine) -> Non
         )
 
 
-def test_first_pairs_returns_the_first_pair_of_each_span(engine: Engine) -> None:
+def test_first_pairs_returns_the_first_key_and_value_of_each_span(engine: Engine) -> None:
     write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 100, 5)))
     rng = random.Random(1)
     for count in (1, 1, 1, 2, 3, 200):
@@ -161,7 +165,7 @@ def test_approximate_bytes_is_close_to_the_data_size(engine: Engine) -> None:
     assert engine.approximate_bytes(b"x", b"y") == 0
 
 
-def test_a_locked_directory_gives_a_clear_error(tmp_path: Path) -> None:
+def test_opening_a_locked_rocksdb_directory_reports_that_it_is_in_use(tmp_path: Path) -> None:
     first = RocksEngine(str(tmp_path / "db"))
     with pytest.raises(StoreError, match="in use by another process"):
         RocksEngine(str(tmp_path / "db"))
@@ -178,8 +182,10 @@ def test_rocksdb_keeps_its_data_when_reopened(tmp_path: Path) -> None:
         engine.close()
 
 
-def test_rocks_asks_for_a_flush_before_its_write_buffer_is_full(tmp_path: Path) -> None:
-    """Only an explicit flush switches memtables (rule P3), so the write-ahead log stays one file until then."""
+def test_rocksdb_engine_requests_a_memtable_flush_before_its_write_buffer_is_full(tmp_path: Path) -> None:
+    """RocksDB must start a new memtable only in `flush_memtables` (rule P3), so its write-ahead log stays a single
+    file until that call.
+    """
     engine = RocksEngine(str(tmp_path / "db"))
     value = bytes(64 * 1024)
     written = 0
@@ -206,7 +212,9 @@ OPS = st.one_of(
 
 
 class EngineMachine(RuleBasedStateMachine):
-    """Checks that both engines behave like a dict, and that an iterator reads a snapshot taken at its creation."""
+    """Checks that the in-memory and RocksDB storage engines behave like a dict, and that an iterator does not see
+    writes made after its creation.
+    """
 
     @initialize()
     def start(self) -> None:

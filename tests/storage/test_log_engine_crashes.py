@@ -36,7 +36,7 @@ SEEDS = 25
 
 
 class Stored(msgspec.Struct, array_like=True):
-    """A range's state in the engine: a digest of everything applied."""
+    """A replica's state in the storage engine: its applied index and term, and a hash of the applied Raft entries."""
 
     replica_id: int
     index: int
@@ -84,7 +84,7 @@ class Node:
         self.engine.write(batch)
 
     def sync(self, rule: str = "") -> None:
-        """Sync the engine, unless the test has disabled `rule`."""
+        """Sync the storage engine, unless the test disabled `rule`, the persistence rule that requires this sync."""
         if rule and rule == self.broken:
             return
         if self.disk.take_crash():
@@ -106,7 +106,9 @@ class Node:
         batch.put(range_key(range_id, b"a"), msgspec.msgpack.encode(state))
 
     def create(self, range_id: int, replica_id: int) -> None:
-        """Create a range on this store, writing to the engine before the log (P5)."""
+        """Create a replica of a range. Sync its state to the storage engine first, and then initialize its Raft log
+        (rule P5).
+        """
         self.committed[range_id] = [SPLIT_TERM] * SPLIT_INDEX
         self.replica_ids[range_id] = replica_id
         batch = WriteBatch()
@@ -169,7 +171,9 @@ class Node:
             assert state is not None
 
     def split(self, batch: WriteBatch, right: int) -> None:
-        """Create the right-hand range of a split. Sometimes its replica has already voted."""
+        """Create the right-hand range of a split. At random, the new replica casts a Raft vote before the split is
+        applied.
+        """
         if self.rng.random() < 0.3:
             self.log.replica(right, 1).set_hard_state(7, 2, 0)
             self.flush()
@@ -201,7 +205,10 @@ class Node:
         self.flush()
 
     def snapshot(self, range_id: int) -> None:
-        """Install a snapshot beyond the applied index: log the intent, write the data, then reset the log (P4)."""
+        """Install a Raft snapshot that is ahead of the applied index (rule P4).
+
+        Record the planned installation in the Raft log, write the data to the storage engine, and then reset the log.
+        """
         state = self.stored(range_id)
         terms = self.committed[range_id]
         terms += [max(terms, default=1)] * self.rng.randrange(3)
@@ -268,8 +275,8 @@ class Node:
         self.check()
 
     def check(self) -> None:
-        """Check that the engine matches the committed entries and the log, that votes survive, and that removed
-        replicas stay removed.
+        """Check that the storage engine agrees with the committed entries and the Raft log, that no flushed vote was
+        lost, and that removed replicas stay removed.
         """
         self.log.validate()
         for range_id in sorted(self.committed):
@@ -323,13 +330,13 @@ def run_with_crashes(seed: object, broken: str = "", crashes: int = 20) -> None:
 
 
 @pytest.mark.fuzz
-def test_p3_p4_p5_log_and_engine_agree_after_any_crash() -> None:
+def test_p3_p4_p5_raft_log_and_storage_engine_agree_after_any_crash() -> None:
     for seed in seeds(SEEDS):
         run_with_crashes(seed)
 
 
 @pytest.mark.parametrize("rule", ["P3", "P4", "P4 sync", "P5"])
-def test_skipping_a_required_sync_or_snapshot_intent_is_detected(rule: str) -> None:
+def test_skipping_a_required_sync_or_snapshot_intent_record_is_detected(rule: str) -> None:
     for seed in range(SEEDS):
         try:
             run_with_crashes(f"canary {seed}", rule)

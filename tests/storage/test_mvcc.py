@@ -80,7 +80,9 @@ def test_values_round_trip_and_are_never_mistaken_for_tombstones(engine: Engine,
     assert stored != mvcc.TOMBSTONE and mvcc.decode_value(stored) == value
 
 
-def test_scan_max_version_ts_includes_tombstones_but_not_later_versions(engine: Engine) -> None:
+def test_newest_timestamp_reported_by_a_scan_counts_tombstones_but_not_future_versions(
+    engine: Engine,
+) -> None:
     put(engine, b"a", 10, b"1")
     put(engine, b"b", 50, None)
     put(engine, b"c", 30, b"refused")
@@ -144,7 +146,7 @@ def test_gc_keeps_a_tombstone_while_older_versions_remain(engine: Engine) -> Non
     assert calls > 2 and list(engine.iterate(*data_span(b"", KEY_END))) == []
 
 
-def test_gc_keeps_versions_above_the_threshold_and_resumes_by_key(engine: Engine) -> None:
+def test_gc_keeps_versions_above_the_threshold_and_continues_from_its_resume_key(engine: Engine) -> None:
     for i in range(6):
         for ts in range(1, 41):
             put(engine, b"k%d" % i, ts, b"v%d" % ts)
@@ -176,8 +178,8 @@ class CountingEngine:
         return self.engine.iterate(start, end, reverse=reverse)
 
 
-def test_skipping_many_newer_rows_uses_one_iterator(engine: Engine) -> None:
-    """Creating an iterator costs as much as reading fifty key-value pairs."""
+def test_skipping_many_rows_newer_than_the_read_timestamp_uses_one_iterator(engine: Engine) -> None:
+    """Skipping a row must not create a new storage iterator, which costs as much as reading fifty key-value pairs."""
     batch = WriteBatch()
     for i in range(1000):
         mvcc.put(batch, b"k%d" % i, 50, b"v")
@@ -195,7 +197,9 @@ STAMPS = st.integers(1, 60)
 
 
 class MvccMachine(RuleBasedStateMachine):
-    """Compares MVCC operations on both engines with a dict of versions."""
+    """Runs random MVCC operations on the in-memory and RocksDB storage engines, and compares the results with a dict
+    that maps each key to its versions.
+    """
 
     @initialize()
     def start(self) -> None:

@@ -36,7 +36,7 @@ def _recover_through_crashes(driver: Driver, *, power: bool) -> None:
         return
 
 
-def test_log_survives_crashes_at_any_operation() -> None:
+def test_raft_log_survives_a_crash_at_any_disk_operation() -> None:
     for seed in seeds(25):
         rng = Random(f"attack {seed}")
         driver = Driver(rng, SimDisk(rng))
@@ -46,7 +46,7 @@ def test_log_survives_crashes_at_any_operation() -> None:
             _recover_through_crashes(driver, power=rng.random() < 0.6)
 
 
-def test_log_survives_failing_writes_and_syncs() -> None:
+def test_raft_log_recovers_after_failed_writes_and_syncs() -> None:
     """A failed write or sync is fatal. A restart recovers all acknowledged writes, with or without a power loss."""
     failures, chosen = 0, seeds(10)
     for seed in chosen:
@@ -73,8 +73,8 @@ def test_log_survives_failing_writes_and_syncs() -> None:
     assert failures > len(chosen)
 
 
-def test_log_stays_small_while_it_is_truncated() -> None:
-    """Truncation lets the log delete old segments, and the remaining segments suffice for recovery."""
+def test_regularly_truncated_raft_log_keeps_few_segment_files() -> None:
+    """Truncation lets the Raft log delete old segment files, and the remaining files suffice for recovery."""
     rng = Random("floors")
     driver = Driver(rng, SimDisk(rng))
     most = 0

@@ -54,7 +54,7 @@ def count_failing_seeds(name: str = "canary", *, kill_first: bool = False) -> in
     return found
 
 
-def test_no_seed_fails_with_all_rules_enabled() -> None:
+def test_raft_log_survives_random_crashes_with_all_persistence_rules_enabled() -> None:
     assert count_failing_seeds() == 0
 
 
@@ -121,7 +121,7 @@ def test_p1_restart_after_a_failed_sync_makes_cached_records_durable() -> None:
     assert kept == 30
 
 
-def test_p1_each_flush_of_a_range_carries_its_commit_index() -> None:
+def test_p1_commit_index_is_persisted_with_the_next_flush_of_the_ranges_entries() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     replica = append(log, 1, 1, 3)
@@ -136,7 +136,9 @@ def test_p1_each_flush_of_a_range_carries_its_commit_index() -> None:
 
 
 def test_p1_reserve_file_is_deleted_to_let_a_flush_succeed_on_a_full_disk() -> None:
-    """As the disk fills up, proposals are rejected first, while a hard state can still be flushed."""
+    """On a nearly full disk, the Raft log reports that it has no room for proposals. It can still persist a term and
+    vote, by deleting a file that it keeps to reserve space.
+    """
     disk = new_disk()
     log = open_log(disk, create=True)
     assert log.has_room() and "reserve" in disk.list()
@@ -167,8 +169,10 @@ def test_p1_canary_skipping_file_or_directory_sync_is_detected(monkeypatch: pyte
 # ---- P2
 
 
-def test_p2_replica_state_survives_the_deletion_of_its_segment() -> None:
-    """An idle replica's vote, snapshot intent or tombstone is copied forward before its segment is deleted."""
+def test_p2_replica_state_survives_the_deletion_of_its_log_segment() -> None:
+    """Before a Raft log segment is deleted, the records that idle replicas still need (votes, pending snapshot
+    installations and tombstones) are copied to a newer segment.
+    """
     disk = new_disk()
     log = open_log(disk, create=True)
     log.replica(2, 1).set_hard_state(3, 2, 0)
@@ -188,7 +192,7 @@ def test_p2_replica_state_survives_the_deletion_of_its_segment() -> None:
     assert log.replica(1, 1).truncation == (399, 1)
 
 
-def test_p2_segment_is_kept_until_its_live_entries_are_rewritten() -> None:
+def test_p2_log_segment_is_kept_until_its_untruncated_entries_are_copied_to_a_newer_segment() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     append(log, 2, 1, 3)
@@ -210,7 +214,7 @@ def test_p2_segment_is_kept_until_its_live_entries_are_rewritten() -> None:
     assert log.replica(2, 1).entries(1, 4) == [entry(2, index, 1) for index in (1, 2, 3)]
 
 
-def test_p2_missing_live_segment_is_corruption() -> None:
+def test_p2_missing_log_segment_that_is_still_needed_is_reported_as_corruption() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     for index in range(1, 80):
@@ -224,7 +228,7 @@ def test_p2_missing_live_segment_is_corruption() -> None:
         open_log(disk)
 
 
-def test_p2_tombstone_blocks_only_replica_ids_up_to_its_own() -> None:
+def test_p2_replica_tombstone_rejects_old_replica_ids_but_allows_higher_ones() -> None:
     disk = new_disk()
     log = open_log(disk, create=True)
     append(log, 1, 1, 3)
@@ -282,7 +286,7 @@ def test_p3_applied_index_must_lie_between_truncation_point_and_last_index() -> 
 
 
 @pytest.mark.parametrize("log_holds_it", [False, True])
-def test_p4_an_interrupted_snapshot_is_completed(log_holds_it: bool) -> None:
+def test_p4_recovery_completes_an_interrupted_snapshot_installation(log_holds_it: bool) -> None:
     """The node crashes after a snapshot's intent record and data are durable, but before the Raft log is reset.
 
     If the log contains the snapshot's last entry, recovery keeps the later entries.
@@ -326,8 +330,8 @@ def test_p4_recovery_ignores_a_snapshot_that_was_never_installed() -> None:
 
 
 def test_p5_recovery_sets_the_missing_truncation_point_of_a_new_replica() -> None:
-    """A split is durable in the engine before the log records it. Recovery keeps a vote that the new replica cast
-    before the split.
+    """A node can crash after a range split is durable in the storage engine but before the Raft log records it.
+    Recovery then initializes the new replica's log, and keeps any vote that the replica has already cast.
     """
     log = open_log(new_disk(), create=True)
     log.replica(7, 3).set_hard_state(6, 2, 0)
@@ -351,7 +355,7 @@ def test_p5_data_of_a_removed_replica_is_deleted() -> None:
     assert log.replicas() == [(2, 9)]
 
 
-def test_p5_higher_replica_id_in_the_engine_tombstones_the_replica_in_the_log() -> None:
+def test_p5_recovery_removes_a_replica_from_the_raft_log_if_the_storage_engine_has_a_newer_one() -> None:
     log = open_log(new_disk(), create=True)
     append(log, 1, 1, 4)
     actions = reconcile(log, {1: AppliedState(6, 12, 3)})
@@ -449,14 +453,16 @@ def test_p6_recovery_copies_the_possibly_unsynced_tail_into_a_new_segment() -> N
     assert open_log(disk).replica(1, 1).last_index() == 3
 
 
-def test_p6_canary_trusting_the_page_cache_is_detected() -> None:
-    """With P6 disabled, recovery assumes that all readable records were synced."""
+def test_p6_canary_recovery_that_assumes_cached_records_are_durable_is_detected() -> None:
+    """With rule P6 disabled, recovery assumes that every readable Raft log record is durable, even if the record is
+    only in the operating system's page cache.
+    """
     with without({"P6"}):
         assert count_failing_seeds("trust", kill_first=True) > CANARY_SEEDS // 4
 
 
 @pytest.mark.parametrize(("rules", "last"), [((), 2), (("torn-tail",), 3)])
-def test_p6_flush_with_a_damaged_byte_is_discarded_unless_the_check_is_disabled(
+def test_p6_flush_with_a_damaged_byte_is_discarded_unless_the_torn_write_check_is_disabled(
     rules: tuple[str, ...], last: int
 ) -> None:
     disk = new_disk()

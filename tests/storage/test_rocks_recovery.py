@@ -1,5 +1,6 @@
-"""RocksDB after crashes and file damage. After a crash it holds a prefix of its batches that includes all synced ones
-(rule P3).
+"""Tests of RocksDB after crashes and file damage.
+
+A crash may lose only the most recent write batches, and never a batch that was synced (rule P3).
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ def _write(engine: RocksEngine, number: int) -> None:
 
 
 def _count_batches(path: Path) -> int:
-    """Open the store at `path`, check that it holds a prefix of the batches, and return their number."""
+    """Open the RocksDB store at `path`, check that its write batches are numbered from 1 without gaps, and return how
+    many there are.
+    """
     engine = RocksEngine(str(path))
     keys = [key for key, _ in engine.iterate(b"batch/", b"batch0")]
     assert keys == [b"batch/%06d" % i for i in range(1, len(keys) + 1)]
@@ -47,7 +50,7 @@ def _flush(engine: RocksEngine, path: Path) -> None:
         os.sched_yield()
 
 
-def test_p3_a_torn_log_leaves_a_prefix_of_the_batches(tmp_path: Path) -> None:
+def test_p3_truncated_write_ahead_log_loses_only_the_most_recent_write_batches(tmp_path: Path) -> None:
     source = tmp_path / "db"
     engine = RocksEngine(str(source))
     rng = Random(3)
@@ -73,7 +76,7 @@ def test_p3_a_torn_log_leaves_a_prefix_of_the_batches(tmp_path: Path) -> None:
 
 
 def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switched(tmp_path: Path) -> None:
-    """The large write triggers `flush_memtables` itself, which makes all earlier batches durable."""
+    """A write that fills RocksDB's write buffer triggers `flush_memtables`, which makes all earlier writes durable."""
     source = tmp_path / "db"
     engine = RocksEngine(str(source))
     big = WriteBatch()
@@ -92,7 +95,7 @@ def test_p3_a_write_that_fills_the_buffer_is_synced_before_the_memtable_is_switc
     engine.close()
 
 
-def test_p3_writes_between_sync_and_flush_are_synced_before_the_switch(tmp_path: Path) -> None:
+def test_p3_writes_between_sync_and_flush_are_synced_before_the_memtable_is_switched(tmp_path: Path) -> None:
     """A write that arrives between a sync and a memtable flush is also synced before RocksDB switches memtables."""
     source = tmp_path / "db"
     engine = RocksEngine(str(source))
@@ -179,7 +182,9 @@ def test_io_error_during_close_raises_store_error(tmp_path: Path) -> None:
 
 
 def test_read_of_a_damaged_block_calls_the_fatal_error_handler(tmp_path: Path) -> None:
-    """If only the statement failed, the node would keep leading ranges that it cannot serve."""
+    """Reading a corrupt RocksDB block must stop the node. If only the SQL statement failed, the node would keep
+    leading ranges that it cannot serve.
+    """
     source = tmp_path / "db"
     engine = RocksEngine(str(source))
     batch = WriteBatch()

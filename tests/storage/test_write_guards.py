@@ -1,4 +1,6 @@
-"""A replaced replica's log handle rejects writes, and the engine syncs before it switches memtables."""
+"""A replica that was replaced cannot write to the Raft log, and the storage engine syncs its write-ahead log before
+it switches memtables.
+"""
 
 from __future__ import annotations
 

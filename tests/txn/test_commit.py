@@ -1,4 +1,8 @@
-"""Failures during a commit: prepared writes are always resolved, and a commit is never reported as aborted."""
+"""Failures during a commit: prepared writes are always resolved (applied or discarded), and a committed transaction
+is never reported as aborted.
+
+A transaction's anchor is the key whose range stores the transaction record, which holds the outcome.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,9 @@ def in_parts_of_two(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_R5_failed_commit_aborts_every_participant_that_was_sent_a_prepare() -> None:
-    """An error does not prove that the prepare had no effect, because an earlier response may have been lost."""
+    """A range that answers a prepare request with an error may still hold prepared writes, because the response to an
+    earlier copy of the request may have been lost.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, b"b", b"p")
@@ -50,7 +56,7 @@ def test_R5_failed_commit_aborts_every_participant_that_was_sent_a_prepare() -> 
 
 
 @pytest.mark.parametrize("status", [api.OutcomeStatus.COMMITTED, api.OutcomeStatus.UNKNOWN_TOO_OLD])
-def test_M7_prepared_writes_are_kept_unless_the_anchor_reports_an_abort(status: int) -> None:
+def test_M7_prepared_writes_are_kept_unless_the_transaction_record_says_aborted(status: int) -> None:
     """Prepared writes may be discarded only if the range that records the outcome (the anchor) reports an abort.
 
     Otherwise a committed transaction could lose writes.
@@ -67,7 +73,7 @@ def test_M7_prepared_writes_are_kept_unless_the_anchor_reports_an_abort(status: 
     assert log[-1] == "Recover r1"
 
 
-def test_M7_outcome_is_unknown_if_the_recovery_request_fails() -> None:
+def test_M7_commit_outcome_is_unknown_if_the_recovery_request_fails() -> None:
     """If the request to look up a commit's outcome is rejected, the commit may still have succeeded."""
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -81,10 +87,11 @@ def test_M7_outcome_is_unknown_if_the_recovery_request_fails() -> None:
     assert not gateway.living and "Release r1" not in gateway.holders.log
 
 
-def test_M7_commit_succeeds_if_a_prepare_finds_it_already_committed() -> None:
-    """A one-phase commit is rejected with `Moved`, but a duplicate of the request commits.
+def test_M7_commit_succeeds_if_a_prepare_request_finds_the_transaction_already_committed() -> None:
+    """A one-phase commit request is rejected because the range's boundaries changed, but a duplicate of it commits.
 
-    The gateway learns this when it falls back to two phases, and must report success instead of 40001.
+    The gateway learns of the commit when it falls back to two-phase commit, and must report success instead of a
+    serialization failure (40001).
     """
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -107,7 +114,7 @@ def test_M6_commit_sent_once_and_rejected_as_too_old_is_a_retry_error() -> None:
     assert run(scenario).holders.log[-1] == "Release r1"
 
 
-def test_M6_decision_sent_once_without_a_prepare_record_is_a_retry_error() -> None:
+def test_M6_commit_decision_that_finds_no_prepare_record_on_first_send_raises_a_retry_error() -> None:
     """The commit decision finds no prepare record, because recovery aborted the transaction and its outcome was
     garbage-collected. The decision was sent only once, so the transaction can safely be retried.
     """
@@ -128,7 +135,7 @@ def test_M6_decision_sent_once_without_a_prepare_record_is_a_retry_error() -> No
 def test_M6_resent_commit_rejected_as_too_old_has_an_unknown_outcome(
     kind: type, keys: list[bytes], answer: api.Response
 ) -> None:
-    """The first request may have committed, and its outcome may have been garbage collected."""
+    """The original commit request may have succeeded, and its transaction record may since have been deleted."""
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, *keys)
@@ -143,9 +150,11 @@ def test_M6_resent_commit_rejected_as_too_old_has_an_unknown_outcome(
 # -- parts -----------------------------------------------------------------------------------------------------
 
 
-def test_K5_abort_releases_read_locks_even_if_the_anchor_is_unavailable() -> None:
-    """No decision was sent, so unprepared locks can be released at once. Otherwise they would block writers for up to
-    ten minutes while the anchor's range has no quorum.
+def test_K5_abort_releases_read_locks_even_if_the_transaction_record_is_unreachable() -> None:
+    """An aborting transaction that never sent a commit decision releases its read locks at once.
+
+    Otherwise they would block writers for up to ten minutes while the range with the transaction record has no
+    quorum.
     """
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -166,7 +175,7 @@ def test_K5_abort_releases_read_locks_even_if_the_anchor_is_unavailable() -> Non
 
 
 @pytest.mark.parametrize(("version", "then"), [(1, ["Decide r1"]), (2, ["FixBound r1", "Decide r1"])])
-def test_a_transaction_too_large_for_one_entry_is_prepared_in_parts(
+def test_a_transaction_too_large_for_one_raft_entry_is_prepared_in_parts(
     monkeypatch: pytest.MonkeyPatch, version: int, then: list[str]
 ) -> None:
     in_parts_of_two(monkeypatch)
@@ -179,7 +188,7 @@ def test_a_transaction_too_large_for_one_entry_is_prepared_in_parts(
     assert log[1 : 3 + len(then)] == ["Prepare r1 b,c", "Prepare r1 d", *then]
 
 
-def test_prepare_requests_respect_the_entry_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_prepare_requests_respect_the_raft_entry_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """When writes are divided into prepare requests, the first write of each request counts toward the size limit
     too. Otherwise a resend could divide the keys differently.
     """
@@ -192,7 +201,7 @@ def test_prepare_requests_respect_the_entry_size_limit(monkeypatch: pytest.Monke
     assert prepares == ["Prepare r1 b", "Prepare r1 c", "Prepare r1 d", "Prepare r1 e"]
 
 
-def test_R5_remaining_parts_are_regrouped_after_a_split(
+def test_R5_unprepared_writes_are_regrouped_by_range_after_a_split(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """After a split, the writes that are not yet prepared must be regrouped by range, or the transaction could
@@ -277,7 +286,9 @@ def test_K4_span_lock_is_validated_at_its_new_range_after_a_split() -> None:
     run(scenario)
 
 
-def test_bulk_lock_request_is_paged_and_yields_between_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bulk_lock_request_is_paged_and_yields_to_the_event_loop_between_pages(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(locking, "GET_KEYS_MAX", 2)
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -331,7 +342,7 @@ def test_rollback_to_a_savepoint_undoes_only_later_writes() -> None:
 # -- parallel commits ------------------------------------------------------------------------------------------
 
 
-def test_M8_parallel_commit_waits_for_the_highest_prepare_timestamp() -> None:
+def test_M8_parallel_commit_waits_until_the_clock_passes_the_highest_prepare_timestamp() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         txn = await write(gateway, b"b", b"p")
@@ -347,7 +358,7 @@ def test_M8_parallel_commit_waits_for_the_highest_prepare_timestamp() -> None:
     assert log[log.index("Settle r1") :] == ["Settle r1", "Decide r1", "Resolve r2 p", "ForgetMany r1"]
 
 
-def test_M8_gateway_with_an_untrusted_clock_leaves_commit_wait_to_the_anchor() -> None:
+def test_M8_gateway_with_an_untrusted_clock_delegates_commit_wait_to_the_transaction_records_range() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         txn = await write(gateway, b"b", b"p")
@@ -364,7 +375,7 @@ def test_M8_gateway_with_an_untrusted_clock_leaves_commit_wait_to_the_anchor() -
     assert not asked.force
 
 
-def test_M8_contended_key_becomes_the_anchor() -> None:
+def test_M8_transaction_record_is_stored_with_the_contended_key() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         gateway.holders.script(api.Get, 2, api.Values(b"t2", [None], Timestamp(0), waited=True))

@@ -67,12 +67,12 @@ def test_read_and_write_sets_determine_the_commit_protocol(monkeypatch, reads, w
     assert final.is_sealed == bool(writes)
 
 
-def test_declined_commit_restarts_and_takes_its_locks_first():
+def test_declined_one_phase_commit_is_retried_after_locking_the_written_keys():
     final = commit("", "b", lambda gateway: gateway.holders.script(api.OnePhase, 1, api.Declined()))
     assert phases_of(final) == "locking in_doubt declined restarting locking deciding committed"
 
 
-def test_outcome_is_unknown_if_the_anchor_does_not_answer():
+def test_commit_outcome_is_unknown_if_the_commit_and_recovery_requests_time_out():
     def silence_anchor(gateway):
         gateway.time_out_next(api.OnePhase, 1)
         gateway.time_out_next(api.Recover, 1)
@@ -80,7 +80,7 @@ def test_outcome_is_unknown_if_the_anchor_does_not_answer():
     assert phases_of(commit("b", "b", silence_anchor)) == "locking deciding unknown"
 
 
-def test_attempt_is_unsealed_when_it_chooses_its_protocol_again():
+def test_falling_back_to_two_phase_commit_clears_the_is_sealed_flag():
     commit_state = CommitState()
     commit_state.enter(Phase.LOCKING)
     commit_state.enter(Phase.DECIDING, CommitProtocol.ONE_PHASE)
@@ -110,7 +110,7 @@ def test_validate_rejects_a_transition_missing_from_the_transition_table(steps):
         commit_state.validate()
 
 
-def test_simulator_checks_the_last_transition_of_short_attempts(monkeypatch):
+def test_simulator_checks_the_final_commit_state_transition_of_short_transactions(monkeypatch):
     last_step = (Phase.DECIDING, Phase.COMMITTED, CommitProtocol.ONE_PHASE)
     monkeypatch.setattr(state, "_LEGAL_STEPS", state._LEGAL_STEPS - {last_step})
     report, _ = run_seed(Request(seconds=0.5), 1)
@@ -125,6 +125,6 @@ def table_rows():
         yield f"| {', '.join(source.name for source in sources)} | {target.name} | {protocol_names} | {cause} |"
 
 
-def test_manual_shows_the_table_of_transitions():
+def test_manual_lists_the_same_commit_state_transitions_as_the_code():
     table = MANUAL.read_text("utf-8").partition("| From | To | Protocol | Cause |\n|---|---|---|---|\n")[2]
     assert table.partition("\n\n")[0].splitlines() == list(table_rows())

@@ -40,7 +40,7 @@ def test_M2_transaction_within_one_range_commits_in_one_phase() -> None:
     assert not gateway.living
 
 
-def test_M2_read_in_another_range_requires_two_phase_commit() -> None:
+def test_M2_writing_one_range_and_reading_another_requires_two_phase_commit() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -55,7 +55,7 @@ def test_M2_read_in_another_range_requires_two_phase_commit() -> None:
     )
 
 
-def test_M1_anchor_is_a_written_key() -> None:
+def test_M1_transaction_record_is_stored_with_a_key_that_the_transaction_wrote() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"a"])
@@ -67,7 +67,7 @@ def test_M1_anchor_is_a_written_key() -> None:
     assert anchors == {b"c"}
 
 
-def test_M1_commit_without_writes_only_validates_and_releases() -> None:
+def test_M1_commit_without_writes_only_validates_and_releases_its_read_locks() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"])
@@ -91,7 +91,7 @@ def test_K2_every_key_written_is_locked_exclusively_before_commit_starts() -> No
     assert isinstance(requests[2], api.OnePhase)
 
 
-def test_K1_later_requests_carry_the_lock_token() -> None:
+def test_K1_later_requests_to_a_range_carry_the_lock_token_from_its_first_response() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
@@ -104,7 +104,9 @@ def test_K1_later_requests_carry_the_lock_token() -> None:
 
 
 def test_K1_changed_lock_token_aborts_the_transaction() -> None:
-    """A new token means that the range lost the transaction's earlier locks."""
+    """A lock token identifies a transaction's entry in a range's lock table. If the range returns a different token,
+    it has lost the transaction's earlier locks.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -135,7 +137,7 @@ def test_K1_span_lock_keeps_its_token_on_both_sides_of_a_split() -> None:
     assert gets == [(1, b"t1"), (3, b"t1")], "the resend to the new range must carry the span's token"
 
 
-def test_K4_lock_check_raises_40001_if_any_range_lost_its_locks() -> None:
+def test_K4_lock_check_raises_40001_if_any_range_lost_the_transactions_locks() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"])
@@ -148,10 +150,8 @@ def test_K4_lock_check_raises_40001_if_any_range_lost_its_locks() -> None:
     run(scenario)
 
 
-def test_K4_lock_check_follows_a_split_to_the_new_range() -> None:
-    """When a lock check gets `Moved` after a split, it must be repeated at the new range, which may have lost the
-    locks.
-    """
+def test_K4_lock_check_is_repeated_at_the_new_range_after_a_split() -> None:
+    """If a range has split, a transaction must also check its locks at the new range, which may have lost them."""
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -180,7 +180,7 @@ def test_K7_wounded_transaction_accepts_only_rollback() -> None:
     assert run(scenario).holders.log == ["Get r1 b", "Release r1"]
 
 
-def test_K7_a_rollback_to_a_savepoint_does_not_revive_a_wounded_attempt() -> None:
+def test_K7_a_rollback_to_a_savepoint_does_not_revive_a_wounded_transaction() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"])
@@ -196,7 +196,7 @@ def test_K7_a_rollback_to_a_savepoint_does_not_revive_a_wounded_attempt() -> Non
     run(scenario)
 
 
-def test_K7_canary_lets_a_wounded_transaction_continue() -> None:
+def test_K7_disabling_the_rule_lets_a_wounded_transaction_continue() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         mark = txn.savepoint()
@@ -232,7 +232,7 @@ def test_T5_commit_timestamp_is_above_every_version_read() -> None:
     run(scenario)
 
 
-def test_M4_reads_are_validated_at_the_commit_timestamp_before_the_decision() -> None:
+def test_M4_reads_are_validated_at_the_commit_timestamp_before_the_commit_decision() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"], Lock.EXCLUSIVE)
@@ -250,7 +250,7 @@ def test_M4_reads_are_validated_at_the_commit_timestamp_before_the_decision() ->
     assert log.index("Validate r1 c..e") < log.index("Decide r1")
 
 
-def test_M4_lost_read_lock_records_an_abort_at_the_anchor() -> None:
+def test_M4_transaction_that_lost_a_read_lock_is_recorded_as_aborted() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -265,7 +265,7 @@ def test_M4_lost_read_lock_records_an_abort_at_the_anchor() -> None:
     assert not gateway.living
 
 
-def test_M7_lost_commit_response_is_recovered_from_the_recorded_outcome() -> None:
+def test_M7_gateway_looks_up_the_outcome_if_the_commit_response_is_lost() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -278,7 +278,7 @@ def test_M7_lost_commit_response_is_recovered_from_the_recorded_outcome() -> Non
     run(scenario)
 
 
-def test_M7_aborted_outcome_raises_a_retry_error() -> None:
+def test_M7_commit_raises_a_retry_error_if_the_transaction_was_aborted() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -290,7 +290,7 @@ def test_M7_aborted_outcome_raises_a_retry_error() -> None:
     assert not run(scenario).living
 
 
-def test_M7_rejected_resend_of_a_commit_looks_up_the_outcome() -> None:
+def test_M7_gateway_looks_up_the_outcome_if_a_resent_commit_is_rejected() -> None:
     """If a resent commit request is rejected, the original may still have committed, so the gateway must look up
     the outcome.
     """
@@ -322,7 +322,9 @@ def test_M7_rejected_commit_that_was_sent_once_fails_and_releases_its_locks() ->
 
 
 def test_M7_cancelled_commit_still_returns_the_recorded_outcome() -> None:
-    """The task is cancelled twice: during the commit request, and again while it looks up the outcome."""
+    """The committing task is cancelled twice: first during the commit request, and again while it looks up whether
+    the transaction committed.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -375,7 +377,7 @@ def test_M7_cancelled_commit_that_aborted_raises_cancellation_not_a_retry_error(
     run(scenario)
 
 
-def test_M7_cancel_after_a_lost_response_still_returns_the_recorded_outcome() -> None:
+def test_M7_commit_cancelled_after_a_lost_response_still_returns_the_recorded_outcome() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -406,7 +408,7 @@ def test_M7_cancel_after_a_lost_response_still_returns_the_recorded_outcome() ->
     run(scenario)
 
 
-def test_M7_without_a_quorum_the_outcome_is_unknown_never_aborted() -> None:
+def test_M7_commit_without_a_quorum_reports_an_unknown_outcome_instead_of_an_abort() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -424,7 +426,7 @@ def test_M7_without_a_quorum_the_outcome_is_unknown_never_aborted() -> None:
     assert not run(scenario).living
 
 
-def test_M7_a_wound_notice_after_the_commit_was_sent_changes_nothing() -> None:
+def test_M7_commit_succeeds_if_the_transaction_is_wounded_after_the_request_was_sent() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b"], Lock.EXCLUSIVE)
@@ -464,7 +466,7 @@ def test_R5_one_phase_commit_falls_back_to_two_phases_after_a_split() -> None:
     }
 
 
-def test_R5_split_after_an_ambiguous_one_phase_commit_looks_up_the_outcome() -> None:
+def test_R5_gateway_looks_up_the_outcome_of_an_ambiguous_one_phase_commit_after_a_split() -> None:
     """The one-phase commit may have succeeded, so falling back to two phases could commit twice."""
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -484,7 +486,7 @@ def test_R5_split_after_an_ambiguous_one_phase_commit_looks_up_the_outcome() -> 
     assert not any(line.startswith("Prepare") for line in run(scenario).holders.log)
 
 
-def test_R5_a_split_between_lock_and_prepare_regroups_the_keys() -> None:
+def test_R5_writes_are_regrouped_if_their_range_splits_between_locking_and_preparing() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"g", b"p"], Lock.EXCLUSIVE)
@@ -530,7 +532,7 @@ def test_R5_reads_are_validated_at_the_new_ranges_after_a_split_during_commit() 
     ]
 
 
-def test_R5_lock_lost_in_a_split_records_an_abort_at_the_anchor() -> None:
+def test_R5_transaction_that_lost_a_lock_after_a_range_split_is_recorded_as_aborted() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"p"], Lock.EXCLUSIVE)
@@ -544,7 +546,7 @@ def test_R5_lock_lost_in_a_split_records_an_abort_at_the_anchor() -> None:
     assert "Recover r2" in run(scenario).holders.log
 
 
-def test_R3_both_halves_of_a_split_participant_are_resolved() -> None:
+def test_R3_prepared_writes_are_resolved_in_both_halves_of_a_split_range() -> None:
     """A participant range splits after it has prepared.
 
     The writes in both resulting ranges must be resolved before the commit record may be deleted.
@@ -568,7 +570,7 @@ def test_R3_both_halves_of_a_split_participant_are_resolved() -> None:
     assert log[log.index("Decide r1") + 1 :] == ["Resolve r2 p", "Resolve r2 s", "Resolve r3 s", "Forget r1"]
 
 
-def test_D1_commit_timestamp_beyond_the_catalog_lease_aborts() -> None:
+def test_D1_transaction_aborts_if_its_catalog_lease_ends_before_its_commit_timestamp() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get([b"b", b"p"], Lock.EXCLUSIVE)
@@ -583,7 +585,7 @@ def test_D1_commit_timestamp_beyond_the_catalog_lease_aborts() -> None:
     assert "Decide r1" not in log and "Recover r1" in log
 
 
-def test_D3_catalog_lease_renewed_during_a_commit_lets_it_succeed() -> None:
+def test_D3_commit_succeeds_if_the_catalog_lease_is_renewed_while_preparing() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         lease = Lease(Timestamp(0), at(500_000))
 
@@ -617,7 +619,7 @@ def test_T6_snapshot_timestamp_covers_clock_uncertainty_and_observed_timestamps(
     assert len(sent) == 3 and sent[1] == sent[2]
 
 
-def test_own_writes_are_seen_in_scans() -> None:
+def test_scan_sees_the_buffered_writes_of_its_own_transaction() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         rows: list[tuple[bytes, bytes]] = [(b"b", b"old"), (b"d", b"old")]
         for reverse in (False, True):
@@ -689,7 +691,7 @@ def echo(request: api.Get | api.SnapshotGet) -> api.Response | None:
     return api.Values(b"t1", list(request.keys), Timestamp(0))
 
 
-def test_get_is_split_when_its_response_is_too_large() -> None:
+def test_multi_key_read_is_divided_when_its_response_is_too_large() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(api.Get, 1, *[echo] * 5)
         txn = gateway.begin()
@@ -702,7 +704,7 @@ def test_get_is_split_when_its_response_is_too_large() -> None:
     assert set(log[5:]) == {"Release r1"}
 
 
-def test_snapshot_get_is_split_when_its_response_is_too_large() -> None:
+def test_multi_key_snapshot_read_is_divided_when_its_response_is_too_large() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(api.SnapshotGet, 1, *[echo] * 5)
         assert await gateway.snapshot().get(FIVE) == FIVE
@@ -710,7 +712,7 @@ def test_snapshot_get_is_split_when_its_response_is_too_large() -> None:
     assert len(run(scenario).holders.log) == 5
 
 
-def test_oversized_single_value_fails_and_rollback_releases_its_lock() -> None:
+def test_reading_an_oversized_value_fails_and_rollback_releases_its_lock() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(api.Get, 1, api.ANSWER_TOO_LARGE)
         txn = gateway.begin()
@@ -722,7 +724,7 @@ def test_oversized_single_value_fails_and_rollback_releases_its_lock() -> None:
     assert run(scenario).holders.log == ["Get r1 b", "Release r1"]
 
 
-def test_get_is_not_split_when_too_many_requests_are_waiting() -> None:
+def test_multi_key_read_is_not_divided_when_too_many_requests_are_waiting() -> None:
     """The error for too many waiting requests has the same SQLSTATE as an oversized response, but splitting the
     request would not help.
     """
@@ -790,7 +792,7 @@ def test_pushdown_requires_cluster_support_and_no_buffered_writes_in_the_span() 
     run(scenario)
 
 
-def test_retry_locks_a_key_exclusively_if_its_lock_upgrade_failed_before() -> None:
+def test_retried_transaction_locks_a_key_exclusively_if_its_lock_upgrade_failed_before() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         first = gateway.begin()
         await first.get([b"b", b"c"])

@@ -1,4 +1,6 @@
-"""A transaction with many locks validates and releases them in pages, so that heartbeats are not delayed."""
+"""A transaction with many locks validates and releases them in batches, so that it does not block the event loop and
+delay the node's heartbeats.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +42,9 @@ async def write_and_commit(txn: Transaction) -> None:
 
 
 @pytest.mark.parametrize("end", [Transaction.check, Transaction.commit, write_and_commit])
-def test_locks_are_checked_in_pages(end: Callable[[Transaction], Awaitable[object]]) -> None:
+def test_many_locks_are_validated_in_batches_of_limited_size(
+    end: Callable[[Transaction], Awaitable[object]],
+) -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         await txn.get(KEYS)
@@ -61,8 +65,8 @@ def test_releasing_many_locks_yields_to_the_event_loop() -> None:
     run(scenario)
 
 
-def test_lock_check_regroups_its_pages_after_a_split() -> None:
-    """If the range splits between two pages, all locks are checked again at their new ranges."""
+def test_lock_validation_regroups_its_batches_by_range_after_a_split() -> None:
+    """If a range splits between two batches of lock validation, all locks are validated again at their new ranges."""
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()

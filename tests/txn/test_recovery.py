@@ -31,7 +31,7 @@ def test_M7_recovery_aborts_a_transaction_without_a_recorded_outcome() -> None:
     assert gateway.holders.log[0] == "Recover r1" and resolves(gateway) == [(2, 0, b"p")]
 
 
-def test_M5_recovery_resolves_all_participants_before_forgetting_a_commit() -> None:
+def test_M5_recovery_resolves_all_participants_before_deleting_the_commit_record() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         participants = [b"b", b"c", b"p", b"q"]
         gateway.holders.script(api.Recover, 1, api.Outcome(api.OutcomeStatus.COMMITTED, at(50), participants))
@@ -55,7 +55,9 @@ def test_M5_commit_record_is_kept_while_a_participant_is_unavailable() -> None:
 
 
 def test_M5_unavailable_participant_does_not_block_resolving_the_others() -> None:
-    """Only the keys of the unavailable range may stay locked."""
+    """If one range of a committed transaction is unavailable, recovery still finalizes the writes in the other
+    ranges, so that their keys are unlocked.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.script(
@@ -82,7 +84,7 @@ def test_M6_prepared_writes_are_aborted_if_the_outcome_is_too_old_to_know() -> N
     assert resolves(run(scenario)) == [(2, 0, b"p")]
 
 
-def test_R5_recovery_follows_the_anchor_to_its_new_range() -> None:
+def test_R5_recovery_finds_the_transaction_record_in_its_new_range_after_a_split() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         gateway.holders.ranges[RangeId(1)] = descriptor(1, b"a", b"aa", 2)
         gateway.holders.ranges[RangeId(3)] = descriptor(3, b"aa", b"m", 2)

@@ -45,7 +45,9 @@ def index_row(here: RangeDescriptor) -> api.Rows:
 
 
 def test_R3_newer_descriptor_in_a_redirect_updates_the_range_cache() -> None:
-    """Leadership moved to a replica that the cached descriptor lacks, so only the redirect can reveal it."""
+    """The range's new leader is missing from the cached range descriptor, so the gateway can learn of that replica
+    only from the descriptor in the `NotLeaseholder` response.
+    """
     newer = RangeDescriptor(RangeId(1), b"a", b"m", (FIRST, SECOND), 2, 3)
     called: list[NodeId] = []
 

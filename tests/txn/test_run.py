@@ -1,4 +1,6 @@
-"""The retry loop `run`: the limit on attempts, the transaction's age across retries, and cleanup."""
+"""Tests of `run`, the transaction retry loop: it limits the number of attempts, keeps the transaction's age (its
+priority in lock conflicts) across retries, and rolls back uncommitted writes.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +59,7 @@ def test_retry_error_is_raised_after_the_last_attempt(runner, kv, exhausted_mess
     assert kv.commits_to_fail == 6
 
 
-def test_other_errors_propagate_and_uncommitted_writes_are_rolled_back(runner, kv) -> None:
+def test_non_retry_errors_propagate_and_uncommitted_writes_are_rolled_back(runner, kv) -> None:
     seen = list[Any]()
 
     async def work(txn: Txn) -> None:

@@ -1,4 +1,6 @@
-"""The write buffer agrees with a model that copies it at each savepoint, and counts only the values that it keeps."""
+"""A transaction's write buffer behaves like a dict that is copied at each savepoint. Overwritten values count toward
+the transaction size limit only while a savepoint needs them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Each workload performs its operations, and its checker detects anomalies with and without real-time order."""
+"""Each simulator workload completes all its kinds of operations, and its checker rejects invalid histories.
+
+Stale reads count as anomalies only when the checker is asked to enforce real-time order.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,7 @@ def test_workload_completes_every_kind_of_operation_without_faults(workload: str
 
 
 def _history(*lines: tuple[Any, ...]) -> History:
-    """Build a history from tuples of (process, type, f, value[, key])."""
+    """Build an operation history from tuples of (process, event type, operation name, value, optional key)."""
     history = History()
     for place, (process, kind, f, value, *key) in enumerate(lines):
         history.add(process, kind, f, value, key[0] if key else None, place)
@@ -272,7 +275,7 @@ def test_read_of_a_write_rolled_back_to_a_savepoint_is_detected() -> None:
     assert any("rolled back" in text for text in found)
 
 
-def test_ddl_workload_detects_an_index_value_that_is_equal_but_not_identical(
+def test_ddl_workload_detects_a_stale_index_value_that_compares_equal_to_the_new_value(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def equal(before: Sequence[Any], after: Sequence[Any], positions: Sequence[int]) -> bool:
