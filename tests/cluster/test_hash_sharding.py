@@ -82,5 +82,5 @@ def test_conflict_error_shows_the_key_without_its_hash_bucket():
 
 
 def test_hash_sharding_requires_cluster_version_9():
-    with pytest.raises(TxndbError, match="hash-sharded indexes cannot be made before"):
+    with pytest.raises(TxndbError, match="hash-sharded indexes cannot be created before"):
         LeaseWorld(binary_version=8).at(1, CREATE)
