@@ -1,4 +1,7 @@
-"""Paging through MVCC history for backups, and recognizing the descriptor fields that RESTORE must renumber."""
+"""Tests of two building blocks of backups: reading MVCC history in pages, and `holds_ids`.
+
+`holds_ids` tells RESTORE which fields of a descriptor contain object ids, which it must replace with new ones.
+"""
 
 from random import Random
 
@@ -34,7 +37,11 @@ def test_mvcc_history_pages_of_any_size_return_each_version_exactly_once():
 
 
 def test_every_integer_descriptor_field_is_classified_as_an_id_or_not():
-    """RESTORE assigns new object ids, so `holds_ids` must recognize the name of every field that stores one."""
+    """Fail when a descriptor gains an integer field that `holds_ids` does not recognize and that is not listed here.
+
+    RESTORE gives objects new ids, and uses `holds_ids` to tell from a field's name whether to update it. A field that
+    holds an id but is not recognized would keep the old id.
+    """
     others = """buckets cache columns delete_columns include increment max_value min_value next_position reversed_nulls
         modulus number owner_position position referenced remainder start target typmod where writable
         connection_limit valid_until referenced_by min_rowid"""

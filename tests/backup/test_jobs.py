@@ -44,8 +44,9 @@ def cluster_with_rows(*canaries, **options):
 
 
 def with_chain(world):
-    """Take a full backup of table t, update all rows to v = 1 and then v = 2, take an incremental backup, and drop
-    t.
+    """Prepare a full and an incremental backup of table `t` in location 'b', drop the table, and return the cluster.
+
+    Between the two backups, all rows are updated to v = 1 and then to v = 2, so a correct restore gives v = 2.
     """
     world.at(1, "BACKUP TABLE t INTO 'b'", "UPDATE t SET v = 1", "UPDATE t SET v = 2")
     world.at(1, "BACKUP TABLE t INTO LATEST IN 'b'", "DROP TABLE t")
@@ -117,8 +118,11 @@ def test_backup_paused_beyond_the_gc_ttl_resumes_on_another_node(canaries):
 
 
 def test_stalled_gc_keeps_the_mvcc_versions_needed_by_a_backup_that_started_meanwhile(monkeypatch):
-    """Regression test (seed 94038): GC read the protected timestamps, stalled, and then read the clock, so it
-    missed the protected timestamp of a backup that started during the stall.
+    """Garbage collection that stalls after reading the protected timestamps must not delete versions that a newer
+    backup needs.
+
+    The backup starts during the stall, so GC has not seen its protected timestamp. GC would delete too much if it chose
+    its threshold from the time after the stall. Seed 94038 of the simulator produces this order of events.
     """
 
     async def stall(collector):
@@ -244,7 +248,7 @@ def test_a_statement_timeout_cancels_a_backup_or_restore_job(sql):
     assert stored_rows(world) == 0 if sql.startswith("RESTORE") else values(world) == [(0, ROWS)]
 
 
-def test_a_statement_waits_for_its_paused_job_until_the_statement_is_canceled():
+def test_create_index_concurrently_keeps_waiting_while_its_job_is_paused_and_can_be_canceled():
     world = cluster_with_rows()
     connection, task, job_id = run_partway(world, "CREATE INDEX CONCURRENTLY i ON t (v)")
     world.at(1, f"PAUSE JOB {job_id}")

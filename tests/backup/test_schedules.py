@@ -108,8 +108,11 @@ def test_retention_deletes_the_files_of_a_canceled_backup(world):
     ],
 )
 def test_retention_selects_only_expired_backups_that_no_kept_backup_needs(layout, cutoff, expired):
-    """In `layout`, F is a full backup, I an incremental one, and ? an unreadable one. Lower case marks a backup that
-    the schedule did not create.
+    """Retention deletes a backup only if the schedule created it, it has expired, and no remaining backup builds on it.
+
+    `layout` lists the backups, oldest first: F is full, I is incremental, ? is unreadable, and lower case marks one
+    that the schedule did not create. A backup's position is both its name and its timestamp. `expired` has the
+    positions of those to delete.
     """
     kinds = layout.split()
     backups = [

@@ -337,8 +337,9 @@ def test_prepared_select_returns_a_newly_added_column(database: Connect) -> None
 
 
 def test_prepared_insert_runs_exactly_once_after_a_schema_change(database: Connect) -> None:
-    """After ALTER TABLE, the server rejects the outdated prepared INSERT without running it. The driver then prepares
-    and runs it again.
+    """A prepared INSERT that ALTER TABLE has made outdated inserts its row exactly once.
+
+    The server rejects the outdated statement without running it, and the driver then prepares it again and runs it.
     """
     connection = database(autocommit=True)
     connection.execute("CREATE TABLE booze (a int)")

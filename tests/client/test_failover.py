@@ -283,8 +283,10 @@ def test_run_transaction_retries_a_conflict_even_if_the_server_dies_before_rollb
 
 
 def test_connection_rejects_queries_and_commits_while_copy_out_is_in_progress() -> None:
-    """If the driver allowed a query or COMMIT during COPY TO STDOUT, it would mistake the remaining COPY messages for
-    the reply to that statement.
+    """While the output of `copy_out` is still being read, a query or COMMIT on the same connection raises an error.
+
+    Otherwise the driver would mistake the remaining COPY messages for the reply to that statement. A rollback is
+    allowed, and ends the COPY.
     """
     with driver.connect() as connection:
         connection.execute("CREATE TABLE t (a INT)")

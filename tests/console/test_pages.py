@@ -17,8 +17,9 @@ from txndb.versions import Since
 
 
 class ConsoleWorld(PlaceWorld):
-    """A simulated cluster whose nodes serve the web console. The nodes in `older` imitate a release that has no
-    console.
+    """A simulated cluster whose nodes serve the web console.
+
+    The nodes whose numbers are in `older` imitate an earlier release that has no console.
     """
 
     def __init__(self, *arguments, older=(), **settings):
@@ -43,14 +44,19 @@ class ConsoleWorld(PlaceWorld):
         return self.inside(first, self.consoles[first].page(name, options), bound_s)
 
     def text(self, name, bound_s=0.6, **options):
-        """Return a web console page from the lowest-numbered node that has one, as plain text with `|` after each
-        cell.
+        """Return the web console page `name` as plain text, with `|` after each table cell.
+
+        The page comes from the lowest-numbered node that has a console.
         """
         page = self.html(name, bound_s, **options).replace("</td>", " | ").replace("</thead>", " / ")
         return html.unescape(" ".join(re.sub("<[^>]*>", "", page.partition("<main>")[2]).split()))
 
     def lines(self, title, **options):
-        """Return the tooltip values of the overview chart named `title`, by series name."""
+        """Return the data of the chart `title` on the console's overview page, as a list of values for each series
+        name.
+
+        The values are the strings that the chart's tooltip shows.
+        """
         chart = (
             self.html("overview", **options).partition(f"<h2>{title} <small")[2].partition("</section>")[0]
         )

@@ -213,8 +213,10 @@ def test_query_with_a_nul_character_is_rejected() -> None:
 
 
 def test_stale_plan_error_tells_drivers_to_prepare_again() -> None:
-    """Drivers prepare a statement again only if the error's routine field is `RevalidateCachedQuery`, as in
-    PostgreSQL. Otherwise they pass the error to the application.
+    """The error for an outdated prepared statement has `RevalidateCachedQuery` in its routine field, as in PostgreSQL.
+
+    Drivers look for that value to decide to prepare the statement again. Without it, they pass the error to the
+    application.
     """
     assert b"\0RRevalidateCachedQuery\0" in error_response(sql_error("0A000", PLAN_CHANGED))
     assert b"\0R" not in error_response(sql_error("0A000", "something else"))

@@ -1,6 +1,7 @@
-"""Tests that clients receive the same bytes whether the server's fast path for statements is on or off.
+"""Tests that clients receive the same bytes whether or not the server uses its fast path.
 
-The setting `txndb.batch_statements` controls it. The tests compare results, errors, notices, cancellations and
+The fast path handles all protocol messages of a statement with a cached plan in one step, without creating a portal.
+The setting `txndb.batch_statements` turns it on and off. The tests compare results, errors, notices, cancellations and
 timeouts.
 """
 
@@ -166,7 +167,7 @@ def test_fast_path_matches_the_regular_path_on_random_transaction_blocks(pair, m
 
 
 @pytest.mark.parametrize("in_block", [False, True])
-def test_fast_path_starts_statements_in_data_received_without_a_new_portal_or_execution_context(
+def test_fast_path_runs_statements_from_the_socket_callback_without_a_new_portal_or_execution_context(
     pair, monkeypatch, in_block
 ):
     _, _, (client, _) = pair
@@ -197,10 +198,11 @@ def test_fast_path_starts_statements_in_data_received_without_a_new_portal_or_ex
 
 
 def test_last_fast_path_statement_of_a_pipeline_does_not_wake_the_connections_asyncio_task(pair, monkeypatch):
-    """The connection's asyncio task must stay suspended after a pipeline.
+    """When the last statement of a pipeline finishes on the fast path, the connection's asyncio task must stay
+    suspended.
 
-    If it were running when the client's next statement arrived, that statement and all later ones would miss the
-    fast path.
+    The socket's callback can start a statement on the fast path only while that task is suspended. If it were running
+    when the client's next statement arrived, that statement and all later ones would miss the fast path.
     """
     _, _, (client, _) = pair
     select = frontend.bind("", "s0", [b"1"]) + frontend.execute("") + SYNC

@@ -194,7 +194,10 @@ def test_prepared_statement_fails_if_its_result_columns_changed(raw: Raw) -> Non
 
 
 UNSENDABLE = "SELECT x'00' UNION ALL SELECT 5"
-"""A query whose second row cannot be encoded, because the first row makes the column bytea."""
+"""A query whose result the server cannot encode for the client.
+
+The fake session infers the column type bytea from the first row, and the second row holds an integer.
+"""
 
 
 def test_unencodable_value_fails_the_statement_but_not_the_connection(server: Serving, raw: Raw) -> None:
@@ -418,8 +421,9 @@ def test_queued_statements_do_not_run_after_the_client_disconnects(server: Servi
 
 @pytest.mark.parametrize("sql", ["DEALLOCATE a", "DEALLOCATE ALL", "DISCARD ALL"])
 def test_deallocated_statement_does_not_count_toward_the_prepared_statement_limit(sql: str) -> None:
-    """If deallocated statements still counted toward the limit, the server would eventually reject every Parse
-    message.
+    """A statement that DEALLOCATE or DISCARD ALL has removed leaves room under the limit on prepared statements.
+
+    If it still counted, the server would eventually reject every Parse message.
     """
     with serving(limits=NodeLimits(prepared_statements=1)) as server:
         server.server.new_session = lambda user, database, options: Database().session()
@@ -459,8 +463,9 @@ def test_failed_copy_sends_one_error_and_discards_the_remaining_data(
 
 
 def test_client_that_sends_without_reading_gets_backpressure(server: Serving, raw: Raw) -> None:
-    """The server stops reading from the socket when its queue of incoming messages is full. It answers the queued
-    queries once the blocking statement is cancelled and the client reads.
+    """The server stops reading from a client's socket while its queue of incoming messages is full.
+
+    The test fills the queue behind a query that hangs. Once that query is canceled, the server answers the queued ones.
     """
     raw.send(frontend.query("SELECT hang()"))
     server.call(lambda: _until(lambda: server.sessions[0].hanging.is_set()))

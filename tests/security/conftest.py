@@ -1,4 +1,6 @@
-"""Fixtures for a shared node that uses TLS and has a role, and a certificate if needed, for each login method."""
+"""Fixtures for one shared node that uses TLS, with a role for each authentication method and the client certificates
+that they need.
+"""
 
 from pathlib import Path
 from urllib.parse import quote, urlencode

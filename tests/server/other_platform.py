@@ -1,9 +1,10 @@
-"""Runs txndb's CLI or a Python program as if on macOS or Windows, by removing the system calls that they lack.
+"""Runs txndb's CLI or a Python program on Linux as if on macOS or Windows, by removing the system calls that they lack.
 
     python tests/server/other_platform.py darwin|win32 txndb ARGUMENT...
     python tests/server/other_platform.py darwin|win32 python PROGRAM
 
-Libraries are imported first, so that only txndb sees the other platform. Each F_FULLFSYNC is logged.
+Third-party libraries are imported first, so that only txndb sees the simulated platform. Each call of F_FULLFSYNC, with
+which macOS flushes a file to disk, is printed to stderr for tests to check.
 """
 
 import asyncio  # noqa: F401

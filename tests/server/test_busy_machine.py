@@ -28,7 +28,7 @@ ROWS = int(os.environ.get("TXNDB_BUSY_ROWS", "10000"))
 RUNS_S, STOPS_S = 0.02, 0.06
 LOADS = 7
 CHUNK_ROWS = 1000
-"""The number of rows that a client sends at once."""
+"""The number of rows that `load` sends in each write to COPY."""
 
 
 @pytest.fixture(scope="module")
@@ -48,10 +48,10 @@ def waited_s(pids: list[int]) -> float:
 
 @contextmanager
 def throttled(pids: list[int]) -> Iterator[None]:
-    """Repeatedly send SIGSTOP and SIGCONT to the processes, so that they run for only a quarter of the time.
+    """Starve the processes of CPU: alternate SIGSTOP and SIGCONT, so that they run for only a quarter of the time.
 
-    Each running period is extended by the time that they waited for a CPU, so that other load on the machine does not
-    slow them further.
+    If other load on the machine keeps them waiting for a CPU while they are allowed to run, the next SIGSTOP is
+    postponed by that long, so that they are not slowed any further.
     """
     stop = threading.Event()
 
@@ -166,7 +166,9 @@ def test_concurrent_bulk_loads_on_a_busy_machine_cause_no_raft_elections(cluster
 
 
 def test_statement_timeout_cancels_a_cpu_bound_query(cluster: LocalCluster) -> None:
-    """The node must keep answering other sessions while the query runs."""
+    """`statement_timeout` cancels a query that only computes, and the node keeps answering another session
+    meanwhile.
+    """
     url = cluster.nodes[0].url
     with psycopg.connect(url, autocommit=True) as long, psycopg.connect(url, autocommit=True) as other:
         long.execute("SET statement_timeout = '500ms'")

@@ -12,7 +12,12 @@ from txndb.tools.cli import demo
 
 @pytest.mark.process
 def test_multi_region_demo_commits_take_at_least_a_round_trip_and_follower_reads_are_faster() -> None:
-    """A busy machine inflates all latencies, so the exact values are checked in `tests/cluster/test_regions.py`."""
+    """In every region, a commit takes at least the simulated network round trip, and a follower read is faster than a
+    commit.
+
+    Only these bounds are checked, because a busy machine inflates all latencies. `tests/cluster/test_regions.py` checks
+    exact values.
+    """
     done = CliRunner().invoke(demo, ["--regions", "--json", "--seconds=1"])
     assert done.exit_code == 0, done.output
     result = json.loads(done.stdout)

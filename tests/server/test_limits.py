@@ -152,8 +152,10 @@ def test_node_limit_on_lock_wait_time_applies_unless_the_session_sets_lock_timeo
 
 
 def test_connection_over_the_limit_is_rejected_until_another_closes(tmp_path: Path) -> None:
-    """This test starts its own node, because on a shared node the connections that other tests have just closed may
-    still count toward the connection limit.
+    """With `--limit=connections=4`, a fifth connection is rejected, and is admitted once one of the four has closed.
+
+    The test starts its own node, because on a shared node the connections that other tests have just closed may still
+    count toward the limit.
     """
     with LocalCluster(tmp_path, 1, ["--limit=connections=4"]) as cluster, ExitStack() as stack:
         url = cluster.nodes[0].url
@@ -214,7 +216,10 @@ def test_number_of_unauthenticated_connections_is_limited(small: str) -> None:
 
 
 def test_client_that_does_not_read_its_result_loses_its_locks(small: str, client: psycopg.Connection) -> None:
-    """The node disconnects a client whose socket buffers stay full for longer than `--limit unread` allows."""
+    """A client that stops reading its result is disconnected, which releases its locks.
+
+    The node disconnects it once its socket buffers have stayed full for longer than the `unread` limit.
+    """
     (sock,) = _sockets(small, 1)
     with sock:
         body = b"user\0root\0database\0defaultdb\0\0"

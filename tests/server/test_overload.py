@@ -1,4 +1,4 @@
-"""Tests of admission control on a real node when a tenant's queue is full."""
+"""Tests of admission control on a real node, when a role submits more statements than its queue can hold."""
 
 from __future__ import annotations
 

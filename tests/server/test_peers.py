@@ -26,8 +26,9 @@ RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
 class Caller:
-    """A pair of peers in which node 1 is a real `ServerTransport` and node 2 is a plain socket that the test
-    controls.
+    """A test setup in which node 1, a real `ServerTransport`, connects to a fake node 2.
+
+    Node 2 is a plain listening socket, so that the test can reject handshakes and reset connections at will.
     """
 
     def __init__(self) -> None:
@@ -104,8 +105,11 @@ def test_frame_sent_on_a_closing_connection_is_dropped() -> None:
 
 
 def test_connection_reset_during_a_flush_drops_the_remaining_frames() -> None:
-    """The reset is noticed partway through the queued frames, because the transport writes to the socket as soon as
-    its send buffer exceeds the high-water mark.
+    """If the peer resets the connection while queued frames are being written, the unwritten frames are counted as
+    dropped.
+
+    The test queues several times the write buffer's high-water mark. The transport then writes to the socket, and
+    notices the reset, while some frames are still queued.
     """
 
     async def scenario(caller: Caller) -> None:

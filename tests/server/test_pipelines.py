@@ -37,7 +37,10 @@ def clients() -> Iterator[tuple[Raw, Raw]]:
 
 
 def test_simple_query_also_commits_earlier_statements_sent_without_sync(clients: tuple[Raw, Raw]) -> None:
-    """Both inserts must be committed before ReadyForQuery reports idle, so that a later error cannot undo them."""
+    """A simple Query message commits its own INSERT and an earlier extended-protocol INSERT that was sent without Sync.
+
+    Both must be committed before ReadyForQuery reports idle, so that a later error cannot undo them.
+    """
     one, other = clients
     replies = one.put(batch("INSERT INTO t VALUES (1, 1)"), frontend.query("INSERT INTO t VALUES (2, 2)"))
     assert summarize(replies) == ["INSERT 0 1", "INSERT 0 1", "I"]

@@ -92,7 +92,7 @@ def test_host_id_depends_on_the_hostname_outside_linux(monkeypatch):
 
 
 @pytest.mark.parametrize("code, is_raised", [(errno.ENOTSUP, False), (errno.EIO, True)])
-def test_macos_uses_plain_fsync_only_if_fullfsync_is_unsupported(monkeypatch, code, is_raised):
+def test_macos_falls_back_to_plain_fsync_only_if_fullfsync_is_unsupported(monkeypatch, code, is_raised):
     def fail(descriptor, command):
         raise OSError(code, "failed")
 

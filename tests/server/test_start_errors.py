@@ -32,7 +32,10 @@ def start(*options: str) -> tuple[int, str]:
 
 
 def test_a_data_directory_in_use_is_refused(tmp_path: Path) -> None:
-    """Unlike the other tests here, this one starts a separate process, as a user would."""
+    """`txndb start` exits with a one-line error that gives the id of the process that is using the data directory.
+
+    Unlike the other tests here, this one runs the command in a separate process, as a user would.
+    """
     held = DataDir.open(tmp_path / "data")
     command = [sys.executable, "-m", "txndb.server", "start", "--data", str(tmp_path / "data")]
     done = subprocess.run([*command, "--rpc", "127.0.0.1:0"], capture_output=True, text=True, timeout=60)
@@ -89,7 +92,10 @@ def test_harmless_extra_files_in_the_data_directory_are_accepted(tmp_path: Path)
 
 
 def test_unresolvable_listen_address_is_named_in_the_error(tmp_path: Path) -> None:
-    """The listen address refers to a nonexistent network interface, so it fails to resolve without a DNS query."""
+    """If the `--rpc` address cannot be resolved, the error message includes that address.
+
+    The test uses an IPv6 address on a nonexistent network interface, which fails to resolve without a DNS query.
+    """
     code, stderr = start("--data", str(tmp_path / "data"), "--rpc", "[fe80::1%nowhere]:0", "--insecure")
     assert (code, stderr.count("\n")) == (1, 1)
     assert "cannot listen on --rpc fe80::1%nowhere:0: " in stderr

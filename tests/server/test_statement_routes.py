@@ -16,7 +16,10 @@ from txndb.sql.session import streaming
 
 
 class Kind(NamedTuple):
-    """A SQL statement that returns the number 2, with flags for its side effects: deleting, locking and notifying."""
+    """A statement to test, whose result is the single value 2, with flags that say which side effects it has.
+
+    It may delete a row, lock a row, or send a notification.
+    """
 
     sql: str
     deletes: bool = False

@@ -351,8 +351,10 @@ def test_rpc_timeout_does_not_cancel_other_rpcs_or_snapshot_transfers(
 
 
 def test_closing_the_transport_closes_proxied_grpc_connections(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The event loop cannot shut down while a connection is open. The transport must therefore close the connections
-    that it forwards to the gRPC server, without waiting for that server.
+    """Closing a node's transport also closes the gRPC connections that it is forwarding to the node's gRPC server.
+
+    It must not wait for that server, which is unresponsive here, because the event loop cannot shut down while a
+    connection is open.
     """
     caller, slow_server = socket.socket(), socket.create_server(("127.0.0.1", 0))
     caller.setblocking(False)

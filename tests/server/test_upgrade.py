@@ -25,7 +25,7 @@ RELEASES = {
     8: "acdc7a5b",
     9: "4d5801f6",
 }
-"""The commit of each released cluster version."""
+"""The Git commit that stands for each earlier release, by that release's cluster version."""
 
 DEFINITIONS = """CREATE EXTENSION citext; CREATE TABLE parent (k int PRIMARY KEY, name citext CHECK (name <> ''));
     CREATE TABLE child (k int REFERENCES parent ON DELETE CASCADE); CREATE UNIQUE INDEX ON child ((k + 1)) WHERE k > 0;

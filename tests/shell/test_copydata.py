@@ -12,8 +12,10 @@ EXPECTED_OUTPUT = TEXT + "4,\n"
 
 
 def load(data: bytes, options: str = "FORMAT csv, HEADER match") -> Result:
-    """Pipe `data` to COPY FROM STDIN in `txndb sql :memory:`. Return the command's result, which lists the table as
-    CSV.
+    """Load `data` into a table by piping it to COPY FROM STDIN in `txndb sql :memory:`, and return the command's
+    result.
+
+    The command then inserts the row (4, NULL) and prints the whole table as CSV.
     """
     statements = (
         "CREATE TABLE t (id int PRIMARY KEY, name text)",

@@ -43,8 +43,10 @@ def pair(world):
 
 
 def run_overlapping(pair, first: str, second: str, begin: str = COMMITTED, *, second_is_older: bool = False):
-    """Run the statement `first` in a transaction. While that transaction is open, run the statement `second` in
-    another transaction, and return its result.
+    """Run `first` in one transaction and, while it stays open, `second` in another. Return the result of `second`.
+
+    The result is the values of the first column, None for a statement without rows, or the SQLSTATE of an error, such
+    as 55P03 for a lock conflict. Both transactions are then rolled back.
     """
     a, b = pair
     for client in (b, a) if second_is_older else (a, b):
@@ -58,7 +60,11 @@ def run_overlapping(pair, first: str, second: str, begin: str = COMMITTED, *, se
 
 
 def compare_with_postgres(pair, records, name: str, cases: list[tuple[str, str]]) -> None:
-    """Assert that `run_overlapping` gives PostgreSQL's answer for each pair of statements."""
+    """Assert that each pair of statements in `cases` conflicts, or does not, exactly as on PostgreSQL.
+
+    The two statements run in overlapping transactions, and the result of the second is compared with PostgreSQL's
+    recorded result.
+    """
 
     def ask(url):
         with (

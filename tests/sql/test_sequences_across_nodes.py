@@ -1,6 +1,6 @@
-"""Each node caches a block of sequence values.
+"""Tests of sequences on a three-node cluster, where each node caches its own block of sequence values.
 
-setval(), RESTART and other forms of ALTER SEQUENCE invalidate the cached values on every node.
+setval(), RESTART and other forms of ALTER SEQUENCE must invalidate the cached values on every node.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def test_every_node_reports_the_last_sequence_value_that_any_node_used(trio) -> 
         assert client("SELECT last_value FROM s") == client("SELECT last_value FROM pg_sequences") == [129]
 
 
-def test_new_increment_applies_from_the_last_used_value(trio) -> None:
+def test_alter_sequence_increment_continues_from_the_last_value_that_any_node_used(trio) -> None:
     trio[0].prepare("ALTER SEQUENCE s INCREMENT 10")
     assert trio[1](NEXT) == [139]
 

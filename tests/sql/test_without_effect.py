@@ -72,12 +72,16 @@ IGNORABLE_ARGUMENTS = {
     # the action of rules that mean "none"
     "none._ignored",
 }
-"""The arguments that parser actions may ignore, written as `name` or `action.name`."""
+"""The arguments that a parser action may leave unused without an entry in `without_effect.toml`.
+
+A parser action is a function that builds the syntax node for a grammar rule. `name` exempts that argument in every
+action, and `action.name` in one action.
+"""
 UNSUPPORTED = """*foreign* *user_mapping* column_options *transform* *publication* *subscription* *replication*
     *seclabel* pg_event_trigger pg_largeobject* pg_parameter_acl pg_prepared_xacts pg_rules pg_backend_memory_contexts
     pg_shmem_allocations pg_stat_archiver pg_stat_bgwriter pg_stat_database_conflicts pg_stat_gssapi
     pg_stat_progress_cluster pg_stat_recovery_prefetch pg_stat_slru pg_stat_wal*""".split()  # noqa: SIM905
-"""The system relations that are correctly empty, because they describe features that txndb lacks."""
+"""Name patterns of the system relations that are always empty because they describe features that txndb lacks."""
 READ_ONLY_SETTINGS = {key for key, one in SETTINGS.items() if one.context[0] in ("internal", "postmaster")}
 """The settings that cannot be changed."""
 
@@ -118,7 +122,9 @@ def dropped_by_the_parser() -> Iterator[str]:
 
 
 def words_in(node: ast.AST) -> tuple[set[str], set[str]]:
-    """Return the names that a piece of code mentions, and the fields that it reads."""
+    """Return two sets for a Python syntax tree: all identifiers in it, and only the attribute names that it
+    accesses.
+    """
     names, fields = set(), set()
     for one in ast.walk(node):
         if isinstance(one, ast.Name):
@@ -139,10 +145,11 @@ def subclasses(base: type) -> Iterator[type]:
 
 
 def dropped_after_parsing() -> Iterator[str]:
-    """Yield the fields of syntax nodes that nothing outside the parser reads.
+    """Yield `Class.field` for each field of a SQL syntax node that no code outside the parser reads.
 
-    Types are not inferred. A statement's field counts as read if a function or class that names the statement's class
-    reads a field of that name. Any other node's field counts as read if any code reads a field of that name.
+    The search goes by name, without inferring types. A field of a statement node counts as read if one function or
+    class both mentions the node's class and accesses an attribute of that name. A field of any other node counts as
+    read if any code accesses an attribute of that name.
     """
     outside = [module for path, module in modules().items() if SQL / "parse" not in path.parents]
     readers = [words_in(definition) for module in outside for definition in module.body]

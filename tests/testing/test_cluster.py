@@ -56,8 +56,9 @@ def test_transaction_is_retried_after_a_serialization_failure_injected_at_any_st
 def test_psycopg_receives_an_injected_serialization_failure(
     cluster: RealCluster, at: int, prepare: int | None
 ) -> None:
-    """The error (SQLSTATE 40001) arrives with and without prepared statements. After a rollback, the connection
-    works.
+    """psycopg raises an injected serialization failure (SQLSTATE 40001), with and without prepared statements.
+
+    After a rollback the connection works again, and the balances are unchanged.
     """
     cluster.force_retry_errors(1, at)
     with psycopg.connect(cluster.node_url(1)) as connection:
@@ -112,7 +113,11 @@ def test_transactions_commit_while_one_node_is_crashed_or_paused(cluster: RealCl
 
 
 def test_a_new_cluster_survives_the_loss_of_its_first_node(tmp_path: Path) -> None:
-    """A node reports readiness before its data is replicated, so `RealCluster` must also wait for replication."""
+    """A cluster stays usable if node 1 crashes right after `RealCluster` has started it.
+
+    Nodes report that they are ready before the data is replicated to them, so `RealCluster` must also wait for
+    replication.
+    """
     with RealCluster(tmp_path) as cluster:
         cluster.crash(1)
         with cluster.connect(2, autocommit=True) as connection:

@@ -75,6 +75,9 @@ def test_pytest_marker_with_clocks_enabled_allows_clock_skew_on_a_real_cluster(t
 
 
 def test_pytest_header_shows_the_random_seed(request: pytest.FixtureRequest) -> None:
-    """No subprocess is needed, because the plugin is also active in the pytest session that runs this test."""
+    """The header of pytest's report shows the `--txndb-seed` of the run.
+
+    The test needs no subprocess, because the plugin is also active in the pytest session that runs it.
+    """
     drawn = request.config.getoption("--txndb-seed")
     assert drawn is not None and pytest_report_header(request.config) == f"txndb: --txndb-seed={drawn}"

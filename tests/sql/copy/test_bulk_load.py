@@ -15,7 +15,10 @@ CREATE_TABLE = "CREATE TABLE t (k int PRIMARY KEY, v int UNIQUE CHECK (v <= 0))"
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory):
-    """The URL of a node that allows so few locks per transaction that only a bulk load can insert `ROWS` rows."""
+    """Start a node whose limit on locks per transaction is too low to insert `ROWS` rows normally, and yield its URL.
+
+    A COPY of that many rows therefore succeeds only if it runs as a bulk load.
+    """
     with LocalCluster(tmp_path_factory.mktemp("fresh"), 1, [f"--limit=transaction_locks={ROWS}"]) as cluster:
         yield cluster.nodes[0].url
 
@@ -40,7 +43,7 @@ def counts(connection):
     return connection.execute("SELECT count(*), (SELECT count(v) FROM t WHERE v <= 0) FROM t").fetchone()
 
 
-def test_bulk_loaded_rows_can_be_deleted_before_commit_and_the_rest_survive_vacuum(client, url):
+def test_bulk_loaded_rows_survive_vacuum_except_those_deleted_before_commit(client, url):
     load(client)
     client.execute("DELETE FROM t WHERE k < 10")
     with psycopg.connect(url, autocommit=True) as other:
@@ -87,9 +90,11 @@ def test_error_reports_the_first_line_that_violates_a_constraint(client, more, c
 
 @pytest.mark.parametrize(("end", "left"), [("rollback", 10), ("commit", 1500)])
 def test_copy_does_not_write_to_a_preexisting_index_before_commit(client, url, end, left):
-    """Creating an expression index can move the rows to a new primary index, so the table looks newly created.
+    """COPY must not bulk-load into an index that existed before the transaction, because a rollback could not undo
+    that.
 
-    Its existing secondary indexes keep their ids, so COPY must not bulk-load into them.
+    Creating an expression index can move the table's rows to a new primary index, so that the table looks newly
+    created. Its older secondary indexes are not rebuilt, though: they keep their ids and their committed entries.
     """
     lines = LINES.splitlines(True)
     load(client, "".join(lines[:10]))

@@ -475,7 +475,11 @@ def test_copy_from_accepts_carriage_returns_as_line_endings(options: str) -> Non
 
 
 def test_parsing_a_quoted_csv_field_of_many_lines_takes_linear_time() -> None:
-    """Rescanning a 2 MB quoted field from its start for each line or input chunk would take more than an hour."""
+    """A 2 MB quoted field of 40,000 lines must parse quickly.
+
+    The test measures no time: a parser that rescanned the field from its start for each line or input chunk would run
+    for more than an hour.
+    """
     line = b"line of a report that nobody will read to its end\n"
     body = line * 40_000
 

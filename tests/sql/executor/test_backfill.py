@@ -17,7 +17,7 @@ TRANSACTION_BYTES = 1_000_000
 
 @pytest.mark.parametrize("statement", ["ALTER TABLE t ADD PRIMARY KEY (id)", "CREATE INDEX ON t (v)"])
 def test_backfill_of_wide_rows_is_split_across_transactions(statement: str) -> None:
-    """The backfill writes at least 1.5 MB, but one transaction may write only 1 MB."""
+    """Building an index must succeed even though it writes at least 1.5 MB and one transaction may write only 1 MB."""
     world = LeaseWorld()
     try:
         node = world.node(1)

@@ -10,9 +10,10 @@ async def _objects(db: Database) -> list[int]:
 
 
 def test_create_table_fails_in_a_dropped_database() -> None:
-    """PostgreSQL refuses to drop a database that has open sessions (SQLSTATE 55006).
+    """A session that is still connected to a dropped database cannot create tables in it.
 
-    txndb allows the drop, because no node knows all sessions in the cluster.
+    This cannot happen in PostgreSQL, which refuses to drop a database that has open sessions (SQLSTATE 55006). txndb
+    allows the drop, because no node knows all sessions in the cluster.
     """
 
     async def run() -> None:

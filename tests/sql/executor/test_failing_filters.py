@@ -1,4 +1,7 @@
-"""Errors in pushed-down filters, and locks that must survive a rollback to a savepoint."""
+"""Tests of WHERE conditions that raise an error, such as a division by zero, while the leaseholder evaluates them.
+
+Also tests that row locks survive ROLLBACK TO SAVEPOINT, and that a READ COMMITTED retry reevaluates subqueries.
+"""
 
 import pytest
 

@@ -19,8 +19,10 @@ CHUNK = 10
 def test_each_garbage_collection_chunk_starts_after_the_keys_already_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Scanning from the table's first key for each chunk would reread the tombstones of all rows deleted so far,
-    which takes quadratic time.
+    """Garbage collection must not scan again over the rows of a dropped table that it has already deleted.
+
+    If each chunk were scanned from the table's first key, it would reread the tombstones of all earlier chunks, and the
+    total time would be quadratic.
     """
     monkeypatch.setattr(garbage, "GARBAGE_CHUNK_KEYS", CHUNK)
     scan_starts: list[bytes] = []

@@ -95,7 +95,7 @@ def test_sharded_indexes_give_the_same_results_as_plain_indexes(clause, monkeypa
     run_async(compare())
 
 
-def test_limit_fetches_few_entries_per_bucket_in_one_round_trip(monkeypatch):
+def test_limit_on_a_hash_sharded_index_fetches_few_entries_per_bucket_in_one_round_trip(monkeypatch):
     top_up, asked = bucket_merge.BucketMerge._top_up, []
     monkeypatch.setattr(
         bucket_merge.BucketMerge, "_top_up", lambda *args: asked.append(args[2]) or top_up(*args)

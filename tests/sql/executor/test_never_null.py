@@ -1,4 +1,8 @@
-"""Compiled code omits the NULL check only for operators that declare `never_null`, and those never return NULL."""
+"""Tests of the operator flag `never_null`, which promises a non-NULL result for non-NULL arguments.
+
+Compiled expressions skip the NULL check on the result of a flagged operator. Other operators, such as `->>`, can return
+NULL even for a NOT NULL column, so their results must still be checked.
+"""
 
 from collections.abc import Iterator
 from itertools import product

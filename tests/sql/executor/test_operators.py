@@ -51,7 +51,10 @@ async def _load():
 
 @cache
 def _table():
-    """Return the table's descriptor, which is the same in every new database."""
+    """Return the descriptor of the test table `t`.
+
+    Every new database gives `t` the same descriptor, so it is loaded once and cached.
+    """
     _, catalog = run_async(_load())
     return catalog.table(DEFAULTDB_ID, "t")
 
@@ -219,7 +222,7 @@ def test_index_scan_returns_the_rows_within_its_bounds(run, index, bounds, holds
 
 
 @pytest.mark.parametrize(("a", "b"), [(3, 2), (0, 2), (None, 2), (0, 99)])
-def test_scan_with_a_low_row_estimate_returns_all_rows(run, a, b):
+def test_index_scan_returns_all_matching_rows_even_if_the_planner_expected_only_one(run, a, b):
     node = _scan("up", ph.Bounds(tuple(ph.KeyPart("equal", _consts(value)) for value in (a, b))), rows=1)
     rows = [row for row in TABLE if a is not None and row[1:3] == (a, b)]
     assert run(node) == rows

@@ -1,7 +1,7 @@
-"""nextval() draws exactly one value per row in every clause, even if the node's sequence cache runs empty.
+"""nextval() works in every SQL clause, and takes exactly one value from its sequence each time it is evaluated.
 
-The tests use the sequence of a serial column. Its cache starts empty, and holds fewer values than the tables have
-rows.
+Each node caches a block of sequence values. The tests use the sequence of a serial column, whose cache starts empty and
+holds fewer values than the test tables have rows, so it must be refilled in the middle of a statement.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Chunked sorts and sorts that spill to scratch files give the same order as a simple in-memory sort."""
+"""The sort operator gives the same order as a naive sort, whether it sorts in memory or spills to scratch files."""
 
 from __future__ import annotations
 
@@ -33,7 +33,9 @@ class FixedRows(Operator):
 
 
 def reference_sort(rows: Rows, passes: list[tuple[bool, bool]]) -> Rows:
-    """Sort the rows with a simple comparison function."""
+    """Sort the rows naively, to get the expected order. `passes` has a `(descending, nulls_first)` pair for each sort
+    column.
+    """
 
     def compare(one: Row, other: Row) -> int:
         for a, b, (descending, nulls_first) in zip(one, other, passes, strict=False):
@@ -52,7 +54,11 @@ def key(column: int) -> Batch:
 
 
 def column(random: Random, count: int) -> list[Any]:
-    """Return a random column. Its cardinality, type, sortedness and share of NULLs all vary."""
+    """Return `count` random values for one sort column.
+
+    The number of distinct values, their type, whether they are already sorted, and the fraction of NULLs are all
+    random.
+    """
     different = random.choice((1, 2, 10, 10_000))
     values: list[Any] = [random.randrange(different) for _ in range(count)]
     if random.random() < 0.3:

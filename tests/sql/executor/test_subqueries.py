@@ -1,4 +1,7 @@
-"""Subqueries give the same results whether they run once per outer row or once for all rows."""
+"""A correlated subquery gives the same results whether it runs once per outer row, or once into a hash table.
+
+Also tests subqueries as index bounds, and how EXPLAIN shows the hash keys.
+"""
 
 from __future__ import annotations
 

@@ -71,7 +71,7 @@ def test_ctids_are_distinct_across_an_inheritance_hierarchy():
     run_async(run())
 
 
-def test_cached_ctid_plan_stays_correct_when_an_ancestor_gains_a_primary_key():
+def test_partition_and_its_root_table_report_the_same_ctids_after_the_root_gains_a_primary_key():
     async def run():
         session = await Database().session()
         await session.execute("CREATE TABLE root (k int NOT NULL) PARTITION BY LIST (k)")

@@ -231,9 +231,9 @@ CONDITIONS = (
 
 @pytest.mark.parametrize("condition", CONDITIONS)
 def test_pushed_down_filter_matches_the_same_filter_at_the_gateway(condition: str) -> None:
-    """The filter runs once pushed down to the leaseholder, and once on the gateway node.
+    """A WHERE condition selects the same rows when the leaseholder evaluates it as when the gateway does.
 
-    A subquery that calls random() prevents pushdown in the second case.
+    To keep the condition on the gateway, the second query reads the table through a subquery that calls random().
     """
 
     async def run() -> tuple[list[Any], list[Any], bool]:

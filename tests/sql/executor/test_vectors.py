@@ -120,7 +120,11 @@ async def session_with_vectors(rng, *definitions):
 
 
 async def check_searches(session, rng, operator, expected_in_plan):
-    """Compare nearest-neighbor searches with plain sorts. Adding zero to the distance disables the optimized search."""
+    """Assert that nearest-neighbor queries (`ORDER BY v <-> ... LIMIT n`) return the same rows as an ordinary sort.
+
+    The expected rows come from ordering by `distance + 0`, which the planner does not recognize as a nearest-neighbor
+    search. The plan of the unfiltered query must contain the text `expected_in_plan`.
+    """
     for where, limit in (("true", "5"), ("k % 2 = 0", "3 OFFSET 2"), ("k % 97 = 0", "7"), ("true", "NULL")):
         for query in (point(rng), "NULL", "(SELECT v FROM t WHERE k = 7)"):
             sql = f"SELECT k, v {operator} {query} FROM t WHERE {where} ORDER BY {{}}, k LIMIT {limit}"

@@ -13,7 +13,7 @@ ROWS = 12 * PAUSE_ROWS
 
 
 async def turns_during(sql: str, *setup: str) -> tuple[int, list[tuple[object, ...]]]:
-    """Run a statement, and return the number of event loop iterations that it took, and its rows."""
+    """Run `sql` after the `setup` statements. Return how many event loop iterations it took, and its result rows."""
     session = await Database().session()
     for statement in setup:
         await session.execute(statement)

@@ -1,6 +1,7 @@
-"""Executions of a statement share a cached custom plan if their parameter values have similar selectivity.
+"""Tests of when a statement uses a custom plan, optimized for its parameter values, instead of the generic plan.
 
-If the parameter values do not affect selectivity, all executions share one generic plan.
+Executions share a cached custom plan if their parameter values have similar selectivity. If the values do not affect
+selectivity, all executions share one generic plan.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ def _indexes(node):
 
 @pytest.fixture
 def planned(monkeypatch):
-    """Record the names of the indexes that custom plans scan, in planning order."""
+    """Return a list that receives the name of each index that a custom plan scans, whenever such a plan is built."""
     names = []
     custom = PlanChoices.custom
 
@@ -45,7 +46,10 @@ def planned(monkeypatch):
 
 
 def run(*statements):
-    """Run statements, given as SQL or as tuples of SQL and parameters, and return the last one's rows."""
+    """Run `SET_UP` and then the statements in a new database, and return the rows of the last statement.
+
+    Each statement is a SQL string, or a tuple of a SQL string and its parameter values.
+    """
 
     async def work():
         session = await Database().session()

@@ -38,7 +38,9 @@ CREATE VIEW totals AS SELECT user_id, sum(total) AS spent FROM orders GROUP BY u
 CREATE VIEW guarded WITH (security_barrier) AS SELECT id, email FROM users WHERE region = 1;
 ANALYZE users, orders, regions;
 """
-"""The tables `emp`, `dept` and `pair` are empty and have no statistics."""
+"""The tables that the golden plans query. `emp`, `dept` and `pair` are deliberately left empty and without
+statistics.
+"""
 
 
 async def _explain(session: Session, text: str) -> str:
@@ -65,7 +67,9 @@ def test_every_rewrite_rule_has_golden_plans() -> None:
     assert {rule.__name__ for rule, _ in RULES} <= {path.stem for path in golden_paths("plan")}
 
 
-def test_access_path_workload_queries_use_their_intended_plans() -> None:
+def test_each_query_of_the_access_path_workload_is_planned_with_the_scan_or_join_it_is_meant_to_test() -> (
+    None
+):
     marks = {
         "keys": "t_pkey",
         "ctid": "ctid_key",

@@ -12,7 +12,10 @@ TIMES = (
     "-infinity,infinity,2011-12-29 23:30,2011-12-30 12:00,2011-12-31 00:00,2011-12-31 00:30,"
     "2012-04-01 02:30,2012-04-01 03:30,2012-04-01 04:00,2012-09-30 03:30,2012-09-30 04:15"
 )
-"""Apia skipped 2011-12-30, repeated an hour on 2012-04-01, and skipped one on 2012-09-30."""
+"""Local times around the UTC offset changes of the time zone Pacific/Apia.
+
+That zone skipped the whole day 2011-12-30, repeated an hour on 2012-04-01, and skipped an hour on 2012-09-30.
+"""
 SET_UP = (
     "SET timezone = 'Pacific/Apia'",
     "SET enable_seqscan = off",

@@ -11,7 +11,10 @@ from txndb.sql.session.advisory.table import LEASE_US, AdvisoryLockTable, Holder
 
 
 class Host:
-    """A fake host that reports the given node id, so that a single real node can simulate several."""
+    """A stand-in for the node that hosts an `AdvisoryLockTable`.
+
+    It reports whichever node id it is given, so that a test can run the lock tables of several nodes on one real node.
+    """
 
     incarnation = 1
 

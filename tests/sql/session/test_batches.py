@@ -74,7 +74,7 @@ def test_failed_simple_query_rolls_back_an_extended_protocol_batch_sent_without_
     run_async(run())
 
 
-def test_a_query_whose_commit_fails_gives_no_result() -> None:
+def test_simple_query_whose_commit_fails_returns_no_command_tag_and_stores_no_rows() -> None:
     async def run() -> None:
         db, session = await _with_table()
         await _send(session, "INSERT INTO t VALUES (1, 1)")

@@ -132,9 +132,9 @@ def test_insert_with_65001_parameters_yields_to_the_event_loop_and_generates_no_
 
 
 def test_long_values_list_with_expressions_is_compiled_in_chunks() -> None:
-    """The rows of a long VALUES list mix parameters, casts, defaults and constants.
+    """A VALUES list that is too long to compile in one piece still inserts the right values into every row.
 
-    Each inserted row must get its own values, including a distinct value in the serial column.
+    Its rows mix parameters, expressions and DEFAULT, and each row must get a distinct value in the serial column.
     """
 
     async def run() -> None:
@@ -254,7 +254,10 @@ _LONG: dict[str, tuple[str, list[tuple[object, ...]]]] = {
 def test_long_statement_compiles_to_short_python_functions_and_returns_correct_rows(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Generated functions must be short, because Python's compiler takes superlinear time and cannot be interrupted."""
+    """A statement with thousands of terms returns the right rows, and is compiled into short Python functions only.
+
+    A long function would stall the node, because Python's compiler takes superlinear time and cannot be interrupted.
+    """
     sql, expected = _LONG[name]
     lengths = [0]
 

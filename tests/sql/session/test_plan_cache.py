@@ -1,4 +1,6 @@
-"""DDL invalidates exactly the cached plans, codecs and routines that depend on the changed objects."""
+"""DDL invalidates exactly those cached query plans, row codecs and compiled function bodies that depend on an object
+that it changed.
+"""
 
 from __future__ import annotations
 
@@ -171,9 +173,11 @@ def test_plan_based_on_uncommitted_ddl_is_discarded_on_rollback():
 
 
 def test_new_foreign_key_invalidates_a_for_update_plan_on_the_referenced_table(monkeypatch):
-    """FOR UPDATE locks the keys that foreign keys reference, so a new foreign key requires a new plan.
+    """Adding a foreign key must invalidate a cached SELECT FOR UPDATE plan on the referenced table.
 
-    The plan must be invalidated although the referencing table is not in its catalog read set.
+    FOR UPDATE locks each unique key that a foreign key references, so the new foreign key adds a lock to the plan. This
+    is easy to miss, because the DDL alters the referencing table, which is not among the catalog entries that the plan
+    looked up.
     """
     calls = []
 

@@ -15,7 +15,7 @@ from txndb.ids import TIMESTAMP_MAX
 from txndb.sql.session.session import Session
 
 COUNT = 1000
-"""More rows than fit in one scan page."""
+"""The number of rows in the test table, chosen so that a scan needs more than one page to read them."""
 ROWS = [(a, a) for a in range(1, COUNT + 1)]
 
 
@@ -98,7 +98,11 @@ def test_portal_does_not_see_writes_made_after_bind(write: str, max_rows: int) -
 
 
 def test_read_only_portal_sees_data_as_of_bind_and_writing_portal_as_of_execute() -> None:
-    """SELECT FOR UPDATE counts as a writing portal, so it sees the data as of the Execute message."""
+    """A read-only portal sees the data as of its Bind message, and a portal that writes sees it as of its Execute
+    message.
+
+    SELECT FOR UPDATE counts as writing.
+    """
 
     async def run() -> list[Any]:
         session = await _session()
@@ -119,7 +123,9 @@ def test_read_only_portal_sees_data_as_of_bind_and_writing_portal_as_of_execute(
 
 
 @pytest.mark.parametrize("max_rows", [0, 2])
-def test_error_from_materializing_a_portal_is_deferred_until_it_is_fetched(max_rows: int) -> None:
+def test_error_while_buffering_a_portal_before_a_write_is_raised_only_when_the_portal_is_fetched(
+    max_rows: int,
+) -> None:
     async def run() -> None:
         session = await _session()
         await session.execute("BEGIN")
@@ -151,7 +157,11 @@ def test_error_from_materializing_a_portal_is_deferred_until_it_is_fetched(max_r
 def test_row_limit_of_an_execute_message_applies_to_every_statement_that_returns_rows(
     sql: str, tag: str, max_rows: int
 ) -> None:
-    """Executing a portal again after its last row returns no rows, and does not repeat its INSERT or UPDATE."""
+    """The row limit of an Execute message also applies to SHOW and to RETURNING, and the next Execute fetches the
+    remaining rows.
+
+    Executing the portal again after its last row returns no rows, and does not repeat its INSERT or UPDATE.
+    """
 
     async def run() -> None:
         session = await _session()
@@ -238,7 +248,9 @@ def test_release_savepoint_moves_its_portals_to_the_enclosing_savepoint() -> Non
     assert run_async(run()) == (ROWS, "34000")
 
 
-def test_write_fails_if_an_open_portal_is_too_large_to_materialize(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_fails_if_an_open_portal_has_too_many_unfetched_rows_to_buffer_first(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr("txndb.sql.session.queries.portals.CURSOR_ROWS_MAX", COUNT // 2)
 
     async def run() -> tuple[str, str, list[Any]]:
@@ -257,9 +269,10 @@ def test_write_fails_if_an_open_portal_is_too_large_to_materialize(monkeypatch: 
 def test_transaction_with_a_suspended_portal_commits_under_its_catalog_lease(
     change: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The transaction must keep its catalog lease until it commits (rules D1 and D2).
+    """Closing a partly fetched portal at COMMIT must not release the transaction's catalog lease before the commit.
 
-    The lease bounds the commit timestamp, and a DDL commit needs it to revoke the leases on the old catalog.
+    The commit needs the lease for two things: its expiry is the upper bound on the commit timestamp (rule D1), and a
+    transaction that ran DDL passes it to `revoke`, which ends the leases on the old catalog version (rule D2).
     """
 
     async def run() -> tuple[bool, list[bool]]:

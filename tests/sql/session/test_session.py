@@ -106,9 +106,10 @@ def test_retried_transaction_keeps_its_original_age_whichever_statement_begins_t
 
 
 def test_error_in_a_wounded_transaction_is_reported_as_40001() -> None:
-    """A transaction that an older transaction has wounded (aborted) no longer holds its locks.
+    """A transaction that an older one has wounded (aborted) reports any error, here a division by zero, as SQLSTATE
+    40001.
 
-    Its errors may result from inconsistent reads, so they are reported as serialization failures (rule K4).
+    It has lost its locks, so the error might result from inconsistent reads and disappear on a retry (rule K4).
     """
 
     async def run() -> str:
@@ -148,10 +149,10 @@ def test_rollback_to_savepoint_is_rejected_after_a_serialization_failure() -> No
 
 @pytest.mark.parametrize("switched_off", [False, True])
 def test_transaction_block_is_never_retried_transparently(switched_off: bool) -> None:
-    """If the server retried an explicit transaction, it would commit values that the client computed from stale
-    reads.
+    """After a conflict, the server must not silently retry a transaction that the client opened with BEGIN (rule K6).
 
-    Rule K6 forbids such retries. The test also runs with that rule disabled, to show that an update is then lost.
+    The retry would commit values that the client computed from stale reads. With `switched_off`, the test disables the
+    rule, to show that an update is then lost.
     """
 
     async def run() -> list[Any]:
@@ -173,9 +174,11 @@ def test_transaction_block_is_never_retried_transparently(switched_off: bool) ->
 
 @pytest.mark.parametrize("failing", ["SELECT 1 / 0", ""])
 def test_rollback_to_savepoint_reports_lost_locks_with_40001(failing: str) -> None:
-    """The first ROLLBACK TO after the locks are lost fails with 40001, even in an already failed transaction block.
+    """ROLLBACK TO SAVEPOINT fails with 40001 if the transaction has lost its locks, even if it had already failed for
+    another reason.
 
-    It leaves the savepoints unchanged, and later statements do not repeat the error (rule K7).
+    A savepoint cannot undo an abort (rule K7), so the savepoints stay unchanged. The 40001 is reported once, and later
+    statements fail with the usual 25P02.
     """
 
     async def run() -> list[Any]:
@@ -241,9 +244,10 @@ def test_prepared_statement_can_be_described_bound_and_fetched_in_parts() -> Non
 
 @pytest.fixture
 def unreachable(monkeypatch: pytest.MonkeyPatch) -> list[Transaction]:
-    """Make `Transaction.check`, which detects lost locks (rule K4), raise `UnavailableError`.
+    """Simulate an unreachable leaseholder by making `Transaction.check` raise `UnavailableError`.
 
-    Return a list that collects the transactions on which it is called.
+    A session calls that method before it reports a statement's error, to confirm that the transaction still holds its
+    locks (rule K4). Return a list that collects the transactions on which it is called.
     """
     asked: list[Transaction] = []
 
@@ -270,7 +274,11 @@ def test_unreachable_leaseholder_during_the_check_for_lost_locks_ends_an_autocom
 def test_unreachable_leaseholder_during_the_check_for_lost_locks_fails_the_transaction_block(
     unreachable: list[Transaction],
 ) -> None:
-    """An INSERT fails on its second row, and the check for lost locks fails too. The first row must be rolled back."""
+    """An INSERT hits a duplicate key in its second row, and the leaseholder is unreachable when the session checks that
+    it still holds its locks.
+
+    The transaction must fail, so that COMMIT does not store the INSERT's first row.
+    """
 
     async def run() -> tuple[str, str, list[Any]]:
         _db, session = await _with_table()
@@ -339,7 +347,9 @@ def test_extended_protocol_batch_runs_as_one_transaction() -> None:
 
 
 def test_error_in_a_protocol_message_rolls_back_the_batch() -> None:
-    """The protocol layer rejects a Bind or Execute message after part of the batch has run."""
+    """If the wire protocol layer rejects a message, such as a Bind with an invalid value, the statements that have run
+    since the last Sync are rolled back.
+    """
 
     async def run() -> list[Any]:
         db, session = await _with_table()

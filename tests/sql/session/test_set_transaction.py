@@ -214,7 +214,11 @@ def test_setting_transaction_read_only_or_transaction_isolation_behaves_like_set
     ],
 )
 def test_transaction_modes_apply_to_a_multi_statement_query(sql: str, code: str) -> None:
-    """A BEGIN that fails opens no transaction block, and the query's earlier statements are rolled back."""
+    """READ ONLY, isolation levels and AS OF SYSTEM TIME apply to the implicit transaction of a multi-statement query.
+
+    If a BEGIN is rejected because it changes the mode too late, it opens no transaction block, and the session is left
+    idle.
+    """
 
     async def run() -> tuple[str, str]:
         session = await _session()
@@ -275,8 +279,9 @@ def test_show_transaction_read_only_reports_the_effective_mode() -> None:
 def test_set_transaction_as_of_system_time_uses_the_historical_catalog(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """If the current catalog were used, any DDL after the AS OF timestamp would fail every statement with 40001 (rule
-    S2).
+    """After SET TRANSACTION AS OF SYSTEM TIME, statements use the catalog as it was at that timestamp (rule S2).
+
+    With the current catalog, every statement would fail with 40001 if any DDL had committed since the timestamp.
     """
 
     async def run() -> list[Any]:

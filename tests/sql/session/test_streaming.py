@@ -20,7 +20,7 @@ from txndb.txn.coordinator import Transaction
 from txndb.txn.snapshots import SnapshotReads
 
 COUNT = 1000
-"""More rows than fit in one scan page."""
+"""The number of rows in the test table, chosen so that a scan needs more than one page to read them."""
 
 
 @pytest.fixture(autouse=True)

@@ -281,7 +281,9 @@ def test_building_a_system_catalog_row_with_an_unknown_column_fails() -> None:
 
 
 def test_correlated_exists_on_pg_type_is_false_when_no_row_matches() -> None:
-    """When psql lists data types, it uses a correlated EXISTS on pg_type to recognize the array types."""
+    """The correlated EXISTS with which psql recognizes array types in pg_type is true for `_int8` and false
+    for `int8`.
+    """
 
     async def scenario() -> list[str | None]:
         session = await make_session()

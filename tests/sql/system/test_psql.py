@@ -55,7 +55,10 @@ def test_psql_output_matches_the_golden_files(path: Path) -> None:
 
 
 def test_psycopg_fetches_type_info_and_runs_parameterized_catalog_queries() -> None:
-    """Applications call `TypeInfo.fetch` when they register type adapters."""
+    """psycopg's `TypeInfo.fetch`, which applications call to register type adapters, works against txndb.
+
+    So do catalog queries that cast a parameter to regclass or regtype.
+    """
 
     async def scenario() -> list[Any]:
         server, port = await _serve()

@@ -27,8 +27,10 @@ DIFFERING_COMMANDS = frozenset(
     r"""\l|\l+|\dn|\dn+|\du|\du+|\dg|\df pg_catalog.lower|\da sum|\dC|\do =|\dL|\dA|\dt *.*|\dx|\dd|\dc|\dF|\dFd
     |\dconfig work_mem|\dt+|\d+|\di+""".replace("\n    ", "").split("|")
 )
-"""Commands whose output is expected to differ, because it includes sizes or built-in objects such as databases,
-schemas, roles and functions.
+"""The psql backslash commands that are not compared with PostgreSQL.
+
+Their output is expected to differ, because it includes sizes or built-in objects such as databases, schemas, roles and
+functions.
 """
 
 
@@ -121,7 +123,10 @@ def _compare(records: Records, record_name: str, queries: list[str]) -> None:
 
 
 def test_psql_catalog_queries_match_postgres(postgres_records) -> None:
-    """Each psql query that takes a relation's oid runs for tables, indexes, a sequence and a nonexistent relation."""
+    """The catalog queries behind psql's backslash commands return the same rows as on PostgreSQL.
+
+    A query that takes a relation's oid is run for several tables, two indexes, a sequence and a nonexistent relation.
+    """
     queries: dict[str, None] = {}
     for command, recorded in psql_commands(postgres_records).items():
         for sql in recorded:
@@ -191,7 +196,9 @@ NESTED = (
     "select unnest(array[1, 2, 3]) as a, generate_series(7, 8) as b, 'x' as c",
     "select a, exists (select 1 from generate_series(2, a) g) from (values (1), (2)) t(a)",
 )
-"""Subqueries whose FROM reads the enclosing query, as introspection queries do."""
+"""Queries in the style that schema introspection tools use: set-returning functions, and subqueries whose FROM clause
+refers to columns of the outer query.
+"""
 
 
 def test_correlated_subqueries_match_postgres(postgres_records) -> None:

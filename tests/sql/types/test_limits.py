@@ -1,6 +1,6 @@
 """Operations on huge SQL values finish quickly or are rejected.
 
-These cases are tested here because their results are too long for the expected-result files `tables/*.txt`.
+Most expression tests are in `tables/*.txt`, but these values are too long to write out there.
 """
 
 from __future__ import annotations
@@ -90,8 +90,10 @@ def test_oversized_string_and_array_results_are_rejected(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("number", [LARGEST, -LARGEST])
 def test_roman_numeral_formatting_of_a_huge_numeric_overflows_quickly(number: Decimal) -> None:
-    """If to_char converted a huge numeric to an integer before checking that Roman numerals can express it, the event
-    loop would block for two seconds.
+    """`to_char(number, 'RN')` must quickly return the overflow marker `###...` for a number that is too large for Roman
+    numerals.
+
+    It has to check the range first: converting such a number to an integer would block the event loop for two seconds.
     """
     assert assert_fast(lambda: number_to_char(number, "RN")) == "#" * 15
 

@@ -151,7 +151,7 @@ def test_overlong_varchar_fails_on_assignment_and_is_truncated_by_an_explicit_ca
     assert padded.fn("ab") == "ab  "
 
 
-def test_numeric_overflow_error_states_the_limit() -> None:
+def test_numeric_overflow_error_states_the_largest_value_that_the_precision_and_scale_allow() -> None:
     cast = find_cast(NUMERIC, lookup_type("numeric", (3, 1)), "assignment")
     assert cast is not None and cast.fn is not None
     with pytest.raises(SqlError) as raised:

@@ -243,7 +243,10 @@ print(time.monotonic() - began)
 def test_injected_packet_delay_affects_only_the_selected_node_pairs(
     links: NamespaceLinks, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the kernel lacks netem, Linux's network delay emulator, the test slows packets with a rate limit instead."""
+    """A packet delay between nodes 1 and 2 slows connections between those two, but no others, and ends with `heal`.
+
+    If the kernel lacks netem, Linux's network delay emulator, the test slows packets with a rate limit instead.
+    """
     if not links.can_delay:
         monkeypatch.setattr(namespaces, "_DELAY", "tbf rate 8kbit burst 100 limit 100000")
     places = {node: links.place(node) for node in (1, 2, 3)}

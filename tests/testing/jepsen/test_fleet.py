@@ -1,6 +1,7 @@
 """Tests of the bookkeeping in `txndb jepsen`.
 
-`Fleet` must track which node processes are paused or down, and clients must record commits whose outcome is unknown.
+`Fleet`, which manages the node processes of a run, must track which of them are paused or down. Clients must record the
+commits whose outcome they never learned.
 """
 
 from __future__ import annotations

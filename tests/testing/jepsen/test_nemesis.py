@@ -39,7 +39,7 @@ def dropped_packets(fleet: Fleet) -> float:
 def clock_error_s(fleet: Fleet) -> float:
     """Return the largest clock offset injected into any node, in seconds.
 
-    Return 0 if the time that some node reports shows that its offset has not taken effect.
+    Each node is asked for its time, to confirm that the offset has taken effect. If it has not on some node, return 0.
     """
     moved_s = [0.0]
     for node in fleet.running():
@@ -156,7 +156,10 @@ def test_each_injected_fault_takes_effect_without_causing_a_consistency_violatio
 def test_injected_network_delay_slows_every_write(
     tmp_path: Path, max_effects: dict[str, float], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """If the kernel lacks netem, Linux's network delay emulator, a TCP proxy between the nodes injects the delay."""
+    """While packets between all nodes are delayed by `DELAY_S`, every write takes longer than that.
+
+    If the kernel lacks netem, Linux's network delay emulator, a TCP proxy between the nodes injects the delay.
+    """
     monkeypatch.setattr(nemesis, "HOLD_S", (2.5, 2.5))  # Use one fault, long enough for many writes.
     monkeypatch.setattr(nemesis, "_some_links", lambda context: halves([1], [2, 3]) + halves([2], [3]))
     code, report = jepsen(tmp_path, "register", "delay", 3, 3)

@@ -18,7 +18,7 @@ WITHOUT_DELAY = tuple(n for n in NEMESES if n not in ("delay", "clock-beyond"))
 WITHOUT_LOSS = tuple(n for n in NEMESES if n not in ("loss", "clock-beyond"))
 
 
-def test_injecting_every_kind_of_fault_needs_three_jepsen_round_configurations() -> None:
+def test_jepsen_splits_the_full_set_of_faults_into_three_groups_that_can_each_run_together() -> None:
     beyond = tuple(n for n in NEMESES if n not in ("delay", "clock"))
     assert kinds_of(NEMESES, True, False) == [
         RoundKind(NETNS, WITHOUT_DELAY),
