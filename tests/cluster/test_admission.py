@@ -1,5 +1,7 @@
-"""Tests of admission control and fair CPU sharing (rules Q1 to Q5), in a simulated cluster where each execution
-step takes a millisecond.
+"""Tests of admission control and of fair CPU sharing between tenants (rules Q1 to Q5).
+
+A tenant is the role or database that a statement's CPU time is charged to. The cluster is simulated, with a slow
+processor on which each step of a statement takes a millisecond.
 """
 
 from __future__ import annotations
@@ -20,7 +22,10 @@ QUEUED = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'Admission' A
 
 
 class Tenants:
-    """A cluster with the roles ann and bob. Sessions run in their node's process, without a network."""
+    """A simulated cluster with a table `t` and the roles ann and bob, with helpers to generate and measure load.
+
+    Its SQL sessions run directly inside a node's process, without a client connection.
+    """
 
     def __init__(self):
         self.world = world = LeaseWorld()
@@ -59,7 +64,10 @@ class Tenants:
         return [self.outcome(self.start(session.execute(sql))) for sql in statements]
 
     def flood(self, user, count, sql, node=1):
-        """Start `count` sessions of `user` that run `sql` in a loop, counting executions in `self.done`."""
+        """Start `count` sessions of `user` that each run `sql` in a loop, and return their tasks.
+
+        `self.done[user]` counts the completed executions.
+        """
 
         async def repeat(session):
             while not self.is_stopping:

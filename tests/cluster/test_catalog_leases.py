@@ -1,7 +1,8 @@
-"""Catalog leases (rules D1–D8 of the transaction protocol): each rule holds, and disabling it causes an anomaly.
+"""Tests of catalog leases, which let a node use its cached copy of the schema until an expiry time (rules D1 to D8).
 
-The tests run at two cluster versions. At version 1, DDL revokes whole leases. At version 2, it invalidates only the
-objects that it changes (rule D9, see `test_catalog_readsets.py`).
+The tests check that each rule holds, and that disabling it causes an anomaly. They run at two cluster versions. At
+version 1, DDL revokes a node's whole lease. At version 2, it invalidates only the objects that it changes (rule D9, see
+`test_catalog_readsets.py`).
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ LEASE_S = LEASE_US / 1e6
 
 Build = Callable[..., LeaseWorld]
 WHOLE_LEASES = pytest.mark.parametrize("build", [1], indirect=True)
-"""Runs a test only at cluster version 1, where waiting DDL blocks every lease acquisition."""
+"""A decorator that runs a test only at cluster version 1.
+
+At that version, DDL revokes whole catalog leases, and no node can acquire one while the DDL waits to commit.
+"""
 
 
 @pytest.fixture(params=[1, 2])
@@ -77,8 +81,10 @@ def test_d1_transaction_must_retry_if_its_catalog_lease_expired_while_the_node_w
 
 
 def test_catalog_lease_acquisition_is_retried_if_its_outcome_arrives_too_late(world: LeaseWorld) -> None:
-    """By the time the node learns that it acquired a catalog lease, the catalog at the lease's timestamp has been
-    garbage-collected. The statement that waits for the lease must not fail.
+    """Node 3 commits the acquisition of a catalog lease, but the reply is delayed for several seconds.
+
+    By the time it arrives, the catalog as of the lease's timestamp has been garbage-collected and cannot be loaded. The
+    node must acquire another lease, so that the statement waiting for it does not fail.
     """
     reader, node = world.connect(3), world.node(3)
     world.isolate(3)
@@ -97,8 +103,10 @@ def test_catalog_lease_acquisition_is_retried_if_its_outcome_arrives_too_late(wo
 
 
 def test_d4_catalog_lease_release_times_out_if_its_commit_gets_no_reply(world: LeaseWorld) -> None:
-    """A node releases its catalog lease in a transaction, whose commit cannot be cancelled once sent (rule M7). If no
-    reply comes, a graceful shutdown stops waiting and lets the lease expire.
+    """A node that shuts down releases its catalog lease in a transaction, and must not wait forever for the commit.
+
+    A commit cannot be canceled once it is sent (rule M7). If no reply comes, the node stops waiting and lets the lease
+    expire.
     """
     node, process = world.node(3), world.hosts[2].incarnation
     assert process is not None
@@ -188,7 +196,7 @@ def test_d2_uncommitted_ddl_does_not_block_writes(world: LeaseWorld) -> None:
     assert world.at(2, "SELECT count(*) FROM t") == [(4,)]
 
 
-def test_d2_ddl_commit_wounds_younger_transactions(world: LeaseWorld) -> None:
+def test_d2_ddl_commit_aborts_younger_transactions_that_use_the_table(world: LeaseWorld) -> None:
     ddl, user = world.connect(1), world.connect(2)
     world.execute(ddl, "BEGIN", "TRUNCATE t")
     world.execute(user, "BEGIN", "INSERT INTO t VALUES (2, 20)")
@@ -201,8 +209,8 @@ def test_d2_ddl_commit_wounds_younger_transactions(world: LeaseWorld) -> None:
 def _truncate_during_older_insert(world: LeaseWorld) -> list[tuple[int, ...]]:
     """Start a TRUNCATE while an older transaction uses the table, and then let that transaction insert and commit.
 
-    Return the remaining rows, each preceded by a flag that is 1 if the TRUNCATE finished first. If no row remains,
-    return only the flag.
+    Return `(flag, k)` for each row left in the table, or `[(flag,)]` if the table is empty. The flag is 1 if the
+    TRUNCATE finished before the INSERT, and 0 if it waited.
     """
     older = world.connect(2)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 7")
@@ -255,9 +263,10 @@ def test_d2_without_the_catalog_version_check_one_ddl_undoes_another(build: Buil
 
 
 def _renew_after_missed_ddl(world: LeaseWorld) -> tuple[str, list[tuple[int, ...]]]:
-    """Add a column while node 3 is isolated, let it renew its lease, and read in a transaction from before the DDL.
+    """Let node 3 miss an ADD COLUMN and then renew its catalog lease, while a transaction on that node stays open.
 
-    Return the violated invariant, if any, and the rows read (none if the transaction must retry).
+    The open transaction then reads the table. Return the invariant that node 3 violates ("" if none) and the rows read
+    (`[]` if the transaction must retry).
     """
     reader = world.connect(3)
     world.execute(reader, "BEGIN READ ONLY", "SELECT 1")
@@ -392,10 +401,11 @@ def test_delayed_lease_acquisition_does_not_replace_a_newer_catalog_lease(world:
 
 
 def _older_txn_joins_blocked_acquisition(world: LeaseWorld) -> tuple[bool, str]:
-    """Request a catalog lease on node 3 for a transaction that began before a blocked DDL transaction.
+    """Make an old transaction request a catalog lease that a younger DDL transaction is blocking.
 
-    The DDL is blocked by another open transaction on node 3, and itself blocks a lease acquisition that a later query
-    started there. Return whether the request succeeds promptly, and the violated invariant, if any.
+    The DDL's COMMIT waits for an idle transaction on node 3. A new query on node 3 then starts to acquire a lease, and
+    waits for the DDL. Finally, a transaction that began before the DDL needs the same lease, and should not have to
+    wait. Return whether its query finishes promptly, and the invariant that node 3 violates ("" if none).
     """
     user, joiner, ddl = world.connect(3), world.connect(3), world.connect(1)
     world.execute(user, "BEGIN", "SELECT k FROM t WHERE k = 1")
@@ -444,9 +454,10 @@ def _is_committing(world: LeaseWorld, number: int) -> bool:
 
 @WHOLE_LEASES
 def test_d6_catalog_lease_acquisition_replaced_during_its_commit_is_not_retried(world: LeaseWorld) -> None:
-    """Node 3 is cut off from the network while it commits a catalog lease acquisition for transaction A. Transaction
-    B, which began before A, then starts a replacement acquisition. When A's acquisition turns out to have aborted,
-    the node must not retry it.
+    """Node 3 is cut off from the network while it commits the acquisition of a catalog lease that transaction A needs.
+
+    Transaction B, which began before A, needs a lease too, so the node starts a second acquisition with B's higher
+    priority. When the first acquisition turns out to have aborted, the node must not retry it.
     """
     leases = world.node(3).sql.leases
     older, younger = world.connect(3), world.connect(3)
@@ -472,10 +483,10 @@ def test_d6_catalog_lease_acquisition_replaced_during_its_commit_is_not_retried(
 def test_d6_catalog_lease_of_an_older_idle_transaction_is_renewed_while_ddl_waits(
     world: LeaseWorld, gateway: int
 ) -> None:
-    """A node renews a revoked catalog lease with the priority (age) of its oldest transaction.
+    """An idle transaction stays usable for as long as younger DDL waits for it, whichever node the DDL runs on.
 
-    The renewal aborts (wounds) the younger DDL transaction, which retries and keeps waiting, whichever node it runs
-    on.
+    The transaction's node keeps renewing the catalog lease that the DDL revoked, using the priority of the node's
+    oldest transaction. The renewal aborts the younger DDL transaction (wound-wait), which retries and waits again.
     """
     older = world.connect(gateway)
     world.execute(older, "BEGIN", "INSERT INTO t VALUES (2, 20)")
@@ -492,7 +503,9 @@ def test_d6_catalog_lease_of_an_older_idle_transaction_is_renewed_while_ddl_wait
 
 
 @WHOLE_LEASES
-def test_d6_wounded_ddl_in_a_transaction_block_gets_a_retry_error(world: LeaseWorld) -> None:
+def test_d6_ddl_in_a_transaction_block_gets_a_retry_error_if_an_older_transaction_stays_open(
+    world: LeaseWorld,
+) -> None:
     older, ddl = world.connect(2), world.connect(1)
     world.execute(older, "BEGIN", "SELECT k FROM t WHERE k = 1")
     world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)")

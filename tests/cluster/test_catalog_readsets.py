@@ -1,4 +1,8 @@
-"""Catalog read sets (rule D9): DDL affects only the transactions that use the objects it changes."""
+"""Tests that DDL affects only the transactions that use the objects it changes (rule D9).
+
+A transaction records the catalog lookups that it depends on (its catalog read set). DDL waits for it, or aborts it,
+only if the DDL changes the result of one of those lookups.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +66,7 @@ def test_d9_ddl_does_not_wait_for_an_idle_transaction_on_other_tables(
     assert world.at(2, "SELECT w FROM other WHERE k = 2") == [(200,)]
 
 
-def test_d9_ddl_does_not_wound_transactions_on_other_tables(world: LeaseWorld) -> None:
+def test_d9_ddl_does_not_abort_transactions_on_other_tables(world: LeaseWorld) -> None:
     """The DDL transaction begins before the writers, so it has priority and would abort (wound) them in a conflict."""
     ddl, writers = world.connect(1), [world.connect(number) for number in (1, 2, 3)]
     world.execute(ddl, "BEGIN", "CREATE TABLE u (k INT PRIMARY KEY)", "DROP TABLE other")
@@ -106,7 +110,7 @@ def test_d9_alter_table_waits_only_for_transactions_that_use_the_table(world: Le
     assert world.execute(unrelated, "SELECT count(w) FROM t") == [(13,)]
 
 
-def test_d9_lookup_of_a_missing_name_is_part_of_the_catalog_read_set(world: LeaseWorld) -> None:
+def test_d9_second_concurrent_create_of_a_table_name_waits_and_then_fails(world: LeaseWorld) -> None:
     """Two transactions create the same table. The one that began later waits, and then fails because the table
     exists.
     """
@@ -159,10 +163,10 @@ def test_d6_without_priority_inheritance_an_older_transaction_waits_for_younger_
 def test_d5_ddl_notification_applies_to_a_catalog_lease_that_is_still_being_acquired(
     build: Build, canaries: tuple[str, ...], may: bool
 ) -> None:
-    """Node 3 is notified that DDL changed table t before it learns that its earlier catalog lease renewal
-    committed.
+    """Node 3 is notified that DDL changed table t, while a renewal of its catalog lease is still in progress.
 
-    The notification must also apply to the renewed lease.
+    The renewal committed before the DDL, so the renewed lease holds the old definition of t. The notification must
+    apply to that lease too, so that no transaction uses t through it.
     """
     world = build(*canaries)
     node, process = world.node(3), world.hosts[2].incarnation
@@ -263,7 +267,10 @@ def test_catalog_is_loaded_incrementally_if_the_change_log_covers_all_missed_ver
 
 
 def test_d9_insert_on_an_unreachable_node_does_not_skip_a_new_index(world: LeaseWorld) -> None:
-    """Node 2 creates an index but cannot reach node 3, where an INSERT waits for the lock that the DDL holds."""
+    """An INSERT that was planned before an index existed must retry, even if its node is not told about the index.
+
+    Node 2 creates the index but cannot reach node 3, where the INSERT is waiting for the lock that CREATE INDEX holds.
+    """
     ddl, writer = world.connect(2), world.connect(3)
     world.execute(ddl, "BEGIN", "CREATE INDEX t_v ON t (v)")
     world.execute(writer, "BEGIN")
@@ -319,8 +326,10 @@ def test_d10_catalog_function_called_through_a_view_sees_the_newest_catalog(worl
 def test_d9_ddl_is_correct_while_nodes_disagree_on_the_cluster_version(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """DDL statements alternate between the old protocol, which revokes whole catalog leases, and the new protocol,
-    which invalidates only the changed objects.
+    """The test switches the cluster between two DDL protocols, one DDL round at a time.
+
+    The old protocol revokes whole catalog leases, and the new one invalidates only the changed objects. Transactions
+    must see the right schema under any mix of the two.
     """
     reader = world.connect(3)
     for turn in range(6):
@@ -341,7 +350,8 @@ def test_d9_ddl_is_correct_while_nodes_disagree_on_the_cluster_version(
 def _insert_during_truncate(world: LeaseWorld) -> list[tuple[int, ...]]:
     """Commit an INSERT on node 3 after a TRUNCATE on node 2, and return the table's rows.
 
-    The two nodes cannot reach each other, so node 3 learns of the TRUNCATE only from range 1.
+    The two nodes cannot reach each other, so node 3 is not notified of the TRUNCATE. It can find out only by reading
+    the stored catalog.
     """
     ddl, writer = world.connect(2), world.connect(3)
     world.execute(ddl, "BEGIN", "TRUNCATE t")
@@ -365,8 +375,11 @@ def test_d9_without_the_catalog_read_set_check_an_acknowledged_row_is_lost(build
 def test_d9_name_looked_up_after_a_catalog_lease_renewal_is_checked_for_conflicts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """While CREATE TABLE waits for object ids, another node creates a table with the same name. The waiting statement
-    then looks the name up in an outdated catalog version, but must still detect the conflict.
+    """CREATE TABLE is held up while it allocates object ids, and meanwhile another node creates a table of the same
+    name.
+
+    The first statement then looks the name up in an outdated catalog version, but must still fail with "already
+    exists".
     """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k INT PRIMARY KEY)")
@@ -395,7 +408,10 @@ def test_d9_name_looked_up_after_a_catalog_lease_renewal_is_checked_for_conflict
 
 
 def test_d9_catalog_leases_on_unused_catalog_versions_do_not_accumulate(world):
-    """Regression test: each DDL statement iterated over the leases of all recent catalog versions."""
+    """Regression test: a node kept a catalog lease for every recent catalog version, even if no transaction used it.
+
+    Each DDL statement then had to iterate over all those leases.
+    """
     reader = world.connect(1)
     world.execute(reader, "BEGIN READ ONLY", "SELECT * FROM t")
     world.at(1, *(f"CREATE TABLE m{n} (k INT PRIMARY KEY)" for n in range(12)))

@@ -1,5 +1,7 @@
-"""Tests on three nodes of commit requests that also acquire their write locks (rule K2), and of parallel commits
-(rule M8).
+"""Tests of two commit optimizations, on three simulated nodes.
+
+A commit request can acquire its own write locks, which saves a round trip (rule K2). In a parallel commit, a
+transaction is committed as soon as all its ranges have prepared (rule M8).
 """
 
 from __future__ import annotations
@@ -207,7 +209,9 @@ def test_M7_commit_proposed_after_quorum_loss_has_an_unknown_outcome(world: Clus
 @pytest.mark.parametrize(
     "step", [api.TransferLocks, api.Recover, api.Release], ids=lambda step: step.__name__
 )
-def test_K2_lock_transfer_to_a_successor_attempt_survives_a_split(world: Cluster, step: type) -> None:
+def test_K2_commit_that_passes_its_locks_to_a_retry_succeeds_despite_a_concurrent_split(
+    world: Cluster, step: type
+) -> None:
     holder = world.node(3).begin()
     world.run(holder.get([Z]))
     txn = world.begin_with_writes(Z, read=(A, B))
@@ -278,7 +282,7 @@ def merge(world: Cluster) -> None:
         cache.insert(descriptor)
 
 
-def test_M8_recovery_fence_still_rejects_a_late_prepare_after_a_range_merge() -> None:
+def test_M8_abort_recorded_by_recovery_still_rejects_a_late_prepare_after_a_range_merge() -> None:
     world = Cluster(Policy(settings=ClusterSettings(range_merge_after=1)))
     txn, sender = world.begin_with_writes(A, Y), world.node(3).sender
     assert world.run(recovery.fence(sender, txn.attempt_id, [Y], sender.deadline_us())) is None

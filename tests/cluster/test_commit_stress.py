@@ -1,10 +1,12 @@
 """Stress test of small commits under delayed duplicate requests, cancels, splits, lease transfers and crashes.
 
-It covers commits that take their own locks (K2), the grace period before wounding (K9) and parallel commits (M8).
+It covers commit requests that acquire their own write locks (K2), the delay before an older transaction aborts a
+younger lock holder (K9), and parallel commits (M8).
 
-Each transaction increments some counters, writes some keys blindly, and writes receipt keys that record what it did.
-Afterwards, every counter must equal the number of its receipts, every acknowledged transaction must have all its
-receipts at its commit timestamp, and no failed transaction may have any.
+Each transaction increments some counters and writes some keys without reading them. It also writes "receipts": keys
+that contain its number and show which counters it incremented. Afterwards, every counter must equal the number of its
+receipts, every acknowledged transaction must have all its receipts at its commit timestamp, and no failed transaction
+may have any.
 """
 
 from __future__ import annotations
@@ -30,7 +32,12 @@ from txndb.txn.state import CommitState, Phase
 
 PREFIX = index_prefix(9_000, 1)
 COUNTER_KEYS = [PREFIX + bytes([letter]) for letter in b"abcdef"]
-"""Each counter's key is also the prefix of a blindly written key, a key that is inserted once, and receipts."""
+"""The keys of the counters that the transactions increment.
+
+The test's other keys are formed by adding a suffix to one of these: `b` for a key that is written without being read,
+`i` for a key that only one transaction may insert, and `r` or `s` plus a transaction number for a key that proves that
+the transaction committed.
+"""
 DUPLICATED_REQUESTS = (
     api.OnePhase,
     api.Prepare,
@@ -79,9 +86,9 @@ class Storm(LeaseWorld):
         sender.send = faulty_send
 
     def _suspect(self, attempt: AttemptId) -> None:
-        """Make every range leader treat the transaction attempt as abandoned and recover it.
+        """Make every range leader abort or finish the given transaction attempt, as if its gateway had died.
 
-        Each recovery runs in the leader's simulated process, so it survives a crash of the gateway.
+        Each recovery runs in the leader's simulated process, so it survives a real crash of the gateway.
         """
         for host in self.hosts:
             if host.ready and host.incarnation is not None:

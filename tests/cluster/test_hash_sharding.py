@@ -1,4 +1,4 @@
-"""The ranges and locks of hash-sharded indexes, on three simulated nodes."""
+"""Tests of how hash-sharded indexes are split into ranges and locked, on three simulated nodes."""
 
 import pytest
 

@@ -16,8 +16,10 @@ from txndb.txn.commit.participants import Participants
 def test_r5_commit_survives_a_split_that_creates_a_range_with_none_of_the_transactions_writes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One batch of writes spans tables a and z. Before the commit collects its timestamp bounds, table m between them
-    is split, which creates a range that holds none of the writes.
+    """A transaction writes to tables a and z, and one of its prepare requests covers keys of both.
+
+    Before the commit asks each range for its lower bound on the commit timestamp, table m, whose keys lie between a and
+    z, is split twice. This creates a range that holds none of the writes, and the commit must still succeed.
     """
     monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 4)
     world = LeaseWorld()
@@ -45,8 +47,9 @@ def test_r5_commit_survives_a_split_that_creates_a_range_with_none_of_the_transa
 def test_large_commit_does_not_lock_an_unrelated_table_whose_keys_lie_between_the_written_tables(
     monkeypatch: pytest.MonkeyPatch, points_max: int, is_older: bool
 ) -> None:
-    """While a large transaction commits, another one writes to an unrelated table. If the writer is younger it must
-    not wait, and if it is older it must not wound the large transaction.
+    """While a large transaction commits its writes to tables a and z, another transaction inserts into table m.
+
+    If the inserting transaction is younger, it must not wait. If it is older, it must not abort (wound) the large one.
     """
     monkeypatch.setattr(locks, "POINTS_MAX", points_max)
     world = LeaseWorld()

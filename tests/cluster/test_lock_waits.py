@@ -81,9 +81,10 @@ def test_timed_out_statement_leaves_no_lock_or_queued_lock_request(world: LeaseW
 
 @pytest.mark.parametrize("statement", ["FETCH ALL c", "UPDATE t SET v = 0 WHERE k = 2"])
 def test_interrupted_cursor_fails_instead_of_appearing_exhausted(world: LeaseWorld, statement: str) -> None:
-    """Regression test: after a timeout and ROLLBACK TO, the cursor seemed to have no more rows.
+    """Regression test: after a statement timeout and ROLLBACK TO, an interrupted cursor seemed to have no more rows.
 
-    The timeout fires during a lock wait, either in FETCH or while the cursor is materialized before a write.
+    The timeout fires while the cursor waits for a lock. That happens either in FETCH, or when an UPDATE first makes the
+    session read the cursor's remaining rows into a buffer.
     """
     holder, reader = world.connect(1), world.connect(2)
     world.execute(holder, "BEGIN", "UPDATE t SET v = 11 WHERE k = 1")
@@ -116,9 +117,10 @@ def test_interrupted_portal_fails_instead_of_appearing_exhausted(world: LeaseWor
 
 @pytest.mark.parametrize("savepoint", [False, True])
 def test_isolated_gateway_reports_a_statement_timeout_promptly(world: LeaseWorld, savepoint: bool) -> None:
-    """A partitioned gateway reports a statement timeout without first verifying the transaction's locks.
+    """A gateway that is cut off from the cluster reports a statement timeout at once.
 
-    That is safe, because a timeout reveals nothing about the data (rule K4).
+    Before it reports an error that depends on data, a transaction must confirm that it still holds its locks (rule K4),
+    which an isolated node cannot do. A timeout reveals nothing about the data, so it needs no such check.
     """
     leader = next(n for n in range(1, NODES + 1) if world.node(n).store.leaders())
     gateway = leader % NODES + 1

@@ -1,4 +1,8 @@
-"""Transactions that outlast a catalog lease or the retention period (TTL) of commit outcomes (rule M6)."""
+"""Tests of transactions that run for a long time.
+
+They outlast either a catalog lease, or the period for which ranges keep the records of whether transactions committed
+(rule M6).
+"""
 
 from __future__ import annotations
 
@@ -25,8 +29,10 @@ def world() -> LeaseWorld:
 def test_M6_transaction_older_than_the_retention_period_of_outcome_records_can_commit(
     world: LeaseWorld,
 ) -> None:
-    """While a transaction holds locks in a range, the range keeps all transaction outcome records from that
-    transaction's start onwards. The commit is therefore not rejected as too old.
+    """Ranges delete old records of whether transactions committed, and refuse a commit that is older than those kept.
+
+    While a transaction holds locks in a range, the range keeps every such record from that transaction's start onward.
+    The transaction can therefore still commit after the usual retention period.
     """
     connection = world.connect(2)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 7 WHERE k = 1")
@@ -53,9 +59,10 @@ def wait_outcome_ttls(world: LeaseWorld, times: int) -> None:
 
 
 def test_K5_node_resuming_from_a_pause_does_not_abort_its_own_transactions() -> None:
-    """A node that resumes after a pause has not heard from any gateway recently, including itself.
+    """A leaseholder aborts a transaction if it has not heard from the transaction's gateway for a while.
 
-    It must not treat its own transactions as abandoned.
+    A node that resumes after a pause has not heard from any gateway recently, including itself. It must not treat its
+    own transactions as abandoned.
     """
     world = LeaseWorld(started=1)
     session = world.connect(1)
@@ -72,8 +79,9 @@ def test_K5_node_resuming_from_a_pause_does_not_abort_its_own_transactions() -> 
 def test_D3_slow_commit_outlasts_a_catalog_lease_without_blocking_readers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """While a slow commit takes longer than a catalog lease lasts, each read of one of its rows waits less than half
-    a second (rule M3).
+    """A commit that takes longer than a catalog lease lasts must succeed, and must not block readers for that long.
+
+    Each concurrent read of a row that it writes must wait less than half a second (rule M3).
     """
     monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 1)
     world = LeaseWorld()

@@ -1,4 +1,4 @@
-"""A multi-span scan returns and locks the same keys as separate scans, with fewer requests."""
+"""Scanning several key spans in one call returns and locks the same keys as separate scans, with fewer requests."""
 
 from __future__ import annotations
 

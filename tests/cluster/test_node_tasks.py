@@ -63,8 +63,10 @@ def test_transient_error_ends_the_background_task_but_not_the_node(kind: type[Tx
 
 
 def test_M7_split_just_before_transaction_recovery_runs_does_not_stop_the_node() -> None:
-    """Recovery of a prepared transaction is scheduled. Before the recovery runs, a range split moves all keys of the
-    transaction's prepare record to the new range.
+    """The node schedules the recovery of a prepared transaction whose gateway seems dead.
+
+    Before the recovery runs, a split moves all of the transaction's prepared writes to the new range. The recovery must
+    cope with a prepare record that has no keys left.
     """
     txn = TxnMeta(AttemptId(bytes(16)), Timestamp(1), bytes(16), NodeId(9), 1)
     record = PreparedAttempt(ListingPrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
@@ -91,8 +93,8 @@ def test_M7_split_just_before_transaction_recovery_runs_does_not_stop_the_node()
 def test_closing_a_node_does_not_hang_on_a_task_that_just_finished() -> None:
     """Regression test: one graceful stop in twenty hung.
 
-    Since Python 3.12, awaiting finished tasks does not yield to the event loop, so `close()` cannot rely on their
-    callbacks to remove them from its set of tasks.
+    A finished task is removed from the node's set of tasks by a callback. Since Python 3.12, awaiting finished tasks
+    does not yield to the event loop, so `close()` cannot rely on those callbacks running while it waits.
     """
     world = StoreWorld(descriptor(1, b"a", b"z"))
     world.transport = cast(Any, None)

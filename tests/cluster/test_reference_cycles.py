@@ -1,4 +1,7 @@
-"""Write buffers must be freed by reference counting, because a node rarely runs Python's cyclic garbage collector."""
+"""Transactions must not leave their write buffers in reference cycles.
+
+A node rarely runs Python's cyclic garbage collector, so the buffers must be freed by reference counting.
+"""
 
 from __future__ import annotations
 

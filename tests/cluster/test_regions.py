@@ -9,9 +9,12 @@ from txndb.limits import CATALOG_LEASE_US
 from txndb.sim.machine.network import NetworkOptions
 
 ONE_WAY_US = ((0, 30_000, 40_000), (30_000, 0, 65_000), (40_000, 65_000, 0))
-"""Latencies between regions. The round trip from node 1 (leads the catalog) to 3 (leads the table) is 80 ms."""
+"""The one-way latency between each pair of the three regions, in microseconds.
+
+For example, a round trip between node 1 (the catalog's leaseholder) and node 3 (the table's leaseholder) takes 80 ms.
+"""
 LOCAL_MS = 9
-"""Disks and links within a region take less than this for any statement."""
+"""An upper bound on the time that a statement spends on disk writes and on network hops within a region."""
 UPDATE = "UPDATE t SET v = v + 1 WHERE k = 1"
 FOLLOWER = "SELECT v FROM t AS OF SYSTEM TIME follower_read_timestamp() WHERE k = 1"
 
@@ -36,8 +39,9 @@ def multi_region_cluster(nodes=3):
 
 
 def cross_region_ms(world, session, *statements):
-    """Return the statements' duration in milliseconds, rounded down to a multiple of ten to exclude latency within
-    a region.
+    """Run the statements, and return the simulated milliseconds that they spent on round trips between regions.
+
+    All such round trips take multiples of 10 ms, so rounding the total down removes the time spent within a region.
     """
 
     async def timed():
@@ -67,8 +71,9 @@ def cross_region_ms(world, session, *statements):
     ],
 )
 def test_statements_take_the_expected_cross_region_round_trips(node, statements, expected_ms):
-    """Statement latency is the same after idle periods, even when ranges have quiesced and the catalog lease has
-    needed renewal.
+    """Each statement must take exactly the expected cross-region time, also after the cluster has been idle.
+
+    The pauses are long enough for ranges to quiesce and for the catalog lease to need renewal.
     """
     world = multi_region_cluster()
     session = world.connect(node)

@@ -1,4 +1,8 @@
-"""Background renewal of a sequence lease never keeps a cached block of values in use after setval()."""
+"""After `setval()`, no node may keep handing out the sequence values that it had cached.
+
+A node may use its cached values only while it holds a lease on them. Renewing that lease in the background must not
+extend it past a `setval()`.
+"""
 
 import pytest
 

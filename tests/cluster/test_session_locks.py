@@ -52,8 +52,10 @@ def _advance_until(world: LeaseWorld, happened: Callable[[], bool]) -> None:
 def test_cancel_during_a_commit_that_aborts_prevents_the_automatic_statement_retry(
     world: LeaseWorld, how: str
 ) -> None:
-    """Regression test: a cancel or timeout was discarded while the commit was in flight and could not be interrupted.
-    The commit then aborted, and the automatic retry waited for a lock.
+    """Regression test: a cancel or timeout was lost if it arrived while an autocommit statement was committing.
+
+    A commit cannot be interrupted once it is sent. When the commit then aborted, the statement was retried
+    automatically and waited for a lock, instead of failing as canceled.
     """
     leader = next(number for number in (1, 3) if any(True for _ in world.node(number).store.leaders()))
     older = _session(world, leader)

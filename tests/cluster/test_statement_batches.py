@@ -17,7 +17,9 @@ READ = "SELECT v FROM t WHERE k = {}"
 
 
 class Clients:
-    """Sessions at one gateway that send their statements at the same moment."""
+    """A simulated cluster with eight sessions on one gateway, which can send statements simultaneously to
+    form a batch.
+    """
 
     def __init__(self):
         self.world = world = LeaseWorld()
@@ -184,7 +186,7 @@ def test_b4_statements_that_could_detect_sharing_a_transaction_are_not_batched(
     clients.together(statement, batches=0, batched=0)
 
 
-def test_k3_statements_leaving_batches_of_equal_priority_get_distinct_wound_wait_priorities(clients):
+def test_k3_statements_from_aborted_batches_all_get_distinct_priorities_for_lock_conflicts(clients):
     clients.hold(ADD.format(1))
     tasks = []
 

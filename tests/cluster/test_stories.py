@@ -1,6 +1,7 @@
-"""Golden scripts for a cluster of three nodes. Most are minimal reproductions of bugs that the simulator found.
+"""Runs scripted fault scenarios on three simulated nodes, and compares their output with the expected output.
 
-Scripts run deterministically in virtual time. Each line is a fault or a client action:
+Most scripts are minimal reproductions of bugs that the simulator found. They run deterministically in virtual time.
+Each command is a fault or a client action:
 
     connect a n2                open a session named a on node 2
     sql a SELECT …              run a statement in session a, and print its rows or command tag
@@ -10,7 +11,7 @@ Scripts run deterministically in virtual time. Each line is a fault or a client 
     heard a                     print the session's new notifications
     at n1 SELECT …              run a statement in a new session on node 1
     isolate n2, rejoin n2       cut or restore all of the node's network links
-    datagrams                   from now on, frames are lost without breaking their connection
+    datagrams                   from here on, messages can be lost without breaking their connection
     clock n2 -10                set the node's clock back ten seconds without telling it
     raise 1.5                   raise the clock error bound to 1.5 seconds on all nodes
     fill n2, clear n2           fill the node's disk, or free it again

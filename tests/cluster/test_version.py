@@ -16,7 +16,10 @@ from txndb.versions import BINARY_VERSION
 
 
 def releases(*versions: int, joined: int = 3) -> LeaseWorld:
-    """Return a cluster whose nodes have the given binary versions."""
+    """Return a cluster whose nodes run releases that support the given cluster versions, one version per node.
+
+    Only the first `joined` nodes are started.
+    """
     world = LeaseWorld(started=0)
     for host, version in zip(world.hosts, versions, strict=True):
         host.binary_version = version
@@ -89,9 +92,10 @@ def test_old_binary_refuses_a_store_with_a_newer_cluster_version() -> None:
 
 
 def test_identity_record_of_a_newer_data_directory_is_unreadable_by_the_first_release() -> None:
-    """The first release has no version check, but must not open a newer store.
+    """The first release of txndb has no version check, but must not open a newer data directory.
 
-    It fails to decode the newer identity record, whose first field is a string instead of bytes.
+    At cluster version 2, the node's identity record therefore starts with a string instead of bytes, which the first
+    release fails to decode.
     """
     world = releases(2, 2, 2)
     value = world.node(1).engine.get(IDENTITY_KEY)

@@ -1,4 +1,7 @@
-"""`define` compiles generated source once and gives each resulting function its own globals."""
+"""Tests of `define`, which turns generated Python source into a function.
+
+The source is compiled only once, but each resulting function has its own globals.
+"""
 
 from __future__ import annotations
 

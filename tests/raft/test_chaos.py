@@ -119,9 +119,10 @@ def test_a_vote_survives_a_restart(broken: None, elected_again: bool) -> None:
     ("broken", "diverges"), [("", False), ("commit-old-term-by-counting", True)], indirect=["broken"]
 )
 def test_entry_of_an_old_term_is_not_committed_by_counting_replicas(broken: None, diverges: bool) -> None:
-    """Figure 8 with three servers: an entry of an old term reaches a majority, and is overwritten by a later leader.
+    """An entry of an old term reaches a majority, and is still overwritten by a later leader.
 
-    Reference: Raft paper §5.4.2.
+    A leader must therefore not treat such an entry as committed merely because a majority stores it. This is figure 8
+    of the Raft paper (§5.4.2), with three servers.
     """
     cluster = make_group(append_bytes_max=1)  # Each append carries one entry.
     members = cluster.members

@@ -202,8 +202,10 @@ def test_proposals_over_the_uncommitted_size_limit_are_dropped_until_entries_com
 
 
 def test_sole_voter_leads_at_once_unless_its_config_is_uncommitted() -> None:
-    """A sole voter waits for an election timeout if the removal of the previous leader is uncommitted, because that
-    leader may still hold a lease (rule L3).
+    """The only voter of a Raft group normally becomes leader at once.
+
+    If the configuration change that removed the previous leader is uncommitted, it waits for an election timeout first,
+    because that leader may still hold a lease (rule L3).
     """
     alone = Raft(Options(ONE), MemoryLog(), HardState(3, ONE, 0), Config((ONE,)), 0, 0, lambda stop: 0)
     assert alone.role is Role.LEADER and alone.term == 4
@@ -436,9 +438,9 @@ def test_message_of_an_unknown_type_is_counted_as_malformed() -> None:
 
 
 def test_unresponsive_peer_does_not_cause_extra_heartbeats() -> None:
-    """Under load, append messages announce the commit index, so the leader needs no extra heartbeats to announce it.
+    """A leader announces a new commit index with an extra heartbeat after 10 ms, unless an append announces it first.
 
-    A peer that is down must not make the leader send such a heartbeat every 10 ms.
+    Under load, appends always come first. A peer that is down must not make the leader send the extra heartbeat anyway.
     """
     rig = Rig()
     raft = rig.elect()

@@ -1,4 +1,4 @@
-"""Runs the golden scripts of the Raft core."""
+"""Runs the Raft core's golden scripts: text files of commands with their expected output."""
 
 from __future__ import annotations
 

@@ -142,7 +142,7 @@ def test_server_votes_only_for_the_first_candidate_of_a_term() -> None:
 
 
 def test_vote_is_persisted_before_the_response() -> None:
-    """votedFor is updated on stable storage before responding to RPCs. Reference: paper figure 2."""
+    """A server writes its vote (`votedFor`) to stable storage before it responds. Reference: paper figure 2."""
     rig = Rig()
     rig.raft.step(Vote(ONE, TWO, 2, 0, 0), LATE_US)
     ready = rig.raft.ready()
@@ -400,7 +400,11 @@ def test_votes_are_refused_within_the_minimum_election_timeout() -> None:
 
 
 def test_restarted_voter_waits_an_election_timeout_before_voting() -> None:
-    """A restarted voter waits one election timeout before it votes. Reference: rule L3."""
+    """A restarted voter waits one election timeout before it votes.
+
+    It may have acknowledged a leader just before the restart, and that leader's lease relies on no other leader being
+    elected in that time (rule L3).
+    """
     rig = Rig(term=1)
     rig.step(Vote(ONE, TWO, 2, 0, 0), 499_999)
     assert rig.take_sent(VoteResponse) == []
@@ -409,8 +413,9 @@ def test_restarted_voter_waits_an_election_timeout_before_voting() -> None:
 
 
 def test_newly_created_replica_votes_immediately() -> None:
-    """A new replica has acknowledged no leader, so no lease depends on it. After a split, the right-hand range can
-    therefore elect a leader at once.
+    """A new replica need not wait before it votes: it has acknowledged no leader, so no leader's lease relies on it.
+
+    After a split, the right-hand range can therefore elect a leader at once.
     """
     log = MemoryLog()
     log.reset(10, 5)
@@ -475,8 +480,11 @@ def test_config_change_is_dropped_until_the_leader_commits_in_its_term() -> None
 
 
 def test_removed_voter_campaigns_until_its_removal_is_committed() -> None:
-    """A server that is not part of its own latest configuration should still start new elections, as it might still be
-    needed until the entry is committed. It does not count its own vote. Reference: dissertation §4.2.2, figure 4.6."""
+    """A server that is not in its own latest configuration still starts elections, without counting its own vote.
+
+    The group may need it as leader until the entry that removes it is committed. Reference: dissertation §4.2.2, figure
+    4.6.
+    """
     rig = Rig(voters=(ONE, TWO))
     raft = rig.elect()
     rig.accept(TWO)
@@ -495,7 +503,9 @@ def test_removed_voter_campaigns_until_its_removal_is_committed() -> None:
 
 
 def joint_rig() -> Rig:
-    """Return a leader that has just proposed a joint change from voters 1, 2, 3 to voters 1, 4, 5."""
+    """Return a test harness whose Raft leader has just proposed replacing voters 1, 2, 3 by 1, 4, 5 (joint
+    consensus).
+    """
     rig = Rig()
     raft = rig.elect()
     rig.accept(TWO)

@@ -1,4 +1,7 @@
-"""Encoding of the handover: the locks and read timestamp that a lease transfer sends to the new leaseholder (L4)."""
+"""Tests of encoding the message in which a lease transfer passes state to the new leaseholder (rule L4).
+
+The message holds the range's locks, and the highest timestamp at which the range has been read.
+"""
 
 from __future__ import annotations
 

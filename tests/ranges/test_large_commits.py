@@ -1,4 +1,7 @@
-"""Edge cases of large and empty transactions: trimming span locks, restoring locks, and commits without writes."""
+"""Edge cases of very large and of empty transactions.
+
+The tests trim a transaction's span locks, rebuild its locks on a new leader, and commit without writes.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +22,10 @@ def test_cutting_held_spans_at_a_key_trims_every_span_that_contains_the_key() ->
 
 
 def test_new_leader_covers_prepared_writes_to_nonconsecutive_keys_with_few_locks() -> None:
-    """A new leader restores the locks of prepared writes (rule L1) quickly even for non-consecutive keys, such as
-    index entries and text keys. If that took longer than an election timeout, every new leader would be deposed.
+    """A new leader must lock the keys of all prepared writes before it serves (rule L1), and must do so quickly.
+
+    It therefore uses few locks even for keys that are not consecutive, such as index entries and text keys. If locking
+    took longer than an election timeout, every new leader would be deposed.
     """
     table = LockTable(RangeId(1), 1)
     keys = [b"t" + (3 * number).to_bytes(8, "big") for number in range(100_000)]

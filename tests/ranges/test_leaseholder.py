@@ -22,7 +22,11 @@ PATHS = golden_paths("leaseholder")
 @pytest.mark.golden
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)
 def test_leaseholder_matches_the_golden_script(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In scripts named `*_pages`, every transaction counts as large, so it locks whole pages instead of single keys."""
+    """Run one script against a leaseholder, and compare the output with the output recorded in the script.
+
+    In scripts named `*_pages`, every transaction counts as large, so it takes one span lock per batch of keys instead
+    of a lock per key.
+    """
     if path.stem.endswith("_pages"):
         monkeypatch.setattr(locks, "POINTS_MAX", 0)
     run_golden(path, RangeScript().handle)

@@ -1,4 +1,7 @@
-"""The page cache: cached scans return the same rows as plain scans, and the cache stays within its memory limit."""
+"""Tests of the cache of row batches ("pages") that a range keeps for pushed-down scans.
+
+Cached scans must return the same rows as plain scans, and the cache must stay within its memory limit.
+"""
 
 from __future__ import annotations
 

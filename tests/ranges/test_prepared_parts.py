@@ -1,6 +1,6 @@
-"""A large transaction's writes are prepared in several parts.
+"""A large transaction prepares its writes in several Raft entries, called parts.
 
-Resolving (finalizing) one part costs the same however many parts there are.
+After the commit, turning one part into stored rows ("resolving" it) must cost the same however many parts there are.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ KEYS_PER_PART = 100
 
 
 def steps_of_first_resolve(parts: int) -> int:
-    """Count the bytecode instructions needed to resolve the first part of a transaction with `parts` parts."""
+    """Commit a transaction whose writes were prepared in `parts` batches, and measure the cost of applying the first.
+
+    The result is the number of Python bytecode instructions that the first `Resolve` request takes.
+    """
     script = RangeScript()
     script.handle(parse_command("range", 1))
     script.handle(parse_command("time 1000", 2))

@@ -28,7 +28,10 @@ def test_same_seed_gives_the_same_run() -> None:
 def test_random_faults_expose_a_disabled_safety_rule(
     canary: str, first: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The test tries up to 40 seeds, starting at `first`, a seed that is known to expose the disabled rule."""
+    """With one safety rule disabled, a run under random faults must detect a violation.
+
+    The test tries up to 40 seeds, starting at `first`, a seed that is known to expose that rule.
+    """
     if canary == "K2":  # The canary does not patch the model gateways of this test.
         monkeypatch.setattr(gateway_model, "WRITTEN", SHARED)
     with without([canary]), pytest.raises((Violation, InternalError)):

@@ -1,4 +1,7 @@
-"""`HeldSpans` agrees with a linear search, and lock operations stay cheap when thousands of locks are held."""
+"""Tests of `HeldSpans`, the set of key spans that one transaction has locked.
+
+Its queries must agree with a linear search, and lock operations must stay cheap when thousands of locks are held.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ from txndb.ranges.spans import HeldSpans
 
 HELD = 4000
 STEPS_PER_KEY = 500
-"""The limit in bytecode instructions. Iterating over all held spans would take about 40,000."""
+"""The most bytecode instructions that a lock operation may take per key.
+
+Iterating over all held spans would take about 40,000.
+"""
 
 
 def conflicting(wanted: list[Item], held: list[tuple[bytes, bytes, int]], of_mode: int) -> list[bytes]:
@@ -100,8 +106,10 @@ def test_acquiring_or_validating_locks_does_not_iterate_over_the_transactions_ow
 
 
 def test_scan_does_not_iterate_over_the_point_locks_of_a_bulk_load() -> None:
-    """A bulk load's point locks are not iterated when a locking scan starts to wait, when an unrelated transaction
-    ends, or when a snapshot scan checks for conflicts.
+    """Operations on the lock table must not iterate over the thousands of single-key locks that a bulk load holds.
+
+    The test measures three: a locking scan that has to wait, the release of an unrelated transaction's locks, and a
+    snapshot scan's check for writers that are committing.
     """
     table = LockTable(RangeId(1), 1)
     load, reader, other = (table.open(make_txn(name, age), b"") for age, name in enumerate("lro", 1))

@@ -216,8 +216,9 @@ def test_M7_earlier_log_entry_wins_when_abort_and_commit_race() -> None:
 
 
 def test_M6_late_command_is_rejected_after_its_transaction_record_was_garbage_collected() -> None:
-    """If late commands were accepted, a duplicate of an aborted one-phase commit would succeed once its ABORTED
-    record is gone.
+    """A range must reject the commands of transactions that are older than the outcome records that it keeps.
+
+    Otherwise a delayed duplicate of an aborted one-phase commit would succeed once the record of the abort is gone.
     """
     abort = AbortCommand(TERM, 1, attempt(3), b"b")
     collect = OutcomeGcCommand(TERM, 1, Timestamp(10), b"a", b"z", 10)
@@ -230,8 +231,9 @@ def test_M6_late_command_is_rejected_after_its_transaction_record_was_garbage_co
 
 
 def test_M7_transaction_record_is_kept_until_the_gc_threshold_passes_its_commit_timestamp() -> None:
-    """If the response to a commit is lost, the gateway needs the transaction record. The record's retention is
-    therefore measured from the commit timestamp, even if the transaction began long before.
+    """The record of a commit is kept for a period measured from its commit timestamp, not from the transaction's start.
+
+    If the response to the commit is lost, the gateway needs that record, even if the transaction began long before.
     """
     commit = OnePhaseCommand(TERM, 1, attempt(3), Timestamp(9), b"b", [(b"b", b"1")])
     state = load(bootstrap_engine())
@@ -341,9 +343,9 @@ def collect_all(
 
 
 def range_with_aborts(anchors: Sequence[bytes]) -> RangeState:
-    """Return a range with one aborted transaction attempt recorded under each given key.
+    """Return the state of a range that stores one record of an aborted transaction under each key in `anchors`.
 
-    The attempts are numbered from 1.
+    The transactions are numbered from 1, in the order of the keys.
     """
     engine = CountingEngine()
     batch = WriteBatch()
@@ -356,7 +358,10 @@ def range_with_aborts(anchors: Sequence[bytes]) -> RangeState:
 
 
 def test_gc_batch_is_bounded_even_if_all_transaction_records_share_one_key() -> None:
-    """A million transaction records can be stored under one hot key, too many to delete in one Raft log entry."""
+    """Garbage collection of transaction outcome records must work in limited batches, even within one key.
+
+    A million records can be stored under one frequently written key, too many to delete in one Raft log entry.
+    """
     state = range_with_aborts([b"hot"] * 200)
     examined_counts, _ = collect_all(state, 200, 101, 10, 50)
     assert max(examined_counts) <= 12 and sum(examined_counts) <= 130
@@ -413,15 +418,20 @@ def test_batched_gc_removes_exactly_the_transaction_records_below_the_threshold(
 
 
 def test_old_format_of_the_transaction_record_gc_command_is_still_decoded() -> None:
-    """An `OutcomeGcCommand` from an older release lacks the resume position `after`, which defaults to the first
-    transaction attempt.
+    """An `OutcomeGcCommand` from an older release lacks the field `after`, which says where among a key's records to
+    resume.
+
+    It must decode with the default, which starts at the key's first record.
     """
     old = msgspec.msgpack.encode([9, TERM, 1, 4, b"a", b"z", 10])
     assert decode_command(old) == OutcomeGcCommand(TERM, 1, Timestamp(4), b"a", b"z", 10)
 
 
 def test_old_and_new_formats_of_the_ingest_command_store_the_same_data() -> None:
-    """An `IngestCommand` holds plain key-value pairs in its old format, and encoded MVCC versions in its new format."""
+    """An `IngestCommand`, which bulk-loads rows, must store the same data in either of its formats.
+
+    The old format holds plain key-value pairs, and the new format holds encoded MVCC versions.
+    """
     writes = [(b"b\x00", b"\x00one"), (b"c", b"two")]
     old = msgspec.msgpack.encode([10, TERM, 1, 4, writes])
     command = IngestCommand(TERM, 1, Timestamp(4), [], mvcc.versions(writes, 4), b"b\x00", b"c")
@@ -452,8 +462,10 @@ def test_restarted_and_running_replicas_store_identical_prepare_records_after_a_
 
 @pytest.mark.parametrize(("mergeable", "sequence"), [(True, 2), (False, 4001)])
 def test_a_growing_table_does_not_run_out_of_replica_ids(mergeable: bool, sequence: int) -> None:
-    """A split with the `mergeable` flag restarts the replica id sequence in the new right-hand range, so repeated
-    splits do not exhaust it.
+    """Each range numbers its replicas from a limited counter, which repeated splits must not use up.
+
+    A split with the `mergeable` flag restarts the counter in the new right-hand range. Without the flag, the new range
+    continues from the old range's value.
     """
     moved = Config((REPLICA, make_replica_id(NodeId(2), 4000)))
     split = SplitCommand(TERM, 2, b"m", RangeId(2), (REPLICA, make_replica_id(NodeId(2), 1)), mergeable)

@@ -19,7 +19,7 @@ from txndb.sim.run import Request
 from txndb.sim.world import Report
 
 
-def test_canary_list_and_bug_injection_patches_cover_the_same_rules() -> None:
+def test_canary_list_and_bug_injection_patches_cover_the_same_safety_rules() -> None:
     assert set(BROKEN) == {canary.rule for canary in CANARIES}
     assert len(CANARIES) == len(BROKEN)
 

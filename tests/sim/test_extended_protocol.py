@@ -19,7 +19,10 @@ from txndb.sim.world import World
 from txndb.sql.session.session import Session
 
 SEEDS = range(24)
-"""Together, these seeds cover every way in which the client begins, continues and ends a transaction."""
+"""The seeds for the client's random choice of protocol messages.
+
+Together, they cover every way in which the client begins, continues and ends a transaction.
+"""
 
 
 async def _two_sessions() -> tuple[Session, Session]:

@@ -44,7 +44,7 @@ def test_damaged_frame_closes_the_connection_and_is_not_delivered(datagram: bool
     net.loop.dispose()
 
 
-def test_clogged_link_delays_one_direction_and_keeps_the_order() -> None:
+def test_stalled_network_link_delays_messages_in_one_direction_and_keeps_their_order() -> None:
     net = Net(NetworkOptions())
     net.network.clog([(1, 2)], 500_000)
     net.send(1, 2, b"a")
@@ -75,8 +75,10 @@ def test_new_frames_do_not_wait_behind_slow_ones_after_the_network_is_healed() -
 
 
 def _disk_with_log(seed: int) -> SimDisk:
-    """Return the simulated disk of a killed process. It holds a Raft log of several segments, which ends with a
-    record that confirms that the last flush was synced.
+    """Return the simulated disk of a killed process, which holds a Raft log of several segments.
+
+    The log ends with a record that says that all earlier writes were synced, so damage to them counts as corruption and
+    not as a torn write.
     """
     disk = new_disk(seed)
     log = open_log(disk, create=True)
@@ -97,7 +99,7 @@ def test_p6_opening_the_log_detects_damage_to_bytes_recorded_as_synced(seed: int
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_p6_opening_the_log_detects_a_misdirected_write_recorded_as_synced(seed: int) -> None:
+def test_p6_opening_the_log_detects_a_synced_write_that_landed_at_the_wrong_place_on_disk(seed: int) -> None:
     disk = new_disk(seed)
     log = open_log(disk, create=True)
     misdirected_flush = Random(seed).randrange(2, 9)

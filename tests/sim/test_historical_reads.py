@@ -1,4 +1,4 @@
-"""`PastReader` repeats a historical read at one timestamp and reports any change in the result."""
+"""Tests of `PastReader`, a simulator check that repeats a query at one past timestamp and reports a changed result."""
 
 from __future__ import annotations
 

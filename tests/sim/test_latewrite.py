@@ -1,5 +1,7 @@
-"""A write is rejected if it arrives after its transaction's catalog lease (the period in which the cached schema is
-valid) has expired. Without that check, the write could violate a constraint that was added in the meantime.
+"""Tests that a write is rejected if it arrives after its transaction's catalog lease has expired.
+
+The catalog lease is the period in which a node's cached schema is valid. Without the check, the write could violate a
+constraint that was added in the meantime.
 """
 
 from __future__ import annotations

@@ -13,9 +13,9 @@ from txndb.sim.world import World
 
 
 def _run() -> tuple[World, str]:
-    """Simulate a single-host cluster whose first node, which has no join addresses, moves to another host.
+    """Simulate three nodes on one host, and move node 1, which has no `--join` addresses, to another host.
 
-    Return the simulation and its violation message, if any.
+    Return the simulation, and the message of the safety violation that it found ("" if none).
     """
     drawn = Request(workload="register", faults="none", nodes=3, seconds=2.0).options(1)
     options = msgspec.structs.replace(

@@ -106,9 +106,10 @@ def _snapshot_log_lines(world: LeaseWorld) -> list[str]:
 def _corrupt_snapshot_message(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, which: int, harm: Callable[[bytes], bytes]
 ) -> list[str]:
-    """Apply `harm` to message number `which` of the next snapshot, where 0 is the header.
+    """Make the network pass message number `which` of the next Raft snapshot through the function `harm`.
 
-    Return a list that collects the kinds of the messages sent.
+    Message 0 is the snapshot's header. Return a list that collects the kind of each message sent, such as "snapshot" or
+    "answer".
     """
 
     async def skip_clock_check(watch: ClockWatch, *arguments: Any) -> None:
@@ -127,7 +128,7 @@ def _corrupt_snapshot_message(
 
 
 def _sending_errors(world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, node: int) -> list[str]:
-    """Return a list that collects the errors with which a node's snapshots fail."""
+    """Return a list that collects the error message of each Raft snapshot that the node fails to send."""
     transport = world.node(node).env.transport
     send = transport.send_snapshot
     errors = []
@@ -180,8 +181,10 @@ def test_snapshot_damaged_in_transit_is_rejected_and_resent(
 def test_damaged_snapshot_makes_replicas_diverge_without_frame_checksums(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With frame checksums disabled (the canary `frames-unchecked`), a corrupted snapshot is installed, and
-    comparing the replicas' checksums detects the divergence.
+    """With the checksums on network messages disabled, a corrupted Raft snapshot is installed.
+
+    Comparing the replicas' data then shows that they differ. The test disables the checksums with the deliberate bug
+    `frames-unchecked`.
     """
     world = LeaseWorld("frames-unchecked")
     leader, away = _make_follower_lag(world, monkeypatch)

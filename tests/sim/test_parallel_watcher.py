@@ -1,4 +1,7 @@
-"""The simulator's checker of parallel commits distinguishes an abort by the gateway from an abort by recovery."""
+"""Tests of the simulator's check that recovery never aborts a parallel commit whose writes are all prepared.
+
+Such a transaction counts as committed. The check must still allow an abort that the transaction's own gateway requests.
+"""
 
 from __future__ import annotations
 

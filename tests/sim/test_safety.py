@@ -1,4 +1,7 @@
-"""`RaftWatch` detects two leaders in a term, different entries applied at one index, and two leaseholders."""
+"""Tests of `RaftWatch`, the simulator's check of Raft safety across all nodes.
+
+It must detect two leaders in one term, different entries applied at one index, and two holders of one range lease.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`SchemaActor` makes random schema changes on a simulated cluster and detects inconsistent indexes."""
+"""Tests of `SchemaActor`, which makes random schema changes in a simulation and checks indexes against their tables."""
 
 from __future__ import annotations
 

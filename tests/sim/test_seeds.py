@@ -1,4 +1,4 @@
-"""A few simulator seeds with all faults enabled: a small sample of the soak test."""
+"""Runs a few simulations with all faults enabled, as a small sample of the long-running soak test."""
 
 from __future__ import annotations
 

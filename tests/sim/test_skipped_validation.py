@@ -1,4 +1,4 @@
-"""The simulator skips validating a replica after an event only if the replica has not changed."""
+"""The simulator checks replicas' invariants after each event, and may skip only the replicas that have not changed."""
 
 from __future__ import annotations
 

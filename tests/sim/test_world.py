@@ -1,4 +1,7 @@
-"""Whole simulations and the `txndb sim` command: a correct toy database passes, and injected bugs are detected."""
+"""Tests of complete simulation runs and of the `txndb sim` command, using a toy database in place of txndb.
+
+The correct toy database must pass, and bugs injected into it must be detected.
+"""
 
 from __future__ import annotations
 

@@ -183,8 +183,10 @@ def test_rocksdb_keeps_its_data_when_reopened(tmp_path: Path) -> None:
 
 
 def test_rocksdb_engine_requests_a_memtable_flush_before_its_write_buffer_is_full(tmp_path: Path) -> None:
-    """RocksDB must start a new memtable only in `flush_memtables` (rule P3), so its write-ahead log stays a single
-    file until that call.
+    """RocksDB must start a new memtable only when txndb calls `flush_memtables`, which syncs first (rule P3).
+
+    The engine therefore asks for a flush before RocksDB would start one itself. Until then, RocksDB's write-ahead log
+    must be a single file.
     """
     engine = RocksEngine(str(tmp_path / "db"))
     value = bytes(64 * 1024)

@@ -1,8 +1,8 @@
 """Crash tests of the Raft log together with the storage engine.
 
-A store appends, applies, truncates (rule P3), installs snapshots (P4), splits (P5) and removes replicas. Power can
-fail at any operation, also during recovery. After each recovery, log and engine must agree and hold the committed
-data.
+A model of one node appends and applies entries, truncates its log (rule P3), installs Raft snapshots (P4), splits
+ranges (P5) and removes replicas. Power can fail at any operation, also during recovery. After each recovery, the log
+and the engine must agree and hold the committed data.
 """
 
 from __future__ import annotations
@@ -45,7 +45,10 @@ class Stored(msgspec.Struct, array_like=True):
 
 
 class Node:
-    """A single store that simulates the rest of its cluster by deciding at random which entries commit."""
+    """A model of one node's storage: a real Raft log and storage engine, driven by random operations.
+
+    There are no other nodes. The model decides at random which entries the Raft group commits.
+    """
 
     def __init__(self, seed: object, broken: str = "") -> None:
         self.rng = Random(f"node {seed}")
@@ -229,7 +232,12 @@ class Node:
         self.flush()
 
     def remove(self, range_id: int) -> None:
-        """Remove a replica: flush its tombstone, then delete its data. Recovery finishes an interrupted removal."""
+        """Remove a replica: record the removal in the Raft log (a tombstone), flush the log, and delete the replica's
+        data.
+
+        Recovery finishes an interrupted removal. At random, a new replica of the same range is then created. Range 1 is
+        never removed.
+        """
         if range_id == 1:
             return
         replica_id = self.replica_ids[range_id]
@@ -336,7 +344,7 @@ def test_p3_p4_p5_raft_log_and_storage_engine_agree_after_any_crash() -> None:
 
 
 @pytest.mark.parametrize("rule", ["P3", "P4", "P4 sync", "P5"])
-def test_skipping_a_required_sync_or_snapshot_intent_record_is_detected(rule: str) -> None:
+def test_skipping_a_required_sync_or_the_log_record_of_a_snapshot_installation_is_detected(rule: str) -> None:
     for seed in range(SEEDS):
         try:
             run_with_crashes(f"canary {seed}", rule)

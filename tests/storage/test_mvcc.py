@@ -1,4 +1,4 @@
-"""Multi-version reads, writes and garbage collection against a model: a dict from key to its versions."""
+"""Tests of MVCC reads, writes and garbage collection, including a comparison with a dict under random operations."""
 
 from __future__ import annotations
 
@@ -127,8 +127,9 @@ def test_scan_seeks_past_keys_with_many_versions(engine: Engine, reverse: bool) 
 
 
 def test_gc_keeps_a_tombstone_while_older_versions_remain(engine: Engine) -> None:
-    """If GC removed a tombstone before the older versions, a deleted value would reappear between two pages of
-    garbage collection.
+    """Garbage collection runs in batches, and must remove a key's deletion marker (tombstone) last.
+
+    Otherwise a read between two batches would see an older value of the deleted key.
     """
     for ts in range(1, 10):
         put(engine, b"k", ts, b"v%d" % ts)

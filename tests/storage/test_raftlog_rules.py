@@ -1,6 +1,7 @@
-"""Tests of the persistence rules P1 to P7 in the manual's storage chapter. Test names start with the rule's id.
+"""Tests of the durability rules P1 to P7 in `docs/architecture/storage.md`. Test names start with the rule's id.
 
-A canary test disables the code of a rule and checks that simulated crashes then cause a detectable failure.
+A test with "canary" in its name disables the code that enforces a rule, and checks that simulated crashes then cause a
+detectable failure.
 """
 
 from __future__ import annotations
@@ -287,9 +288,10 @@ def test_p3_applied_index_must_lie_between_truncation_point_and_last_index() -> 
 
 @pytest.mark.parametrize("log_holds_it", [False, True])
 def test_p4_recovery_completes_an_interrupted_snapshot_installation(log_holds_it: bool) -> None:
-    """The node crashes after a snapshot's intent record and data are durable, but before the Raft log is reset.
+    """A node crashes while it installs a Raft snapshot, and recovery must finish by resetting the Raft log.
 
-    If the log contains the snapshot's last entry, recovery keeps the later entries.
+    The log record that announces the installation and the snapshot's data are both durable. If the log already contains
+    the snapshot's last entry, recovery keeps the entries after it.
     """
     disk = new_disk()
     log = open_log(disk, create=True)
@@ -314,9 +316,10 @@ def test_p4_recovery_completes_an_interrupted_snapshot_installation(log_holds_it
 
 
 def test_p4_recovery_ignores_a_snapshot_that_was_never_installed() -> None:
-    """Recovery ignores the intent record of a snapshot whose data was never written.
+    """The Raft log announces the installation of a snapshot, but the snapshot's data never reached the storage engine.
 
-    An applied index beyond both the log and that snapshot is still reported as corruption.
+    Recovery must ignore the announcement. An applied index beyond both the log and that snapshot is still reported as
+    corruption.
     """
     log = open_log(new_disk(), create=True)
     replica = append(log, 1, 1, 10)
@@ -329,7 +332,7 @@ def test_p4_recovery_ignores_a_snapshot_that_was_never_installed() -> None:
 # ---- P5
 
 
-def test_p5_recovery_sets_the_missing_truncation_point_of_a_new_replica() -> None:
+def test_p5_recovery_initializes_the_raft_log_of_a_replica_created_just_before_the_crash() -> None:
     """A node can crash after a range split is durable in the storage engine but before the Raft log records it.
     Recovery then initializes the new replica's log, and keeps any vote that the replica has already cast.
     """

@@ -42,8 +42,9 @@ def _newest_log(path: Path) -> Path:
 
 
 def _flush(engine: RocksEngine, path: Path) -> None:
-    """Switch the memtable and wait until the old write-ahead log is deleted, so that a copy of the directory is
-    consistent.
+    """Flush RocksDB's memtable, and wait until its old write-ahead log file is deleted.
+
+    After that, the test can copy the directory without files changing under it.
     """
     engine.flush_memtables()
     while len(list(path.glob("*.log"))) > 1:
@@ -112,7 +113,11 @@ def test_p3_writes_between_sync_and_flush_are_synced_before_the_memtable_is_swit
 
 
 def test_rocksdb_uses_partitioned_indexes_and_filters(tmp_path: Path) -> None:
-    """A single index block for two million rows exceeds a shard of the block cache, so every seek would reread it."""
+    """RocksDB must split each file's index and filter into small blocks.
+
+    A single index block for two million rows would not fit in a shard of the block cache, so every seek would reread
+    it.
+    """
     engine = RocksEngine(str(tmp_path / "engine"))
     _write(engine, 1)
     engine.close()

@@ -1,5 +1,7 @@
-"""A replica that was replaced cannot write to the Raft log, and the storage engine syncs its write-ahead log before
-it switches memtables.
+"""Tests of two safeguards in the storage layer.
+
+A replica that was replaced cannot write to the Raft log, and the storage engine syncs its write-ahead log before it
+switches memtables.
 """
 
 from __future__ import annotations
@@ -15,7 +17,9 @@ from txndb.storage.rocks import RocksEngine
 
 
 def test_p5_log_handle_of_a_replaced_empty_replica_rejects_writes() -> None:
-    """A stale log handle must not write records for its old replica id after the range has received a new replica."""
+    """After a range gets a new replica on this node, the object through which the old replica wrote its log must refuse
+    writes.
+    """
     log = open_log(new_disk(), create=True)
     first = log.replica(1, 1)
     second = log.replica(1, 2)

@@ -1,7 +1,7 @@
-"""Failures during a commit: prepared writes are always resolved (applied or discarded), and a committed transaction
-is never reported as aborted.
+"""Tests of how the transaction coordinator handles failures during a commit, using fake leaseholders.
 
-A transaction's anchor is the key whose range stores the transaction record, which holds the outcome.
+Prepared writes must always be resolved (applied or discarded), and a committed transaction must never be reported as
+aborted. In these tests, "anchor" means the written key whose range stores the record of the transaction's outcome.
 """
 
 from __future__ import annotations
@@ -41,8 +41,9 @@ def in_parts_of_two(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_R5_failed_commit_aborts_every_participant_that_was_sent_a_prepare() -> None:
-    """A range that answers a prepare request with an error may still hold prepared writes, because the response to an
-    earlier copy of the request may have been lost.
+    """After a failed commit, the gateway must discard the prepared writes even in a range that answered with an error.
+
+    That range may have accepted an earlier copy of the prepare request, whose response was lost.
     """
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -115,8 +116,10 @@ def test_M6_commit_sent_once_and_rejected_as_too_old_is_a_retry_error() -> None:
 
 
 def test_M6_commit_decision_that_finds_no_prepare_record_on_first_send_raises_a_retry_error() -> None:
-    """The commit decision finds no prepare record, because recovery aborted the transaction and its outcome was
-    garbage-collected. The decision was sent only once, so the transaction can safely be retried.
+    """The request that decides a two-phase commit finds that the transaction's prepared writes are gone.
+
+    Recovery had aborted the transaction, and the record of that abort has since been garbage-collected. The request was
+    sent only once, so no earlier copy can have committed, and the client can safely retry.
     """
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -135,7 +138,10 @@ def test_M6_commit_decision_that_finds_no_prepare_record_on_first_send_raises_a_
 def test_M6_resent_commit_rejected_as_too_old_has_an_unknown_outcome(
     kind: type, keys: list[bytes], answer: api.Response
 ) -> None:
-    """The original commit request may have succeeded, and its transaction record may since have been deleted."""
+    """A resent commit request is rejected because the range keeps no outcome records that old.
+
+    The original request may have committed, and its record may since have been deleted, so the outcome is unknown.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = await write(gateway, *keys)
@@ -189,8 +195,9 @@ def test_a_transaction_too_large_for_one_raft_entry_is_prepared_in_parts(
 
 
 def test_prepare_requests_respect_the_raft_entry_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """When writes are divided into prepare requests, the first write of each request counts toward the size limit
-    too. Otherwise a resend could divide the keys differently.
+    """When writes are divided among prepare requests, every write counts toward its request's size limit.
+
+    That includes the write that starts a new request. Otherwise a resend could divide the keys differently.
     """
     monkeypatch.setattr(write_set, "ENTRY_WRITE_BYTES_MAX", 3)
 
@@ -238,10 +245,10 @@ def test_D1_transaction_without_writes_fails_if_its_catalog_lease_expired() -> N
 
 
 def test_D4_commit_without_writes_advances_the_gateway_clock() -> None:
-    """A commit without writes skips commit wait.
+    """A transaction without writes skips commit wait, but must still advance the gateway's clock past its timestamp.
 
-    It must still advance the gateway's clock, so that the catalog lease is released at a timestamp after the commit
-    timestamp.
+    The gateway takes the time at which it releases its catalog lease from that clock, and DDL commits after that time
+    (rule D4).
     """
 
     async def scenario(gateway: FakeGateway) -> None:
@@ -258,7 +265,11 @@ def test_D4_commit_without_writes_advances_the_gateway_clock() -> None:
 
 
 def test_K1_lock_token_follows_the_locked_keys_after_a_split() -> None:
-    """The locked key moved to the right-hand range, so a request to the left-hand range carries no token."""
+    """A request carries a lock token, which identifies the transaction's entry in the range's lock table.
+
+    After a split moves the only locked key to the right-hand range, requests to that range must carry the token, and
+    requests to the left-hand range must carry none.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -358,7 +369,7 @@ def test_M8_parallel_commit_waits_until_the_clock_passes_the_highest_prepare_tim
     assert log[log.index("Settle r1") :] == ["Settle r1", "Decide r1", "Resolve r2 p", "ForgetMany r1"]
 
 
-def test_M8_gateway_with_an_untrusted_clock_delegates_commit_wait_to_the_transaction_records_range() -> None:
+def test_M8_gateway_with_an_untrusted_clock_leaves_commit_wait_to_the_range_that_stores_the_outcome() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         gateway.version_in_use = Since.PARALLEL_COMMITS
         txn = await write(gateway, b"b", b"p")

@@ -80,7 +80,7 @@ def test_commit_outcome_is_unknown_if_the_commit_and_recovery_requests_time_out(
     assert phases_of(commit("b", "b", silence_anchor)) == "locking deciding unknown"
 
 
-def test_falling_back_to_two_phase_commit_clears_the_is_sealed_flag():
+def test_after_falling_back_to_two_phase_commit_a_transaction_does_not_count_as_possibly_committed():
     commit_state = CommitState()
     commit_state.enter(Phase.LOCKING)
     commit_state.enter(Phase.DECIDING, CommitProtocol.ONE_PHASE)

@@ -151,7 +151,10 @@ def test_K4_lock_check_raises_40001_if_any_range_lost_the_transactions_locks() -
 
 
 def test_K4_lock_check_is_repeated_at_the_new_range_after_a_split() -> None:
-    """If a range has split, a transaction must also check its locks at the new range, which may have lost them."""
+    """After a split, a transaction that checks whether it still holds its locks must ask the new range too.
+
+    That range may have lost the locks even though the original range still holds its own.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
@@ -196,7 +199,7 @@ def test_K7_a_rollback_to_a_savepoint_does_not_revive_a_wounded_transaction() ->
     run(scenario)
 
 
-def test_K7_disabling_the_rule_lets_a_wounded_transaction_continue() -> None:
+def test_K7_with_the_rule_disabled_a_rollback_to_a_savepoint_revives_a_wounded_transaction() -> None:
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()
         mark = txn.savepoint()
@@ -467,7 +470,10 @@ def test_R5_one_phase_commit_falls_back_to_two_phases_after_a_split() -> None:
 
 
 def test_R5_gateway_looks_up_the_outcome_of_an_ambiguous_one_phase_commit_after_a_split() -> None:
-    """The one-phase commit may have succeeded, so falling back to two phases could commit twice."""
+    """The response to a one-phase commit is lost, and the range then splits.
+
+    The gateway must look up the outcome. Falling back to two-phase commit could commit the transaction twice.
+    """
 
     async def scenario(gateway: FakeGateway) -> None:
         txn = gateway.begin()

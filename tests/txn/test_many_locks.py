@@ -1,5 +1,6 @@
-"""A transaction with many locks validates and releases them in batches, so that it does not block the event loop and
-delay the node's heartbeats.
+"""A transaction with many locks validates and releases them in batches.
+
+Processing them all at once would block the event loop and delay the node's heartbeats.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Optimistic scans, which read past the locks of other transactions."""
+"""Tests of optimistic scans, which lock only the matching rows and do not wait for locks on the other rows."""
 
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.ranges import api

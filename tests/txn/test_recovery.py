@@ -1,4 +1,7 @@
-"""Recovery of an abandoned transaction, started by a participant that still holds its prepared writes."""
+"""Tests of how a transaction is aborted or finished after its gateway has abandoned it.
+
+Recovery is started by a range that still holds the transaction's prepared writes.
+"""
 
 from __future__ import annotations
 

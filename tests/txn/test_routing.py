@@ -26,7 +26,9 @@ TOO_OLD = api.Refused("72000", "the snapshot is older than the versions kept")
 def run(
     scenario: Callable[[FakeGateway], Coroutine[Any, Any, None]], *ranges: RangeDescriptor
 ) -> FakeGateway:
-    """Run a scenario with a fresh gateway in virtual time."""
+    """Run the test coroutine `scenario` in virtual time, with a new fake gateway that knows `ranges`. Return the
+    gateway.
+    """
     loop = VirtualLoop()
 
     async def whole() -> FakeGateway:

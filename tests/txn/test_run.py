@@ -29,7 +29,7 @@ def kv(runner):
     return runner.run(start()).kv
 
 
-def test_retried_transaction_keeps_the_age_of_its_first_attempt(runner, kv) -> None:
+def test_retried_transaction_keeps_the_lock_priority_of_its_first_attempt(runner, kv) -> None:
     ages = []
     kv.commits_to_fail = 2
 

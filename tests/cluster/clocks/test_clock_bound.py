@@ -220,8 +220,9 @@ def test_join_requires_all_members_only_if_the_clock_error_bound_must_be_raised(
 
 
 def test_old_identity_record_without_host_fields_is_readable() -> None:
-    """An old node identity record has no host fields, so a nonzero clock error bound in the record is taken to mean
-    that the nodes are on different hosts.
+    """A node identity record written by an older release lacks the fields that say whether the nodes share a host.
+
+    When such a record is loaded, a nonzero clock error bound is taken to mean that the nodes are on different hosts.
     """
     for bound_us in (0, 10_000):
         engine = MemoryEngine()
@@ -262,7 +263,10 @@ def test_t1_member_list_received_on_join_survives_power_loss() -> None:
 
 
 def test_t1_clock_error_bound_rises_as_the_kernel_clock_error_grows() -> None:
-    """The kernel's clock error estimate grows by 500 us per second, as it does between NTP updates."""
+    """The kernel's estimate of the clock error grows by 500 us per second, as it does between NTP updates.
+
+    The cluster must raise its clock error bound ahead of that growth, so that no node has to stop serving.
+    """
     world = LeaseWorld(seed=3)
     clocks = [_restart(world, number, 1_000) for number in (1, 2, 3)]
     ((_, bound_us),) = set(_bounds(world))
@@ -297,7 +301,10 @@ def test_t1_clock_error_bound_is_raised_for_healthy_clocks_despite_an_unsynchron
 
 
 def test_constant_clock_error_equal_to_the_clock_error_bound_does_not_increase_the_bound() -> None:
-    """A node increases the clock error bound in advance only if its clock error is growing towards the bound."""
+    """A node raises the clock error bound as a precaution only if its clock error is growing toward the bound.
+
+    An error that equals the bound but stays constant must change nothing.
+    """
     world = LeaseWorld(seed=3)
     before = _bounds(world)
     _restart(world, 2, before[0][1])
@@ -348,7 +355,10 @@ def test_t1_node_reusing_a_members_address_cannot_acknowledge_a_clock_error_boun
 
 
 class _KernelClock(SimClock):
-    """Simulates `--clock kernel`: the clock error is 1.5 ms after each NTP update, and grows 0.5 ms per second."""
+    """A simulated clock that reports its error as `--clock kernel` does.
+
+    The error is 1.5 ms after each NTP update (every 64 seconds), and grows by 0.5 ms per second in between.
+    """
 
     def error_us(self, off_host: bool = False) -> int:
         return 1_500 + (self._loop.now_us % 64_000_000) // 2_000

@@ -19,8 +19,9 @@ from txndb.sql.catalog.store import bootstrap_rows
     "read", ["SELECT v FROM t ORDER BY k", "SELECT v FROM t WHERE k = 1", "BEGIN READ ONLY"]
 )
 def test_t1_gateway_with_an_untrusted_clock_never_returns_stale_rows(read: str) -> None:
-    """The gateway's clock is three seconds slow and reports a large clock error. A read at that clock's time would
-    miss recent commits.
+    """The gateway's clock is three seconds slow, and reports an error far above the cluster's bound.
+
+    A read at that clock's time would miss recent commits, so the query must either fail or return current rows.
     """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1), (2, 1)")
@@ -44,8 +45,10 @@ def _gc_thresholds(world: LeaseWorld) -> list[int]:
 
 
 def test_t1_leader_with_an_untrusted_clock_collects_no_garbage() -> None:
-    """Every node's clock is ten seconds fast and reports a large clock error. A garbage collection threshold computed
-    from such a clock would lie in the future.
+    """A leader must not delete old MVCC versions while its clock may be wrong.
+
+    Every node's clock is ten seconds fast and reports a large clock error. A garbage collection threshold computed from
+    such a clock would lie in the future.
     """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
@@ -58,8 +61,10 @@ def test_t1_leader_with_an_untrusted_clock_collects_no_garbage() -> None:
 
 
 def test_startup_waits_until_the_clock_passes_the_gc_threshold() -> None:
-    """Garbage collection ran while all clocks were ahead, and the clocks were then corrected. The starting node must
-    pause between attempts to read, because a busy loop would starve its other tasks.
+    """A starting node cannot read while its clock is below the garbage collection threshold, so it waits.
+
+    The threshold is in the future because garbage collection ran while all clocks were ahead, and the clocks were then
+    corrected. The node must pause between attempts to read, because a busy loop would starve its other tasks.
     """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
@@ -105,8 +110,9 @@ def test_t2_startup_waits_until_clock_skew_is_corrected() -> None:
 def test_t2_bootstrap_is_retried_when_the_clock_is_trusted_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The first node's clock error exceeds the bound for one second, between the read and the commit that initialize
-    a new cluster.
+    """The first node retries the transaction that initializes a new cluster if a clock problem interrupts it.
+
+    Here the node's clock error exceeds the bound for one second, between that transaction's read and its commit.
     """
     world = LeaseWorld(started=0)
     host = world.hosts[0]
@@ -251,10 +257,10 @@ def test_t1_skew_between_nodes_that_claim_a_shared_clock_is_detected() -> None:
 def test_t1_joining_node_that_wrongly_claims_a_shared_clock_raises_the_clock_error_bound(
     empty: bool, declared_error_us: int
 ) -> None:
-    """A joining node has the cluster's host id, but its clock is 2 ms ahead.
+    """A joining node appears to share the cluster's host, and therefore its clock, but its clock is 2 ms ahead.
 
-    The clock error bound rises to the node's declared error (as with --clock fixed:5000), or else to the default
-    for multi-host clusters.
+    The cluster must raise its clock error bound from zero: to the error that the node declares (as with `--clock
+    fixed:5000`), or else to the default for clusters on several hosts.
     """
     world = LeaseWorld()
     machine = world.hosts[1]
@@ -309,9 +315,10 @@ def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_clock_erro
 def test_t1_node_reusing_a_dead_members_address_is_counted_only_once_in_clock_comparisons(
     seed: int, off_us: int
 ) -> None:
-    """A live node and a dead member are registered at the same address.
+    """A new node takes over a dead member's address, so two members are registered at that address.
 
-    Peers must not probe the live node's clock twice, and it must not probe itself.
+    When nodes compare their clocks, the new node's clock must count once: its peers must not probe it a second time as
+    the dead member, and it must not probe itself.
     """
     world = LeaseWorld(seed=seed)
     machine = world.hosts[1]
@@ -368,9 +375,10 @@ def test_t1_slow_network_does_not_make_correct_clocks_untrusted() -> None:
 
 
 def test_untrusted_clock_is_listed_as_pending_work() -> None:
-    """Callers wait until the cluster reports no pending work, and then read from every node.
+    """`Node.pending()` must list a clock whose error may exceed the cluster's bound.
 
-    A node with an untrusted clock would refuse that read, so it must be reported as pending.
+    Callers wait until no node lists anything as pending, and then read from every node. A node with such a clock would
+    refuse that read.
     """
     world = LeaseWorld()
     world.wait(3.0)

@@ -1,4 +1,7 @@
-"""Columnar copies are built, updated, compacted and dropped automatically (rules V1 and V2)."""
+"""Tests of columnar copies: the copies of tables that a node keeps in DuckDB for analytical queries.
+
+They are built, updated, compacted and dropped automatically (rules V1 and V2).
+"""
 
 import asyncio
 from random import Random

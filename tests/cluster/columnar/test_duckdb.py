@@ -67,7 +67,7 @@ def test_strpos_with_a_long_substring_is_not_sent_to_duckdb(connection, probe):
     assert "strpos" not in compare(connection, probe, "SELECT sum(strpos(body, repeat('x', 300))) FROM t")
 
 
-def test_third_join_inequality_is_evaluated_in_a_separate_filter(connection, probe):
+def test_duckdb_plan_of_a_join_on_three_inequalities_has_a_separate_filter(connection, probe):
     compare(connection, probe, "SELECT count(*) FROM t JOIN t u ON t.id > u.a AND t.a < u.id AND t.b <> u.b")
     text, parameters = probe.answered[-1]
     ((_, plan),) = probe.execute((f"EXPLAIN (FORMAT json) {text}", parameters))

@@ -197,7 +197,10 @@ def test_columnar_query_runs_on_one_node_that_has_all_ranges_even_after_replicas
 
 @pytest.fixture
 def fragments(monkeypatch):
-    """Record the node, the key spans and the number of result rows of each query fragment that runs."""
+    """Return a list that records each part of a distributed columnar query as a node computes it.
+
+    Each item holds the node's id, the key spans that it read, and the number of rows that it returned.
+    """
     executed, run = [], LocalReads.run
 
     async def noted(self, current, *rest):

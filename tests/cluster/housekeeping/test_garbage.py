@@ -37,9 +37,9 @@ def with_table(world: LeaseWorld) -> LeaseWorld:
 
 
 def versions(world: LeaseWorld) -> set[int]:
-    """Count the MVCC row versions on each node, excluding the single row of the table `kept`.
+    """Count the stored MVCC versions of table rows on each of the three nodes, and return the set of counts.
 
-    Return the set of counts.
+    The single row of the table `kept` is not counted. For example, `{0}` means that no node stores any other row.
     """
     span = data_span(TABLES, prefix_end(TABLES))
     return {len(list(world.node(number).engine.iterate(*span))) - 1 for number in (1, 2, 3)}

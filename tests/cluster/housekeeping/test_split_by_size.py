@@ -63,7 +63,10 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
 
 
 def test_split_waits_for_a_long_running_transaction_in_the_range(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A split could make an open transaction lose its locks, because another node may lead the new range."""
+    """A split by size is postponed while a long-running transaction holds locks in the range.
+
+    Another node might lead the new range, and the transaction would then lose its locks there.
+    """
     _set_max_range_bytes(monkeypatch, 40_000)
     world = LeaseWorld()
     worker, writer = world.connect(1), world.connect(2)
@@ -172,7 +175,7 @@ def test_unsplittable_range_too_large_for_a_raft_snapshot_is_replicated_after_gc
     assert _replica_counts(world) == {2}
 
 
-def test_ranges_with_two_replicas_get_a_third_before_others_get_a_second(
+def test_ranges_with_two_replicas_get_a_third_before_other_ranges_get_a_second_replica(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A range with two replicas loses its quorum if either fails, so few ranges should be in that state at once."""
@@ -197,8 +200,9 @@ def _replica_counts(world: LeaseWorld) -> set[int]:
 def test_meta_index_write_with_an_unknown_outcome_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """If a range's entry in the meta index (the map from keys to ranges) were not written, nodes without a replica
-    of the range could not find it until its leader changed.
+    """The write of a range's entry in the meta index (the map from keys to ranges) is repeated if it may have failed.
+
+    Without that entry, nodes that have no replica of the range could not find it until its leader changed.
     """
     world = LeaseWorld(started=1)
     node, process = world.node(1), world.hosts[0].incarnation
@@ -241,8 +245,10 @@ def test_node_gets_no_replica_until_it_has_joined(binary_version: int) -> None:
 
 
 def test_joining_node_does_not_become_a_voter_early_when_its_seed_node_restarts() -> None:
-    """A joining node learns that its seed node restarted before the join is complete. The seed node must not mistake
-    it for a live member and make it a Raft voter.
+    """A node is killed halfway through joining, and restarts after its seed node (the member that it joins through) has
+    restarted too.
+
+    The seed node must not mistake it for a live member and make it a Raft voter before the join is complete.
     """
     world = LeaseWorld(started=1, binary_version=2)
     world.wait(1.0)

@@ -161,7 +161,10 @@ def test_nodes_of_a_rebooted_host_start_without_a_lost_member() -> None:
 
 
 def test_rebooted_node_does_not_wait_for_a_member_that_never_started() -> None:
-    """The rebooted node holds the only replica of every range. The other member was admitted but never ran."""
+    """After a host reboot, a node that holds the only replica of every range must start on its own.
+
+    The cluster has one other member, which was admitted but never ran, so waiting for it would never end.
+    """
     world = LeaseWorld(started=1)
     world.finish(world.start(world.node(1).on_call("join", join_request(world, 1, 0, "host"))))
     _start(world, 1, "rebooted")
@@ -248,8 +251,11 @@ def test_t1_unresponsive_peer_is_not_assumed_to_be_on_the_same_host() -> None:
 
 
 def test_t1_node_distrusts_its_clock_once_peers_on_another_host_start_serving() -> None:
-    """Nodes 1 and 2 move to another host, and first contact node 3 during startup, when the clock error bound
-    cannot be raised. Once they serve, node 3 must stop trusting its clock.
+    """Nodes 1 and 2 move to another host whose clock is not synchronized, so the clock error bound cannot be raised to
+    cover both hosts.
+
+    Node 3 stays on the old host. It may trust its clock while the other two are still starting, but must stop trusting
+    it once they serve queries.
     """
     world = LeaseWorld()
     for number in (1, 2):

@@ -19,7 +19,10 @@ from txndb.versions import BINARY_VERSION
 
 
 def test_new_address_of_a_member_is_used_before_it_is_committed() -> None:
-    """Storing a member's new address requires a Raft quorum, which may be reachable only through that address."""
+    """A member announces a new address while the cluster has no quorum, and its peer must use that address at once.
+
+    Storing the address requires a Raft quorum, which may be reachable only through the new address.
+    """
     world = LeaseWorld()
     first = world.node(1)
     world.hosts[1].kill()

@@ -67,9 +67,10 @@ def split_key_for(requests, **options):
 
 @pytest.mark.parametrize("crossing", [False, True])
 def test_load_based_split_is_skipped_if_it_would_force_two_phase_commits(crossing):
-    """A busy range is not split if its transactions write on both sides of the split key.
+    """A busy range is not split if its transactions write on both sides of the candidate split key.
 
-    They would need two-phase commit, which matters even though most requests are reads.
+    After a split, those transactions would need two-phase commit. This prevents the split even when most of the range's
+    requests are reads.
     """
     rng, requests = Random(1), []
     for _ in range(300):

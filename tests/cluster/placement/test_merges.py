@@ -135,8 +135,11 @@ def test_G14_refused_range_merge_is_retried_with_backoff():
 
 
 def test_G14_merge_into_range_1_is_not_blocked_by_its_own_meta_index_write():
-    """Regression test (seed 6410): freezing the right-hand range for the merge updated its row in the meta index,
-    which is in range 1. A long commit wait kept that row locked, which blocked the merge.
+    """Regression test for a merge into range 1 that blocked itself (found by simulation seed 6410).
+
+    A merge first freezes the right-hand range, and that step updated the range's row in the meta index (the map from
+    keys to ranges, stored in range 1). A long commit wait kept the row locked, and the lock in range 1 blocked the
+    merge.
     """
     world = PlaceWorld(3, 2, range_merge_after=1)
     for node in world.running():

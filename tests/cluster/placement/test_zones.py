@@ -44,7 +44,7 @@ def test_replicas_and_leases_follow_the_tables_zone_configuration():
     world.until(lambda: len(world.ranges()) == 1 and not world.node(1).policy.tables)
 
 
-def test_range_with_one_replica_moves_to_satisfy_constraints():
+def test_range_with_one_replica_moves_to_satisfy_zone_constraints():
     world = PlaceWorld(3, localities=SITES)
     for zone, node in (("+region=us", 3), ("+zone=b", 2)):
         world.sql(f"ALTER RANGE default CONFIGURE ZONE USING num_replicas = 1, constraints = '{zone}'")

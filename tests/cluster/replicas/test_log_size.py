@@ -44,9 +44,9 @@ def grow_and_compact(world: StoreWorld, size: int = 2 * OPTIONS.log_bytes_max) -
 
 
 def with_proposals(count: int, *, are_committed: bool) -> StoreWorld:
-    """Return a store that has proposed `count` writes as leader of the range `IDLE`.
+    """Return a simulated store with two ranges, which has proposed `count` writes as leader of the range `IDLE`.
 
-    The third replica acknowledges none of them.
+    One follower never acknowledges the writes. The other does so only if `are_committed` is true, which commits them.
     """
     world = new_world()
     lead(world)

@@ -11,7 +11,10 @@ from txndb.sim.run import Request, run_seed
 
 @pytest.fixture(autouse=True)
 def quiesce_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Make ranges quiesce in less time than the interval between garbage collections."""
+    """Make idle ranges stop their Raft heartbeats (quiesce) after only six ticks.
+
+    That is less than the interval between garbage collections, which would otherwise keep the ranges awake.
+    """
     monkeypatch.setattr("txndb.ranges.replica.QUIESCE_TICKS", 6)
 
 

@@ -13,9 +13,9 @@ from txndb.sim.machine.loop import ProcessEnded
 
 @pytest.mark.parametrize("fault", ["rot", "read"])
 def test_p6_node_stops_if_it_cannot_read_an_old_raft_log_entry(fault: str) -> None:
-    """The test injects an I/O error or corruption into a log entry that is only on disk.
+    """Inject an I/O error or corruption into a Raft log entry that is not cached in memory, and then read the entry.
 
-    A leader reads such entries to catch up a lagging follower.
+    A leader reads such entries to catch up a lagging follower. The node must stop.
     """
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1), (2), (3)")

@@ -19,8 +19,10 @@ def world() -> LeaseWorld:
 
 
 def test_node_starts_after_being_isolated_for_longer_than_the_gc_ttl(world: LeaseWorld) -> None:
-    """Startup must not read at a timestamp chosen before the network partition, because GC has removed those
-    versions.
+    """A node starts while it is cut off from its peers, and stays cut off for longer than old MVCC versions are kept.
+
+    Once reconnected, it must not read at a timestamp that it chose earlier, because those versions have been
+    garbage-collected.
     """
     away = follower(world)
     host = world.hosts[away - 1]
@@ -54,7 +56,10 @@ def test_startup_catalog_read_is_retried_after_waiting_longer_than_the_gc_ttl(wo
 def test_follower_catches_up_promptly_after_a_raft_snapshot_or_its_reply_is_lost(
     world: LeaseWorld, monkeypatch: pytest.MonkeyPatch, answer_only: bool
 ) -> None:
-    """Raft sends the follower no entries while a snapshot is in flight, so the loss must be reported to Raft."""
+    """While a Raft snapshot is in flight, the leader sends the follower no log entries.
+
+    If the snapshot or its reply is lost, the node must therefore tell Raft, or the follower would never catch up.
+    """
     leader, away = fall_behind(world, monkeypatch)
     writer = world.connect(leader)
     world.rejoin(away)

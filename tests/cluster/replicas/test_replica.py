@@ -122,8 +122,9 @@ def test_P1_writes_are_accepted_again_when_disk_space_is_freed() -> None:
 
 
 def test_repeated_add_replica_request_does_not_add_the_replica_twice() -> None:
-    """A duplicate `AddReplica` request arrives when the original request's Raft configuration change is committed but
-    not yet applied.
+    """A duplicate `AddReplica` request must succeed without adding a second replica on the same node.
+
+    The duplicate arrives when the Raft configuration change of the original request is committed but not yet applied.
     """
     world = StoreWorld(alone())
     replica = leader(world)
@@ -168,8 +169,10 @@ def test_no_replica_is_added_while_a_configuration_change_is_unapplied() -> None
 
 
 def test_deposed_leader_neither_adds_a_replica_nor_crashes() -> None:
-    """A leader considers adding a replica after it has seen a higher Raft term, but before it has flushed that term
-    to the Raft log and stopped serving.
+    """A leader that has just seen a higher Raft term must not propose a new replica.
+
+    Until that term is flushed to the Raft log, the replica still appears to be a serving leaseholder. The test runs the
+    background task that adds replicas in that interval.
     """
     world = StoreWorld(alone())
     replica = leader(world)
@@ -204,9 +207,9 @@ def test_mvcc_gc_continues_in_chunks_until_all_old_versions_are_removed(
 def test_gc_removes_all_transaction_outcome_records_stored_under_one_key_in_several_chunks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Twenty transaction outcome records are stored under the same key.
+    """Twenty records of transaction outcomes are stored under the same key, and GC examines three per batch.
 
-    Each GC batch must resume after the last record of the previous batch, identified by its attempt id.
+    Each batch must therefore resume after the previous batch's last record, not merely at its key.
     """
     monkeypatch.setattr("txndb.cluster.housekeeping.garbage.make_timestamp", lambda us: ALWAYS)
     world = StoreWorld(alone())

@@ -1,4 +1,6 @@
-"""Tests of sending Raft snapshots: queueing, disconnected peers, and Raft term changes before delivery."""
+"""Tests of sending Raft snapshots: queueing, disconnected peers, and a change of Raft term before a
+snapshot is sent.
+"""
 
 from __future__ import annotations
 
@@ -53,8 +55,10 @@ def sender(world: StoreWorld) -> tuple[Node, FakeTransport]:
 
 
 def test_raft_snapshot_cancelled_before_its_task_starts_is_sent_again() -> None:
-    """A task that is cancelled before it starts never runs its coroutine, so the cleanup must happen outside it.
-    Otherwise Raft would wait for the snapshot forever and send the follower no entries.
+    """The task that sends a Raft snapshot is canceled before it starts, because the receiver disconnects.
+
+    Such a task never runs its coroutine, so code outside the task must report the failure to Raft. Otherwise Raft would
+    wait for the snapshot forever and send the follower no entries.
     """
     world = StoreWorld(WHOLE)
     node, wire = sender(world)

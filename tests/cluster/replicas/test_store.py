@@ -1,4 +1,7 @@
-"""Races in the store's flush loop: splits, snapshots, log truncation, timers and failures (rules P1, P3–P5)."""
+"""Tests of races in the loop that flushes a node's Raft log and applies committed entries.
+
+They cover range splits, Raft snapshots, log truncation, timers and disk failures (rules P1 and P3 to P5).
+"""
 
 from __future__ import annotations
 
@@ -44,8 +47,10 @@ def filler(generation: int = 1) -> OutcomeGcCommand:
 
 
 def test_P5_vote_cast_before_a_split_applies_is_remembered() -> None:
-    """A Raft message creates a replica of a split's right-hand range, which votes before the store applies the
-    split. Forgetting that vote could elect two leaders in one term.
+    """A follower may be asked to vote for a split's new right-hand range before it has applied the split.
+
+    The vote request creates an empty replica, which votes. The replica that the split then creates must remember that
+    vote, or two leaders could be elected in one term.
     """
     world = StoreWorld(WHOLE)
     world.ask_vote(2, FIRST, TERM + 1)
@@ -79,8 +84,10 @@ def test_P5_split_initializes_the_log_of_an_existing_uninitialized_replica() -> 
 
 
 def first_append_of_right_half(world: StoreWorld) -> list[bool]:
-    """Deliver the first Raft append to a split's right-hand range, and return for each response whether it is a
-    rejection.
+    """Send range 2, the right-hand range of a split, its first Raft append, and return the `rejected` flag of each
+    reply.
+
+    The result is `[]` if the store ignores the append, `[False]` if it accepts it, and `[True]` if it rejects it.
     """
     world.sent.clear()
     entry = Entry(RAFT_INITIAL_INDEX + 1, TERM, KIND_NORMAL, b"")
@@ -169,9 +176,9 @@ def test_P5_raft_snapshot_overlapping_another_being_installed_is_refused() -> No
 
 @pytest.mark.parametrize("voting", [False, True], ids=["new", "voting"])
 def test_P5_raft_snapshot_overlapping_another_that_raft_has_not_processed_is_refused(voting: bool) -> None:
-    """A snapshot taken before a split overlaps a snapshot of the new right-hand range.
+    """The store receives two overlapping Raft snapshots: one of a range before it split, and one of the new right half.
 
-    Both are valid, but the second to arrive is refused and must be resent.
+    Both are valid, but the second to arrive must be refused, even though Raft has not yet processed the first.
     """
     world = StoreWorld()
     if voting:  # Raft processes the snapshot only after the new term is flushed.
@@ -185,8 +192,10 @@ def test_P5_raft_snapshot_overlapping_another_that_raft_has_not_processed_is_ref
 
 
 def test_log_truncation_and_validation_skip_a_range_that_is_installing_a_raft_snapshot() -> None:
-    """While a Raft snapshot is being installed, the range's Raft log, its data in the storage engine and its
-    in-memory state are inconsistent with each other.
+    """Log truncation and the invariant checks must leave a range alone while it installs a Raft snapshot.
+
+    During the installation, the range's Raft log, its stored data and its in-memory state are inconsistent with each
+    other.
     """
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 300)
@@ -216,11 +225,11 @@ def test_stale_raft_snapshot_rejected_by_raft_does_not_block_the_next_one() -> N
     assert world.applied(1) == 900
 
 
-def test_P4_raft_snapshot_intent_is_durable_before_any_data_is_replaced() -> None:
-    """The store logs its intent to install a snapshot first.
+def test_P4_intent_to_install_a_raft_snapshot_is_logged_before_any_data_is_replaced() -> None:
+    """Before it installs a Raft snapshot, the store writes a record to the Raft log that announces the installation.
 
-    If it crashes between writing the data and resetting the Raft log, that record lets recovery finish the
-    installation.
+    If the node crashes between writing the snapshot's data and resetting the Raft log, that record lets recovery finish
+    the installation.
     """
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 3)
@@ -311,8 +320,10 @@ def test_P1_storage_engine_failure_while_applying_entries_stops_the_node(
 def test_appends_to_a_lagging_follower_respect_the_inflight_byte_limit(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Raft messages sent to a peer in one event loop iteration share a network frame, and an oversized frame would be
-    dropped entirely.
+    """A leader limits how many bytes of unacknowledged entries it sends to a follower that is catching up.
+
+    All Raft messages sent to a peer in one event loop iteration travel in one network frame, and an oversized frame
+    would be dropped entirely.
     """
     world = StoreWorld(WHOLE)
     replica = lead(world)
@@ -432,7 +443,10 @@ def test_P3_memtable_flush_directly_follows_a_write_ahead_log_sync() -> None:
 
 
 def test_raft_log_of_a_constantly_busy_range_is_truncated() -> None:
-    """Under load, a range always has a Raft `Ready` in progress, so truncation cannot wait for it to be idle."""
+    """Under load, a range always has Raft output (a `Ready`) that is still being flushed to disk.
+
+    Log truncation therefore cannot wait for the range to be idle.
+    """
     world = StoreWorld(WHOLE)
     world.append(1, *[filler()] * 300)
     world.settle()
@@ -473,7 +487,11 @@ def test_replica_keeps_only_its_earliest_timer(monkeypatch: pytest.MonkeyPatch) 
 def test_store_accepts_the_plain_handle_that_uvloop_returns_for_short_timers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Regression test: for delays under 0.5 ms, uvloop returns a handle without `when`, which crashed the node."""
+    """Regression test: the store must not call `when()` on the object that `loop.call_at` returns.
+
+    For delays under 0.5 ms, uvloop returns a plain `asyncio.Handle`, which lacks that method. Calling it crashed the
+    node.
+    """
     world = StoreWorld(WHOLE)
     replica = world.store.slots[RangeId(1)].replica
     call_at = world.loop.call_at

@@ -1,5 +1,7 @@
-"""A range lease transfer passes transaction locks and their tokens to the leader of the next Raft term. Any other
-change of leader loses the locks (rule L4).
+"""Tests that a lease transfer preserves transactions' locks (rule L4).
+
+The old leaseholder sends its lock table to the leader of the next Raft term. Any other change of leader loses the
+locks.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Messages queued for a peer in one event loop iteration share a frame, up to the frame size limit."""
+"""Messages queued for a peer in one event loop iteration are sent in one network frame, up to a size limit."""
 
 from __future__ import annotations
 
