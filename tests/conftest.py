@@ -36,9 +36,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Run Hypothesis once before `gc.freeze()`.
+    """Run a trivial Hypothesis test before the fixture `freeze_existing_objects` calls `gc.freeze()`.
 
-    Its first run looks for references to its random generator, and the garbage collector omits frozen objects.
+    On its first run, Hypothesis asks the garbage collector which objects refer to its random generator. The collector
+    does not report frozen objects, so that lookup must happen before any are frozen.
     """
     given(strategies.none())(lambda _: None)()
 
@@ -66,7 +67,7 @@ def note_golden_marker(request: pytest.FixtureRequest) -> None:
 
 @pytest.fixture(autouse=True)
 def check_in_memory_nodes() -> Iterator[None]:
-    """Fail a test in which an in-memory node had a fatal error, also in a background task."""
+    """Fail the test if an in-memory node had a fatal error during it, even if only in a background task."""
     yield
     nodes = sys.modules.get("tests.support.sql.node")
     if nodes is not None and nodes.fatal_errors:

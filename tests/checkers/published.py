@@ -1,6 +1,8 @@
-"""Checks that txndb's checkers agree with the published verdicts on histories of other systems.
+"""Checks that txndb's consistency checkers agree with published verdicts on histories from other databases.
 
 Usage: python -m tests.checkers.published DIRECTORY
+
+DIRECTORY holds the histories, and a file `manifest.json` that lists each with its expected verdict.
 """
 
 from __future__ import annotations

@@ -118,7 +118,7 @@ def test_plot_format_follows_the_file_suffix(tmp_path: Path) -> None:
 
 
 def test_nonlinearizable_operations_are_plotted_on_a_timeline(tmp_path: Path) -> None:
-    """The plot has one row per client process.
+    """The plot of a linearizability violation has one row per client process, with a bar for each operation.
 
     An operation with an unknown outcome is dashed and extends to the right edge.
     """
@@ -239,7 +239,7 @@ def test_history_with_a_byte_order_mark_is_accepted(encoding: str) -> None:
     assert CliRunner().invoke(main, ["check", "-", "--model", "register"], input=text).exit_code == 0
 
 
-def test_anomaly_on_one_key_ends_the_linearizability_search_on_keys_that_are_slow_to_check() -> None:
+def test_check_command_stops_checking_a_slow_key_once_another_key_has_an_anomaly() -> None:
     lines = []
     for key, width in (("hard", 9), ("plain", 1)):
         appends = [{"process": n, "f": "append", "value": str(n)} for n in range(width)]

@@ -42,7 +42,7 @@ def test_read_that_sees_a_write_but_misses_an_earlier_write_is_a_causal_reverse_
     )
 
 
-def test_seeing_a_prefix_of_the_writes_is_valid() -> None:
+def test_read_that_sees_only_the_earliest_of_sequential_writes_is_valid() -> None:
     assert check(write(0, 1), write(1, 2), read(2, [1])).valid is True
     assert check(write(0, 1), write(1, 2), read(2, [2, 1])).valid is True
     assert check(write(0, 1), write(1, 2), read(2, [])).valid is True  # Other checkers detect stale reads.

@@ -191,7 +191,7 @@ def test_registers_may_have_a_non_null_initial_value() -> None:
     assert kinds(verdict) == {"G2-item"} and verdict.weakest_level == "snapshot_isolation"
 
 
-def test_linearizable_keys_option_infers_version_order_from_real_time() -> None:
+def test_linearizable_keys_option_orders_the_writes_to_each_key_by_real_time() -> None:
     ops = one_after_another("wx1", "wx2", "rx1 wy1", "ry1", registers=True)
     plain, taken = check_rw(ops), check_rw(ops, linearizable_keys=True)
     assert plain.valid is True and kinds(plain) == {"G-single-item-realtime"}
@@ -294,10 +294,10 @@ def test_violating_an_isolation_level_rules_out_only_that_level_and_stronger_one
 
 
 def _concurrent_batches(batches: list[Mops]) -> list[Op]:
-    """Build a history in which the batches run one after another.
+    """Build a history of groups of ten concurrent transactions, in which each group ends before the next begins.
 
-    Each batch lists the reads and writes of a transaction, which ten new clients run concurrently with distinct
-    values.
+    Each item of `batches` lists the reads and writes that all ten transactions of one group perform. Every transaction
+    runs on a new client, and writes that client's number as its value.
     """
     ops: list[Op] = []
     for number, steps in enumerate(batches):
@@ -310,7 +310,7 @@ def _concurrent_batches(batches: list[Mops]) -> list[Op]:
     return ops
 
 
-def test_real_time_order_needs_few_graph_edges() -> None:
+def test_dependency_graph_represents_real_time_order_with_a_linear_number_of_edges() -> None:
     """The dependency graph needs only 180 edges for the real-time order of 100 transactions that run ten at a time.
 
     One auxiliary (hub) vertex connects each group of ten to the next. Direct edges would number 4,500, or 900 after

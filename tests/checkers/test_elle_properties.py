@@ -291,7 +291,7 @@ def _si_order(txns: list[SmallTxn], order: tuple[int, ...], append: bool, strong
 
 @pytest.mark.fuzz
 @LISTS_AND_REGISTERS
-def test_verdicts_agree_with_brute_force(append: bool) -> None:
+def test_elle_isolation_verdicts_agree_with_a_brute_force_check_of_small_histories(append: bool) -> None:
     """Elle never reports a violation of an isolation level that the history satisfies.
 
     It finds every violation in list histories, and nearly every one in register histories.
@@ -323,7 +323,7 @@ def test_verdicts_agree_with_brute_force(append: bool) -> None:
 
 @LISTS_AND_REGISTERS
 def test_ten_thousand_transactions_are_checked_within_seconds(append: bool) -> None:
-    """The check takes about one second. The limit allows for a slow or busy machine."""
+    """Checking 10,000 transactions must take under 20 s of CPU time. It normally takes about one second."""
     ops = record(Random(1), "serial", append=append, txns=10_000, sessions=20, keys=100)
     began = time.process_time()
     verdict = judge(ops, append)

@@ -33,7 +33,7 @@ def test_one_committed_insert_per_key_is_valid() -> None:
     assert g2.check(inserts(("ok", 7, [1, None]), ("fail", 7, [None, 2]), ("ok", 8, [None, 4]))).valid is True
 
 
-def test_insert_with_an_unknown_outcome_is_not_an_anomaly() -> None:
+def test_second_insert_for_a_key_is_not_a_g2_anomaly_if_its_outcome_is_unknown() -> None:
     assert g2.check(inserts(("ok", 7, [1, None]), ("info", 7, [None, 2]))).valid is True
     assert g2.check(inserts(("info", 7, [1, None]), ("fail", 7, [None, 2]))).valid is None
 

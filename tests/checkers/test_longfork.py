@@ -25,7 +25,7 @@ def test_reads_that_see_writes_in_opposite_orders_are_a_long_fork() -> None:
     assert fork.text == "T6 saw the write to key x but not to y; T7 saw the write to y but not to x"
 
 
-def test_reads_that_see_writes_in_one_order_are_valid() -> None:
+def test_reads_that_agree_on_the_order_of_two_writes_are_not_a_long_fork() -> None:
     ops = concurrent("wx1", "wy1", "rx1 ry", "rx1 ry1", "rx ry", registers=True)
     assert longfork.check(ops).valid is True
 

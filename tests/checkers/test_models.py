@@ -111,9 +111,10 @@ def test_verdict_is_unknown_when_the_linearizability_search_reaches_its_step_lim
 
 
 def test_linearizability_search_stays_fast_with_many_unread_writes_of_unknown_outcome() -> None:
-    """A failed compare-and-set can be explained by any write with an unknown outcome whose value was never read.
+    """Twenty writes with an unknown outcome must not make the linearizability search take exponential time.
 
-    Trying each such write in turn would take exponential time.
+    Each failed compare-and-set in this history needs one of these writes to have changed the register first. Any of
+    them will do, because none is ever read, so the search must not try each in turn.
     """
     unknown = "".join(f"{100 + n} invoke write {1_000 + n};" for n in range(20))
     refusal = "0 invoke write {0}; 0 ok write {0}; 1 invoke cas [{0}, -1]; 1 ok cas false;"

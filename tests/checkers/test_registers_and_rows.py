@@ -60,7 +60,7 @@ def test_result_of_an_equality_check_must_agree_with_the_register_value() -> Non
     assert check_key([write, _call("is", 1, False, 2, 3)]).valid is False
 
 
-def test_keys_are_independent_and_indeterminate_reads_are_ignored() -> None:
+def test_register_checker_checks_each_key_separately_and_ignores_reads_with_an_unknown_outcome() -> None:
     calls = [
         _call("write", 1, 1, 0, 1, key="a"),
         _call("read", None, None, 2, 3, key="b"),

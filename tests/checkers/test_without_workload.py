@@ -1,7 +1,7 @@
-"""Tests of the consistency checkers that no simulator workload uses, on histories converted from other workloads.
+"""Tests the checkers `kv`, `cas-register` and `total-queue` on simulated histories that are converted to their format.
 
-A register history becomes a `kv` or `cas-register` history. A set history becomes a queue history: each addition
-becomes an enqueue, and each final read drains the queue.
+A history of the register workload becomes a `kv` or `cas-register` history. A history of the set workload becomes a
+queue history: each addition becomes an enqueue, and each final read drains the queue.
 """
 
 from __future__ import annotations

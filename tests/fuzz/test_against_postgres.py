@@ -21,7 +21,10 @@ from tests.support.fuzz.budget import seeds
 from txndb.tools.localcluster import LocalCluster
 
 SHARES_MAX: Final = {EXCLUDED: 0.05, FAILED: 0.2, EMPTY: 0.3}
-"""The largest allowed shares of excluded, failed and empty statements, which keep the test from becoming vacuous."""
+"""The highest allowed fraction of statements that are not compared, fail on both servers, or return no rows.
+
+Such statements check little, so the test fails if the generator produces too many of them.
+"""
 
 
 @pytest.fixture
@@ -64,7 +67,7 @@ def test_fuzzer_renders_constants_as_sql_literals_or_as_bind_parameters() -> Non
     assert Statement(node, bind=True).written() == ("SELECT $1::int, $2, $3::date", ("-1", "it's", None))
 
 
-def test_reply_comparison_tolerates_only_differences_that_sql_leaves_unspecified() -> None:
+def test_fuzzer_lets_txndb_and_postgresql_differ_only_in_row_order_or_errors_that_sql_leaves_open() -> None:
     node, rows = sql(""), (("1",), (None,))
     forward, backward = Reply(rows=rows), Reply(rows=rows[::-1])
     assert not compare(Statement(node), forward, backward).differs

@@ -40,7 +40,7 @@ VALUES = {
     "bytes": ("bytea", "\\x \\x00 \\x0001 \\xff"),
     "uuid": ("uuid", "00000000-0000-0000-0000-000000000001 ffffffff-0000-0000-0000-000000000000"),
 }
-"""The type and values of each column. The most extreme values come last, and some tables omit them."""
+"""The SQL type and sample values of each test column. Extreme values come last, so that some tables can omit them."""
 NUMBERS = ("small", "int", "big", "money", "num")
 FORMS = {
     "int": "{int} + {int}|{int} - {small}|{int} * {int}|{int} / {int}|{int} % {int}|-{int}|abs({int})|{num}::int|"
@@ -84,7 +84,10 @@ IDENTICAL = (
     "bytes",
     "uuid",
 )
-"""The types whose equal values also print identically, so it does not matter which value represents a group."""
+"""The keys of `VALUES` whose equal values always print identically, unlike the numerics 1.0 and 1.00.
+
+Only these are selected as GROUP BY keys or in set operations, where an engine may return any of the equal values.
+"""
 
 
 def values_of(kind):

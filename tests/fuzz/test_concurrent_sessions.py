@@ -52,9 +52,10 @@ def test_shrinker_reduces_a_failing_fuzzer_script_to_two_transactions(oracle: Or
 
 
 def _failure(oracle: Oracle, isolation: str, *statements: tuple[str, str, Reply]) -> str:
-    """Run the history checker on the given statements and replies, and return its failure message, if any.
+    """Check a made-up history against PostgreSQL, and return the checker's failure message, or "" if it accepts it.
 
-    Sessions "a" and "b" each run one transaction, and no statement waits for a lock.
+    Each of `statements` is (session, SQL, txndb's supposed reply). Sessions "a" and "b" each run one transaction, and
+    no statement waits for a lock.
     """
     script = Script(
         isolation=isolation,

@@ -1,7 +1,8 @@
-"""A node does not crash on frames whose corruption the checksum missed. It drops, rejects or answers them.
+"""Tests that a node survives corrupt frames (batches of messages between nodes) that the checksum failed to catch.
 
-The test records the frames of a small cluster that runs SQL, changes some bytes, and delivers them again. No handler
-may raise, and every node must still serve the same data. Forged frames are out of scope, because TLS prevents them.
+The test records the frames of a small cluster that runs SQL, changes some bytes, and delivers them again. A node may
+drop, reject or answer such a frame, but no handler may raise, and every node must still serve the same data.
+Deliberately forged frames are out of scope, because TLS prevents them.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from txndb.ranges import api
 pytestmark = pytest.mark.fuzz
 
 Frame = tuple[int, NodeId, bytes]
-"""The receiving node, the sending node and the payload."""
+"""A recorded batch of messages between two nodes, as (receiving node, sending node, encoded payload)."""
 
 
 def record_frames() -> tuple[LeaseWorld, list[Frame]]:
@@ -50,9 +51,10 @@ def record_frames() -> tuple[LeaseWorld, list[Frame]]:
 
 
 def is_split(item: object) -> bool:
-    """Return whether this is a range split request.
+    """Return whether a message is a request to split a range.
 
-    A split request with a corrupt range id would still be valid, and would be appended to the Raft log.
+    The test does not corrupt these. With a changed range id such a request would still be valid, so the node would
+    append it to the Raft log.
     """
     return isinstance(item, KvRequest) and isinstance(item.request, api.SplitAt)
 

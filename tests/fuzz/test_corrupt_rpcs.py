@@ -33,7 +33,10 @@ from txndb.ids import NodeId
 pytestmark = pytest.mark.fuzz
 
 ONE_HOST, HOSTS_APART = 1, 3
-"""Seeds for a cluster whose nodes share a clock, and for one with separate clocks. They make different RPCs."""
+"""Two values for the `seed` of a simulated cluster: one puts all nodes on one host, the other on separate hosts.
+
+Both are tested because nodes that share a host's clock make different RPCs than nodes with separate clocks.
+"""
 
 
 class Recorder:
@@ -44,7 +47,10 @@ class Recorder:
         """The receiving node, method and payload of each RPC."""
         self.join_answers: list[bytes] = []
         self.snapshots: list[tuple[int, NodeId, list[bytes]]] = []
-        """The receiver, sender and messages of each snapshot. The header comes first, and checksums are removed."""
+        """Each Raft snapshot that was received, as (receiving node, sending node, messages).
+
+        The first message is the header, and the others are data chunks. Their checksums have been stripped.
+        """
         on_call, on_snapshot = Node.on_call, Node.on_snapshot
 
         async def call(node: Node, method: str, payload: bytes) -> bytes:
@@ -142,8 +148,9 @@ def test_corrupt_raft_snapshot_does_not_crash_the_node_or_change_data(seed: int)
 def test_raft_snapshot_with_an_inconsistent_header_is_rejected(
     corrupt_header: Callable[[SnapshotHeader], SnapshotHeader],
 ) -> None:
-    """If accepted, a stale snapshot with a corrupt range id could overwrite newer data of the range that it was taken
-    from.
+    """A node must reject a snapshot whose header has a wrong range id, log index or applied state.
+
+    Otherwise an old snapshot with a corrupt range id could overwrite newer data in the range that it was taken from.
     """
     recorder = Recorder()
     number, sender, (header, *chunks) = recorder.snapshots[0]

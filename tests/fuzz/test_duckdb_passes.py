@@ -23,7 +23,7 @@ VALUES = {
     "numeric(30,1)": ("-0.5", "0", "0.5", "1", "2", "100000000000000000000"),
     "bool": ("f", "t"),
 }
-"""Each type has only a few values, so that duplicates are common."""
+"""The values of the test columns, by SQL type. There are only a few of each, so that duplicates are common."""
 TABLE_ROWS = {"large": 60, "medium": 14, "small": 4, "nulls": 3, "empty": 0}
 CHOICES = {
     "table": ("large", "medium", "medium", "small", "small", "nulls", "empty"),
@@ -117,10 +117,10 @@ QUERIES = {
     ),
 }
 TRIGGERS_MIN = 4
-"""Each pass must be triggered this often with each seed's tables."""
+"""How many generated queries each DuckDB optimizer pass must affect, per seed, for the test to count as thorough."""
 ATTEMPTS_MAX = 100
 SEED_STEP = 6 if EXAMPLES else 1
-"""A seed takes seconds, so `make fuzz` runs only every sixth seed."""
+"""The stride through the list of seeds. Each seed takes seconds, so `make fuzz` runs only every sixth."""
 
 
 class QueryGenerator:

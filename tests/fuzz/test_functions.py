@@ -27,7 +27,10 @@ pytestmark = pytest.mark.fuzz
 _POLYMORPHIC: Final = {2276: 25, 2277: 1007, 2283: 23, 2776: 25, 5077: 1700, 5078: 1231}
 _TEXT: Final = 25
 _PSEUDO: Final = (2249, 3500)
-"""The pseudo-types record and anyenum, which have no literals without a user-defined type."""
+"""The oids of the pseudo-types record and anyenum.
+
+Built-ins that take them are not tested, because writing such an argument needs a user-defined type.
+"""
 
 
 def signatures() -> Iterator[tuple[str, str, tuple[int, ...], int | None]]:

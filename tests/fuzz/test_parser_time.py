@@ -68,7 +68,7 @@ INPUTS = {
     "SELECT set_config('search_path', {}, true)": ('a, "b"',),
     "DO {}": ("<<l>> DECLARE a int; BEGIN RETURN; FOR i IN 1..2 LOOP a:=(1); RAISE '%',a; END LOOP; END",),
 }
-"""Maps each statement that invokes a parser to valid inputs for that parser."""
+"""Maps SQL templates that make the server parse a string, such as `SELECT {}::interval`, to valid strings for `{}`."""
 MARKS = " \n09a.,:-+*/\\'\"([{<!$é²٣"
 
 

@@ -29,7 +29,10 @@ EXAMPLE_LOCALS = {
     "mark": "-",
     "width": 8,
 }
-"""Example values for the local variables that dynamically built patterns depend on."""
+"""Sample values for the local variables that txndb interpolates into regular expressions.
+
+The test needs them to compile the patterns that are built at run time.
+"""
 EXEMPT = {
     "server.disk.s3._check_environment": "It reads only the node's environment.",
     "sim.recording._DRAWN_FROM_STATE": "It reads only the simulator's events.",

@@ -1,8 +1,9 @@
-"""Opening a corrupt Raft log either recovers the synced entries, or fails clearly without modifying any file.
+"""Tests that opening a corrupt Raft log either recovers the synced entries, or fails without modifying any file.
 
-The tests flip, overwrite, zero, copy or truncate bytes of a closed log. If the last flushes are destroyed together
-with every later header that records them as synced, the log seems to end earlier (a limit that rule P6 states). The
-recovered entries must then be a prefix of the original ones.
+The tests flip, overwrite, zero, copy or truncate bytes of a closed log. The log tells corruption from a torn write by
+later flush headers, which record that earlier flushes were synced (rule P6). If the damage destroys the last flushes
+together with all those headers, it cannot be detected, and the log seems to end earlier. The recovered entries must
+then be a prefix of the original ones.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ pytestmark = pytest.mark.fuzz
 
 ENTRIES = 40
 TAIL_BYTES = 500
-"""The last data flush, and the flush that records it as synced, lie within this many bytes of the log's end."""
+"""The size of the log's tail in which damage can go undetected.
+
+The last write of entries lies within this many bytes of the end, and so does the header that marks it as synced.
+"""
 
 
 def disk_with_log() -> SimDisk:

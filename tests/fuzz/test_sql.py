@@ -52,7 +52,10 @@ _EXPENSIVE_FUNCTIONS = ("pg_sleep", "generate_series", "repeat", "lpad", "rpad")
 
 
 _COUNTERS = (NEXT_ID_KEY, ROWID_KEY, sequence_key(0)[:-8])
-"""The keys of sequences and id counters, which are not rolled back, as in PostgreSQL."""
+"""The key prefixes of sequences and id counters.
+
+The check that a failed statement changed nothing ignores them, because sequences are not rolled back, as in PostgreSQL.
+"""
 _ENDS_BLOCK = re.compile(r"\b(commit|end|rollback|abort|begin|start)\b", re.IGNORECASE)
 
 
@@ -119,7 +122,7 @@ async def run_block_and_check(database: Database, session: Session, *statements:
 
 @budget(25, by_seed=True)
 @given(st.integers(0, 2**32))
-def test_mutated_statements_succeed_or_fail_cleanly(seed: int) -> None:
+def test_randomly_edited_statements_cause_no_internal_error_and_leave_the_session_usable(seed: int) -> None:
     """Run forty mutated statements in one session, and check that the session still works."""
     rng = Random(seed)
 
@@ -164,7 +167,10 @@ def test_randomly_edited_statements_that_fail_leave_existing_data_unchanged(seed
 
 
 def test_digit_directly_after_a_string_literal_is_a_syntax_error() -> None:
-    """Replacing the literal in `'a'1` with `$1` must not produce `$11`, which refers to the eleventh constant."""
+    """`SELECT 'a'1` must be a syntax error even after its literals have been replaced by parameters.
+
+    Naively substituting `$1` for `'a'` would give `$11`, which is a valid reference to the eleventh constant.
+    """
 
     async def run() -> None:
         session = await Database().session()

@@ -1,8 +1,9 @@
-"""Garbage sent to a real node's ports causes an error or a disconnect, but no crash, hang, memory leak or data
-change.
+"""Tests that a real node survives garbage on its SQL, RPC and HTTP ports.
+
+The node may answer with an error or disconnect, but must not crash, hang, leak memory or change data.
 
 Each SQL connection sends a valid or invalid startup message, followed by valid, mutated or random messages whose
-lengths may be wrong. After each test, every node must accept a new client and stay within a memory bound. The
+lengths may be wrong. After each test, every node must accept a new client and stay within a memory bound. The test
 database `vault`, in which no connection commits, must be unchanged.
 """
 
@@ -33,7 +34,10 @@ pytestmark = pytest.mark.fuzz
 
 TIMEOUT_S = 20.0
 SILENCE_S = 0.2
-"""The client disconnects after this long without a reply. On a slow machine that only shortens the exchange."""
+"""How many seconds the fuzzing client waits for a reply before it closes its side of the connection.
+
+On a slow machine it may give up too early, which tests less but does not fail the test.
+"""
 GROWTH_BYTES_MAX = 60_000_000
 _QUERIES = (
     b"SELECT 1", b"SELECT $1::int", b"BEGIN", b"COMMIT", b"ROLLBACK", b"COPY fuzz FROM STDIN", b"COPY fuzz TO STDOUT",

@@ -43,7 +43,7 @@ SEPARATOR = "---"
 _OPTION = re.compile(r"([A-Za-z][A-Za-z0-9_-]*)=(.*)", re.DOTALL)
 
 in_golden_test = False
-"""Whether the running test has the marker `golden`. A fixture sets it."""
+"""Whether the running test is marked `@pytest.mark.golden`. A fixture sets this for each test."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,11 +52,11 @@ class Command:
 
     name: str
     args: tuple[str, ...]
-    """Positional words, in order."""
+    """The command's positional arguments: the words after its name that are not of the form `key=value`."""
     options: dict[str, str]
-    """The `key=value` words."""
+    """The command's arguments of the form `key=value`, by key."""
     rest: str
-    """Everything after the name, as written."""
+    """The unparsed text of the line after the command's name."""
     line_no: int
     """The line number for error messages, starting at 1."""
 
@@ -68,7 +68,7 @@ class Block:
     input: tuple[str, ...]
     output: tuple[str, ...]
     line_no: int
-    """1-based line of the first input line."""
+    """The line number in the script at which the block's input begins, counting from 1."""
 
 
 def golden_paths(package: str) -> list[Path]:

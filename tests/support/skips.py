@@ -44,8 +44,9 @@ def _succeeds(*command: str) -> bool:
 
 @cache
 def is_available(capability: Capability) -> bool:
-    """Return whether the test machine has the capability. Mounts and packet filters are tried in temporary
-    namespaces.
+    """Return whether this machine has the capability, by running a command that needs it.
+
+    The trial mounts and packet filters are created in temporary Linux namespaces, so they do not affect the machine.
     """
     match capability:
         case Capability.GIT_HISTORY:

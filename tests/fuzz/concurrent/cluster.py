@@ -12,7 +12,7 @@ from txndb.errors import TxndbError
 from txndb.sim.clients import ConnectionLostError
 
 _STEP_S: Final = 0.1
-"""How long running statements get to finish before the next step is sent."""
+"""How long to wait for the running statements, in virtual seconds, before sending the script's next statement."""
 _STUCK_S: Final = 20
 _GAP_S: Final = 0.001
 

@@ -131,7 +131,8 @@ class _Generator:
     def _statement(self, client: str, number: int) -> list[Step]:
         """Return the steps for one random statement.
 
-        Some statements block on an advisory lock after taking their snapshot. A second step then releases that lock.
+        Usually that is a single step. Sometimes the WHERE clause is extended to wait for an advisory lock, which pauses
+        the statement after it has taken its snapshot. A second step, on the control session, then releases that lock.
         """
         rng = self._rng
         template = rng.choice(statements.FAMILIES[rng.choice(self._families)])

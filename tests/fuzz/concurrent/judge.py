@@ -36,9 +36,9 @@ NO_ORDER: Final = "No order was found that gives these results"
 class Verdict:
     kind: str
     failure: str = ""
-    """The kind of failure, followed by a colon and the details."""
+    """Empty if the run passed. Otherwise the kind of failure, usually followed by a colon and the details."""
     conflicts: tuple[str, ...] = ()
-    """The cause of each transaction's conflict error. These transactions are excluded from the comparison."""
+    """The reason for each transaction that was not compared with PostgreSQL, such as a justified deadlock error."""
 
 
 def judge(oracle: Oracle, script: Script, history: History) -> Verdict:
@@ -96,10 +96,10 @@ def _compare(oracle: Oracle, script: Script, transactions: list[list[Event]]) ->
 
 
 def _as_block(transaction: list[Event]) -> list[Event]:
-    """Convert a transaction's events to a transaction block for replay on PostgreSQL.
+    """Rewrite one transaction's statements into the form in which they are replayed on PostgreSQL.
 
-    BEGIN is dropped, because the oracle sends its own. An autocommit statement gets a separate COMMIT event, because
-    it may wait for a lock between taking its snapshot and committing.
+    BEGIN is dropped, because `Oracle.send` opens a transaction by itself. An autocommit statement is followed by a
+    separate COMMIT, because it may wait for a lock between taking its snapshot and committing.
     """
     first = transaction[0]
     if first.reply.sqlstate or first.step.session == CONTROL:
@@ -111,10 +111,11 @@ def _as_block(transaction: list[Event]) -> list[Event]:
 
 
 def _read_committed_units(block: list[Event], blocks: list[list[Event]]) -> list[Unit]:
-    """Split a READ COMMITTED transaction into groups of statements, each scheduled separately in a PostgreSQL replay.
+    """Split a READ COMMITTED transaction into the groups of statements (`Unit`) that a PostgreSQL replay may reorder.
 
-    A statement may restart with a new snapshot at any time before it ends (rule K11). A transaction that changes the
-    schema behaves as if all its statements ran at its commit (rule D11).
+    Normally each statement is its own group, and may be placed anywhere between its start and end times, because txndb
+    may restart it with a new snapshot (rule K11). A transaction that changes the schema is one group placed at its
+    commit, because it behaves as if all its statements ran then (rule D11).
     """
     first = block[0]
     last = block[-1]
@@ -138,10 +139,12 @@ def _original_moment_us(unit: Unit) -> int:
 
 
 def _pin_chosen_rows(script: Script, history: History, transaction: list[Event]) -> Iterator[Event]:
-    """Rewrite each SKIP LOCKED statement that overlapped another transaction to select only the keys txndb returned.
+    """Yield a transaction's events, with each SKIP LOCKED query restricted to the keys that txndb returned for it.
 
-    PostgreSQL could otherwise choose different rows: the other transaction may have locked more rows in txndb, or be
-    absent from the replay. At SERIALIZABLE it may also write after the statement, which locks only the returned rows.
+    Only queries that overlapped another transaction are rewritten. For those, PostgreSQL could legitimately choose
+    different rows: the other transaction may have locked more rows in txndb, or may have been left out of the replay.
+    At SERIALIZABLE, the other transaction may also write after the query, which locks only the rows it returns.
+
     The replay still checks that the returned rows are unlocked, match the condition and come from one snapshot.
     """
     for event in transaction:

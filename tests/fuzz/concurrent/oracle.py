@@ -15,7 +15,10 @@ from tests.fuzz.concurrent.script import CLIENTS, CONTROL, Event, Reply, Script
 
 _DATABASE: Final = "concurrent_sessions"
 _OPTIONS: Final = "-c deadlock_timeout=1h -c client_min_messages=error -c jit=off"
-"""PostgreSQL must not break a deadlock, because its choice of a victim depends on real time."""
+"""The settings of the PostgreSQL connections.
+
+The long `deadlock_timeout` keeps PostgreSQL from breaking deadlocks, since its choice of victim depends on timing.
+"""
 _POLL_S: Final = 0.002
 _BOUND_S: Final = 60
 
@@ -41,7 +44,7 @@ class Oracle:
         self._monitor = monitor
         self._sessions = sessions
         self.waiting: dict[str, Event] = {}
-        """The statement in which each blocked session waits."""
+        """The statement that each PostgreSQL session has sent but has no reply to yet, by session name."""
 
     def reset(self, script: Script) -> None:
         """Roll back open transactions, empty the PostgreSQL database, and create the fuzzer script's tables."""

@@ -1,7 +1,7 @@
-"""Searches for an order of a history's events in which PostgreSQL gives all of txndb's replies.
+"""Searches for an order of a run's statements in which PostgreSQL gives the same replies as txndb did.
 
 An order must respect real time: if one statement ended before another began in txndb, it must do so in PostgreSQL too.
-So a statement that fails to wait for a lock is noticed, even if its result is right.
+This catches a statement that should have waited for a lock in txndb but did not, even if its result is right.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Unit:
 @dataclass(frozen=True)
 class Mismatch:
     position: int
-    """The index of the unit at which the replay failed."""
+    """The index, in the replayed order, of the statement group (`Unit`) at which PostgreSQL diverged from txndb."""
     description: str
 
 
@@ -64,8 +64,10 @@ class _Replay:
         self._oracle = oracle
         self._latest: dict[str, Unit] = {}
         self.early_violations: dict[Unit, int] = {}
-        """Maps each unit that violated a constraint in txndb, but blocked in PostgreSQL, to the index at which it was
-        canceled. The violation must occur whether the open transactions commit or roll back.
+        """The statement groups that hit a constraint in txndb without waiting, but that wait for a lock in PostgreSQL.
+
+        Each maps to the position in the replayed order at which its wait was canceled. Not waiting is correct only if
+        the violation occurs whether the other open transactions commit or roll back, which `replay` checks afterward.
         """
 
     def send(self, order: Sequence[Unit]) -> Mismatch | None:
@@ -125,9 +127,10 @@ def search(oracle: Oracle, script: Script, units: Sequence[Unit]) -> Mismatch | 
 
 
 def _likely_orders(units: list[Unit]) -> Iterator[tuple[Unit, ...]]:
-    """Yield the execution orders that are most likely to reproduce txndb's replies.
+    """Yield the orders of the statement groups that are most likely to reproduce txndb's replies.
 
-    Units are sorted by end time, except that each order places a few units that blocked at their start time.
+    The first order sorts the groups by end time. A group that had to wait in txndb may instead have taken effect when
+    it started, so the later orders move each combination of up to `_EARLY_UNITS_MAX` such groups to their start times.
     """
     waited = [unit for unit in units if unit.end_us - unit.start_us > REPLY_DELAY_US]
     for count in range(_EARLY_UNITS_MAX + 1):

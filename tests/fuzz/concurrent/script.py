@@ -1,4 +1,4 @@
-"""A script of interleaved sessions, and the history of what happened when txndb ran it."""
+"""The concurrent-session fuzzer's data types: a `Script` of interleaved statements, and the `History` of its run."""
 
 from __future__ import annotations
 
@@ -10,13 +10,16 @@ READ_COMMITTED: Final = "read committed"
 SERIALIZABLE: Final = "serializable"
 CLIENTS: Final = ("a", "b", "c")
 CONTROL: Final = "control"
-"""The session that creates the tables, resumes paused statements and reads the final state."""
+"""The name of the fuzzer's own session, which creates the tables, resumes paused statements and runs final checks."""
 SERIALIZATION_FAILURE: Final = "40001"
 DEADLOCK: Final = "40P01"
 LOCK_NOT_AVAILABLE: Final = "55P03"
 CONFLICTS: Final = (SERIALIZATION_FAILURE, DEADLOCK, LOCK_NOT_AVAILABLE)
 REPLY_DELAY_US: Final = 50_000
-"""A bound on the virtual time from the end of a transaction without DDL until its client has the reply."""
+"""The longest virtual time, in microseconds, between a transaction's end and its client receiving the reply.
+
+It does not hold for transactions with DDL.
+"""
 
 
 @dataclass(frozen=True)
@@ -25,9 +28,12 @@ class Step:
     transaction: int
     sql: str
     resumes: int = 0
-    """The advisory lock that this step releases. The control session holds it from the start."""
+    """If nonzero, this step resumes a paused statement by releasing the advisory lock with this key.
+
+    The control session takes all these locks before the first step, so a statement pauses by waiting for one.
+    """
     violations: str = ""
-    """A query for the rows that violate the constraint which this step creates."""
+    """If this step creates a constraint, a query for rows that violate it. It must find none at the end of the run."""
 
     @property
     def is_ddl(self) -> bool:
@@ -41,7 +47,7 @@ class Script:
     """The node to which each client connects."""
     tables: tuple[str, ...]
     extras: tuple[str, ...]
-    """The rows, indexes and triggers, which shrinking may leave out."""
+    """Optional setup statements that add rows, indexes and triggers. Minimizing a failing script may drop them."""
     splits: tuple[str, ...]
     """The statements that split ranges, which only txndb runs."""
     violations: tuple[str, ...]
@@ -87,8 +93,9 @@ class Reply:
 
 @dataclass(frozen=True)
 class Event:
-    """An executed script step, with txndb's reply and its timing. If it failed, `end_us` includes the client's
-    rollback.
+    """A statement that txndb has executed, with its reply and its start and end in virtual time.
+
+    If the statement failed, `end_us` is the time after the client's ROLLBACK.
     """
 
     step: Step
@@ -110,7 +117,9 @@ class History:
     events: list[Event] = field(default_factory=list)
     """The events in the order in which they started."""
     failure: str = ""
-    """A fault that needs no comparison, such as a violated constraint."""
+    """Describes a failure that is evident without comparing with PostgreSQL, such as a violated constraint,
+    or is "".
+    """
 
     def transactions(self) -> list[list[Event]]:
         grouped: dict[int, list[Event]] = {}

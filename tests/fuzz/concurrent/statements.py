@@ -1,7 +1,7 @@
-"""The templates of statements and migrations. `generate` fills in their fields.
+"""The SQL templates of the concurrent-session fuzzer. The module `generate` fills in their `{fields}`.
 
-No result depends on the order in which rows are visited. A migration keeps the names of tables and columns, so that
-every statement is valid before and after it.
+No result depends on the order in which rows are visited. A migration (a transaction that changes the schema) keeps the
+names of tables and columns, so that every statement is valid before and after it.
 """
 
 from __future__ import annotations
@@ -132,4 +132,4 @@ TRIGGERS: Final = (
     ("BEFORE UPDATE", "new.v = new.v + 100; RETURN new"),
     ("AFTER INSERT OR UPDATE OR DELETE", "UPDATE counter SET n = n + 1; RETURN NULL"),
 )
-"""The events and the body of each row trigger on items."""
+"""The row triggers that a script may create on the table `items`, as (firing events, PL/pgSQL body)."""

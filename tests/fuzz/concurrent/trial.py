@@ -57,8 +57,8 @@ class Trial:
 def _removable_parts(script: Script) -> Iterator[Sequence[Step | str]]:
     """Yield the parts to try removing from a failing script: sessions, transactions, statements, and then setup.
 
-    A transaction with DDL is only removed whole, because its isolation guarantee (rule D11) covers only the
-    statements after the DDL.
+    A transaction with DDL is only removed whole. txndb guarantees that it misses no concurrent write (rule D11) only
+    for the statements after its DDL, so removing single statements could produce a false failure.
     """
     steps = script.steps
     for session in dict.fromkeys(step.session for step in steps):

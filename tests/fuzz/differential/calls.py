@@ -1,8 +1,11 @@
-"""The functions, operators and casts to generate, by the type family of their result. `<family>` marks an argument.
+"""SQL templates for the functions, operators and casts that the differential fuzzer generates.
 
-A *total* call succeeds for all arguments, and may appear anywhere. A *partial* call fails for some arguments. SQL
-does not specify whether a condition or subquery is evaluated for a row that is later discarded, so partial calls
-appear only where evaluation is certain: at the top level of a select list or an assigned value.
+The templates are grouped by the type family of their result, such as `int` for all integer types (see `values.py`). In
+`length(<text>)`, `<text>` stands for an argument of the family `text`.
+
+A *total* call succeeds for all arguments, and may appear anywhere. A *partial* call, such as a division, fails for some
+arguments. SQL does not specify whether a condition or subquery is evaluated for a row that is later discarded, so
+partial calls appear only where evaluation is certain: at the top level of a select list or an assigned value.
 """
 
 from __future__ import annotations
@@ -25,7 +28,10 @@ WORDS: Final = {
     "field": ("year", "month", "day", "hour", "second", "epoch", "dow", "doy", "week", "century", "timezone"),
     "zone": ("UTC", "America/New_York", "Asia/Kolkata"),
 }
-"""Arguments that are always constants: integers for `small`, and otherwise of the type that the call asks for."""
+"""The choices for template arguments that are always constants, such as a LIKE pattern for `<like>`.
+
+The values of `<small>` are written as integers. The others are untyped literals, whose type the server infers.
+"""
 
 _TOTAL = """
 int: (<int> % 1000 + <int> % 1000); (<int> % 1000 - <small>); (<int> % 100 * 3); (<int> / 2); (<int> % 3)
@@ -144,7 +150,10 @@ class Call(NamedTuple):
 
 
 def _for_arrays(table: str) -> str:
-    """Expand generic array function templates for each array type. Elements are cast to preserve the array's type."""
+    """Instantiate templates that use the placeholders ARRAY and ELEMENT once for each array type.
+
+    Each element argument gets a cast to the element type, so that the call does not change the array's type.
+    """
     lines = []
     for name, family in FAMILIES.items():
         if family.element:

@@ -17,7 +17,7 @@ from tests.fuzz.differential.values import FAMILIES, comparable_with
 
 ACTIONS: Final = ("NO ACTION", "RESTRICT", "CASCADE", "CASCADE", "SET NULL", "SET DEFAULT")
 GIN: Final = {"jsonb": ("", " jsonb_path_ops"), "tsvector": ("",), "text": (" gin_trgm_ops",)}
-"""The GIN operator classes for each type family other than arrays."""
+"""The GIN operator classes to choose from when indexing a non-array column, by type. "" selects the default."""
 
 
 def _names(columns: Sequence[Column]) -> str:
@@ -29,7 +29,10 @@ def _ordered(table: Table) -> list[Column]:
 
 
 class Ddl(Dml):
-    """Generates the DDL and DML of one fuzzer run. `families` names the groups of SQL types for new columns."""
+    """Generates random DDL for one fuzzer run, in addition to the DML and queries of its base classes.
+
+    `families` lists the type families (groups of SQL types, such as "int") from which new columns get their types.
+    """
 
     def __init__(self, rng: Random, families: Sequence[str]) -> None:
         super().__init__((), rng, rng)
@@ -148,9 +151,9 @@ class Ddl(Dml):
         return sql("CREATE SEQUENCE numbers{}", listed(map(clause, self.some(options, 4)), " "))
 
     def use_sequence(self) -> Node:
-        """Return a statement that advances or resets the test sequence.
+        """Return a statement that advances or resets the sequence `numbers`.
 
-        Other forms of ALTER SEQUENCE than RESTART are not generated, because they may skip sequence values.
+        RESTART is the only form of ALTER SEQUENCE that is generated, because the others may skip sequence values.
         """
         number = self.word("small")
         return self.pick(

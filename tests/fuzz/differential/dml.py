@@ -85,8 +85,10 @@ class Dml(Queries):
         return sql(f"{column.name} = {{}}", self.expression(self.comparable(column.family), scope))
 
     def _selection(self, table: Table, word: str) -> Node:
-        """Return the clauses that select the rows to update or delete. `word` is the keyword for a join: FROM or
-        USING.
+        """Return the part of an UPDATE or DELETE that selects its rows: a WHERE clause, sometimes with a join or
+        RETURNING.
+
+        `word` is the keyword that introduces the joined table: FROM for UPDATE, and USING for DELETE.
         """
         scope = scope_of(table, table.name)
         if self.chance(0.2):

@@ -52,10 +52,11 @@ def canonical(family: str, value: Node) -> Node:
 
 
 class Expressions:
-    """Generates expressions over the given tables.
+    """Generates random SQL expressions over the given tables.
 
-    Shapes and constants use separate random generators, so that a statement can be generated again with other
-    constants to exercise its cached plan.
+    The random generator `shapes` chooses the structure of an expression, and `constants` chooses its literal values.
+    With the same seed for `shapes`, a statement can thus be generated again with other constants, to exercise its
+    cached plan.
     """
 
     def __init__(self, tables: Sequence[Table], shapes: Random, constants: Random) -> None:
@@ -187,7 +188,7 @@ class Expressions:
     # --- conditions
 
     def pairs(self, left: Scope, right: Scope, operator: str) -> list[Node]:
-        """Return every comparison of a column of one scope with a column of another."""
+        """Return the condition `x <operator> y` for every column x in `left` and y in `right` with comparable types."""
         return [
             Node("bool", f"({{}} {operator} {{}})", (one, two))
             for one in left.columns

@@ -1,6 +1,7 @@
-"""Fuzzes the planner on indexed tables with few distinct values, so that joins match and every access path applies.
+"""A mode of the differential fuzzer that targets the query planner, with joins and subqueries on indexed tables.
 
-Nothing here can fail at run time, so any plan must give PostgreSQL's rows.
+The tables have few distinct values, so that joins find matches, and random indexes, so that the planner has many access
+paths to choose from. No generated expression can raise an error, so every plan must return the same rows as PostgreSQL.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Generates random queries with deterministic results.
+"""Generates random queries whose results are fully determined, so that txndb and PostgreSQL must agree on them.
 
-LIMIT follows only an ORDER BY over all columns. Window frames include all peer rows or none. Order-sensitive
-aggregates have an ORDER BY. Where any of several equal values may be returned, the value is put in canonical form.
+To that end, LIMIT is used only after an ORDER BY over all columns, window frames include all peer rows or none, and
+order-sensitive aggregates have an ORDER BY. Where SQL may return any of several equal values, such as 1.0 or 1.00 after
+DISTINCT, the query normalizes the value.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ AGGREGATES: Final = (
     ("bool", "bool_or({})", "bool"),
     ("multirange", "range_agg({})", "range"),
 )
-"""The family of the result, the call, and the family of the argument ("" for any)."""
+"""The aggregates to generate, as (result type family, SQL template, argument type family or "" for any)."""
 SOURCE: Final = "source"
 JOINS: Final = ("JOIN", "JOIN", "LEFT JOIN", "LEFT JOIN", "RIGHT JOIN", "FULL JOIN", "CROSS JOIN")
 SET_OPERATIONS: Final = ("UNION", "UNION ALL", "INTERSECT", "INTERSECT ALL", "EXCEPT", "EXCEPT ALL")
@@ -54,7 +55,9 @@ class Query(NamedTuple):
 
 
 def _query(text: str, columns: Sequence[Node], *parts: Node) -> Query:
-    """Build a query with `columns` as its select list. Shrinking may replace it with a query of the same column
+    """Build a `Query` from the SQL template `text`, filling its first `{}` with `columns` and the rest with `parts`.
+
+    When a failing statement is minimized, this query may be replaced by one of its subqueries with the same column
     types.
     """
     families = tuple(column.kind for column in columns)
@@ -114,7 +117,11 @@ class Queries(Expressions):
         return Constant("", "int", value=str(self.constants.randint(0, 5)))
 
     def index_search(self, table: Table) -> Node:
-        """Return conditions that an index can serve: equalities on its leading columns, and other predicates."""
+        """Return a WHERE condition that one of the table's indexes is likely to serve.
+
+        It has equalities on the index's leading columns and any comparison on the next column. It may also repeat the
+        expression or predicate of an expression index or partial index.
+        """
         columns = self.pick([index.columns for index in table.indexes] or [table.columns])
         keys = [Node(c.family, c.name) for c in columns if FAMILIES[c.family].ordered]
         keys = keys[: self.shapes.randint(1, 3)]
@@ -140,8 +147,8 @@ class Queries(Expressions):
         return self._sorted(keys, sql(f"{table.name} a{{}}", where), self.pick(DIRECTIONS))
 
     def _calculation(self) -> Statement:
-        """Return a SELECT of a function or operator that may raise an error, applied to constants or to a table's
-        rows.
+        """Return a SELECT of one call that may raise an error, such as a division, on constants or on a
+        table's rows.
         """
         if self.chance(0.4):
             node = sql(

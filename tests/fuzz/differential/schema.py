@@ -39,7 +39,7 @@ class Column:
     not_null: bool = False
     generated: bool = False
     unique: bool = False
-    """Whether a unique index or an exclusion constraint may depend on it."""
+    """Whether a unique index or an exclusion constraint may depend on this column, even through a generated column."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,10 @@ class Index:
     name: str
     columns: tuple[Column, ...]
     is_key: bool
-    """Whether ON CONFLICT and a foreign key can name its columns."""
+    """Whether this is a unique index that ON CONFLICT or a foreign key can refer to by listing its columns.
+
+    That excludes deferrable, partial and expression indexes.
+    """
     is_referenced: bool
 
 

@@ -22,10 +22,13 @@ SAME: Final = "same"
 FAILED: Final = "failed on both"
 EXCLUDED: Final = "excluded"
 RUNTIME_ERRORS: Final = ("0A", "21", "22", "23", "27", "44")
-"""The SQLSTATE classes of data-dependent errors. SQL does not specify which row or constraint fails first."""
+"""The SQLSTATE classes of errors that depend on the data, such as a constraint violation or an overflow.
+
+The servers may disagree within these classes, because SQL does not specify which row or constraint fails first.
+"""
 DEFINITION_ERRORS: Final = (*RUNTIME_ERRORS, "2B", "42", "55")
 MALFORMED_TIME: Final = {"22007", "22008", "22009", "22023"}
-"""These SQLSTATEs count as equal, because an invalid date or time often has several faults at once."""
+"""The SQLSTATEs for an invalid date or time. They count as equal, because one value often has several faults."""
 
 # The known differences that are excluded from the comparison, as listed in docs/reference/differences.md. Each
 # pattern is matched against the statement's first word, followed by the SQLSTATE and message of the error.
@@ -72,7 +75,11 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of comparing two replies. `kind` is SAME, FAILED, EXCLUDED or a description of the difference."""
+    """The result of comparing PostgreSQL's reply to a statement (`expected`) with txndb's (`actual`).
+
+    `kind` is SAME, FAILED (both servers raised an equivalent error), EXCLUDED (a known difference applies), or a
+    description of the difference.
+    """
 
     kind: str
     expected: Reply
@@ -86,7 +93,10 @@ class Verdict:
 
 
 def exclusion(patterns: dict[str, str], text: str, reply: Reply) -> str:
-    """Return why a statement with this reply is not compared between the servers, or "" if it is compared."""
+    """Return the name of the known difference in `patterns` that the error `reply` to the SQL `text` matches.
+
+    Such a statement is not compared between the servers. Return "" if no pattern matches or the reply is not an error.
+    """
     line = f"{text.lstrip('(').split()[0]} {reply}"
     return next(
         (reason for reason, pattern in patterns.items() if reply.error and re.match(pattern, line)), ""
@@ -185,7 +195,7 @@ class Servers:
         self._urls = (postgres_url, txndb_url)
         self.postgres, self.txndb = map(Session, self._urls)
         self.sharded = False
-        """Whether txndb's indexes become hash-sharded as soon as they exist."""
+        """Whether to convert each new index on txndb to a hash-sharded index, right after the DDL that creates it."""
 
     def close(self) -> None:
         for session in (self.postgres, self.txndb):
@@ -243,7 +253,11 @@ class Servers:
         return Verdict(EXCLUDED, expected, actual, reason) if reason else compare(statement, expected, actual)
 
     def _artifact(self, statement: Statement, expected: Reply, undo: str) -> str:
-        """Return the reason if PostgreSQL's error is an artifact of its implementation, or else an empty string."""
+        """Return why a statement should not be compared, if it failed on PostgreSQL only because of a known quirk.
+
+        Return "" otherwise. `expected` is PostgreSQL's reply, and `undo` is the SQL that rolls the statement back
+        there.
+        """
         text = statement.written()[0]
         if expected.error == "2BP01" and re.match(r"ALTER TABLE .* ALTER COLUMN \S+ TYPE ", text):
             return "PostgreSQL drops an index to change the type of a column"
@@ -263,9 +277,11 @@ class Servers:
         return ""
 
     def _fails_without_rows_in(self, table: str, text: str, params: tuple[str | None, ...]) -> bool:
-        """Empty the referencing `table`, and return whether the statement still raises a data error on PostgreSQL.
+        """Delete all rows of `table` on PostgreSQL, rerun the statement, and return whether it raises a data exception.
 
-        Such an error comes from the foreign key's action, regardless of the referencing rows.
+        The caller uses this after a foreign key action, such as ON UPDATE CASCADE, failed while updating `table`. If
+        the error (SQLSTATE class 22) persists without rows, PostgreSQL raised it while evaluating a constant that no
+        row needed.
         """
         self.postgres.query(f"SET session_replication_role = replica; DELETE FROM {table}")
         self.postgres.query("RESET session_replication_role")

@@ -1,7 +1,7 @@
-"""Shrinks a script while its last statement keeps failing.
+"""Minimizes a fuzzer script (a list of statements) whose last statement exposes a bug, keeping it failing.
 
-It removes earlier statements, columns and clauses. It replaces expressions, FROM items and queries with a constant or
-with a subtree of the same kind. No step makes a deterministic result nondeterministic.
+It removes earlier statements, columns and clauses. It replaces an expression, FROM item or query with a constant, or
+with one of its own subtrees of the same type. No step makes a deterministic result nondeterministic.
 """
 
 from __future__ import annotations

@@ -8,17 +8,19 @@ from dataclasses import dataclass
 from typing import Final
 
 CLAUSE: Final = "clause"
-"""The kind of a node that can be left out."""
+"""The `Node.kind` of an optional SQL fragment, which may be deleted when a failing statement is minimized."""
 _NUMBER: Final = {"int": re.compile(r"-?\d+"), "numeric": re.compile(r"-?\d+\.\d+")}
 
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A fragment of a statement. `text` has `{}` for each of its parts.
+    """A fragment of generated SQL. `text` is a template with `{}` for each child node in `parts`.
 
-    Shrinking may replace a node with another of the same `kind`. An expression's kind is its type family, and an
-    empty kind matches nothing. A node with a `separator` is a list. If shrinking drops `column`, it drops the node
-    too.
+    If `separator` is set, the node is instead a list of its parts joined by that string.
+
+    The other fields guide the minimization of a failing statement. A node may be replaced by a descendant of the same
+    `kind`, which for an expression is its type family, such as "int". A node with an empty `kind` is never replaced.
+    `column` names the table column that the node belongs to, so that both can be removed together.
     """
 
     kind: str
@@ -90,15 +92,23 @@ class Statement:
     """Whether its constants are sent as bind parameters."""
     reads_only: bool = False
     ordered: bool = False
-    """Whether the order of its rows is determined."""
+    """Whether the statement has an ORDER BY that fixes its row order, so that the order is compared too."""
     one_error: bool = False
-    """Whether only one error is possible. Otherwise the servers may report different rows or constraints."""
+    """Whether the statement can fail in only one way, so that both servers must report the same SQLSTATE.
+
+    Otherwise, each server may hit a different bad row or constraint first.
+    """
     defines: bool = False
-    """Whether the statement is DDL. If a definition has two mistakes, either may be reported."""
+    """Whether the statement is DDL. Its errors are compared loosely, since each server may find another
+    mistake first.
+    """
     lazy: bool = False
-    """Whether the statement assigns values that need not be evaluated if no row matches."""
+    """Whether the statement assigns values that need not be evaluated if no row matches, as in UPDATE ... SET.
+
+    PostgreSQL evaluates constant expressions while planning. If that fails, such a statement is not compared.
+    """
     steering: tuple[tuple[str, str], ...] = ()
-    """The planner settings to apply in txndb."""
+    """The settings, as (name, value), to apply on txndb for this statement only, so that it gets a different plan."""
 
     def written(self) -> tuple[str, tuple[str | None, ...]]:
         """Return the SQL and its parameters."""

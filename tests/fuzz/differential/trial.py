@@ -104,7 +104,10 @@ class Trial:
             self._changes()
 
     def _steered(self, statement: Statement) -> Statement:
-        """Return the statement with settings that falsify statistics and disable random planner rules and methods."""
+        """Return a copy of the statement with random settings that push txndb's planner toward a different plan.
+
+        The settings falsify the table statistics, and disable some rewrite rules and some scan, join and sort methods.
+        """
         rng = self._steering
         share = rng.choice((0, 0, 0.2, 0.5, 1))
         settings = [
@@ -159,7 +162,11 @@ class Trial:
             self._check(replace(self.writer.insert(new[0]), bind=self.rng.random() < 0.5))
 
     def _query(self) -> None:
-        """Send a query with literals and with bind parameters, and sometimes again with other constants."""
+        """Generate a random query, and compare its results on both servers in several variants.
+
+        It runs with literals, with bind parameters, with random planner settings and on the columnar engine. Sometimes
+        it runs once more with other constants, to exercise the plan cache.
+        """
         shape = self.rng.randrange(2**32)
         query = Queries(self.writer.tables, Random(shape), self.rng).query()
         self._check(query)

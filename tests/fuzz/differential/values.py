@@ -1,7 +1,8 @@
-"""The types and values that the generator uses.
+"""The SQL types and sample values from which the differential fuzzer builds columns and constants.
 
-A *family* is a set of types that are interchangeable in an expression. Its first values are chosen most often, so
-that joins and foreign keys find matches. They include equal values that print differently, such as 1.0 and 1.00.
+A *family* is a set of types that are interchangeable in an expression, such as smallint, int and bigint. The first four
+values of each family are chosen most often, so that joins and foreign keys find matches. They include equal values that
+print differently, such as 1.0 and 1.00.
 """
 
 from __future__ import annotations
@@ -20,20 +21,23 @@ USER_TYPES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Family:
-    """A set of interchangeable types. Constants have the first of `types`.
+    """A set of SQL types that are interchangeable in an expression, with sample values as text.
 
-    `canonical` is SQL that makes equal values print identically. It is applied wherever any of several equal values
-    may be returned: after DISTINCT, GROUP BY, set operations, min and max, and among the ties of ORDER BY.
+    Generated constants are cast to the first of `types`. `canonical` is a SQL template that makes equal values, such as
+    1.0 and 1.00, print identically. It is applied wherever a server may return any of several equal values: after
+    DISTINCT, GROUP BY, set operations, min and max, and among the ties of ORDER BY.
     """
 
     types: tuple[str, ...]
     values: tuple[str, ...]
     canonical: str = "{}"
     ordered: bool = True
-    """Whether both servers must sort the values in the same order."""
+    """Whether the values can be compared and sorted, in the same order on txndb and PostgreSQL. It is False
+    for json.
+    """
     min_max: bool = False
     element: str = ""
-    """The family of an array's elements."""
+    """For array types, the name of the elements' type family, such as "int". Otherwise empty."""
 
 
 def _family(types: str, values: str, canonical: str = "{}", **options: bool | str) -> Family:
@@ -149,7 +153,7 @@ COMPARABLE: Final = (
     ("date", "timestamp", "timestamptz"),
 )
 COMMON: Final = ("int", "int", "num", "float", "text", "char", "citext", "jsonb", "timestamptz", "interval")
-"""The families that are chosen more often than the others."""
+"""The type families (keys of `FAMILIES`) that the fuzzer picks for table columns more often than the others."""
 TIME_ZONES: Final = ("UTC", "UTC", "America/New_York", "Asia/Kolkata")
 
 

@@ -1,4 +1,4 @@
-"""Helpers that monitor backup jobs in a simulated cluster."""
+"""Helpers that wait for backup jobs in a simulated cluster, and inspect the files that the jobs write."""
 
 KEY = f"encryption_key = '{'ab' * 32}'"
 

@@ -1,7 +1,8 @@
-"""Generates valid histories from atomic objects whose clients run concurrently, fail and crash.
+"""Generates linearizable histories, as input on which the history checkers must find no anomaly.
 
-Each call takes effect at one instant between its invocation and its return. If its client crashes, the call is
-recorded as `info` and takes effect at once, later or never. A rejected call is recorded as `fail` and has no effect.
+It simulates concurrent clients that call an in-memory data structure, such as a register or a queue. Each call takes
+effect at one instant between its invocation and its return. If its client crashes, the call is recorded as `info` and
+takes effect at once, later or never. A rejected call is recorded as `fail` and has no effect.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class Atomic(msgspec.Struct):
     draw: Callable[[Random], tuple[str, Any, Any]]
     """Returns a random (operation, key, argument)."""
     last: tuple[tuple[str, Any, Any], ...] = ()
-    """The final operations, which run in sequence after all other clients have finished."""
+    """The operations that end a history, such as a final read. They run in sequence after all clients finish."""
 
 
 class _Active(msgspec.Struct):
@@ -57,7 +58,11 @@ class _Run:
         call.done = True
 
     def step(self, process: int, call: _Active, crashes: float) -> bool:
-        """Apply a client's pending operation, record its result, or crash the client. Return whether the call ended."""
+        """Advance a client's call by one step, and return whether the call has ended.
+
+        With probability `crashes`, the client crashes. Otherwise, the first step applies the operation to the data
+        structure, and the second records its result in the history.
+        """
         if self.rng.random() < crashes:
             self.add(process, "info", call, None)
             if not call.done:
@@ -74,7 +79,7 @@ class _Run:
         return False
 
     def resolve_abandoned_call(self) -> None:
-        """Apply or discard one pending call of a crashed client."""
+        """Pick a random call whose client crashed before it took effect, and either apply or discard it."""
         call = self.abandoned.pop(self.rng.randrange(len(self.abandoned)))
         if self.rng.random() < 0.6:
             with contextlib.suppress(RefusedError):
@@ -232,8 +237,10 @@ def monotonic() -> Atomic:
 
 
 def timestamped() -> Atomic:
-    """Model CockroachDB's monotonic test: rows have a value and a timestamp, and `add` returns the previous largest
-    row.
+    """Return a model of the table in the "monotonic" test for CockroachDB, whose rows have a value and a timestamp.
+
+    `add` inserts a row with the next higher value and timestamp, and returns the row that was the highest before.
+    `read` returns all rows.
     """
     rows: list[dict[str, Any]] = [{"val": -1, "sts": "0"}]
     asked = [0]

@@ -20,7 +20,10 @@ def kill(server: Serving) -> None:
 
 @contextmanager
 def kill_when_hanging(server: Serving) -> Iterator[None]:
-    """Shut the server down as soon as a statement of its first session hangs."""
+    """Shut the server down from another thread as soon as its first session signals a hanging statement.
+
+    The body of the `with` block must run such a statement, which then loses its connection.
+    """
 
     def lose() -> None:
         server.call(lambda: server.sessions[0].hanging.wait())

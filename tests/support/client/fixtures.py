@@ -1,4 +1,4 @@
-"""The node process and the connection factory that client tests use."""
+"""A fixture that starts a real node for the client tests, and the type of their connection factories."""
 
 from __future__ import annotations
 

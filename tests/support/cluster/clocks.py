@@ -14,8 +14,10 @@ from txndb.versions import BINARY_VERSION
 
 
 class AutoClock(SimClock):
-    """Simulates `--clock auto`. The error bound is zero while all nodes share a host, and otherwise the kernel's
-    estimate.
+    """A simulated clock that reports its error bound as `--clock auto` does.
+
+    The bound is zero while all nodes run on one machine, because they share a clock. Once another machine is involved,
+    it is `kernel_us`, which stands for the kernel's estimate of the clock error.
     """
 
     def __init__(self, host: SimHost, kernel_us: int) -> None:

@@ -1,4 +1,7 @@
-"""A simulated cluster of real nodes without random faults. Tests open sessions and inject faults explicitly."""
+"""A simulated cluster for tests that open sessions and inject each fault themselves.
+
+The nodes run the production code on a simulated network, disk and clock. No random faults occur.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,10 @@ NODES = 3
 
 
 _live_worlds: list[tuple[VirtualLoop, ExitStack]] = []
-"""Each live world's event loop, and the exit stack that re-enables the rules that the world disabled."""
+"""One entry for each `LeaseWorld` that has not been shut down yet.
+
+It holds the cluster's event loop, and an exit stack that re-enables the protocol rules that the test disabled.
+"""
 
 
 def dispose_worlds() -> None:
@@ -57,9 +63,10 @@ class LeaseWorld:
         raft: RaftOptions = RaftOptions(),
         network: NetworkOptions = NetworkOptions(),
     ) -> None:
-        """Start the first `started` nodes at `binary_version`. Use `join` to start the others.
+        """Create a cluster of `machines` nodes, and start the first `started` of them. `join` starts the others.
 
-        `canaries` names the rules to disable. A `seed` divisible by three puts each node on its own host.
+        `canaries` lists the ids of protocol rules to disable, such as "D1", so that a test can show what goes wrong
+        without them. If `seed` is divisible by three, the nodes run on separate simulated hosts instead of sharing one.
         """
         dispose_worlds()
         self.loop = VirtualLoop()
@@ -177,7 +184,11 @@ class LeaseWorld:
         )
 
     async def connect_later(self, number: int, sql: str) -> list[tuple[Any, ...]]:
-        """Connect to a node and run one statement. Pass this coroutine to `start` if even connecting may block."""
+        """Connect to a node, run one statement and return its rows.
+
+        Unlike `at`, this is a coroutine. A test can run it in the background with `start` when it expects that even
+        opening the connection will block.
+        """
         connection = SimConnection(self.hosts[number - 1], 60_000_000)
         await connection.open()
         return (await connection.execute(sql)).rows

@@ -1,8 +1,10 @@
-"""A single store whose I/O, peers and time are controlled by the test, for testing races in its flush loop.
+"""A harness that runs one node's `Store` with I/O, peers and time under the test's control.
+
+It serves to reproduce races in the loop that writes the store's Raft log and applies its entries.
 
 The store belongs to node 2. Its engine and Raft log are real, but their I/O calls wait in `engine_calls` and
-`log_calls` until the test finishes them, in order. The test plays the peers: it delivers their messages, and finds
-the store's messages in `sent`. By default, node 1 leads each range in term 6.
+`log_calls` until the test finishes them, in order. The test plays the peers: it delivers their messages, and finds the
+store's messages in `sent`. By default, node 1 leads each range in term 6.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ STORE_ID = bytes(16)
 
 
 def descriptor(range_id: int, start: bytes, end: bytes, generation: int = 1) -> RangeDescriptor:
-    """A range with a replica on each of nodes 1 to 3."""
+    """Return the descriptor of a range that has a replica on each of nodes 1 to 3."""
     return RangeDescriptor(RangeId(range_id), start, end, (FIRST, ME, THIRD), generation, 2)
 
 
@@ -186,13 +188,16 @@ class StoreWorld:
         self.room = AdjustableDisk()
         self.log_disk: Disk = self.room
         self.collected: Callable[[Replica, Effect], None] = lambda replica, effect: None
-        """Called when a garbage collection command has been applied."""
+        """A hook that a test can replace. It is called after a replica applies an MVCC garbage collection command."""
         self.snapshot_wanted: Callable[[Replica, ReplicaId], None] = lambda replica, to: None
-        """Called when a follower needs a snapshot."""
+        """A hook that a test can replace. It is called when the store wants to send a follower a Raft snapshot."""
         self.transport: Transport
         self.starts = 0
         self.tasks: list[asyncio.Task[Any]] = []
-        """All spawned tasks. The references keep tasks that a restart abandoned from being finalized."""
+        """Every task that the store has spawned.
+
+        `restart` leaves the old store's tasks unfinished. This list keeps Python from garbage-collecting them.
+        """
         self.store = self.run(self._open())
 
     async def _open(self) -> Store:
@@ -298,7 +303,10 @@ class StoreWorld:
         return [candidate for _, of, candidate in self.granted if of == term]
 
     def offer(self, here: RangeDescriptor, index: int, *pairs: tuple[bytes, bytes]) -> bool:
-        """Deliver a complete snapshot of a range, and return whether the store passes it on to Raft."""
+        """Deliver a Raft snapshot of the range `here` at log index `index`, with the key-value `pairs` as its data.
+
+        Return whether the store accepts the snapshot and passes it on to Raft.
+        """
         image = MemoryEngine()
         bootstrap = WriteBatch()
         bootstrap_batch(bootstrap, here, FIRST, Timestamp(0))

@@ -1,4 +1,7 @@
-"""Baseline data that fuzzing must not change: a table with rows and an index, and its database's catalog."""
+"""A table and a set of queries for checking that a fuzz test has not damaged existing data.
+
+The queries read the table, its index and the catalog. They must return the same rows before and after fuzzing.
+"""
 
 from __future__ import annotations
 

@@ -11,7 +11,10 @@ from typing import NamedTuple
 REPEATS = 1500
 GROWTH = 8
 RATIO_MAX = 3 * GROWTH
-"""Linear time grows by a factor of 8 with the longer text, and quadratic time by 64."""
+"""The highest acceptable ratio between the running times for an input `GROWTH` times as long and the original.
+
+The ratio is about 8 for a linear algorithm, and about 64 for a quadratic one.
+"""
 NEGLIGIBLE_S = 0.001
 BOUND_S = 1.0
 
@@ -48,7 +51,9 @@ def _seconds(function: Callable[[str], object], text: str) -> float:
 def is_superlinear(function: Callable[[str], object], family: Pumped, repeats: int = REPEATS) -> bool:
     """Return whether the CPU time of `function` grows faster than linearly with the length of its input.
 
-    The growth must show in three consecutive measurements. A call that exceeds the time limit also counts.
+    It times the function on a short and a long string from the template `family`. To rule out noise, the long string
+    must be disproportionately slow three times in a row. A call that exceeds the time limit `BOUND_S` also counts as
+    superlinear.
     """
     was_collecting = gc.isenabled()
     gc.disable()  # The time of a collection depends on what other tests have left in memory.

@@ -23,9 +23,9 @@ class Use(NamedTuple):
     """A regular expression in txndb's source, and the method, such as `search`, with which it is used."""
 
     place: str
-    """The module, and the name of the top-level constant, function or class."""
+    """Where the pattern appears: the module, then the name of the top-level constant, function or class."""
     pattern: re.Pattern | None
-    """This is None if the pattern depends on a local variable for which there is no example."""
+    """The compiled pattern, or None if it is built from a local variable that `example_locals` has no value for."""
     method: str
 
     def run(self, text: str) -> None:
@@ -54,7 +54,11 @@ def all_uses(example_locals: dict[str, Any]) -> Iterator[Use]:
 
 
 def _calls(source: str) -> Iterator[tuple[str, str, ast.Call]]:
-    """Yield (name of the top-level definition, assigned name, call) for each call into `re` or `regex`."""
+    """Find the calls in `source` that take a regular expression, such as `re.compile(...)` or `regex.sub(...)`.
+
+    Yield for each the name of the enclosing top-level definition, the variable that its result is assigned to (or
+    "unnamed"), and the call's syntax tree.
+    """
     lines = source.split("\n")
     for statement in ast.parse(source).body:
         if not any(map(_CALL.search, lines[statement.lineno - 1 : statement.end_lineno])):

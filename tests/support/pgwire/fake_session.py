@@ -165,7 +165,10 @@ class FakeSession:
         return self._run(word, sql, params)
 
     def _execute_in_sqlite(self, sql: str, params: Sequence[Any]) -> sqlite3.Cursor:
-        """Run a statement with named parameters, because some releases of Python 3.12 warn about numbered ones."""
+        """Run a statement in SQLite, rewriting its placeholders `$1`, `$2`, ... as `:p1`, `:p2`, ...
+
+        Some releases of Python 3.12 emit a warning for the numbered form.
+        """
         return self.db.execute(sql.replace("$", ":p"), {f"p{n}": value for n, value in enumerate(params, 1)})
 
     def _run(self, word: str, sql: str, params: Sequence[Any]) -> Result:

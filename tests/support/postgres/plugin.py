@@ -1,4 +1,4 @@
-"""The pytest option, fixtures and markers for tests that compare txndb with PostgreSQL."""
+"""A pytest plugin with the option `--postgres` and the fixtures for tests that compare txndb with PostgreSQL."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""PostgreSQL's recorded answers, which let tests compare txndb with PostgreSQL without a server.
+"""Stores PostgreSQL's results in files, so that tests can compare txndb with PostgreSQL without a server.
 
-A record is a file below `tests/recorded`. Its first line is a checksum of the setup, such as a schema. Each question
-follows on one line, with its answer indented on the next. Both are Python literals.
+Each file, called a record, is in `tests/recorded`. Its first line has a checksum of the test's setup, such as a schema.
+The remaining lines come in pairs: a question, such as a SQL statement, and PostgreSQL's answer, indented. Both are
+Python literals.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ class Mode(StrEnum):
     """The values of pytest's option `--postgres`."""
 
     READ = "read"
-    """Use the records, and start no server."""
+    """Take PostgreSQL's results from the recorded files, and start no server. This is the default."""
     CHECK = "check"
-    """Also ask a server, and fail if it disagrees with a record."""
+    """Also run each query on a live PostgreSQL server, and fail if a result differs from the recorded one."""
     RECORD = "record"
-    """Rewrite the records from a server."""
+    """Run each query on a live PostgreSQL server, and overwrite the recorded files with the results."""
 
 
 class Records:
@@ -39,7 +40,7 @@ class Records:
         self._mode = mode
         self._server_url = server_url
         self._command = command
-        """The command that rewrites this test's records."""
+        """The pytest command line that records this test's results again. Failure messages show it."""
         self._directory = directory
 
     def answers(

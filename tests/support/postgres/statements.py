@@ -1,7 +1,8 @@
-"""PostgreSQL's recorded outcomes for the sections in `tests/sql/postgres`.
+"""Records and loads PostgreSQL's results for the SQL test scripts ("sections") in `tests/sql/postgres`.
 
-The answer to a statement has one dictionary for each protocol mode, with the fields of `wire.Outcome` and
-`wire.Answer`. The first holds the fields that differ from `_DEFAULTS`, and the others those that differ from the first.
+A statement is run in one or more modes of the wire protocol. Its recorded result is a list with one dictionary per
+mode, whose keys are the fields of `wire.Outcome` and `wire.Answer`. To keep the files short, the first dictionary omits
+the fields that equal `_DEFAULTS`, and each later one omits the fields that equal those of the first.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ class ChaosCluster(Cluster):
         self.size = size
         self.term_leaders: dict[int, int] = {}
         self.applied: dict[int, Entry] = {}
-        """The first entry that any member applied at each index."""
+        """The entry applied at each log index, by whichever replica got there first. All others must apply the same."""
         self.acknowledged_index = 0
         """The highest index of a write that was acknowledged to a client."""
         self.leases_checked = 0
@@ -49,7 +49,10 @@ class ChaosCluster(Cluster):
         self.clocks = {
             number: (self.rng.randint(950, 1050), self.rng.randrange(10**9)) for number in range(1, size + 1)
         }
-        """The rate (per mille) and offset of each member's clock. The rates stay within `lease_drift_percent`."""
+        """Each replica's clock as (rate, offset in microseconds), where a rate of 1000 is true speed.
+
+        The rates stay within the drift that Raft's option `lease_drift_percent` allows.
+        """
         super().__init__(
             range(1, size + 1),
             lambda replica: Options(

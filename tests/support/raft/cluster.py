@@ -1,7 +1,8 @@
-"""A single-threaded Raft group: real `Raft` instances, in-memory logs, and a list of messages as the network.
+"""A simulated Raft group: real `Raft` instances with in-memory logs, and a list of messages as the network.
 
-`Member` drives one instance as the docstring of the Raft core prescribes, and loses its unpersisted state in a crash.
-`Cluster` holds the members, the messages in flight and the virtual time. The test supplies all randomness.
+A `Member` is one replica. It persists, sends and applies the output of its `Raft` instance, as the docstring of the
+Raft core prescribes, and loses its unpersisted state in a crash. `Cluster` holds the members, the messages in flight
+and the virtual time. Everything runs in one thread, and the test supplies all randomness.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class MemoryLog:
 
     def __init__(self) -> None:
         self.point = (0, 0)
-        """Truncation point: index and term."""
+        """The (index, term) of the last entry that was discarded from the front of the log."""
         self.items: list[Entry] = []
 
     def first_index(self) -> int:
@@ -113,7 +114,10 @@ class Member:
         self.durable_log = MemoryLog()
         self.durable_hard = HardState()
         self.base = Image(config)
-        """The state at the durable truncation point. A restart applies the later entries again."""
+        """The state machine as of the last compacted log entry.
+
+        It survives a crash. A restart begins with a copy of it, and applies the remaining log entries again.
+        """
         self.raft: Raft | None = None
         self.outstanding: Ready | None = None
         self.held = False
@@ -156,7 +160,11 @@ class Member:
         self.outstanding = None
 
     def take(self) -> Ready | None:
-        """Fetch Raft's next batch of work (`Ready`), if any. The batch is not persisted until `finish` is called."""
+        """Fetch Raft's next batch of work (`Ready`) unless one is still outstanding, and return it, or None.
+
+        The batch is not persisted until `finish` is called. The steps that need not wait for the disk happen here: a
+        leader applies its committed entries, and sends its messages early.
+        """
         raft = self.up
         if committed := raft.take_committed():
             self.cluster.on_committed(self, committed)
@@ -239,7 +247,9 @@ class Cluster:
         self.cut: set[tuple[int, int]] = set()
         """(sender, receiver) pairs whose messages are lost."""
         self.received: dict[tuple[int, int], Image] = {}
-        """Snapshots that arrived at (member, index) and are not installed yet."""
+        """The Raft snapshots that have been delivered but not installed yet, keyed by (receiving replica,
+        log index).
+        """
         self.members: dict[int, Member] = {}
         self.make_options = make_options
         self.make_randrange = make_randrange
@@ -277,8 +287,9 @@ class Cluster:
         self.send_snapshot(leader, replica)
 
     def send_snapshot(self, leader: Member, replica: ReplicaId) -> None:
-        """Copy the leader's applied state to `replica`, deliver the snapshot message, and report the result to the
-        leader.
+        """Send `replica` a Raft snapshot of the leader's applied state, and tell the leader whether it arrived.
+
+        Delivery is immediate. It fails if the replica is down or partitioned from the leader.
         """
         target = self.members.get(replica)
         image = leader.image.copy()
@@ -296,7 +307,10 @@ class Cluster:
     # -- running the group -------------------------------------------------------------------------------------------
 
     def pump(self, member: Member) -> None:
-        """Process a replica's pending `Ready` batches. If its disk is stalled (`held`), leave the first unfinished."""
+        """Persist, send and apply all of a replica's pending Raft output (`Ready` batches).
+
+        If the test has stalled the replica's disk by setting `held`, the first batch is fetched but stays outstanding.
+        """
         while member.raft is not None and member.take() is not None and not member.held:
             member.finish()
 

@@ -1,4 +1,4 @@
-"""A single Raft state machine that a test drives message by message."""
+"""A harness for unit tests of one `Raft` instance, in which the test supplies every message from the peers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ M = TypeVar("M", bound=Message)
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
 FIVE = tuple(ReplicaId(i) for i in range(1, 6))
 LATE_US = 10_000_000
-"""A time by which all of the initial timeouts have expired."""
+"""A time late enough that every timeout that started at time 0, such as the election timeout, has expired."""
 
 
 class Rig:

@@ -1,6 +1,7 @@
-"""The commands of Raft's golden scripts (`tests/golden/raft`), on a group whose election timeouts are known.
+"""Implements the commands of the golden scripts in `tests/golden/raft`, which drive a simulated Raft group.
 
-Member n's timeout is 500 + 100 * (n - 1) ms, messages arrive in the order sent, and only commands advance the group:
+Runs are deterministic. Replica n has an election timeout of 500 + 100 * (n - 1) ms, messages arrive in the order sent,
+and nothing happens except through these commands:
 
     group 1 2 3 [voters=1,2] [append=BYTES] [inflight=N] [window=BYTES] [uncommitted=BYTES] [beats=yes]
           [gather=MS] [bulk=MS]    create the group
@@ -18,8 +19,9 @@ Member n's timeout is 500 + 100 * (n - 1) ms, messages arrive in the order sent,
     hold N | release N         stall or resume N's disk; while it is stalled, N's Ready stays outstanding
     status [N …] | log [N …] | lease N | peers N
 
-In the trace, `1>2 …` is a message from 1 to 2, and `2: …` is the content of a Ready of member 2. Every command ends
-with `validate()`. Heartbeats and their responses are traced with beats=yes only.
+Most commands print a trace. In it, `1>2 …` is a message from replica 1 to 2, and `2: …` is something that replica 2
+did, such as persisting entries. Heartbeats and their responses appear only with beats=yes. After every command,
+`validate()` checks each replica's invariants.
 """
 
 from __future__ import annotations

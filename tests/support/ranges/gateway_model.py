@@ -1,8 +1,9 @@
-"""A small model of the gateway (`txndb.txn`): read-write transactions, snapshot reads and recovery.
+"""A small model of the transaction coordinator (the gateway, `txndb.txn`), for testing leaseholders.
 
-Each procedure is a generator that yields a key and a request for that key's leaseholder, and receives the response.
-If the range splits before delivery, the response is `Moved`, and the remaining keys are regrouped and resent (R5).
-`leaseholder_world` decides when and how often each request is delivered.
+It runs read-write transactions, snapshot reads and the recovery of abandoned transactions. Each is a generator that
+yields a key and a request for that key's leaseholder, and receives the response. If the range splits before the request
+arrives, the response is `Moved`, and the model groups the remaining keys by range again and resends them (rule R5). The
+module `leaseholder_world` decides when and how often each request is delivered.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ Result = TypeVar("Result")
 Procedure = Generator[KeyedRequest, api.Response, Result]
 
 WRITTEN = EXCLUSIVE
-"""The lock mode for keys that will be written (K2)."""
+"""The mode in which a transaction must lock a key before it writes that key (rule K2)."""
 
 Redirect = api.Moved | api.NotLeaseholder
 """The responses after which a gateway looks up the key's range again and resends the request."""
@@ -83,8 +84,9 @@ class Snapshot(Transaction):
 
 
 class Writer(Transaction):
-    """One attempt of a read-write transaction. It takes locks in any order, and then runs a one-phase or two-phase
-    commit.
+    """A model of a read-write transaction on random keys, which is not retried if it aborts.
+
+    It locks its keys in random order, and then runs a one-phase or two-phase commit.
     """
 
     def __init__(self, number: int, world: GatewayEnvironment) -> None:
@@ -97,13 +99,16 @@ class Writer(Transaction):
             self.writes[key] = self.name.encode() if rng.random() < 0.9 else None
         self.anchor = min(self.writes)
         self.spans: list[tuple[bytes, bytes | None, bytes]] = []
-        """The locked spans, each with its lock token (K1)."""
+        """The keys and key spans that the transaction has locked, as (start, end, token). `end` is None for one key.
+
+        The token identifies the transaction's entry in the range's lock table, and reveals lost locks (rule K1).
+        """
         self.newest = Timestamp(0)
         self.asked: list[SpanPair] = []
         self.prepared: list[SpanPair] = []
 
     def run(self) -> Procedure[None]:
-        """Lock, commit, resolve the writes and release the locks."""
+        """Run the transaction: take its locks, try to commit, resolve its prepared writes and release the locks."""
         try:
             yield from self._lock_everything()
             outcome = yield from self._one_phase()
@@ -122,7 +127,10 @@ class Writer(Transaction):
         yield from self._release()
 
     def _release(self) -> Procedure[None]:
-        """Release locks in every range, since a request may have been granted without the gateway knowing."""
+        """Send a request to release the transaction's locks to every range.
+
+        This includes ranges with no known locks, because the response that granted a lock may have been lost.
+        """
         key = KEYS[0]
         while key <= KEYS[-1]:
             yield key, api.Release(self.txn, self._token_at(key), key)
@@ -154,9 +162,7 @@ class Writer(Transaction):
                 require_redirect(response)
 
     def _first_part(self, todo: list[bytes]) -> list[bytes]:
-        """Return the keys for the next request: a randomly sized batch from `todo`, all in the range of its first
-        key.
-        """
+        """Choose the keys for the next request: up to `PART_KEYS_MAX` keys of `todo`, all in its first key's range."""
         here = self.world.descriptor_of(todo[0])
         return [key for key in todo if here.contains(key)][: self.world.rng.randint(1, PART_KEYS_MAX)]
 
@@ -174,8 +180,10 @@ class Writer(Transaction):
                 require_redirect(response)
 
     def _token_at(self, key: bytes) -> bytes:
-        """Return the token that the key's range issued with this transaction's locks (rule R3), or b"" if it has
-        none.
+        """Return the id (token) of this transaction's lock table entry in the range that contains `key`.
+
+        Return b"" if the transaction has no locks in that range. The lookup uses the range's current bounds, because a
+        request must stay within one range (rule R3).
         """
         here = self.world.descriptor_of(key)
         for start, end, token in self.spans:
@@ -195,7 +203,10 @@ class Writer(Transaction):
         return max(self.world.clock.latest(), Timestamp(self.newest + 1))  # above every version read (T5)
 
     def _one_phase(self) -> Procedure[api.Outcome | None]:
-        """Try a one-phase commit (M2). Return None if two phases are needed."""
+        """Try to commit with a single request to one range (one-phase commit, rule M2), and return the outcome.
+
+        Return None if the caller must use two-phase commit instead, for example because the locks span several ranges.
+        """
         here = self.world.descriptor_of(self.anchor)
         if any(start < here.start or (end or start + b"\0") > here.end for start, end, _ in self.spans):
             return None
@@ -293,7 +304,12 @@ def ask_outcome(attempt: AttemptId, anchor: bytes) -> Procedure[api.Outcome]:
 def resolve(
     attempt: AttemptId, at: Timestamp, spans: list[SpanPair], done: SpanPair = EMPTY_SPAN
 ) -> Procedure[None]:
-    """Commit or abort a transaction's prepared writes in all key `spans`, even if ranges split (rules R3 and R5)."""
+    """Commit a transaction's prepared writes at timestamp `at`, or abort them if `at` is zero.
+
+    `spans` lists the first and last key of each group of prepared writes, and `done` is a key interval to skip. A split
+    may have spread a span over several ranges (rules R3 and R5). Each response therefore names the interval that it
+    resolved, and the next request starts after that interval.
+    """
     covered = [done]
     for first, last in spans:
         key = first
@@ -310,7 +326,11 @@ def resolve(
 def finish(
     attempt: AttemptId, anchor: bytes, at: Timestamp, spans: list[SpanPair], done: SpanPair = EMPTY_SPAN
 ) -> Procedure[None]:
-    """Resolve a committed transaction's prepared writes, then clear the transaction record's participants (rule M5)."""
+    """Clean up after a committed transaction (rule M5).
+
+    First commit its prepared writes in `spans`. Then tell the range that stores the transaction record, which contains
+    the key `anchor`, that it no longer needs to keep the list of participants.
+    """
     yield from resolve(attempt, at, spans, done)
     while not isinstance((yield anchor, api.Forget(attempt, anchor)), api.Ok):
         pass

@@ -1,16 +1,19 @@
-"""Seeded fault injection for the leaseholders of one key space, with checks of their guarantees.
+"""A randomized test harness that runs transactions against leaseholders while injecting faults.
 
-Gateways run transactions (`gateway_model`) while ranges split, leases are transferred, leaders change and lose
-their last proposals, replicas change, and gateways crash. Messages are delayed, duplicated, or delivered after they
-were resent. The seed determines the whole run.
+Model gateways (`gateway_model`) run the transactions while ranges split, leases are transferred, leaders change and
+lose their last proposals, replicas change, and gateways crash. Messages are delayed, duplicated, or delivered after
+they were resent. The seed determines the whole run.
 
 Checked after every event:
-1. `validate()` of every leaseholder, lock table and replicated state.
+
+1. Every leaseholder, lock table and replicated state passes its own `validate()`.
 2. A serving leaseholder locks all prepared writes exclusively, so that no key has two writers (L1, R4).
 3. No request is answered twice.
+
 Checked at the end, after the faults have stopped and all messages are delivered:
+
 4. Progress: every transaction ends, and no lock, prepare record or unfinished decision is left.
-5. Atomicity: the versions in the engine are those of the transactions that committed, each with all of its writes.
+5. Atomicity: the engine holds all writes of the committed transactions, and no others.
 6. Serializability: running the transactions and snapshots serially in timestamp order gives the same reads.
 
 Real-time order is not checked, because there is only one clock.
@@ -77,7 +80,10 @@ class GatewayTask:
 
 
 class LeaseholderWorld(RangeScript):
-    """Leaseholders, gateways and a network, all driven by one seeded random generator."""
+    """One randomized run of transactions against real leaseholders, with injected faults and delayed messages.
+
+    A random generator seeded with `seed` picks each next event, so the run is reproducible.
+    """
 
     def __init__(self, seed: int) -> None:
         super().__init__()
@@ -246,10 +252,10 @@ class LeaseholderWorld(RangeScript):
                     self._waiting_tasks[handle] = None
 
     def _recover_abandoned(self) -> None:
-        """Clean up the transactions whose coordinator is gone.
+        """Start cleaning up after the transactions whose coordinator (gateway) is gone.
 
-        Release the locks of active ones (rule K5), recover prepared ones (rule M7), and finish committed ones (rule
-        M5).
+        A transaction that was still active loses its locks (rule K5). For a prepared one, a recovery task determines
+        the outcome (rule M7). For a committed one, a task resolves the remaining prepared writes (rule M5).
         """
         for each in self.ranges.values():
             holder = each.leaseholder
@@ -290,7 +296,11 @@ class LeaseholderWorld(RangeScript):
             self._start_new_ranges()
 
     def _start_new_ranges(self) -> None:
-        """Start a leaseholder for each range that a split has created, with or without a handover of locks (R1)."""
+        """Start a leaseholder for each range that a split has created.
+
+        A random choice decides whether it inherits its locks from the range that was split (rule R1), or starts without
+        that handover.
+        """
         for number in range(2, self._next_range):
             if number not in self.ranges and self.engine.get(keys.settings_key(RangeId(number))) is not None:
                 handed = number in self.handovers and self.rng.random() < 0.6
@@ -380,9 +390,10 @@ class LeaseholderWorld(RangeScript):
 
 
 def _is_exclusive(entry: LockEntry, key: bytes) -> bool:
-    """Return whether the lock table entry locks `key` exclusively.
+    """Return whether the transaction with this lock table entry holds an exclusive lock on `key`.
 
-    This avoids the lock table's own check, which the injected bug for rule K2 disables.
+    The lock table has its own check for this, but some tests disable that check on purpose (rule K2, lock before
+    writing), and the harness must still notice the missing lock.
     """
     return entry.points.get(key) == EXCLUSIVE or entry.spans.covers(key, None, EXCLUSIVE)
 

@@ -1,7 +1,8 @@
-"""A Hypothesis state machine that runs lock requests, releases, proposals and splits in any order.
+"""A Hypothesis state machine that tests `LockTable` with random lock requests, releases, prepares and splits.
 
-`validate()` must pass after every step. The teardown checks progress (K3): as the unblocked transactions end, every
-waiter is granted its locks or wounded, and the oldest of conflicting waiters goes first.
+The table's `validate()` must pass after every step. The teardown checks that nothing waits forever (rule K3): as the
+running transactions end, every waiting one gets its locks or is aborted by an older one, and the oldest of conflicting
+waiters goes first.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ class LockMachine(RuleBasedStateMachine):
         self.table = LockTable(RangeId(1), 1)
         self.count = 0
         self.held: dict[bytes, list[Item]] = {}
-        """The locks granted to each live attempt, as its gateway sees them."""
+        """The locks that each running transaction has been granted, by attempt id. The table must still hold them."""
 
     def _living(self, state: EntryState | None = None) -> list[LockEntry]:
         entries = list(self.table.entries.values())

@@ -1,17 +1,20 @@
-"""The commands of the lock table's golden scripts (`tests/golden/locks`).
+"""Implements the commands of the golden scripts in `tests/golden/locks`, which drive one range's lock table.
+
+NAME stands for a transaction. Its "entry" in the table holds its locks, and is identified by a "token". To "wound" a
+transaction is to abort it because an older one needs its lock.
 
     table [term=N]                       create the lock table
-    open NAME age=N [token=OLD]          open an entry for the attempt NAME, with the lock token of OLD (default: none)
+    open NAME age=N [token=OLD]          open an entry for NAME, presenting the token of OLD (default: none)
     lock NAME ITEM …                     request locks: `k` shared point, `k!` exclusive, `a..c` shared span, `a..c!`
     state NAME active|proposed|prepared|committing [bound=N] [writes=k,k]     set the entry's state
     release NAME | wound NAME | cancel NAME | pump
-    committing KEY|A..B at=N             list the attempts that block a snapshot read at N
+    committing KEY|A..B at=N             list the transactions that block a snapshot read at N
     adopt NAME age=N bound=N writes=k,k  rebuild an entry from a prepare record
     split CUT                            split at the key CUT, and print and save the entries' right halves
-    right                                continue with a table that adopts the right halves
+    right                                continue with a new table that holds the saved right halves
     show
 
-After every command `validate()` runs, and the wounded attempts and granted requests are printed.
+After every command `validate()` runs, and the wounded transactions and granted requests are printed.
 """
 
 from __future__ import annotations
@@ -24,9 +27,10 @@ from txndb.ranges.locks import EntryState, LockEntry, LockTable
 
 
 def make_txn(name: str, age: int) -> TxnMeta:
-    """Create the metadata of a transaction attempt whose id is `name`, of up to 16 characters.
+    """Create the metadata of a transaction whose id is `name`, of up to 16 characters.
 
-    A trailing dash marks a retry: `A-` has the same `age_id` as `A`.
+    A lower `age` means an older transaction, which wins lock conflicts. A trailing dash marks a retry: `A-` gets the
+    same `age_id` (the tie-breaker between equal ages) as `A`.
     """
     age_id = name.rstrip("-").encode()
     return TxnMeta(AttemptId(name.encode().ljust(16, b".")), Timestamp(age), age_id, NodeId(1), 1)

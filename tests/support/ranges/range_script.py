@@ -1,8 +1,11 @@
-"""The commands of the leaseholder's golden scripts (`tests/golden/leaseholder`): ranges on one virtual clock.
+"""Implements the commands of the golden scripts in `tests/golden/leaseholder`, which send requests to ranges.
 
-Keys are words, range 1 begins as [a, z). Timestamps are printed in microseconds after the start, with `~` for "to the
-end of that microsecond" and `+n` for a logical part. A scripted transaction NAME remembers, like a gateway, the token
-it got with each span, and age=N.
+All ranges share one virtual clock. Keys are words, and range 1 initially covers [a, z). Timestamps are printed in
+microseconds after the start, with `~` for "to the end of that microsecond" and `+n` for a logical part.
+
+NAME stands for a transaction, and the option age=N sets its priority in lock conflicts (lower is older). Like a
+gateway, the script remembers the token (the id of the lock table entry) that came with each granted lock, and sends it
+with later requests. An anchor is the key whose range stores the transaction's outcome.
 
     range [E=US]                           create range 1 with a leader in term 6; E is the clock error bound
     get NAME KEY… [x] [token=none] [wait=US]    lock (x: exclusively) and read, waiting at most US
@@ -38,7 +41,8 @@ it got with each span, and age=N.
     gc AT | outcomegc NAME                 propose GC of versions, or of the outcomes whose names sort before NAME
     show | records
 
-`#n` is a request. Every command ends with `validate()` of every leaseholder and range state.
+In the output, `#n` stands for the nth request. After every command, `validate()` checks the invariants of every
+leaseholder and range state.
 """
 
 from __future__ import annotations
@@ -124,7 +128,10 @@ class ScriptRange:
         self.appended = state.applied_index + 1  # the no-op
         self.leaseholder: Leaseholder
         self.out: list[Any] = []
-        """The leaseholder's outbox, interleaved with trace lines for its proposals."""
+        """The actions that the leaseholder has queued, such as responses to send, which `carry_out` performs.
+
+        `propose` adds a trace line for each Raft proposal to the same list, so that the trace shows both in order.
+        """
         self.lease = True
         self.accepts = True
 
@@ -258,7 +265,10 @@ def format_response(response: api.Response) -> str:
 
 
 class RangeScript:
-    """Runs golden script commands on one node's ranges, with a virtual clock and each transaction's gateway state."""
+    """Runs the commands of a golden script against the ranges of one node, on a virtual clock.
+
+    It also plays the transactions' coordinator, by remembering the locks that each named transaction was granted.
+    """
 
     def __init__(self) -> None:
         self.lines: list[str] = []

@@ -12,7 +12,11 @@ WAIT_S = 10.0
 
 
 class Recorder:
-    """Records frames, snapshots and peer changes, and serves the test RPCs echo, retry, wait and hang."""
+    """A stub node for transport tests, which records the messages, snapshots and peer up/down events it receives.
+
+    It also serves four RPC methods. "echo" returns its payload, "retry" raises `RetryError`, "wait" blocks until the
+    test sets `until_released`, and "hang" never returns.
+    """
 
     def __init__(self) -> None:
         self.frames: list[tuple[NodeId, bytes]] = []

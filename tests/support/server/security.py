@@ -1,4 +1,4 @@
-"""The access rules and the HTTP token of the secured test node."""
+"""The `pg_hba.conf`-style access rules and the HTTP token for tests of a node that requires authentication."""
 
 TOKEN = "a-token-of-some-length"
 RULES = """

@@ -1,4 +1,4 @@
-"""A stub server for tests of the simulator's clients."""
+"""A stub database server with scripted behavior, for testing the clients that run the simulator's workloads."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Runs the simulator's workloads on the real transaction layer, without the SQL layer.
+"""A stand-in for the SQL layer, with which the simulator runs its workloads directly on the transaction layer.
 
-`KvSession` recognizes the workloads' statements by pattern and runs them on `txndb.txn.api`, so any violation that it
-finds has its cause below SQL. Select it by passing this module's `kv_parts` to `txndb sim --parts`.
+`KvSession` recognizes the workloads' statements by regular expression, and translates them into calls to
+`txndb.txn.api`. A failure in such a run therefore cannot be caused by the SQL layer. To use it, pass this module's
+`kv_parts` to `txndb sim --parts`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""A toy database for the simulator's own tests: all nodes share one SQLite database behind one lock.
+"""A toy database for testing the simulator itself: all nodes share one SQLite database behind one lock.
 
-It is strictly serializable by construction, supports enough SQL for the workloads, and sends frames to exercise the
-network. The `bug` argument injects a defect for the checkers to detect: "stale-read" (autocommit reads may see an old
-copy), "torn" (a transaction sometimes loses a write) or "lost-update" (transactions read a snapshot and take no
-lock).
+The lock makes it strictly serializable. It supports enough SQL for the workloads, and its nodes send each other
+messages only to exercise the simulated network. The `bug` argument injects a defect that the history checkers must
+detect:
+
+- "stale-read": an autocommit read may see an old copy of the database.
+- "torn": a transaction sometimes loses one of its writes.
+- "lost-update": transactions read from a snapshot and take no lock.
 """
 
 from __future__ import annotations

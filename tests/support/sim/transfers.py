@@ -6,8 +6,6 @@ from txndb.client import Connection
 
 
 def transfer(connection: Connection) -> None:
-    """Transfer an amount of 1 from account 1 to account 2 in two statements. The caller's COMMIT is the third
-    statement.
-    """
+    """Move an amount of 1 from account 1 to account 2 with two UPDATE statements. The caller must commit."""
     connection.execute("UPDATE account SET balance = balance - 1 WHERE id = 1")
     connection.execute("UPDATE account SET balance = balance + 1 WHERE id = 2")

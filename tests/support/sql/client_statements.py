@@ -38,7 +38,7 @@ COMMANDS = re.split(
     \dFd| \dP| \drds| \dX| \dE| \dtS pg_am| \lo_list""",
 )
 UNUSED_OID = "999999999"
-"""The replacement for unquoted oids, which differ from run to run."""
+"""An oid that no object has. Recorded queries use it in place of unquoted oids, which differ from run to run."""
 PGBENCH_RUNS = (
     "-i -I dtgv --unlogged-tables",
     "-i -I dtGvp",
@@ -49,8 +49,10 @@ PGBENCH_RUNS = (
 
 
 def _statements_of(program: str, *arguments: str) -> list[str]:
-    """Run a client program, and return the SQL that it sent, taken from the log messages that PostgreSQL echoes to
-    it.
+    """Run a PostgreSQL client program such as psql, and return the SQL statements that it sent.
+
+    The server is told to log every statement and to send its log messages to the client. The statements are then parsed
+    from the program's stderr.
     """
     variables = {"PGOPTIONS": "-c log_statement=all -c client_min_messages=log", "PGCLIENTENCODING": "UTF8"}
     run = subprocess.run(
@@ -84,7 +86,10 @@ def _run_pgbench(url: str) -> list[list[str]]:
 
 
 def psql_commands(records: Records) -> dict[str, list[str]]:
-    """Return the queries behind psql's backslash commands, with <OID> for a relation's quoted oid."""
+    """Return the recorded SQL queries that psql sends for each backslash command in `COMMANDS`.
+
+    Quoted oids of user-created objects, which differ from run to run, are replaced by '<OID>'.
+    """
     return dict(
         zip(COMMANDS, records.answers("clients/psql", COMMANDS, _run_psql, setup=SCHEMA), strict=True)
     )
@@ -95,6 +100,6 @@ def catalog_queries(records: Records) -> list[str]:
 
 
 def captured_statements(records: Records) -> list[str]:
-    """Return the statements with which pgbench initializes its tables, and runs its scripts in each protocol mode."""
+    """Return the distinct SQL statements that pgbench was recorded sending in the runs listed in `PGBENCH_RUNS`."""
     runs = records.answers("clients/pgbench", PGBENCH_RUNS, _run_pgbench)
     return list(dict.fromkeys(sql for run in runs for sql in run))

@@ -1,4 +1,4 @@
-"""Runs statements on sessions of a simulated cluster."""
+"""Helpers that run a statement on a DB-API connection to a simulated cluster, and return its rows or SQLSTATE."""
 
 from __future__ import annotations
 

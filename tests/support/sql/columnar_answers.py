@@ -1,4 +1,4 @@
-"""Query results in a form that can be compared between the row and columnar engines."""
+"""Runs a query with the columnar engine on or off, and returns its rows as text or its SQLSTATE for comparison."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ from txndb.errors import TxndbError
 from txndb.sql.session.session import Session
 
 Outcome = list[tuple[str | None, ...]] | tuple[str, ...]
-"""Either the table's sorted rows, or an error's SQLSTATE, message, detail, hint and context."""
+"""The result of a COPY FROM: the table's sorted rows, or the error's SQLSTATE, message, detail, hint and context."""
 
 TABLES = (
     "CREATE TABLE one (a text)",

@@ -11,7 +11,10 @@ from txndb.storage.duck import OPTIMIZER_PASSES, DuckConnection, DuckDatabase, S
 
 
 class DuckProbe:
-    """The most recently opened DuckDB database, and the queries that it has run successfully."""
+    """A test's access to the DuckDB database that a node opened most recently.
+
+    `answered` lists the queries that DuckDB ran successfully. The test can run them again with other optimizer passes.
+    """
 
     def __init__(self) -> None:
         self.database: DuckDatabase

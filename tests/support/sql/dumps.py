@@ -1,4 +1,4 @@
-"""A schema with every kind of object, and helpers that compare it with a restored copy."""
+"""Helpers for dump and restore tests: a script that creates every kind of object, and ways to compare databases."""
 
 from __future__ import annotations
 

@@ -78,7 +78,10 @@ class Database:
 
 
 async def new_session() -> Session:
-    """Open a session on a new database. Unlike `Database()`, the coroutine can be created outside an event loop."""
+    """Create an in-memory database, and return a session on it.
+
+    A synchronous test can write `run_async(new_session())`, whereas `Database()` needs a running event loop.
+    """
     return await Database().session()
 
 

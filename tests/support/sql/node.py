@@ -18,7 +18,10 @@ from txndb.txn.coordinator import Transaction
 DAY_US = 86_400_000_000
 
 fatal_errors: list[BaseException] = []
-"""The errors that would have stopped a node. A fixture fails the test that leaves any."""
+"""The fatal errors that test nodes have reported, on which a real node would exit.
+
+A fixture fails the test if this list is not empty afterward.
+"""
 
 
 class AdvanceableTime(AutoTime):
@@ -50,7 +53,10 @@ class MemoryNode(Node):
         )
         self.sql.statistics.refresher.on_time = lambda: None
         self.commits_to_fail = 0
-        """How many of the next transactions that write table rows are wounded just before they commit."""
+        """The number of upcoming commits to fail, counting only transactions that write table rows.
+
+        Each is aborted just before it commits, as if an older transaction had needed one of its locks (a "wound").
+        """
         self._closer: asyncio.Task[None] | None = None
 
     async def ensure_started(self) -> None:
@@ -72,8 +78,10 @@ class MemoryNode(Node):
 
 
 class _WoundableTransaction(Transaction):
-    """A transaction that is wounded (aborted) at commit if it wrote table data and `MemoryNode.commits_to_fail` is
-    positive.
+    """A transaction whose commit a test can make fail, by setting `MemoryNode.commits_to_fail`.
+
+    While that counter is positive, a transaction that wrote table rows is aborted just before it commits, as if it had
+    lost a lock conflict (a "wound").
     """
 
     def __init__(self, node: MemoryNode, age: tuple[Timestamp, bytes] | None) -> None:

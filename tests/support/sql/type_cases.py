@@ -1,16 +1,19 @@
-"""Parses and evaluates the cases in `tests/sql/types/tables`. Each line has an expression and PostgreSQL's answer.
+"""Parses and evaluates the expression test cases in `tests/sql/types/tables`.
+
+Each line has an operator, function, cast or aggregate with its arguments, and after `->` PostgreSQL's result:
 
     op + ; int4 '1' ; int4 '2' -> integer: 3
     fn round ; numeric '2.5' -> numeric: 3
     cast varchar(3) ; text 'abcd' -> character varying: abc
     agg sum ; int4 '1' '2' NULL -> bigint: 3
 
-Arguments are separated by ` ; `; each is a type and a literal, `unknown` is an untyped literal, NULL is NULL. A prefix
-operator has one argument; ␤ is a newline. An aggregate's argument has one literal per row. The answer is the result's
-type and text (`NULL` for NULL), or `error SQLSTATE: message`.
+Arguments are separated by ` ; `. Each is a type followed by a literal or NULL. The type `unknown` marks an untyped
+literal, and ␤ stands for a newline. A prefix operator has one argument, and an aggregate's argument has one literal per
+row. The result is a type and a value as text (`NULL` for NULL), or `error SQLSTATE: message`.
 
-`evaluate` computes a line's answer with txndb, `Case.sql` is the same expression for PostgreSQL. Where
-PostgreSQL 15 is installed the tests ask it for every answer; `make records` rewrites the tables from it.
+`evaluate` computes a line's result with txndb, and `Case.sql` is the same expression as a query for PostgreSQL. If
+PostgreSQL 15 is installed, the tests also check every result against it. `make records` rewrites the files with its
+results.
 """
 
 from __future__ import annotations
@@ -38,11 +41,13 @@ from txndb.sql.types.core import UNKNOWN
 from txndb.sql.types.zones import zone_by_name
 
 NOW_US = 757_382_400_000_000
-"""2024-01-01 00:00 UTC."""
+"""The fixed current time of the test cases: 2024-01-01 00:00 UTC, in microseconds since 2000-01-01."""
 
 CALL_S_MAX: Final = 1.0
-"""The CPU time limit for one expression, because a slow one would block the node's only core thread. The slowest case
-normally takes a tenth of this.
+"""The CPU time limit, in seconds, for evaluating one test expression.
+
+A node runs all statements on one thread, so a slow built-in function would stall it. The slowest test case normally
+takes a tenth of this limit.
 """
 
 _LITERAL = re.compile(r"NULL|'((?:[^']|'')*)'")
@@ -102,7 +107,11 @@ def _argument(text: str) -> Argument:
 
 
 class Context(EvalContext):
-    """An evaluation context that tracks, in `repeated_s`, the time spent on recomputing values as a cross-check."""
+    """An evaluation context that also measures the CPU time of the harness's own cross-checks.
+
+    The harness computes many values twice, by different methods, and compares them. `repeated_s` adds up the time of
+    the second computations, so that it is not counted in the expression's own time.
+    """
 
     repeated_s = 0.0
 
@@ -198,7 +207,11 @@ def _call(resolved: Any, types: list[SqlType], values: list[Any], ctx: Context) 
 
 
 def _evaluate_both_ways(computed: Any, values: list[Any], ctx: Context) -> Any:
-    """Evaluate a function, operator or cast directly, and check that its inlined Python code gives the same result."""
+    """Call the implementation of a built-in function, operator or cast on `values`, and return the result.
+
+    Some built-ins also have a Python source template, which the query compiler inlines instead of the call. Assert that
+    the template gives the same value or error.
+    """
     expected = _outcome(lambda: computed.fn(ctx, *values) if computed.needs else computed.fn(*values))
     if computed.source is not None:
         with ctx.repeating():

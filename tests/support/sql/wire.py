@@ -27,8 +27,10 @@ REGCLASS_OID = 2205
 
 
 class Statement(msgspec.Struct, frozen=True):
-    """One line of a SQL test file. `known` marks a known deviation from PostgreSQL: "refused", "differs" or ""
-    (none).
+    """One statement of a SQL test file, with its parameters and COPY data.
+
+    `known` is "refused" if txndb is known not to support the statement, "differs" if its result is known to differ from
+    PostgreSQL's, and otherwise empty.
     """
 
     line: int
@@ -43,7 +45,9 @@ class Statement(msgspec.Struct, frozen=True):
         return [mode for mode in MODES if self.fits(mode)]
 
     def fits(self, mode: str) -> bool:
-        """Whether the mode can send this line. Parameters need the extended protocol, and multiple statements need
+        """Return whether the statement can be sent in the protocol mode "simple", "extended" or "binary".
+
+        Parameters need the extended protocol, which the last two modes use. A line with several SQL statements needs
         the simple protocol.
         """
         if mode == "simple":
@@ -128,7 +132,7 @@ _LEFTOVER_QUERIES = {
     + _IN_PUBLIC,
     b"COLLATION": b"SELECT quote_ident(collname) FROM pg_collation WHERE coll" + _IN_PUBLIC,
 }
-"""For each kind of object other than tables, a query that lists the objects that a section left behind."""
+"""For each kind of object other than tables, a query that lists the user-created ones. `Client.reset` drops them."""
 
 
 class Client:

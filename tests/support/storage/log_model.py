@@ -1,4 +1,4 @@
-"""A plain model of the Raft log's contents, and a driver that applies the same random steps to model and log."""
+"""A reference model of the on-disk Raft log, and a driver that makes the same random changes to model and log."""
 
 from __future__ import annotations
 
@@ -113,11 +113,11 @@ class Driver:
         self.options = options
         self.log = RaftLog.open(disk, STORE_ID, create=True, rand_bytes=rng.randbytes, options=options)
         self.now = LogModel.new()
-        """The state including all queued changes."""
+        """The expected contents of the log, including the changes that have not been flushed yet."""
         self.durable = LogModel.new()
-        """The state as of the last completed flush."""
+        """The expected contents of the log as of the last completed flush, which must survive a crash."""
         self.in_flight: LogModel | None = None
-        """The state that the flush in flight will make durable, or None if no flush is in flight."""
+        """The contents that the log will have on disk when the current flush completes, or None if none is running."""
 
     def step(self) -> None:
         """Make one random change to both the Raft log and the reference model, without flushing the log."""

@@ -1,8 +1,8 @@
-"""A fake gateway with a manual clock, one node and scripted leaseholders.
+"""Fakes for unit tests of the transaction coordinator: its node (the gateway), a clock and the leaseholders.
 
-`Leaseholders` stands in for every range. By default each request succeeds: locks are granted with the token
-`t<range>`, and nothing is stored. A test overrides responses with `script`, and splits ranges with `split`. `log` has
-one line for each request received.
+`Leaseholders` answers the requests to every range. By default each request succeeds and nothing is stored. Locks are
+granted with a lock token (the id of a lock table entry) such as `t1` for range 1. A test overrides responses with
+`script`, and splits ranges with `split`. `log` has one line for each request received.
 """
 
 from __future__ import annotations
@@ -30,7 +30,10 @@ from txndb.txn.upgrades import LostUpgrades
 
 START_US = 1_000_000_000
 Answer = api.Response | Exception | Callable[[Any], api.Response | None]
-"""A scripted response. If a callable returns None, the request stays unanswered."""
+"""A fake leaseholder's reaction to a request: a response, an exception to raise, or a function of the request.
+
+If the function returns None, the request stays unanswered.
+"""
 
 
 class ManualClock:
