@@ -53,8 +53,8 @@ class Clock:
         self.contradicted = False
         """Whether most members' clocks contradict this one (`txndb.cluster.clocks.watch`)."""
         self.placed = True
-        """False while a starting node has not yet determined whether it runs on the same host clock as before
-        (`txndb.cluster.members.host_clock`).
+        """False while the node has not confirmed that it is on the host whose clock the members share, as during a
+        start (`txndb.cluster.members.host_clock`). The node does not serve meanwhile.
         """
         self._last = Timestamp(0)
 

@@ -29,7 +29,10 @@ LOCKS_SEEN: Final = 256
 
 
 class ActivityRequest(msgspec.Struct, frozen=True):
-    """A request for a node's activity or, with `process_id`, a signal. It names its target, as addresses get reused."""
+    """Asks another node to list its sessions and locks or, if `process_id` is set, to cancel or terminate a session.
+
+    It names the intended cluster and node, because a different node may have taken over the address.
+    """
 
     cluster_id: bytes
     to: int

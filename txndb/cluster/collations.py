@@ -1,6 +1,6 @@
-"""Runs a node's checks of collated indexes, compares its ICU library with its peers', and reports what differs.
+"""Detects indexes whose order does not match this node's ICU collations, and nodes with different ICU libraries.
 
-A cluster whose tables have no ICU collation only reads its catalog once.
+Both are reported as health problems. If no table uses an ICU collation, the only cost is one read of the catalog.
 """
 
 from __future__ import annotations
@@ -28,14 +28,16 @@ _NAMED_MAX: Final = 8
 
 
 class CollationReport(msgspec.Struct, frozen=True, array_like=True):
-    """A node's ICU library, and the number of indexes that are outdated there."""
+    """A node's ICU library fingerprint, and the number of indexes whose order does not match that library."""
 
     library: str
     outdated_count: int
 
 
 class CollationMonitor:
-    """Watches the collations of one node."""
+    """Periodically checks collated indexes against this node's ICU library, and compares that library with
+    its peers'.
+    """
 
     def __init__(self, node: NodeRole, services: SqlServices) -> None:
         self._node = node
@@ -49,12 +51,14 @@ class CollationMonitor:
         node.member_calls.answer(_SUBJECT, bool, self._on_question)
 
     def on_catalog(self, catalog: Catalog) -> None:
-        """Take note of a catalog that the node has loaded."""
+        """Remember the newest catalog that the node has loaded, whose indexes the next check examines."""
         if catalog.version > self._newest_catalog.version:
             self._newest_catalog = catalog
 
     async def before_session(self) -> None:
-        """Wait until a sample of each index without a fingerprint has been checked."""
+        """Before a session starts, spot-check the order of each collated index that has no stored collation
+        fingerprint.
+        """
         self._check.observe(self._newest_catalog)
         await self._check.check_samples()
 
@@ -135,13 +139,17 @@ class CollationMonitor:
         return len(self._check.outdated)
 
     def has_better_peer(self) -> bool:
-        """Whether another node can use the indexes that are outdated here."""
+        """Whether some indexes do not match this node's ICU library, while a peer with another library can use them
+        all.
+        """
         return self.outdated_count > 0 and any(
             not report.outdated_count for report in self._differing_peers().values()
         )
 
     def troubles(self) -> dict[str, str]:
-        """Describe the mismatches for `Health`."""
+        """Return health warnings, by name, about indexes that do not match this node's collations and differing ICU
+        libraries.
+        """
         troubles = {}
         if outdated := self._check.outdated:
             names = ", ".join(outdated[:_NAMED_MAX])

@@ -13,12 +13,15 @@ from txndb.versions import Since
 
 
 def infer_left_host(error_bound_us: int) -> bool:
-    """Infer `off_host` for an identity or a join response without that field. Only a shared clock has no error."""
+    """Infer whether the cluster spans several hosts, for an old identity or join response without `off_host`.
+
+    The clock error bound can be zero only while all members share one host's clock.
+    """
     return error_bound_us > 0
 
 
 def infer_settled_bound_us(latest_bound_us: int, *, left_host: bool) -> int:
-    """Infer `settled_us` for an identity without that field."""
+    """Infer the clock error bound that all members are known to use, for an old identity without `settled_us`."""
     return latest_bound_us if left_host else 0
 
 
@@ -46,8 +49,10 @@ def buffers_whole_snapshots(version: int) -> bool:
 
 
 def limit_split_discount(version: int, discount: int) -> int:
-    """Return the divisor for the size of old row versions when a range is weighed for a split. They count in full
-    while a snapshot of the range has to fit into memory."""
+    """Return the number by which the size of old row versions is divided when deciding whether to split a range.
+
+    It is 1, instead of `discount`, in old clusters, where a Raft snapshot of the range has to fit into memory.
+    """
     return 1 if buffers_whole_snapshots(version) else discount
 
 
@@ -55,6 +60,9 @@ def limit_split_discount(version: int, discount: int) -> int:
 
 
 def protection_expiry(version: int, backup_threshold: Timestamp) -> Timestamp:
-    """Return the timestamp below which all protected timestamps have expired. It is 0 once the cluster has jobs, whose
-    protection never expires. In older clusters, all protection ends at the threshold for backups."""
+    """Return the timestamp below which no protected timestamp can still be in force.
+
+    It is 0 in clusters that support jobs, because a job's protection never expires. In older clusters every protection
+    expires at `backup_threshold`, the limit for retaining versions for incremental backups.
+    """
     return Timestamp(0) if version >= Since.JOBS else backup_threshold

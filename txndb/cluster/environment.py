@@ -62,8 +62,10 @@ class Transport(Protocol):
         """Stop dialling a member that has left permanently."""
 
     def reachable_us(self, node: NodeId) -> int:
-        """Return how long the connection to a peer has been up if its machine acknowledges what is sent, however busy
-        its process is. Otherwise return 0."""
+        """Return how long the connection to a peer has been up, or 0 if its machine is not acknowledging the data sent.
+
+        The result does not depend on how busy the peer's process is.
+        """
 
     def send(self, to: NodeId, payload: bytes) -> None:
         """Queue one frame; never blocks, drops it when the peer is down or its queue is full."""
@@ -93,7 +95,7 @@ class Environment(Protocol):
     """Runs the engine's syncs and checkpoints."""
     log_disk: Disk
     is_volatile: bool
-    """Whether the log and the engine end with the process, so that nothing need wait for a flush."""
+    """Whether the Raft log and the engine are in memory only, so that there is no need to wait for a flush."""
     rand: Rand
     page_cache_bytes: int
     """The size of the cache of scanned pages. It is known once the engine is open."""

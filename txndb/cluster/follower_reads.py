@@ -25,8 +25,10 @@ PAST_US: Final = 2_000_000
 REMIND_US: Final = 3_000_000
 """How often the leaseholder is reminded to close timestamps during historical reads: the lease may have moved."""
 LAG_US: Final = 4_000_000
-"""The lag of `follower_read_timestamp()` beyond the clock error. It allows for closing once a second, and an election
-or two."""
+"""How far `follower_read_timestamp()` lags behind the present, in addition to the clock error.
+
+It leaves time for the leader to close a timestamp, which happens once a second, and for an election or two.
+"""
 
 
 class FollowerReads:
@@ -66,7 +68,7 @@ class FollowerReads:
         return Timestamp(clock.earliest() - make_timestamp(LAG_US + 2 * clock.error_bound_us))
 
     async def newest(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
-        """The newest timestamp at which these keys can be read without a leaseholder."""
+        """Return the newest timestamp at which followers can serve reads of all these key spans."""
         node = self._node
         at = node.clock.earliest()
         deadline_us = node.sender.deadline_us()
@@ -84,7 +86,10 @@ class FollowerReads:
         return at
 
     def _nearest(self, descriptor: RangeDescriptor) -> NodeId | None:
-        """Return the node of the nearest replica. Each gateway breaks ties differently."""
+        """Return the node whose replica of the range shares the most locality tiers with this node.
+
+        Each gateway breaks ties differently, to spread the load.
+        """
         node = self._node
         own_tiers = {f"{key}={value}" for key, value in node.options.locality.items()}
         holders = [

@@ -1,7 +1,8 @@
-"""Whether this node can serve, and what is wrong with the cluster as seen from here.
+"""Reports whether this node can serve, and the cluster's problems as this node sees them.
 
-A member counts as away when it has not answered for some seconds: a stopped process keeps its connections. Ranges are
-judged by where their replicas are, so that none is woken. Each problem is logged when it begins, changes and ends.
+A member counts as away when it has not answered for some seconds. Its connection state is not enough, because a
+suspended process keeps its connections. A range's health is inferred from which of its replicas' nodes are away, so
+that no quiescent range is woken. Each problem is logged when it begins, changes and ends.
 """
 
 from __future__ import annotations
@@ -45,7 +46,9 @@ def _format_range_ids(ranges: Sequence[RangeDescriptor]) -> str:
 
 
 class Health:
-    """Monitors the cluster from one node. `silent_since_us` has the members that do not answer."""
+    """Monitors the cluster from one node. `silent_since_us` tells since when each unresponsive member has
+    not answered.
+    """
 
     def __init__(
         self, node: NodeRole, silent_since_us: Mapping[NodeId, int], collations: CollationMonitor

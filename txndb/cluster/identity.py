@@ -19,7 +19,10 @@ MEMBERS_KEY = store_key(b"members")
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True):
-    """The identity of a store. Each start syncs it before it sends anything, and `incarnation` names the process."""
+    """The persistent identity of a data directory: its cluster and node ids, clock error bound and cluster version.
+
+    Every start increments `incarnation` and syncs it before sending anything, so that it identifies the process.
+    """
 
     store_id: bytes
     cluster_id: bytes
@@ -28,7 +31,7 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
     error_bound_us: int
     latest_bound_us: int
     off_host: bool | None = None
-    """Whether members have stopped sharing a clock (`left_host`). None in identities written before this field."""
+    """Whether the members no longer share one host's clock, or None in old identities. Read it through `left_host`."""
     settled_us: int | None = None
     """The value of `settled_bound_us`. None in identities written before this field."""
     host_id: str | None = None
@@ -58,8 +61,10 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NewerIdentity(msgspec.Struct, frozen=True, array_like=True):
-    """The stored form of an identity that has promised a version above 1. A binary of version 1 knows nothing of
-    versions, but cannot decode this, and so does not start."""
+    """The stored form of an identity whose store requires a cluster version above 1.
+
+    A version 1 binary has no version check, but it cannot decode this wrapper, and so refuses to start.
+    """
 
     needs: str
     version: int

@@ -1,5 +1,7 @@
-"""Nodes that are processes of one machine (`txndb start --processes`). They fail together, so they count as one place
-for a replica (rule G16). Each names its machine in the last tier of its locality. Any other node counts as a machine.
+"""Groups nodes by machine, so that a range's replicas are placed on different machines (rule G16).
+
+The nodes that `txndb start --processes` runs on one machine fail together. Each of them names its machine in the last
+tier of its locality. A node without that tier counts as a machine of its own.
 """
 
 from __future__ import annotations

@@ -152,7 +152,7 @@ class Node:
 
     @property
     def policy(self) -> Policy:
-        """The cluster's policy, as far as this node knows it."""
+        """This node's copy of the cluster-wide placement settings: zones, cluster settings and decommissioned nodes."""
         return self.placement.keeper.policy
 
     # -- lifecycle -----------------------------------------------------------------------------------------
@@ -222,7 +222,10 @@ class Node:
             await self._reconcile()
 
     async def _reconcile(self) -> None:
-        """Reconcile the log and the engine, which may be one step apart (rules P3–P5)."""
+        """Make the Raft log and the storage engine consistent after a restart (rules P3–P5).
+
+        A crash may have interrupted an operation that writes to both.
+        """
         reconcile_store(self.engine, self.store.log)
         await self.env.engine_io.run(self.engine.sync)
         await self.store.flush_loop.flush()
@@ -329,8 +332,11 @@ class Node:
         await self._take_identity(identity, fresh=True, initial_data=members_batch(response.members))
 
     async def _wait_until_serving(self) -> None:
-        """Wait until range 1 answers, after which the node can find and serve everything, and until its clock can be
-        trusted, which may be synchronized only some time after the machine's start."""
+        """Wait until range 1 answers and this node's clock is within the error bound.
+
+        Range 1 is needed to locate all other ranges. The clock may be synchronized only some time after the machine's
+        start.
+        """
         key = b"\x08"
         answer = None
         while not isinstance(answer, api.Description):  # any other answer has corrected the route
@@ -367,7 +373,7 @@ class Node:
         self.split_queue.on_policy()
 
     async def close(self) -> None:
-        """Stop all work; the log is attested, the engine synced and closed."""
+        """Stop all background tasks, and sync and close the Raft log and the storage engine."""
         if self._closed:
             return
         self._closed = True
@@ -388,8 +394,11 @@ class Node:
         self.engine.close()
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
-        """Run a coroutine as a task of this node. An unhandled error ends the node. Closing the node cancels the task,
-        even one spawned after that: a task that asks for an outcome would delay the shutdown by a minute."""
+        """Run a coroutine as a task of this node. An unexpected error in it is fatal to the node.
+
+        Closing the node cancels its tasks, including those spawned afterwards. Otherwise a task that waits for a
+        transaction's outcome could delay the shutdown by a minute.
+        """
         context = copy_context()
         context.run(TENANT.set, None)  # a catalog lease must not wait for the tenant that needed it first
         task = asyncio.get_running_loop().create_task(work, name=name, context=context)
@@ -418,7 +427,9 @@ class Node:
         return 0 if route is None else route.descriptor.range_id
 
     def begin(self, age: tuple[Timestamp, bytes] | None = None) -> Txn:
-        """Start an attempt."""
+        """Start a read-write transaction. A retry passes the `age` of its first try, to keep its priority in lock
+        conflicts.
+        """
         return Transaction(self, age)
 
     def snapshot(self, at: Timestamp | None = None) -> Snapshot:
@@ -431,7 +442,7 @@ class Node:
         return self.identity.version
 
     def next_counter(self) -> int:
-        """A number for an attempt id."""
+        """Return the next value of the counter that makes this process's transaction attempt ids unique."""
         self._attempt_counter += 1
         return self._attempt_counter
 
@@ -442,7 +453,7 @@ class Node:
         self.transactions.pop(attempt.meta.attempt, None)
 
     def cleanups(self) -> list[asyncio.Task[None]]:
-        """Return the tasks that release the locks of attempts that have ended on this node."""
+        """Return the running tasks that release the locks of this node's finished transactions."""
         return [attempt.cleanup for attempt in self.transactions.values() if attempt.cleanup is not None]
 
     def call_local(

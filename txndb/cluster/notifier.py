@@ -1,10 +1,11 @@
-"""NOTIFY between nodes: what a session sends here reaches the listeners of every other node, once and in order.
+"""Delivers NOTIFY messages from this node's sessions to the listeners on all other nodes, once and in order.
 
-Each node numbers what it sends to all. It repeats its last number to the members that it probes, and on a new
-connection. A node that finds a gap asks for the missing messages.
+Each node gives its messages consecutive sequence numbers. It repeats its latest number to the members that its failure
+detector probes, and on each new connection. A node that finds a gap asks for the missing messages.
 
 Invariants:
-1. A node delivers what another one sent in the order of its numbers, each once.
+
+1. A node delivers another node's messages in the order of their numbers, each once.
 2. A peer misses a message in only three cases: it stays unreachable while `RETAINED_MAX` further messages or
    `RETAINED_BYTES` are sent, it had never connected to the sender before, or the sender stops before reaching it.
 """
@@ -41,7 +42,9 @@ class Notifier:
         self._delivered: dict[NodeId, tuple[int, int]] = {}
         """For each sender: its incarnation, and the number up to which everything was delivered."""
         self._resend_requests: dict[NodeId, int] = {}
-        """For each sender: the number from which it was asked to resend, until it does or some time has passed."""
+        """For each sender, the sequence number from which it was last asked to resend. This suppresses duplicate
+        requests until the message arrives or `on_time` runs.
+        """
 
     def _send(self, database_id: int, notifications: list[Notification]) -> None:
         if self._node.identity.version < Since.NOTIFY:

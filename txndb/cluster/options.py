@@ -47,8 +47,9 @@ class RaftOptions(msgspec.Struct, frozen=True):
 
     @property
     def recent_log_bytes(self) -> int:
-        """The size of the recent part of the store's log. A range with older entries is truncated, however few it
-        has.
+        """How many bytes at the end of the node's Raft log count as recent.
+
+        A range that has entries older than that is truncated, however few entries it has.
         """
         return self.log_bytes_max // 8
 
@@ -71,4 +72,4 @@ class NodeOptions(msgspec.Struct, frozen=True):
     new_replica: Callable[..., Replica] = Replica
     """The factory of replicas. The simulator substitutes instrumented ones."""
     policy: Policy = Policy()
-    """The policy that applies until an operator changes it."""
+    """The placement settings that apply until an operator changes them."""

@@ -61,15 +61,17 @@ class DecommissionStage(enum.IntEnum):
     DECOMMISSIONING = 1
     """Its leases and replicas move away. It can still be recommissioned."""
     STOPPING = 2
-    """It holds nothing, and lets its clients finish."""
+    """The node has no replicas left, and is letting its clients finish before it stops."""
     REFUSED = 3
-    """A member that knows this ignores the node's messages."""
+    """Members ignore the node's messages as soon as they learn of this stage."""
     DECOMMISSIONED = 4
-    """Every serving member knows that it is refused, so nothing waits for it any more."""
+    """Every member that is not dead ignores the node, so it is removed from the member list and nothing
+    waits for it.
+    """
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """The whole policy. Of two policies, the one with the higher version wins."""
+    """All cluster settings and zones, and the nodes that are drained or leaving. A higher `version` is newer."""
 
     version: int = 0
     settings: ClusterSettings = ClusterSettings()
@@ -77,7 +79,7 @@ class Policy(msgspec.Struct, frozen=True):
     tables: dict[int, TableZone] = {}
     stages: dict[NodeId, DecommissionStage] = {}
     drained: dict[NodeId, int] = {}
-    """The incarnations that must hold no leases. A restart ends the drain."""
+    """The drained nodes, which must hold no leases, each with its incarnation, so that a restart ends the drain."""
 
     def stage(self, node: NodeId) -> DecommissionStage:
         """Return a member's stage of decommissioning."""
@@ -106,5 +108,7 @@ class Policy(msgspec.Struct, frozen=True):
             return self.default
 
     def boundaries(self) -> list[bytes]:
-        """The keys at which a range must begin, ascending."""
+        """Return the sorted keys at which ranges must be split: the start and end of each table that has
+        its own zone.
+        """
         return sorted({table_prefix(table_id + after) for table_id in self.tables for after in (0, 1)})

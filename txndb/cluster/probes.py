@@ -1,5 +1,8 @@
-"""Carries probes for deadlocks (rule K9, `txndb.ranges.deadlocks`): from a leaseholder to the gateway of a holder, and
-from there to the range in which that transaction waits. A probe that finds a stale route is dropped, and renewed."""
+"""Routes the probes that detect deadlocks (rule K9, `txndb.ranges.deadlocks`).
+
+A probe goes from a leaseholder to the gateway of a transaction that holds a lock, and from there to the range in which
+that transaction is waiting. A probe that follows a stale route is dropped, and a new one is sent later.
+"""
 
 from __future__ import annotations
 

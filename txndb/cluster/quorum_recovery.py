@@ -36,12 +36,15 @@ from txndb.versions import Since
 LEAP: Final = 1_000_000
 SEQUENCES_LEFT_OUT: Final = 16
 NUMBERS_LEFT_OUT: Final = {NEXT_ID_KEY: 1_000_000, ROWID_KEY: 1 << 40}
-"""How far counters jump. Other ranges may hold rows under ids whose allocation was lost. If these were reused, a new
-table would show a lost table's rows, and a new row would take the hidden key of an old one."""
+"""How far recovery advances the counters of catalog object ids and hidden row ids.
+
+Other ranges may hold rows under ids whose allocation was lost. If these were reused, a new table would show a lost
+table's rows, and a new row would take the hidden key of an old one.
+"""
 
 
 class UnavailableRange(NamedTuple):
-    """A range without a quorum, as this store has it."""
+    """A range that has lost its quorum, and the state of this store's replica of it."""
 
     descriptor: RangeDescriptor
     newest_ts: Timestamp
@@ -49,12 +52,14 @@ class UnavailableRange(NamedTuple):
     unapplied_count: int
     prepared_count: int
     left_because: str
-    """Why it is not recovered here; empty if it is."""
+    """Why this node will not recover the range, or "" if it will."""
 
 
 class QuorumRecovery:
-    """Recovers the ranges of one store, with blocking calls. `chosen` selects exactly these ranges, even if another
-    node should recover them."""
+    """Recovers the ranges of one stopped node that have lost their quorum with the `lost` nodes. All calls block.
+
+    If `chosen` lists range ids, only those are recovered, even where another survivor would normally recover them.
+    """
 
     def __init__(
         self, env: Environment, engine: Engine, lost: Collection[NodeId], chosen: Collection[int] = ()
@@ -107,7 +112,7 @@ class QuorumRecovery:
         return unavailable
 
     def ranges_without_state(self) -> list[RangeDescriptor]:
-        """Ranges without a quorum that have no state here, as far as this store knows of them."""
+        """Return the ranges in the local meta index that have lost their quorum and have no data on this node."""
         lost = (
             descriptor for descriptor in self._read_meta_index() if not self._has_quorum(descriptor.config)
         )

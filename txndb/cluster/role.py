@@ -35,7 +35,7 @@ class PeriodicWork(Protocol):
         """Called about once a second."""
 
     async def collect_garbage(self) -> None:
-        """Delete some of what dropped tables left behind."""
+        """Delete a limited amount of the data of dropped tables and indexes."""
 
     def shared_snapshots(self) -> list[int]:
         """Return the timestamps of the snapshots that this node's sessions have exported or imported."""
@@ -51,9 +51,13 @@ class NodeRole(HoldingNode, KV, Protocol):
     live_peers: dict[NodeId, None]
     """The peers that are connected."""
     introduced: dict[NodeId, None]
-    """The peers that have sent their member list. A node that is still joining has no address to answer to."""
+    """The peers that have sent their member list, which shows that they have finished joining and can
+    answer messages.
+    """
     transactions: dict[bytes, Attempt]
-    """The attempts this node is the gateway of (K5)."""
+    """The read-write transactions that this node coordinates, by attempt id. Any that is not listed loses its locks
+    (K5).
+    """
 
     @property
     def identity(self) -> Identity:
@@ -65,7 +69,7 @@ class NodeRole(HoldingNode, KV, Protocol):
 
     @property
     def sql(self) -> PeriodicWork:
-        """The SQL side."""
+        """The SQL layer's periodic work."""
 
     def retire(self) -> None:
         """Stop this node, because it is decommissioned."""

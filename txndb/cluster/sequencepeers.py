@@ -1,4 +1,7 @@
-"""Carries requests about sequence blocks between nodes (`txndb.sql.executor.sequence_cache.Peers`)."""
+"""Carries requests between nodes about the blocks of sequence values that each has cached.
+
+It implements `txndb.sql.executor.sequence_cache.Peers`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The SQL side of a node: sessions, the compiler of scan programs, administration, and the first rows of a cluster."""
+"""A node's SQL layer: it opens sessions, runs administration and periodic work, and writes a new cluster's catalog."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ from txndb.versions import Since
 
 RANDOM_BITS = 53
 GARBAGE_CHUNKS_MAX = 200
-"""The most chunks of 2,000 keys per round, which is about ten seconds of work a minute."""
+"""The most chunks of 2,000 keys of dropped tables to delete per round. That is about ten seconds of work a minute."""
 READ_RETRY_S = 0.05
 
 
@@ -62,7 +62,9 @@ class SqlNode:
         self.control = Control(node, placement, follower_reads)
         self._collecting = self._started = False
         self._bucket_starts: set[bytes] = set()
-        """The buckets that are known to begin a range."""
+        """The start keys of hash-sharded index buckets at which a range is known to begin, so that no split
+        is needed.
+        """
         self.compile_program: ProgramCompiler = scan_spec.ProgramCompiler()
         rand = node.env.rand
         time = node.env.time
@@ -102,9 +104,9 @@ class SqlNode:
         return catalog
 
     async def start(self) -> None:
-        """Write the first rows of a cluster that has none: a new one, or one whose first start was cut short.
+        """Write the initial catalog if the cluster has none, because it is new or its first start was interrupted.
 
-        It waits for a quorum, and for the clocks to agree.
+        This waits until a quorum is available and the clocks agree.
         """
         while True:
             try:
@@ -182,7 +184,10 @@ class SqlNode:
         self.leases.on_message(sender, item.payload)
 
     async def collect_garbage(self) -> None:
-        """Delete some of what dropped tables left behind; the leader of range 1 calls this periodically."""
+        """Delete a limited amount of the data of dropped tables. The leader of range 1 calls this periodically.
+
+        It also migrates stored definitions, and splits hash-sharded indexes at their buckets.
+        """
         if self._collecting:
             return
         self._collecting = True

@@ -21,7 +21,9 @@ _RESET: Final = "reset statements"
 
 
 class StatisticsPeers:
-    """Runs the refresher, tells other nodes when statistics were stored, and collects their statements."""
+    """Keeps table statistics refreshed, tells peers when new ones are stored, and collects peers' statement
+    statistics.
+    """
 
     def __init__(self, node: NodeRole, services: SqlServices, detector: FailureDetector) -> None:
         self._node = node

@@ -1,4 +1,4 @@
-"""Switches the recorders of all nodes on for a traced statement, and collects their spans."""
+"""Starts tracing on all nodes for a statement, and collects the spans that they recorded."""
 
 from __future__ import annotations
 

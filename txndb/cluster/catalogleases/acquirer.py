@@ -46,7 +46,10 @@ class Acquisition:
     oldest_waiter: Age | None = None
 
     def is_younger_than(self, age: Age) -> bool:
-        """Return whether a transaction of this age must restart the acquisition instead of waiting for it."""
+        """Return whether this acquisition has a lower wound-wait priority than a transaction of the given age.
+
+        Such a transaction restarts the acquisition with its own age, instead of waiting for it.
+        """
         own_age = self.on_behalf_of or self.txn_age
         return own_age is None or age < own_age
 
@@ -86,7 +89,10 @@ class Acquirer:
         return running
 
     async def wait(self, age: Age | None) -> None:
-        """Join or start an acquisition, and wait until it ends or is restarted. It may not have yielded a lease."""
+        """Wait until the running acquisition ends or is restarted, starting one if necessary.
+
+        The caller must check again for a lease, because the acquisition may have ended without one.
+        """
         if self.is_stopped:
             raise UnavailableError("the node is stopping")
         acquisition = self.start_for(age)
@@ -137,7 +143,10 @@ class Acquirer:
             raise RetryError("the catalog is no longer readable at the lease's commit timestamp") from error
 
     async def _write_row(self, txn: Txn) -> tuple[LeaseRow, int]:
-        """Fix the number and expiry under the row's exclusive lock (D3). Return the row and the catalog version."""
+        """Lock this node's lease row and write the next lease number and a new expiry to it (D3).
+
+        Return the new row and the current catalog version.
+        """
         node = self._node
         (version,) = await txn.get([VERSION_KEY], Lock.SHARED)
         if version is None:
@@ -161,7 +170,10 @@ class Acquirer:
             await asyncio.wait([self._running.task])
 
     async def shorten_lease(self, expiry: Timestamp) -> None:
-        """Try once to lower the expiry in this process's lease row. The lease must have no users after `expiry`."""
+        """Try once to lower the expiry stored in this node's lease row, so that DDL does not wait for an unused lease.
+
+        The caller must ensure that no transaction uses the lease after `expiry`.
+        """
         node = self._node
 
         async def shorten(txn: Txn) -> None:

@@ -57,7 +57,7 @@ class HolderCalls:
         self._pending: dict[int, PendingCall] = {}
 
     async def ask_for_older_users(self, holder: NodeId, make_request: MakeRequest) -> OlderUsers:
-        """Ask a holder once whether the DDL would have to wait."""
+        """Ask a node once whether a transaction older than the DDL uses an object that the DDL changes."""
         with self._open_call(holder, make_request) as call:
             reply = await self._send(call)
         if not isinstance(reply, InUseReply):
@@ -67,7 +67,11 @@ class HolderCalls:
     async def ask_to_end_lease(
         self, ddl: Transaction, holder: NodeId, row: LeaseRow, make_request: MakeRequest
     ) -> Timestamp:
-        """Ask until the holder returns its lease or the lease expires. Return its `used_ts` or its expiry (D4)."""
+        """Ask another node to end its lease, repeating the request until it replies or the lease expires.
+
+        Return the timestamp that the DDL must commit above: the last use that the node reports, or else the lease's
+        expiry (D4).
+        """
         node = self._node
         since_us = node.env.time.monotonic_us()
         with self._open_call(holder, make_request) as call:

@@ -53,11 +53,18 @@ async def serve_revoke(users: Users, message: Revoke) -> Timestamp:
 
 
 def revoked_leases_to_renew(table: LeaseTable, before_us: int) -> list[HeldLease]:
-    """Return the revoked leases that expire before this wall time. Their older users need a renewal (invariant 6)."""
+    """Return the revoked leases that expire before the wall time `before_us`.
+
+    Transactions older than the revoking DDL may still be using them, and need a renewal in order to commit (invariant
+    6).
+    """
     return [lease for lease in table.revoked if physical_us(lease.not_after) < before_us]
 
 
 def lease_to_reinstate(table: LeaseTable, version: int) -> HeldLease | None:
-    """Return the revoked lease on the version that a renewal has found, if any. The DDL that revoked it has lost, so
-    the lease can become current again (invariant 6)."""
+    """Return the revoked lease on catalog version `version`, if any.
+
+    If a renewal finds the version unchanged, the DDL that revoked the lease did not commit, so the lease can become
+    current again (invariant 6).
+    """
     return next((lease for lease in table.revoked if lease.catalog.version == version), None)

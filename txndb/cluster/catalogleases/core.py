@@ -1,4 +1,7 @@
-"""Hands out shares of a node's catalog lease to its sessions, and decides when to renew the lease."""
+"""The sessions' interface to the node's catalog lease, and the timer that renews the lease.
+
+Each transaction gets a *share* of the lease: a `UserLease`, which tracks the catalog objects that it uses.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,10 @@ class NodeLeases:
     # -- for sessions --------------------------------------------------------------------------------------
 
     def cached(self, age: Age | None) -> CatalogLease | None:
-        """Return a share of the current lease, or None if there is no usable one."""
+        """Return a transaction's share of the node's current lease, without waiting.
+
+        Return None if there is no lease, the node is stopping, or less than a quarter of the lease's duration is left.
+        """
         held = self._table.current
         if held is None or self._acquirer.is_stopped:
             return None
@@ -74,7 +80,7 @@ class NodeLeases:
         return None if self._table.current is None else self._table.current.catalog
 
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
-        """Return a share, waiting for an acquisition if there is no lease."""
+        """Return a transaction's share of the node's lease, first acquiring a lease if there is no usable one."""
         while True:
             lease = self.cached(age)
             if lease is not None:
@@ -82,7 +88,11 @@ class NodeLeases:
             await self._acquirer.wait(age)
 
     async def renew(self, lease: CatalogLease) -> CatalogLease:
-        """Return a share of a renewed lease, or of a lease on a newer version."""
+        """Wait until the node's lease is renewed or replaced, and return the share with which the transaction
+        continues.
+
+        Raise `RetryError` if a schema change has affected an object that the transaction uses.
+        """
         if not isinstance(lease, UserLease):
             return lease
         before = lease.held
@@ -106,7 +116,11 @@ class NodeLeases:
         return await self._historical.acquire_at(view)
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
-        """Release a user's share. `used_ts` matters if no commit wait has moved the clock past it (D4)."""
+        """Record that a transaction has finished with the lease, and last used it at `used_ts`.
+
+        Later DDL must commit above that timestamp (D4). The clock alone ensures this only if the transaction did a
+        commit wait.
+        """
         lease.note_use(used_ts)
         if not isinstance(lease, UserLease) or lease.age is None:
             return
@@ -129,7 +143,11 @@ class NodeLeases:
             self._holder.on_request(sender, message)
 
     def on_time(self) -> None:
-        """Renew a lease that is in use once half of it has passed, and replace one that a DDL has restricted (D3)."""
+        """Start a background renewal when one is due (D3).
+
+        It is due when the lease is in use and half of its duration has passed, or when a DDL has ended the lease for
+        some objects.
+        """
         if self._acquirer.is_stopped:
             return
         self._table.forget_expired(self._node.clock.earliest())

@@ -27,7 +27,7 @@ class Holder:
         self._users = users
         self._acquirer = acquirer
         self._in_progress: set[tuple[NodeId, int]] = set()
-        """The sender and id of each request that waits for users. The sender repeats its request meanwhile."""
+        """The (sender, request id) of each request being served, so that the sender's retransmissions are ignored."""
 
     def on_request(self, sender: NodeId, message: ChangeNotice | Revoke) -> None:
         """Serve a request from a DDL on another node."""
@@ -54,7 +54,10 @@ class Holder:
     async def end_objects(
         self, number: int, objects: frozenset[LookupKey], age: Age, *, local_ddl: Transaction | None = None
     ) -> Timestamp:
-        """Serve a DDL that has locked the version row. Return the timestamp that its commit must exceed."""
+        """End this node's leases up to `number` for the objects that a DDL changes, and start acquiring a new lease.
+
+        The DDL has already locked the catalog's version row. Return the timestamp that its commit must exceed.
+        """
         used_ts = await self._users.drain_objects(number, objects, age, local_ddl=local_ddl)
         self._acquirer.start_in_background()  # it waits for the DDL, and then fetches the new version
         return used_ts

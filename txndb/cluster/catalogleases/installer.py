@@ -63,7 +63,11 @@ class Installer:
             self._table.add(HeldLease(catalog, row.number, not_before=at, not_after=row.expiry))
 
     def _reuse_existing_lease(self, row: LeaseRow, version: int) -> bool:
-        """Keep a later lease, or extend a lease on the same version (D3). Return False if a new lease is needed."""
+        """Try to install an acquired lease row without loading a catalog, and return whether that succeeded.
+
+        A row that is no newer than the installed lease is ignored. A row for the same catalog version extends the
+        existing lease (D3).
+        """
         table = self._table
         if row.number <= table.installed_number:
             return True  # the outcome of this acquisition was learned late
@@ -74,7 +78,11 @@ class Installer:
         return True
 
     async def load_historical(self, view: ReadView, version: int, known: Catalog | None) -> Catalog:
-        """Load a version from the nearer of `known` and the newest leased catalog, so that few descriptors are read."""
+        """Load an earlier catalog version for a historical read.
+
+        Loading starts from `known` or the newest leased catalog, whichever is closer to `version`, so that few
+        descriptors are read.
+        """
         known_version = known.version if known else 0
         if self._newest is not None and known_version < self._newest.catalog.version <= version:
             known = self._newest.catalog

@@ -11,9 +11,11 @@ from txndb.sql.catalog.readset import LookupKey
 
 
 class ChangeNotice(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A notice that a DDL of this age is about to change the objects in `uses`. Unless `last` is set, it only asks
-    whether the DDL would have to wait, and `InUseReply` replies. Otherwise leases up to `number` end for these objects,
-    and `LeasesReturned` replies (D9)."""
+    """Tells a lease holder that a DDL is about to change the catalog objects in `uses` (D9).
+
+    If `last` is False, it only asks whether a transaction older than the DDL uses them, and the reply is `InUseReply`.
+    If `last` is True, the holder ends its leases up to `number` for these objects, and the reply is `LeasesReturned`.
+    """
 
     request: int
     number: int
@@ -25,14 +27,14 @@ class ChangeNotice(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class InUseReply(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The reply that says whether an older transaction uses any of the objects."""
+    """A holder's reply to `ChangeNotice`: whether a transaction older than the DDL uses an object that it changes."""
 
     request: int
     older: bool
 
 
 class LeasesReturned(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The reply that leases were returned, and that none of their users ends above `used_ts`."""
+    """A holder's reply that it has ended its leases as asked, and that no transaction used them above `used_ts`."""
 
     request: int
     used_ts: Timestamp

@@ -32,11 +32,11 @@ from txndb.txn.gather import gather
 from txndb.versions import Since
 
 ASK_FIRST_US: Final = 10_000
-"""The first pause after a holder has reported an older user. It doubles up to `ASK_AGAIN_US`."""
+"""The first pause before asking a holder again whether older transactions remain. It doubles up to `ASK_AGAIN_US`."""
 
 
 class Revoker:
-    """Prepares the commits of one node's DDL transactions."""
+    """Ends the catalog leases of all nodes on behalf of this node's DDL transactions, just before they commit."""
 
     def __init__(
         self, node: NodeRole, load: CatalogLoader, users: Users, holder: Holder, calls: HolderCalls
@@ -84,7 +84,10 @@ class Revoker:
         )
 
     async def _check_read_set(self, ddl: Transaction, lease: CatalogLease, version: int) -> None:
-        """Check that the DDL's read set is unchanged in `version`, the version that it replaces (D2, D9)."""
+        """Abort the DDL if another schema change has modified a catalog object that it read (D2, D9).
+
+        `version` is the latest committed catalog version, which the DDL is about to replace.
+        """
         if isinstance(lease, UserLease) and not lease.read_set_is_current():
             raise ddl.attempt.fail(
                 "a concurrent schema change affected an object while this transaction read it"
@@ -98,7 +101,9 @@ class Revoker:
             )
 
     async def _end_lease(self, revocation: Revocation, holder: NodeId, row: LeaseRow) -> Timestamp:
-        """Return the timestamp that the DDL's commit must exceed: the lease's `used_ts` or else its expiry (D4)."""
+        """End one node's lease, and return the timestamp that the DDL must commit above: its last use or its expiry
+        (D4).
+        """
         if is_own_lease(self._node, holder, row):
             return await revocation.end_own_lease(row)
         return await revocation.end_other_lease(holder, row)
@@ -125,7 +130,10 @@ class ObjectRevocation:
         self._calls = calls
 
     async def wait_for_older_users(self, since_us: int) -> None:
-        """Wait until no holder has an older user. Renewals continue meanwhile, as the version row is not locked yet."""
+        """Wait until no node has a transaction that is older than the DDL and uses an object that it changes.
+
+        Nodes can still renew their leases meanwhile, because the DDL has not yet locked the version row.
+        """
         while True:
             rows = await read_rows(self._node.snapshot())
             waited = await gather(
@@ -135,7 +143,10 @@ class ObjectRevocation:
                 return
 
     async def _wait_for_holder(self, holder: NodeId, row: LeaseRow, since_us: int) -> bool:
-        """Wait until the holder has no older user or its lease expires. Return whether it had such a user."""
+        """Poll one node until no transaction older than the DDL uses the changed objects there, or its lease expires.
+
+        Return whether the node ever reported such a transaction.
+        """
         node = self._node
         waited = False
         expiry = row.expiry

@@ -22,18 +22,23 @@ class LatestUse:
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
         self.recorded_ts = Timestamp(0)
-        """The highest timestamp of a user that did no commit wait, or whose outcome is unknown."""
+        """The highest reported timestamp of use. It covers transactions that the clock may not have passed yet: those
+        that did no commit wait, or whose outcome is unknown.
+        """
 
     def record(self, at: Timestamp) -> None:
         self.recorded_ts = max(self.recorded_ts, at)
 
     def upper_bound(self) -> Timestamp:
-        """Return a timestamp that no finished user has exceeded."""
+        """Return a timestamp at or above that of every finished transaction that used this node's leases."""
         return max(self.clock.latest(), self.clock.now(), self.recorded_ts)
 
 
 class HeldLease:
-    """The node's lease in memory, shared by its users."""
+    """A catalog lease as the node holds it in memory: a catalog version, and the timestamps at which it may be used.
+
+    All of the node's transactions share it, each through its own `UserLease`.
+    """
 
     __slots__ = ("__weakref__", "catalog", "ended", "not_after", "not_before", "number", "used_us", "users")
 
@@ -43,17 +48,24 @@ class HeldLease:
         self.not_before = not_before
         self.not_after = not_after
         self.used_us = 0
-        """The wall time at which the last share was handed out."""
+        """The wall time at which a transaction last started to use the lease."""
         self.users: dict[UserLease, None] = {}
         """The read-write transactions that use the lease. Snapshots are tracked only by their timestamps (D4)."""
         self.ended: dict[LookupKey, Timestamp] = {}
-        """The last usable timestamp of each object that DDL is changing or has changed. It is `TIMESTAMP_MAX` while a
-        DDL waits for the remaining users, when no new users are admitted (D9)."""
+        """For each object that DDL is changing or has changed, the last timestamp at which this lease may use it (D9).
+
+        The value is `TIMESTAMP_MAX` while the DDL waits for the transactions that already use the object. No other
+        read-write transaction may start to use it then.
+        """
 
 
 class UserLease(CatalogLease):
-    """One user's share of a lease. It grows with renewals of the same version (D3), is capped when the lease is
-    returned (D4), and moves to a later version in which its read set is unchanged (D9)."""
+    """One transaction's share of the node's catalog lease, which tracks the catalog objects that it has used.
+
+    Its deadline, `not_after`, is extended when the lease is renewed on the same version (D3), and lowered when a DDL
+    ends the lease (D4). The share moves to a later catalog version if that version changes nothing that the transaction
+    has used (D9).
+    """
 
     __slots__ = ("_latest_use", "age", "earlier", "held")
 
@@ -64,7 +76,9 @@ class UserLease(CatalogLease):
         self.age = age
         """The age of the read-write transaction, or None for a snapshot."""
         self.earlier: tuple[tuple[set[LookupKey], set[LookupKey]], ...] = ()
-        """For each earlier version, the look-ups made in it, which may still grow, and the changes since."""
+        """One pair for each catalog version that this share has moved away from: the keys looked up in that version,
+        and the keys that DDL has changed since. The first set can still grow after the move.
+        """
 
     @property
     def not_after(self) -> Timestamp:
@@ -76,12 +90,16 @@ class UserLease(CatalogLease):
         return min(held.not_after, min(ends, default=TIMESTAMP_MAX))
 
     def uses(self, touched: Collection[LookupKey]) -> bool:
-        """Return whether the read set contains any of these keys."""
+        """Return whether the transaction has looked up any of these catalog keys, in this or an earlier version."""
         return super().uses(touched) or any(not noted.isdisjoint(touched) for noted, _ in self.earlier)
 
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
-        """Return whether a statement may start to use these keys. A DDL that waits for users admits no new ones. A
-        snapshot precedes the DDL as long as the DDL has not been cleared to commit."""
+        """Return whether a statement may use these catalog keys, given the DDL that is changing objects.
+
+        While a DDL waits for the users of an object, only read-write transactions that already use the object may
+        continue. Snapshot reads may use it until the lease has been ended for it, because they are ordered before the
+        DDL.
+        """
         ended = self.held.ended
         if not ended or ended.keys().isdisjoint(uses):
             return True
@@ -109,7 +127,9 @@ class UserLease(CatalogLease):
             self._latest_use.recorded_ts = at
 
     def move(self, held: HeldLease, changed: frozenset[LookupKey]) -> None:
-        """Move to a later version, whose changes (`changed`) are outside the read set."""
+        """Move this share to the lease on a later catalog version. The transaction must have used no key in
+        `changed`.
+        """
         self.earlier += ((self.noted, set()),)
         for _, since in self.earlier:
             since |= changed
@@ -122,7 +142,9 @@ class UserLease(CatalogLease):
         self.not_before = max(self.not_before, held.not_before)
 
     def validate(self) -> None:
-        """Raise `InternalError` if something that was used has changed in the version that is in use."""
+        """Raise `InternalError` if the share has moved to a version that changed an object that it used
+        (invariant 8).
+        """
         for uses, catalog in self.planned.items():
             if catalog is not self.catalog and not uses.isdisjoint(write_set(catalog, self.catalog)):
                 raise InternalError(

@@ -34,10 +34,16 @@ class LeaseTable:
         self.current: HeldLease | None = None
         """The only lease that gets new users."""
         self._superseded: WeakKeyDictionary[HeldLease, dict[UserLease, None]] = WeakKeyDictionary()
-        """Unexpired leases on earlier versions, under which snapshots may use unchanged objects (D9). They get no new
-        shares, so each is dropped with its last share. The values hold the shares of read-write transactions."""
+        """Unexpired leases on earlier catalog versions, under which snapshot reads may still use unchanged objects
+        (D9).
+
+        No new transaction starts on them, so a weak reference drops each when its last `UserLease` is gone. Each value
+        holds the lease's read-write transactions.
+        """
         self.revoked: list[HeldLease] = []
-        """Revoked leases that still have users, or snapshots that could still fix their timestamp."""
+        """Leases that are revoked but not yet ended: transactions may still commit, or choose a snapshot timestamp,
+        under them.
+        """
         self.installed_number = 0
         """The number of the latest acquisition that came into use."""
         self._revoked_up_to = 0
@@ -75,14 +81,20 @@ class LeaseTable:
             self.revoked.remove(lease)
 
     def _apply_object_ends(self, lease: HeldLease) -> None:
-        """End a lease for the changed objects if it was acquired before the DDL ended, however late that is learned
-        (D5). A lease acquired afterwards is unrestricted."""
+        """Restrict a newly installed lease for the objects that DDL has ended leases of its number for.
+
+        A DDL's request can arrive before the lease that it concerns is installed, and must still apply (D5). Leases
+        with higher numbers were acquired after the DDL and are unrestricted.
+        """
         self._object_ends = {key: end for key, end in self._object_ends.items() if end.number >= lease.number}
         lease.ended = {key: end.at for key, end in self._object_ends.items()}
 
     def _carry_over(self, before: HeldLease, after: HeldLease) -> None:
-        """Move the users of unchanged objects to the newer version. For the other users the old lease ends (D9).
-        Snapshots are not moved (S2)."""
+        """Move each read-write transaction to the new lease, unless it uses an object that the new version changes
+        (D9).
+
+        Such transactions stay on the old lease, as do snapshot reads (S2).
+        """
         changed = write_set(before.catalog, after.catalog)
         for user in list(before.users):
             if not user.uses(changed):
@@ -103,7 +115,10 @@ class LeaseTable:
         self._cap_objects(number, objects, TIMESTAMP_MAX)
 
     def end_objects(self, number: int, objects: frozenset[LookupKey], used_ts: Timestamp) -> None:
-        """Make closed objects unusable after `used_ts`, once their last user has ended."""
+        """Make the objects unusable after `used_ts` under the leases up to `number`.
+
+        Call this after `close_objects`, once the last transaction that used them has ended.
+        """
         for key in objects:
             if (end := self._object_ends.get(key)) is not None:
                 self._object_ends[key] = ObjectEnd(end.number, min(end.at, used_ts))

@@ -28,7 +28,7 @@ CHECK_TURNS: Final = 50
 
 
 class Conflict(Enum):
-    """How a DDL resolves its conflict with a user of a lease."""
+    """What a DDL does about a transaction that uses a catalog object that the DDL changes."""
 
     WAIT = auto()
     WOUND = auto()
@@ -53,7 +53,7 @@ class Users:
     def has_older(
         self, objects: frozenset[LookupKey], age: Age, *, local_ddl: Transaction | None = None
     ) -> bool:
-        """Return whether the DDL would have to wait for an older user of these objects."""
+        """Return whether a running transaction that is older than the DDL uses one of these objects."""
         single_objects = _without_lists(objects)
         earliest = self._node.clock.earliest()
         older_ages = {
@@ -80,7 +80,10 @@ class Users:
     async def drain_objects(
         self, number: int, objects: frozenset[LookupKey], age: Age, *, local_ddl: Transaction | None = None
     ) -> Timestamp:
-        """End the leases up to `number` for these objects only (D9). Return a bound on their last use (D4)."""
+        """End the leases up to `number` for these objects only, wounding or waiting for their users (D9).
+
+        Return a timestamp at or above the objects' last use, which the DDL must commit above (D4).
+        """
         single_objects = _without_lists(objects)
 
         def find_conflicts() -> dict[Age, Conflict]:
@@ -114,7 +117,10 @@ class Users:
     async def _resolve_conflicts(
         self, find_conflicts: Callable[[], Mapping[Age, Conflict]], local_ddl: Transaction | None
     ) -> Timestamp:
-        """Poll until no conflicting user can commit, and return a timestamp that none of them has exceeded."""
+        """Wound or wait for the transactions that `find_conflicts` reports, until none of them can still commit.
+
+        Return a timestamp at or above every commit that they made.
+        """
         polls = 0
         since_us = self._node.env.time.monotonic_us()
         while self._wound_users(find_conflicts(), local_ddl):
@@ -138,7 +144,9 @@ class Users:
         return blockers
 
     def _unexpired_users(self, leases: list[HeldLease]) -> list[UserLease]:
-        """Return the users of those leases under which a commit is still possible (D1)."""
+        """Return the read-write transactions of the given leases, skipping expired leases, which permit no
+        commit (D1).
+        """
         earliest = self._node.clock.earliest()
         return [user for lease in leases if lease.not_after >= earliest for user in lease.users]
 

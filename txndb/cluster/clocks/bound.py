@@ -1,26 +1,29 @@
-"""E, the cluster-wide bound on clock error: every member stores it, and it is raised before a clock needs more.
+"""Maintains E, the cluster-wide bound on clock error, so that every serving clock stays within it (rule T1).
 
-This keeps every serving clock within the bound (rule T1).
+Every member stores E, and reads the time as an interval: `earliest` is its clock minus E, and `latest` is its clock
+plus E. While all members share one host's clock, E may be zero. Before a node on another host (or one whose time source
+reports a larger error) is admitted, the admitting member asks every member how large its error is without the shared
+clock, and raises E above all of them. Members switch to the new E at different moments, so a raise has three steps:
 
-While all members share one host's clock, E may be zero. Before a node on another host (or one whose time
-source reports a larger error) is admitted, the admitting member asks every member for its error without the shared
-clock, and raises E above all of them. Members must stay safe with each other meanwhile, so a raise has three steps:
-
-1. Every member widens `earliest` (commit wait, a new leader's floor). This is harmless while others use the old E.
-2. When all have, every member may widen `latest` (the timestamps it uses), and stops assuming a shared clock.
-3. When all have, E is *settled*: a member that knows this admits a clock that E covers without asking the others.
+1. Every member uses the new E for `earliest`, which governs commit wait and a new leader's lowest timestamp. That only
+   makes it wait longer, which is harmless while others use the old E.
+2. When all have done so, every member uses it for `latest`, which governs the timestamps that it chooses, and stops
+   assuming a shared clock.
+3. When all have done that, E is *settled*: a member that knows this can admit a node whose error is within E without
+   asking the others.
 
 A raise may fail at any step, and several members may raise at once. A member's own E may stem from a failed raise and
-says nothing about the others, so an admission relies only on a settled E, and otherwise repeats the raise. If a member
-is admitted during a raise, either a step reaches a member that knows it, fails, and is repeated with the new member, or
-the admitting member had already taken the step, and its response carries the new E.
+says nothing about the others, so an admission relies only on a settled E, and otherwise repeats the raise. A node that
+joins during a raise is not missed. Either a step reaches a member that knows of the new node, so that the raise fails
+and is repeated with it, or the admitting member had already taken the step, and its join response carries the new E.
 
 Invariants:
+
 1. No member uses a timestamp above (its clock + E) before every member waits for E.
-2. A member syncs E to its identity before it answers, so a restart does not forget it.
+2. A member syncs E to its stored identity before it answers, so a restart does not forget it.
 3. A member that cannot stay within the new E refuses, and the join fails with its name; no member stops serving. A
    member whose clock is not being corrected has stopped serving already: it accepts any E and does not affect its size.
-4. Neither side of E ever shrinks, even under concurrent raises.
+4. Neither the E of `earliest` nor that of `latest` ever shrinks, even under concurrent raises.
 
 E is never lowered here: that would require waiting out the old E on every member.
 """
@@ -47,17 +50,24 @@ from txndb.ids import NodeId
 METHOD = "clock-bound"
 CALL_TIMEOUT_US = 3_000_000
 BOUND_MIN_US = 10_000
-"""The smallest E between hosts."""
+"""The smallest clock error bound for a cluster that spans several hosts."""
 BOUND_MAX_US = 1_000_000
-"""The largest usable error: every commit would have to wait too long for a larger one."""
+"""The largest clock error that is accepted. A larger one would make commit wait too long."""
 MARGIN = 2
-"""A source's error grows between its updates: E is this many times the largest seen."""
+"""The clock error bound is set to this multiple of the largest reported error, because errors grow between clock
+updates.
+"""
 GROWTH_US = 2_000
-"""The kernel's error bound grows by 500 us a second until its time daemon hears from a server, which may take minutes.
-E is raised this far ahead of it."""
+"""The headroom with which the clock error bound is raised before this node's growing error reaches it.
+
+The kernel's error estimate grows by 500 us a second until its time daemon hears from a server, which may take minutes.
+"""
 OUTGROWN_MAX_US = 50_000
-"""E follows a member's own error only up to here, and beyond it that member stops serving. Otherwise a host whose time
-daemon reaches no server would permanently slow every commit in the cluster."""
+"""The largest error for which a member raises the clock error bound on its own behalf. Beyond it, the member stops
+serving.
+
+Otherwise a host whose time daemon reaches no server would permanently slow every commit in the cluster.
+"""
 
 ASK = 0
 WIDEN_EARLIEST = 1
@@ -144,7 +154,9 @@ class ClockBound:
             self._raising = False
 
     def check_host_known(self) -> None:
-        """Raise `UnavailableError` while this node is starting and does not know yet whose clock it shares."""
+        """Raise `UnavailableError` if this node is starting and has not yet checked whether it shares the members' host
+        clock.
+        """
         if not self._node.clock.placed:
             raise UnavailableError(
                 f"node {self._node.node} is starting and has not yet checked its host's clock"
@@ -168,8 +180,11 @@ class ClockBound:
         await self._raise_above_errors(error_us, off_host=off_host, members=self._members_to_ask(newcomer))
 
     async def _has_another_clock(self, newcomer: JoinRequest) -> bool:
-        """Return whether a joining node only appears to be on this host, as a clone of this machine does: neither E nor
-        its own reported error covers the difference between the clocks."""
+        """Return whether a joining node has a different clock although it reports this host's id, as a cloned machine
+        does.
+
+        That is the case if the clocks differ by more than the error bound and the node's own reported error allow.
+        """
         span_us = 2 * max(self._node.identity.error_bound_us, newcomer.error_us)
         comparison = await compare(self._node.env, newcomer.address, span_us)
         return comparison is not None and not comparison[1]
@@ -196,8 +211,10 @@ class ClockBound:
         await self._raise(bound_us, off_host, members)
 
     def _members_to_ask(self, newcomer: JoinRequest | None) -> list[Member]:
-        """Return every member, with a rejoining node at its new address. This member comes last, so that it widens
-        nothing that another one refused."""
+        """Return the members that must take part in raising the bound, with a rejoining node at its new address.
+
+        This node comes last, so that it does not take a step that another member has refused.
+        """
         members = {member.node: member for member in self._node.all_members()}
         if newcomer is not None and newcomer.node:
             members[newcomer.node] = Member(newcomer.node, newcomer.incarnation, newcomer.address)
@@ -267,8 +284,11 @@ class ClockBound:
         return error_us
 
     def _check_covers_all_members(self, call: BoundCall) -> None:
-        """Raise `UnavailableError` if the raise omits a member that was admitted meanwhile. This is checked after the
-        step, because a node admitted here from then on receives the raised value."""
+        """Raise `UnavailableError` if this node knows of a member that the request to raise the bound does not list.
+
+        That member joined during the raise. Checking after the step is enough, because any node that this one admits
+        later receives the new bound.
+        """
         if self._node.identity.joining:
             return  # it has admitted no node, and does not hear of members that leave (G12)
         for member in self._node.all_members():

@@ -1,23 +1,26 @@
-"""A node compares its clock with the other members' and fences itself when it is the one that is wrong (rule T1).
+"""Compares a node's clock with the other members' clocks, and stops the node from serving if it is outvoted (rule T1).
 
-A clock's own source can be mistaken about its error, and members that seem to be on one host can have two clocks:
-clones of a running machine have one boot id. Before it serves, a node asks each other member for its time. Then it asks
-a few every second, and all again as soon as one of them disagrees (rule F3). The answer was read between the question
-and its arrival, so the difference of the two clocks lies between (theirs - mine at arrival) and (theirs - mine at
-asking). Two clocks that are both within the clock error bound E differ by at most 2E at any time, however slow the
-network; so if that interval lies outside of ±2E, one of the two is not within E.
+This is needed because a time source can be mistaken about its error, and because members that seem to be on one host
+can have different clocks: clones of a running machine have the same boot id.
 
-A node that disagrees with more members than it agrees with, itself counted, stops serving until that changes. So the
-minority fences itself, and a node that reaches too few members to decide continues. While E assumes one shared clock,
-an even vote also fences the node, because both sides might serve and one of them is wrong. In that case, members on
-another host that do not serve (`host_clock`) have no vote.
+Before it serves, a node asks every other member for its time. Afterwards it asks a few every second, and all of them as
+soon as one disagrees (rule F3). The remote clock is read between the request and the reply, so the difference of the
+two clocks lies between (theirs - mine at the reply) and (theirs - mine at the request). Two clocks that are both within
+the clock error bound E differ by at most 2E. So if that interval lies outside of ±2E, one of them is not within E,
+however slow the network is.
+
+A node that disagrees with more members than it agrees with, itself counted, *fences* itself: it stops serving until
+that changes. So the minority stops, and a node that reaches too few members to decide continues. While E assumes one
+shared clock, a tie also fences the node, because both sides might serve and one of them is wrong. In that case, members
+on another host that do not serve (`host_clock`) have no vote.
 
 Invariants:
-1. While all members are within E no node is fenced, whatever the delays.
-2. One answer of each member counts, of this round only, whatever addresses it has or had. The processes of one machine
-   share a clock, and so have one vote.
 
-It does not measure E or correct a clock. Driven by `txndb.cluster.housekeeping.background`.
+1. While all members are within E no node is fenced, whatever the delays.
+2. Each member has one vote, from its answer in the current round, even if it is reached at several addresses. The nodes
+   of one machine share a clock, and so have one vote together.
+
+This module does not measure E or correct a clock. It is driven by `txndb.cluster.housekeeping.background`.
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ class ClockReading(msgspec.Struct, frozen=True, array_like=True):
     has_room: bool = True
     """Whether its disk accepts new data. A node with a full disk should hold no leases."""
     refused: list[NodeId] = []
-    """The decommissioned nodes. This is the only message that such a node still receives."""
+    """The ids of decommissioned nodes. Such a node learns of its removal here, because it is sent no other message."""
     cluster_id: bytes = b""
 
 
@@ -98,16 +101,21 @@ class ClockWatch:
         self.full: dict[NodeId, None] = {}
         """The members whose disks are full."""
         self.refused: set[tuple[bytes, NodeId]] = set()
-        """The nodes that the other members refuse, each with its cluster id."""
+        """The (cluster id, node id) of each node that another member has reported as decommissioned."""
         self.silent_since_us: dict[NodeId, int] = {}
-        """For each member that did not answer when it was last asked: when it first failed to (monotonic)."""
+        """For each member that did not answer its latest clock request, the monotonic time since which it has not
+        answered.
+        """
 
     async def check(
         self, others: Mapping[NodeId, Member], host_id: str | None, sample: Collection[NodeId] | None = None
     ) -> None:
-        """Ask the other members, and fence or unfence this node's clock. `host_id` is the host whose clock all members
-        share, or None if E covers several clocks. With `sample`, only these and the members that are not known to serve
-        are asked, unless one disagrees. Each round of questions takes at most twice `CALL_TIMEOUT_US`."""
+        """Compare this node's clock with the other members', and stop or resume serving according to their vote.
+
+        `host_id` is the host whose clock all members share, or None if the cluster spans several clocks. With `sample`,
+        only those members and the ones not known to be serving are asked, unless one of them disagrees. Each round of
+        requests takes at most twice `CALL_TIMEOUT_US`.
+        """
         if sample is not None and not self._clock.contradicted:
             sampled = [others[node] for node in (others.keys() - self.serving) | (others.keys() & sample)]
             if len(sampled) < len(others) and all(agrees for _, agrees in await self._ask(sampled, others)):

@@ -28,12 +28,16 @@ SCALE_MAX: Final = 36
 
 
 class VersionConverter:
-    """Converts the versions of one table, and keeps the summaries of all values that it has seen."""
+    """Converts one table's MVCC row versions to Arrow, and tracks the magnitude and scale of each column's values."""
 
     def __init__(self, table: CopiedTable) -> None:
         self._columns = table.columns
         self.summaries = {column.position: ColumnSummary() for column in table.columns}
-        """A column is removed for good when it has a value that DuckDB cannot hold exactly (rule V5)."""
+        """The `ColumnSummary` of each column, by position.
+
+        A column's entry is removed permanently once it has a value that DuckDB cannot hold exactly. Queries then cannot
+        read that column from the copy (rule V5).
+        """
         width = max(self.summaries, default=-1) + 1
         missing = {column.position: column.missing for column in table.columns}
         self._decode = part_decoder(["str"] * width, [missing.get(index) for index in range(width)], missing)
@@ -41,7 +45,10 @@ class VersionConverter:
     def convert(
         self, keys: Sequence[bytes], born: Sequence[int], died: Sequence[int], rows: Sequence[bytes]
     ) -> pa.RecordBatch:
-        """Return versions as a record batch. A deletion has an empty row."""
+        """Convert row versions to an Arrow record batch. An empty row stands for a deletion.
+
+        `born` holds each version's commit timestamp, and `died` the timestamp at which it stopped being visible.
+        """
         decoded = self._decode(join_rows([row or _EMPTY_ROW for row in rows]))
         arrays = {"key": pa.array(keys, pa.binary()), "born": pa.array(born, pa.uint64())}
         arrays["died"] = pa.array(died, pa.uint64())
@@ -66,7 +73,9 @@ class VersionConverter:
 def _convert_column(
     column: CopiedColumn, stored: list[Datum]
 ) -> tuple[pa.Array, pa.Array | None, ColumnSummary]:
-    """Return a column's values, the scales of numerics, and their summary."""
+    """Convert one column to Arrow. Return its values, each value's scale (for numerics only), and its
+    `ColumnSummary`.
+    """
     if column.kind == "decimal":
         return _convert_numerics(stored, _TYPES[column.duckdb_type])
     values = pa.array(stored, _TYPES[column.duckdb_type])

@@ -1,4 +1,4 @@
-"""Decides which columnar copies a node keeps, tells them what the engine writes, and drops them again (rule V1)."""
+"""Builds and drops a node's columnar copies of tables, and forwards the storage engine's writes to them (rule V1)."""
 
 from __future__ import annotations
 
@@ -69,11 +69,11 @@ class Interest(msgspec.Struct):
     """Why its copy was dropped."""
     copy: Copy | None = None
     task: asyncio.Task[None] | None = None
-    """The copy's build, or later its work in the background."""
+    """The task that builds the copy or, once it is built, the latest task that updates or compacts it."""
 
 
 class NodeCopies:
-    """The copies of one node."""
+    """Manages the columnar copies on one node: builds them on demand, keeps them current and drops unused ones."""
 
     def __init__(self, node: NodeRole, services: SqlServices) -> None:
         self._node = node
@@ -178,7 +178,9 @@ class NodeCopies:
         self._node.spawn(self.workers.stop(), "stopping DuckDB")
 
     def stop_soon(self) -> None:
-        """Give running queries a moment, and then end them, because the node is stopping."""
+        """Drop all copies and stop DuckDB after a short grace period for running queries. Called when the
+        node stops.
+        """
 
         async def stop() -> None:
             await asyncio.sleep(STOP_GRACE_S)
@@ -207,7 +209,7 @@ class NodeCopies:
                 self._drop(interest, "the columnar copies have outgrown the limit columnar_bytes")
 
     def _drop(self, interest: Interest, reason: str = "") -> None:
-        """Drop a copy. With a reason it is not built again for a while."""
+        """Drop a table's copy. If a `reason` is given, log it and do not rebuild the copy for `REFUSED_US`."""
         copy = interest.copy
         interest.copy = None
         if copy is None:

@@ -1,13 +1,18 @@
-"""One table's columnar copy on one node (rule V2).
+"""One table's columnar copy on one node: a DuckDB table that holds its MVCC row versions (rule V2).
 
-A copy mirrors the versions that the node's engine holds in the table's primary index, whichever ranges they belong to.
-So splits and merges do not concern it, and a replica that arrives or leaves is a series of writes like any other.
-Whether the engine is complete and current for a span is for the reader to find out (`txndb.cluster.columnar.reads`).
+A copy mirrors the versions that the node's storage engine holds in the table's primary index, whichever ranges they
+belong to. So splits and merges do not affect it, and adding or removing a replica is a series of ordinary writes. The
+reader must check that the node's replicas are complete and current for the keys that it needs
+(`txndb.cluster.columnar.reads`).
 
-Each version is a row with the timestamp at which it was `born`, and that of its key's next version as `died`. A
-deletion dies when it is born. It stays until the engine collects it, to end an older version that may arrive again.
+Each version is one DuckDB row. Its column `born` is its commit timestamp, and `died` is that of the key's next version.
+A tombstone has `died` equal to `born`, so it is never visible. It is kept until the engine garbage-collects it, because
+an older version of the key may be written again and needs the tombstone's timestamp as its `died`.
+
+Changes are queued in `_pending`, and applied to DuckDB in bulk, which is called *folding*.
 
 Invariants:
+
 1. Every version below the key `_built_to` is in DuckDB, in `_pending`, or is being moved there under `_lock`.
 2. Changes reach DuckDB in the order in which they reached the engine.
 """
@@ -40,10 +45,13 @@ STEP_BYTES: Final = 512 * 1024
 INSERT_BYTES: Final = 8 * 1024 * 1024
 PENDING_VERSIONS_MIN: Final = 8192
 PENDING_SHARE: Final = 64
-"""Folding scans all keys. So it waits for this share of them to change, unless a query needs it."""
+"""Queued changes are applied to DuckDB once they number 1/64 of the copy's versions, or when a query needs them.
+
+They are collected first because applying them scans all keys.
+"""
 PENDING_BYTES: Final = 16 * 1024 * 1024
 COMPACT_SHARE: Final = 4
-"""Old versions are removed when this share of all versions has died."""
+"""The copy is compacted once a quarter of its versions have been superseded."""
 COMPACT_VERSIONS_MIN: Final = 4096
 OP_BYTES: Final = 160
 """The memory of a pending change, besides its key and value."""
@@ -52,7 +60,7 @@ Span = tuple[bytes, bytes]
 
 
 class Copy:
-    """A copy that answers at timestamps from `lowest` on, once it is built."""
+    """A table's row versions in DuckDB. Once built, it can answer queries at any timestamp from `lowest` on."""
 
     def __init__(
         self, table: CopiedTable, name: str, engine: Engine, workers: DuckWorkers, lowest: Timestamp
@@ -62,7 +70,9 @@ class Copy:
         self.start, self.end = data_span(*table.span)
         self.is_built = self.is_dropped = False
         self.clears = 0
-        """How often a span of it was cleared. A query that has seen this change may have missed rows."""
+        """The number of range deletions applied to the copy. If it changes during a query, the query may have missed
+        rows.
+        """
         self.versions = self.size_bytes = self.pending_bytes = 0
         """`size_bytes` is the size before compression."""
         self._name = f"copies.{name}"
@@ -100,7 +110,10 @@ class Copy:
         return self._dead_count >= max(COMPACT_VERSIONS_MIN, self.versions // COMPACT_SHARE)
 
     def visible_rows(self, at: Timestamp, spans: Sequence[Span] | None, parameters: dict[str, Datum]) -> str:
-        """Return the subquery of the rows at a timestamp, in some spans or in all, and add its parameters."""
+        """Return a SQL subquery for the rows visible at timestamp `at`, limited to `spans` if given.
+
+        The values of its placeholders are added to `parameters`.
+        """
         parameters["at"] = at
         stamp = "CAST($at AS UBIGINT)"
         tests = " OR ".join(
@@ -156,7 +169,7 @@ class Copy:
         await self._workers.write([(f"DROP TABLE IF EXISTS {self._name}", {})], {})
 
     async def build_more(self) -> None:
-        """Copy the next few megabytes."""
+        """Continue the initial build by copying the next few megabytes from the storage engine into DuckDB."""
         async with self._lock:
             batches = [self._read_page()]
             size = batches[0].nbytes
@@ -170,7 +183,10 @@ class Copy:
                 self.is_built = True
 
     def _read_page(self) -> pa.RecordBatch:
-        """Read the next keys' versions above `lowest`, and the last one of each before that."""
+        """Read the next batch of row versions from the storage engine, and advance `_built_to`.
+
+        For each key, it includes the versions above `lowest` and the newest version at or below it.
+        """
         keys = list[bytes]()
         born = []
         died = []

@@ -1,9 +1,10 @@
 """Chooses the nodes that run a columnar query (rule V4).
 
-If one node holds all ranges of all tables, it runs the whole query, and the gateway is preferred. Otherwise each
-table's ranges are divided among their replicas, preferably followers. These run the table's fragments in parallel and
-return Arrow, and the gateway runs the rest. A part that fails or is slow is started again at other replicas, and only
-one of the two results counts.
+If one node holds all ranges of all tables, it runs the whole query, and the gateway is preferred. Otherwise the query
+is split into *fragments*, subqueries that each read one table, and a final query that combines their results. Each
+table's ranges are divided among their replicas, preferably followers, which run the fragments in parallel and return
+Arrow data. The gateway runs the final query. If a node fails or is slow, its ranges are also given to other replicas,
+and only one of the two results is used.
 """
 
 from __future__ import annotations
@@ -47,9 +48,9 @@ _TASK: Final = "columnar task"
 _REPORTS: Final = "columnar copies"
 SLOW_S: Final = 0.5
 SLOW_SHARE: Final = 0.1
-"""A replica is slow after `SLOW_S` plus this share of the time that the statement would take on rows."""
+"""Other replicas are tried after `SLOW_S` plus this fraction of the statement's estimated time in the row executor."""
 GIVE_UP_US: Final = 10_000_000
-"""A call to a replica times out after this, plus the time that the statement would take on rows."""
+"""A call to a replica times out after this long, plus the statement's estimated time in the row executor."""
 
 
 @cache
@@ -58,7 +59,9 @@ def is_installed() -> bool:
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
-    """A node's answer to a task."""
+    """A node's reply to a columnar `Task`: an error, the summaries of its columns, or a query result in
+    Arrow format.
+    """
 
     node: int
     error: str = ""
@@ -125,7 +128,10 @@ class ClusterCopies(ColumnarCopies):
         return read
 
     async def _pieces(self, table: CopiedTable) -> list[Piece]:
-        """Cut a table at the ends of its ranges. The pieces cover it exactly once, whatever happens to the ranges."""
+        """Divide a table's key span at range boundaries, and find the nodes that store each part.
+
+        The parts cover the table exactly once, even if ranges split or merge meanwhile.
+        """
         (start, end) = table.span
         sender = self.node.sender
         pieces = []
@@ -154,7 +160,10 @@ class ClusterCopies(ColumnarCopies):
             return Reply(self.node.node, error.message)
 
     async def compute(self, task: Task, pieces: Sequence[Piece], tried: frozenset[NodeId]) -> list[Reply]:
-        """Divide pieces among nodes that have not been tried, and return replies that cover each piece once."""
+        """Run a task on the nodes that store the given parts of a table, and return replies that cover each part once.
+
+        Nodes in `tried` are skipped, and followers are preferred to leaseholders.
+        """
         shares: dict[NodeId, list[Piece]] = {}
         for piece in pieces:
             candidates = [node for node in piece.holders if node not in tried and self._is_live(node)]
@@ -239,7 +248,10 @@ class RemoteRead:
         return await self._cluster.compute(task, pieces, frozenset())
 
     async def prepare(self) -> None:
-        """Gather the summaries. All tables are asked for even if one fails, so that all copies get built."""
+        """Ask the nodes to bring their copies up to date, and merge the column summaries that they return.
+
+        The other tables are requested even if one fails, so that all missing copies start to be built.
+        """
         tables: Sequence[CopiedTable | None] = self._demand.tables if self.is_distributed else [None]
         kinds = {
             (copied.name, column.position): column.kind

@@ -1,7 +1,8 @@
-"""Runs a query on this node's copies, as of a snapshot (rule V3).
+"""Runs a query on this node's columnar copies, as of a snapshot timestamp (rule V3).
 
-For each range, the node makes sure that its replica has every version up to the snapshot. Unless the timestamp is
-closed, it asks the leaseholder for a read index, and waits until the replica has applied that. Then it folds the copy.
+For each range, the node first makes sure that its replica has every version up to that timestamp. Unless the timestamp
+is closed, it asks the leaseholder for a read index, and waits until the replica has applied it. Then it applies the
+copy's queued changes to DuckDB.
 """
 
 from __future__ import annotations
@@ -32,18 +33,26 @@ CATCH_UP_S: Final = 5.0
 
 
 class Task(msgspec.Struct, frozen=True, array_like=True):
-    """Work for one node. Without `sql` it only brings the copies up to the snapshot, and returns their summaries."""
+    """One node's part of a columnar query.
+
+    Without `sql`, the node only brings its copies up to the snapshot timestamp, and returns their column summaries.
+    """
 
     demand: Demand
     spans: tuple[Span, ...] | None = None
-    """The parts to read of the demand's only table, or None for all of each table."""
+    """The key spans to read if the task covers part of one table, or None to read all tables in full."""
     sql: ColumnarSql | None = None
     summaries: Summaries = {}
-    """The summaries for which the query was made."""
+    """The column summaries from which `sql` was generated. The task fails if one of these columns has
+    become unusable.
+    """
 
 
 class CurrentCopies(msgspec.Struct, frozen=True):
-    """Copies that have all versions that a task needs, each with its count of clears at that time."""
+    """The columnar copies that a task reads, after they have been brought up to its snapshot timestamp.
+
+    Each is paired with its `Copy.clears` at that time, so that `check` can detect rows that were removed later.
+    """
 
     task: Task
     copies: list[tuple[Copy, int]]
@@ -61,7 +70,7 @@ class CurrentCopies(msgspec.Struct, frozen=True):
 
 
 class LocalReads:
-    """Runs tasks on this node."""
+    """Runs columnar query tasks on this node's copies, after waiting for its replicas to catch up."""
 
     def __init__(self, node: NodeRole, copies: NodeCopies) -> None:
         self._node = node
@@ -70,7 +79,7 @@ class LocalReads:
         copies.after_write = self._wake
 
     def replicas(self, start: bytes, end: bytes) -> list[RangeState]:
-        """Return this node's replicas of a span in key order, or none if it lacks some."""
+        """Return this node's replicas that overlap a key span, in key order, or [] if they do not cover all of it."""
         states = (slot.replica.state for slot in self._node.store.slots.values())
         overlapping = [
             replica

@@ -95,7 +95,10 @@ class DuckWorkers:
     async def query(
         self, statement: Statement, inputs: Mapping[str, pa.Table], bytes_max: int, patience_s: float | None
     ) -> pa.Table:
-        """Run a query, if a worker becomes free in time. One that runs out of memory runs again alone."""
+        """Run a query on a worker thread, waiting at most `patience_s` for one to become free.
+
+        A query that runs out of memory is retried once with no other query running.
+        """
         try:
             return await self._query(await self._take_worker(patience_s), statement, inputs, bytes_max)
         except ColumnarMemoryError:

@@ -1,10 +1,13 @@
-"""A node's background work: ticks, liveness of gateways, recovery, meta index, replication, splits, GC, compaction.
+"""A node's periodic background work, such as Raft ticks, transaction recovery, splits and garbage collection.
 
-Each kind of work runs periodically and in limited steps, and a leader's work for a range stops when it loses the
-lease. No single answer depends on this work for its correctness, but it keeps the cluster healthy. It drops attempts
-that their gateway forgot (K5), recovers those left prepared (M7), and finishes decided commits (M5). It also
-maintains the meta index, runs placement, closes timestamps (G15), splits ranges by size, collects old versions and
-outcomes, and compacts (P3) and attests (P6) the log.
+Each kind of work runs in limited steps, and a leader's work for a range stops when it loses the lease. Query results
+are correct without this work, but it keeps the cluster healthy. It:
+
+- releases the locks of transactions that their gateway no longer runs (K5), recovers those left prepared (M7), and
+  resolves the writes of committed ones (M5);
+- maintains the meta index, runs replica placement, closes timestamps (G15) and splits ranges by size;
+- garbage-collects old row versions and transaction outcomes;
+- compacts the Raft log (P3), and records in it that the latest flush was synced (P6).
 """
 
 from __future__ import annotations
@@ -63,7 +66,7 @@ class BackgroundTasks:
         self.split_queue = SplitQueue(node)
         self.garbage = GarbageCollector(node)
         self._asked_us = 0
-        """When gateways were last asked which of their attempts are alive."""
+        """When gateways were last asked which of the transactions that hold locks here are still running."""
 
     def start(self) -> None:
         """Start the periodic tasks."""
@@ -160,7 +163,10 @@ class BackgroundTasks:
             self._node.spawn(self.compare_clocks(sample), "clock watch")
 
     async def compare_clocks(self, sample: Collection[NodeId] | None = None) -> None:
-        """Check this node's time source against the clocks of the other members, or first of a sample (T1)."""
+        """Compare this node's clock with the other members', asking only `sample` unless one of them disagrees (T1).
+
+        The replies also tell which peers have full disks, and whether this node has been decommissioned.
+        """
         node = self._node
         self._comparing = True
         try:
@@ -189,14 +195,18 @@ class BackgroundTasks:
                 node.send(gateway_node, query)
 
     def report_live_attempts(self, query: AliveQuery) -> AliveReply:
-        """Report which of these attempts this node is still the gateway of (K5)."""
+        """Tell a leaseholder which of the listed transactions this gateway still runs, so that it can release the rest
+        (K5).
+        """
         own_attempts = self._node.transactions if query.incarnation == self._node.incarnation else {}
         alive = [attempt for attempt in query.attempts if attempt in own_attempts]
         ended = [attempt for attempt in query.attempts if attempt not in own_attempts]
         return AliveReply(query.range_id, query.incarnation, alive, ended)
 
     def on_alive(self, reply: AliveReply) -> None:
-        """Handle a gateway's report of which of its attempts are alive."""
+        """Handle a gateway's report of which transactions it still runs. The ended ones lose their locks or are
+        recovered.
+        """
         slot = self._node.store.slots.get(reply.range_id)
         leaseholder = slot.replica.leaseholder if slot is not None else None
         if slot is None or leaseholder is None or not leaseholder.serving:
@@ -216,7 +226,11 @@ class BackgroundTasks:
             self._node.spawn(self._recover(record, local_span), f"recover {attempt.hex()}")
 
     async def _recover(self, record: PreparedAttempt, local_span: recovery.SpanPair) -> None:
-        """Ask the anchor for the outcome and finish the attempt (M7). The next liveness check retries a failure."""
+        """Commit or abort a prepared transaction that its gateway has abandoned, according to its recorded outcome
+        (M7).
+
+        If this fails, the next liveness check tries again.
+        """
         attempt = record.txn.attempt
         sender = self._node.sender
         deadline_us = sender.deadline_us(RECOVERY_TIMEOUT_US)
@@ -264,7 +278,10 @@ class BackgroundTasks:
     # -- garbage -------------------------------------------------------------------------------------------
 
     def _collect(self) -> None:
-        """Start a round of garbage collection unless one is running (rules M6, S1's threshold)."""
+        """Start garbage collection of old row versions (S1) and transaction outcomes (M6), unless it is running.
+
+        The leader of range 1 also deletes the data of dropped tables.
+        """
         self._node.spawn(self.garbage.collect(), "garbage")
         if any(replica.range_id == 1 for replica in self._node.store.leaders()):
             self._node.spawn(self._node.sql.collect_garbage(), "dropped tables")

@@ -41,8 +41,11 @@ class VoterAdder:
                 return
 
     def _under_replicated(self) -> list[Replica]:
-        """Return the measured ranges that lack replicas. Groups of two come first, because they tolerate no failure.
-        Range 1 is last among equals: while it waits for a new replica, no node can join."""
+        """Return the ranges led by this node that lack replicas and whose size is known, most urgent first.
+
+        Ranges with two replicas come first, because they tolerate no failure. Range 1 is last among equals: while it
+        waits for a new replica, no node can join.
+        """
         voter_counts = {
             replica: len(replica.state.descriptor.replicas)
             for replica in self._node.store.leaders()

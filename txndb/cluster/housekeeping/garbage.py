@@ -1,16 +1,19 @@
-"""Garbage collection of old versions and outcomes by a leader: one range at a time, one batch in the log at a time.
+"""Garbage-collects old row versions and transaction outcomes in the ranges that this node leads.
 
-Commands apply on the node's only thread, and commands proposed together apply together, so a round over all ranges must
-not delay the node's heartbeats (decision 011). Rule M6 covers outcomes, and S1 the threshold of versions.
+It handles one range at a time, and keeps one batch of removals in the Raft log at a time. Commands apply on the node's
+only thread, and commands proposed together apply together, so collecting all ranges at once would delay the node's
+heartbeats (decision 011). Rule M6 covers the expiry of outcomes, and S1 the GC threshold of versions.
 
 Invariants:
+
 1. At most one batch that this node has proposed is not applied yet.
 2. A range that was fully collected and has not been written since is left alone, so that it can quiesce.
-3. A range is measured again when it may have lost versions: it may be small enough to merge.
-4. A range's outcomes are walked once in each period of their TTL, so that each is examined about twice in its life.
-5. A retired span is cleared only under a threshold above its retirement: no read of the time before is served then.
-6. A walk over a range's versions begins at most `ROUNDS_PER_TTL` times in their TTL. A split or a new leader does not
-   start one: the replicated threshold tells when the last one began.
+3. A range's size is measured again after a collection, because it may have become small enough to merge.
+4. A range's outcomes are scanned once in each period of their TTL, so that each is examined about twice in its life.
+5. A *retired span*, whose keys are no longer in use, is deleted in bulk only once the GC threshold is above the time of
+   its retirement. From then on, reads that could see its data are refused.
+6. A scan of a range's versions begins at most `ROUNDS_PER_TTL` times in their TTL. A split or a new leader does not
+   start one, because the replicated GC threshold tells when the last one began.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ from txndb.versions import Since
 PAUSE_S: Final = 0.05
 """The pause between two batches."""
 OVERLOADED_PAUSE_S: Final = 0.2
-"""The pause on an overloaded node. It still lets a range lose 5,000 versions a second."""
+"""The pause between two batches on an overloaded node. It still allows 5,000 versions to be removed per second."""
 BATCH_TIMEOUT_S: Final = 10.0
 """How long to wait for a batch to apply. After that, its leader has lost the lease or has no quorum."""
 METADATA_TIMEOUT_S: Final = 2.0
@@ -54,7 +57,9 @@ ROWS_MAX: Final = 1_000
 EXAMINED_MAX: Final = 4_096
 """The most versions that one batch examines, which takes some milliseconds."""
 ROUNDS_PER_TTL: Final = 32
-"""Rounds per TTL of versions: with a TTL of four hours, a version may stay some minutes longer."""
+"""How often a range is scanned for old versions within their TTL. With a TTL of four hours, that is every
+7.5 minutes.
+"""
 
 Command = GcCommand | OutcomeGcCommand | ClearCommand
 
@@ -74,7 +79,9 @@ class GarbageCollector:
         self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
         """For each range: its generation, and the threshold up to which it was fully collected."""
         self._walk_thresholds: dict[RangeId, Timestamp] = {}
-        """For each range: the threshold of the last walk over its versions, which may not have ended."""
+        """For each range, the GC threshold of the latest scan for old versions that was started, whether or not it
+        finished.
+        """
         self._started_us = node.env.time.monotonic_us()
         self._outcomes_collected: dict[RangeId, Timestamp] = {}
         """For each range: the timestamp before which its outcomes were fully collected."""
@@ -134,7 +141,11 @@ class GarbageCollector:
             return None
 
     async def _read_retired(self) -> list[RetiredSpan]:
-        """Read the retired spans that may be old enough to clear. If they cannot be read, the next round will."""
+        """Read the key spans that have been out of use for longer than the retention period, and may be ready to
+        delete.
+
+        Return [] if they cannot be read. The next round tries again.
+        """
         node = self._node
         before = make_timestamp(max(0, node.env.time.wall_us() - node.limits.versions_us))
         try:
@@ -146,7 +157,9 @@ class GarbageCollector:
             return []
 
     async def _clear(self, replica: Replica, span: RetiredSpan) -> None:
-        """Remove a range's part of a retired span, if it has one that no read needs."""
+        """Delete the part of an unused key span that lies in this range, unless a historical read may still need its
+        data.
+        """
         holder = replica.leaseholder
         if holder is None or not self._node.clock.within_bound():
             return
@@ -165,8 +178,12 @@ class GarbageCollector:
                 state.unmeasured_bytes = max(state.unmeasured_bytes, 0)
 
     def _threshold(self, descriptor: RangeDescriptor, now_us: int) -> Timestamp:
-        """Return the GC threshold. Versions that a job reads stay, and those kept for the next incremental backup stay
-        up to a limit. While the protected timestamps are unknown, all versions stay that they could protect."""
+        """Return the timestamp below which the range's old row versions may be removed.
+
+        It is the retention limit, lowered to any protected timestamp that covers the range. A job's protection never
+        expires, and any other, such as that for the next incremental backup, expires after `backup_hold_us`. If the
+        protected timestamps could not be read, every version that they might protect is kept.
+        """
         limits = self._node.limits
         now_us = min(now_us, self._protected_timestamps_read_us)
         ttl_threshold, backup_threshold = (
@@ -260,8 +277,11 @@ class GarbageCollector:
         )
 
     def _outcomes(self, leaseholder: Leaseholder, now_us: int) -> OutcomeGcCommand | None:
-        """Make the command that collects outcomes. It spares attempts that hold locks here: they may still commit
-        (M6)."""
+        """Return the command that removes a range's expired transaction outcomes, or None if none is due.
+
+        Its cutoff stays at or below the start of the oldest transaction that holds locks in the range, which may still
+        commit (M6), but lags by at most `OUTCOME_TTLS_MAX` TTLs.
+        """
         descriptor = leaseholder.state.descriptor
         ttl_us = self._node.options.outcome_ttl_us
         before = make_timestamp(max(0, now_us - ttl_us))

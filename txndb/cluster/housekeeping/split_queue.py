@@ -1,11 +1,11 @@
 """Splits ranges that have outgrown their maximum size.
 
-A size counts the key-value pairs as a snapshot carries them, which differs from their space on disk. A range splits by
-its weight, in which old versions count less: a split makes batches smaller and commits span more ranges, and a small
-table that is often updated should not pay that after a few minutes.
+A range's *size* is the total length of its keys and values, as a Raft snapshot carries them, not their space on disk.
+The decision to split uses its *weight*: the size with old row versions discounted. A split makes batches smaller and
+commits span more ranges, and a small table should not incur that cost just because it is updated often.
 
-Ranges are measured by a scan, in small steps and one after the other, and a size is cached until enough new data was
-written. A range that grows by bulk loads needs no further scan (`txndb.ranges.sizes`).
+Ranges are measured by a scan, in small steps and one after the other, and a size is cached until enough new data has
+been written. A range that grows by bulk loads needs no further scan (`txndb.ranges.sizes`).
 """
 
 from __future__ import annotations
@@ -31,14 +31,16 @@ from txndb.versions import Since
 
 STEP_PAIRS: Final = 4_096
 STEP_BYTES: Final = 1024 * 1024
-"""How much is measured in one step of the loop."""
+"""How many bytes a size measurement scans before it yields to the event loop."""
 STEP_PAUSE_S: Final = 0.01
 WAITING_BYTES_MAX: Final = 2 * RANGE_BYTES_SPLIT
-"""A range that has grown by this much more is split even while long transactions use it."""
+"""A split waits for long-running transactions only until the range has grown this far beyond being due for
+measurement.
+"""
 MARKS: Final = 16
 """The number of candidate split keys within the maximum size of a range."""
 OLD_VERSION_DISCOUNT: Final = 8
-"""An old version weighs its size divided by this."""
+"""When deciding whether to split a range, the size of each old row version is divided by this."""
 
 
 class SplitQueue:
@@ -84,7 +86,7 @@ class SplitQueue:
         return not leaseholder.has_long_transaction()
 
     def on_policy(self) -> None:
-        """Measure again the ranges that may be too large for their zones now."""
+        """React to changed zone settings: schedule a new measurement of each range whose maximum size was lowered."""
         for slot in self._node.store.slots.values():
             state = slot.replica.state
             if state is not None and self._last_policy.zone_at(
@@ -116,8 +118,12 @@ class SplitQueue:
         state.unmeasured_bytes = -headroom_bytes
 
     async def _measure(self, state: RangeState, bytes_max: int) -> tuple[int, int, bytes | None]:
-        """Return a range's size and weight, or enough of them to decide on a split, and the user key nearest to the
-        middle. All versions of a row stay together, and the meta index is never split."""
+        """Scan a range, and return its size, its weight (old versions discounted) and the user key nearest to its
+        middle.
+
+        The scan stops early once the weight exceeds twice `bytes_max`. The key never separates the versions of one row,
+        and never splits the meta index.
+        """
         above = max(state.descriptor.start, META_END)
         marks: list[tuple[int, bytes]] = []
         descriptor = state.descriptor

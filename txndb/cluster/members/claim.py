@@ -1,13 +1,13 @@
-"""One process per node id: a data directory that is an old copy, or a copy beside the original, does not start (P7).
+"""Prevents a node from starting on an outdated or duplicate copy of a data directory (P7).
 
-A copied directory holds a node's identity, but not what the node has promised since: as that node it could vote twice,
-and count for entries it does not have. Before a process takes an identity that it found on disk, it asks every member
-the directory knows, and the address under which it ran itself:
+A copied directory has the node's identity, but lacks its later Raft votes and log entries. Running as that node, it
+could vote twice in one term, or count toward a quorum for entries that it does not have. So before a process assumes an
+identity that it found on disk, it asks every member that the directory knows, including its own previous address:
 
-1. Does a process answer *as this node*? Then the original runs, and this is a copy.
-2. Does a member know of a later start of this node than the directory does? Then this is an old copy.
+1. Does a process answer *as this node*? Then the original is running, and this is a copy.
+2. Does a member know of a later incarnation of this node than the directory does? Then this is an old copy.
 
-It asks before it counts its own start, so being refused once does not make the next try look newer. It cannot
+It asks before it increments its incarnation, so being refused once does not make the next try look newer. It cannot
 detect a copy of a node that is down, or unreachable, and was not started since. A restored backup of a single node must
 be started under a new node id instead.
 """
@@ -29,7 +29,7 @@ METHOD = "claim"
 
 
 class NodeClaim(msgspec.Struct, frozen=True, array_like=True):
-    """A process's claim to run as this node."""
+    """A starting process's question to a member: is this node already running, and what is its latest incarnation?"""
 
     cluster_id: bytes
     node: NodeId
@@ -49,7 +49,7 @@ _decode_answer = msgspec.msgpack.Decoder(ClaimAnswer).decode
 
 
 def answer_claim(cluster_id: bytes, node: NodeId, members: dict[NodeId, Member], payload: bytes) -> bytes:
-    """Answer a claim with what this member knows of the node."""
+    """Answer a starting process's `NodeClaim` with this member's id and the latest known incarnation of that node."""
     claim = _decode_claim(payload)
     member = members.get(claim.node)
     return _encode(ClaimAnswer(cluster_id, node, member.incarnation if member is not None else 0))

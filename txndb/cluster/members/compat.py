@@ -1,4 +1,4 @@
-"""Completes what old releases left out of a store's identity and of member lists."""
+"""Fills in the fields that old releases omitted from a store's identity and from member lists."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the members that have fallen silent, at a cost that does not grow with the cluster (rules F1 and F2).
+"""Detects unresponsive members, at a cost per node that does not grow with the cluster (rules F1 and F2).
 
 It follows SWIM (Das, Gupta and Motivala, 2002). In each round a node probes a few members, taken in turn from a
 shuffled list. One that does not answer becomes a *suspect*, and is probed in every round until it answers. Probes and
@@ -6,12 +6,14 @@ answers name their sender's suspects, and the receiver probes those too. These a
 spread the news of a failure to all members in a few rounds.
 
 Invariants:
-1. A member is a suspect here only if it has not answered this node's own last probe. Another node's report (a
-   *rumour*) is not enough, so a suspect needs no way to refute one.
-2. A suspect's silence is at most the time since this node last heard from it, whatever others report.
+
+1. A member is a suspect here only if it has not answered this node's own last probe. Another node's report (a *rumour*)
+   is not enough, so a suspect needs no way to refute one.
+2. A suspect is never taken to have been silent for longer than since this node last heard from it, whatever others
+   report.
 3. Each member is probed within two passes of the shuffled list.
 
-It sends nothing and reads no clock. `txndb.cluster.placement.store_pool` drives it.
+This module sends nothing and reads no clock. `txndb.cluster.placement.store_pool` drives it.
 """
 
 from __future__ import annotations
@@ -40,12 +42,16 @@ class FailureDetector:
         self._heard: set[NodeId] = set()
         self._heard_us: dict[NodeId, int] = {}
         self._rumours: dict[NodeId, int] = {}
-        """The suspects of others, with the longest silence that was reported of each."""
+        """The members that other nodes have reported as unresponsive, each with the longest silence that
+        was reported.
+        """
         self._rumours_being_checked: dict[NodeId, int] = {}
-        """The rumours that this round's probes check."""
+        """The `_rumours` collected in the previous round. Their members are probed in this round."""
 
     def on_heard(self, sender: NodeId, suspects: Mapping[NodeId, int]) -> None:
-        """Record a sign of life, and the suspects of its sender."""
+        """Record that `sender` is alive, and note the members that it reports as unresponsive, to probe them next
+        round.
+        """
         self._heard.add(sender)
         self.suspects.pop(sender, None)
         for suspect, silent_us in suspects.items():

@@ -1,26 +1,27 @@
-"""Checks at every start, before a node serves, that it still reads the clock that its cluster shares (rule T1).
+"""Checks at every start, before a node serves, that it still runs on the host whose clock the cluster shares (rule T1).
 
-E is the cluster's bound on clock error (`txndb.cluster.clocks.bound`).
+While all members run on one host, the clock error bound E (`txndb.cluster.clocks.bound`) assumes that they read the
+same clock, and `Identity.left_host` is False. A data directory that was moved to another machine would break that
+assumption. So a starting node exchanges host ids with every member that it can reach. Until it knows the result, its
+clock is not *trusted*: it takes part in Raft, but serves no requests and admits no nodes.
 
-While E assumes one shared clock (`Identity.left_host`), a data directory that moved to another machine would use that
-machine's clock as if it were the shared one. So a starting node exchanges host ids with every member it can reach.
-Until it knows the result, its clock is not trusted: it takes part in Raft, but serves no requests and admits no nodes.
-
-- If a member is on another host, this node raises E for both, as for a joining node (`ClockBound.spread`). While that
-  is impossible, a node whose host has not changed continues as if it had not stopped (`_regain_trust`).
-- If all members that answer are on this host, or no other node has a replica, this is their clock. A rebooted host has
-  a new id, and so do all its nodes, so none depends on being admitted by another. A node whose host has not changed
-  does not wait for an answer.
-- If E is settled between hosts, there is nothing to check.
+- If a member is on another host, this node raises E to cover both clocks, as for a joining node (`ClockBound.spread`).
+  While that is impossible, a node whose host has not changed continues as if it had not stopped (`_regain_trust`).
+- If all members that answer are on this host, or no other node has a replica, the node trusts this host's clock. A
+  reboot gives a host and all its nodes a new host id, so this must not require approval by a node that already serves.
+  A node whose host has not changed does not wait for an answer.
+- If all members are known to use an E that covers several hosts, there is nothing to check.
 
 Invariants:
-1. Trusted members that have not left their host share one clock. Of two that start on different hosts, the later one to
-   ask finds the other, because each answers before it asks.
-2. The host in the identity changes only after the check has passed, so an interrupted start does not skip the next.
 
-After `SILENCE_US`, a member that is down is assumed to be with the others, because it checks when it starts. But it may
-ask at outdated addresses, and a member may have kept running while unreachable. So a node that meets a member that
-trusts another host's clock continues only if a majority is on its own host: at most one of two sides serves.
+1. All trusted members that assume a shared clock are on one host. Of two that start on different hosts, the later one
+   to ask finds the other, because each accepts requests before it sends its own.
+2. The host in the identity changes only after the check has passed, so an interrupted start does not skip the next
+   check.
+
+After `SILENCE_US`, a member that does not answer is assumed to be on the same host, because it runs this check when it
+starts. But it may ask at outdated addresses, or may have kept running while unreachable. So a node that meets a member
+that trusts another host's clock continues only if a majority is on its own host: at most one of the two sides serves.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from txndb.ids import NodeId
 METHOD = "whereabouts"
 ASK_TIMEOUT_US = 1_000_000
 SILENCE_US = 5_000_000
-"""How long a node on a new host waits for members that do not answer, while others are on its host."""
+"""How long a node that has moved to a new host waits for unresponsive members, if all that answer are on that host."""
 PAUSE_S = 0.2
 
 
@@ -133,7 +134,11 @@ async def check_host(host: HostClockNode, join: list[str]) -> None:
 
 
 def on_reached(host: HostClockNode) -> None:
-    """Check whether a member trusts another clock. Called when one connects or sends the member list."""
+    """Stop trusting this node's clock if a connected member is on another host, and this host has no majority.
+
+    This applies only while the clock error bound assumes a shared clock. Called when a member connects or sends the
+    member list.
+    """
     if host.clock.placed and _is_host_split(host, _known_hosts(host)):
         host.clock.placed = False  # set before any message of that member is answered
         host.spawn(_regain_trust(host), "whereabouts")
@@ -168,8 +173,13 @@ def _is_host_split(host: HostClockNode, reached: dict[NodeId, str]) -> bool:
 
 
 async def _regain_trust(host: HostClockNode) -> None:
-    """Trust the clock again when E is raised, or when the members on other hosts do not serve or are outnumbered. A
-    connected member that has not answered may be serving, but E is not raised for it, because a raise is permanent."""
+    """Wait until this node may use its clock again, after it found members on other hosts, and mark the clock as
+    trusted.
+
+    That is when the clock error bound has been raised to cover several hosts, or when those members do not serve or are
+    outnumbered. A connected member that has not answered may be serving, so the wait continues. The bound is not raised
+    on its account, because a raise is permanent.
+    """
     problem = ""
     while True:
         members = [member for member in host.membership.snapshot() if member.node in host.live_peers]

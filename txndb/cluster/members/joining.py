@@ -42,7 +42,10 @@ class JoiningNode(BoundNode, Protocol):
 
 
 async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool = False) -> JoinResponse:
-    """Ask any of the addresses, until one answers."""
+    """Send a join request to each address in turn, repeating until one succeeds or refuses this node for good.
+
+    With `id_only`, ask only for a node id, not for admission.
+    """
     last_errors: dict[str, str] = {}
     while True:
         for address in addresses:
@@ -83,9 +86,11 @@ async def join(node: JoiningNode, addresses: list[str]) -> None:
 
 
 async def announce(node: JoiningNode, addresses: list[str]) -> None:
-    """Announce this member again, and learn of the others. This runs in the background, as all may be restarting.
+    """Tell the cluster this restarted member's current address, and learn the member list, retrying until that
+    succeeds.
 
-    A refusal is retried: a kernel's clock may be synchronized some time after the machine's start.
+    It runs in the background, because all members may be restarting. A refusal is retried too, because the kernel's
+    clock may be synchronized only some time after the machine's start.
     """
     refusal = ""
     while True:
@@ -123,7 +128,7 @@ async def check_cluster(node: JoiningNode, addresses: list[str]) -> None:
 
 
 async def _ask(node: JoiningNode, address: str, *, id_only: bool = False) -> JoinResponse:
-    """Send one join request. It is rebuilt each time, because the clock may be synchronized by now."""
+    """Send one join request. It is built anew each time, because the clock error that it reports may have changed."""
     time = node.env.time
     request = JoinRequest(
         version=PROTOCOL_VERSION,

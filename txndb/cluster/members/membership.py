@@ -66,7 +66,7 @@ class MembershipNode(Protocol):
 
     @property
     def policy(self) -> Policy:
-        """The cluster's policy, which says which members have left."""
+        """The cluster-wide placement settings, which include the members that are being or have been decommissioned."""
 
     def send_members(self, to: NodeId, message: Members) -> None:
         """Send the member list to a peer."""
@@ -97,7 +97,9 @@ class Membership:
         self._ordered = None
 
     def merge(self, members: list[Member], *, is_relayed: bool = False) -> bool:
-        """Merge a member list. Returns whether anything was new, which is then passed on."""
+        """Merge a received member list into this node's, and send any changes on to peers. Return whether there were
+        any.
+        """
         changed: list[Member] = []
         for member in members:
             known = self.members.get(member.node)
@@ -131,7 +133,7 @@ class Membership:
         self._node.send_members(to, Members(self.snapshot()))
 
     def broadcast_members(self, count: int | None = None) -> None:
-        """Send the member list to the other members, or to the `count` that follow this one in the ring of ids."""
+        """Send the member list to all other members, or only to the next `count` by node id, wrapping around."""
         for node in sorted(self.others(), key=lambda peer: peer < self._node.node)[:count]:
             self.send_members_to(node)
 
@@ -232,7 +234,7 @@ def decode_join_response(payload: bytes) -> JoinResponse:
 
 
 async def take_number(kv: KV, key: bytes, minimum: int) -> int:
-    """Take the next number of a counter row, through consensus."""
+    """Allocate the next number, at least `minimum`, from the counter stored at `key`, in a transaction of its own."""
     taken = minimum
 
     def next_value(old: bytes | None) -> bytes:

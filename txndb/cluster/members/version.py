@@ -42,7 +42,7 @@ class VersionCall(msgspec.Struct, frozen=True, array_like=True):
 
     version: int
     in_use: bool
-    """True to take the version into use, False to promise it."""
+    """True to start using the version. False to record only that older binaries may no longer open the store."""
     nodes: list[NodeId]
     """The members that the raise covers."""
     to: NodeId
@@ -149,7 +149,11 @@ class ClusterVersion:
                 )
 
     async def learn(self, promised: int, in_use: int) -> None:
-        """Adopt the versions that the member that accepted this node's join request has promised and uses."""
+        """Adopt the cluster version from a join response: `promised` is the oldest binary allowed, `in_use` the active
+        one.
+
+        Raise `StoreError` if this binary is too old.
+        """
         if promised > self.binary_version:
             raise StoreError(
                 f"the cluster is at version {promised}; this program speaks version {self.binary_version}",

@@ -1,9 +1,9 @@
 """Pure functions that choose which replica of a range should move where, and which should lead it (G10, G11).
 
-A set of voters is scored by its faults, worst first: replicas on nodes that are dead or leaving, replicas that share a
-machine, unmet constraints, replicas that share a locality. A change must reduce them, or leave them equal and even out
-counts beyond a margin. It never adds a second replica to a machine (G16). No state is held between two choices, so a
-new leader continues where the old one stopped.
+A set of voters is scored by its problems, worst first: replicas on nodes that are dead or leaving, replicas that share
+a machine, unmet zone constraints, replicas that share a locality. A change must improve the score, or keep it equal and
+move a replica from a node with many replicas to one with markedly fewer. It never adds a second replica to a machine
+(G16). No state is held between two choices, so a new leader continues where the old one stopped.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ LOAD_MIN: Final = 200
 
 
 class NodeView(msgspec.Struct):
-    """A member, as placement sees it."""
+    """The facts about one node that placement decisions use: its locality, liveness, load, and replica and lease
+    counts.
+    """
 
     node: NodeId
     locality: tuple[str, ...] = ()
@@ -94,14 +96,19 @@ def fits(new: NodeView, staying: Sequence[NodeView]) -> bool:
 
 
 def is_uneven(more: int, fewer: int) -> bool:
-    """Return whether moving one replica or lease is worthwhile. The move must not reverse the difference."""
+    """Return whether two nodes' replica or lease counts differ enough to move one from the first to the second.
+
+    The difference must be at least 2, or the move would only reverse it.
+    """
     return more - fewer >= max(2, more * MARGIN_PERCENT // 100)
 
 
 def choose_change(
     voters: Sequence[NodeView], others: Sequence[NodeView], zone: Zone, *, balance: bool
 ) -> ReplicaChange | None:
-    """The next step for a range with these voters; `others` are the nodes that might be added."""
+    """Return the next replica change for a range with these voters, or None. `others` are the nodes that might be
+    added.
+    """
     if not _has_quorum(voters):
         return None
     candidates = [view for view in _best_of_each_locality(others) if zone.admits(view.locality)]
@@ -118,8 +125,11 @@ def choose_change(
 
 
 def _best_of_each_locality(nodes: Sequence[NodeView]) -> list[NodeView]:
-    """Return the emptiest node of each locality that takes replicas. One that is receiving a replica comes last, so
-    that many leaders do not queue at the same node. Among equals the first wins."""
+    """Return, for each locality, the eligible node with the fewest replicas.
+
+    A node that is already receiving a replica is chosen last, so that many leaders do not queue at the same node. Among
+    equals the first wins.
+    """
     best: dict[tuple[str, ...], NodeView] = {}
     for view in sorted(
         (view for view in nodes if view.is_eligible), key=lambda view: (view.receiving, view.replicas)
@@ -164,7 +174,10 @@ def _choose_swap(
 def change_towards(
     voters: Sequence[NodeView], wanted: Sequence[NodeView], leader: NodeId
 ) -> ReplicaChange | None:
-    """Return the next step towards exactly these nodes. The leader moves last, as its successor must start over."""
+    """Return the next replica swap that moves a range onto the nodes in `wanted`, as a merge requires, or None.
+
+    The leader's replica moves last, because a new leader would have to start the work over.
+    """
     to_add = [view for view in wanted if view not in voters]
     to_remove = sorted((view for view in voters if view not in wanted), key=lambda view: view.node == leader)
     swaps = [(old, view) for old in to_remove for view in to_add if fits(view, _other_voters(voters, old))]
@@ -199,7 +212,10 @@ def choose_leader(
 
 
 def _should_shed(source_load: int, target_load: int, range_load: int) -> bool:
-    """Whether a node is much busier than another, and moving this load takes a good part of the difference away."""
+    """Return whether to move a range's lease from the source node to the target in order to balance load.
+
+    The source must be much busier, and the range's load must be between 1/20 and 2/3 of the difference.
+    """
     difference = source_load - target_load
     return (
         difference > max(LOAD_MIN, source_load * 3 // 5)

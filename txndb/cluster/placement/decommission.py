@@ -1,8 +1,9 @@
-"""Decommissioning (G12): the operator's commands, and the steps that follow automatically.
+"""Decommissions nodes (G12): the operator's commands, and the steps that follow automatically.
 
-The stages are `txndb.cluster.policy.DecommissionStage`. Leaders move leases and replicas away as soon as they know of
-the first. The member that leads range 1 takes each further step when its condition holds, so none depends on the
-session that asked. A catalog lease of the node is waited out like any silent node's lease (D4).
+A node passes through the stages of `txndb.cluster.policy.DecommissionStage`. Range leaders move leases and replicas off
+it as soon as they learn that it is decommissioning. The leader of range 1 advances it to each further stage, so the
+process does not depend on the session that started it. DDL waits for the node's catalog lease to expire, as for any
+unresponsive node (D4).
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from txndb.sql.catalog.store import descriptor_key
 from txndb.sqlstate import SqlState
 
 STOPPING_US: Final = 60_000_000
-"""A node that has not stopped after this time is refused anyway."""
+"""How long a decommissioned node gets to stop by itself. After that, the other nodes ignore its messages anyway."""
 
 
 class Decommissioner:
@@ -98,7 +99,10 @@ class Decommissioner:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f"node {node_id} does not exist")
 
     def _check_not_needed(self, policy: Policy, node_id: NodeId, dropped: set[int]) -> None:
-        """Raise 55000 if some zone needs the node. Zones of `dropped` tables stay until GC, and do not count."""
+        """Raise 55000 if removing the node would leave too few machines for some zone's replicas.
+
+        The zones of `dropped` tables are ignored, since they remain in the policy only until garbage collection.
+        """
         # Judge by silence, not by reports: the node that replaces it may have only just joined.
         present = [
             view

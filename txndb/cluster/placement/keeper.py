@@ -1,8 +1,9 @@
-"""A node's copy of the cluster's policy.
+"""Keeps a node's copy of the *policy*: the cluster's zones, settings and decommissioned nodes.
 
-The authoritative value is a row, changed by transactions. A node with a replica of it finds it in its own engine, and
-members send the newest they know to those that report an older one. So it is never read through its range, which may be
-quiescent or in need of repair. The copy is stored, so a refused member stays refused after a restart (G12).
+The authoritative value is a system row, changed by transactions. A node with a replica of that row reads it directly
+from its storage engine, and members send their newest version to peers that report an older one. So nodes learn it
+without a request to its range, which may be quiescent or in need of repair. The copy is stored on disk, so that a node
+still ignores decommissioned members after a restart (G12).
 """
 
 from __future__ import annotations
@@ -38,7 +39,10 @@ def stored_policy(engine: Engine) -> Policy | None:
 
 
 def newer_of(first: Policy, second: Policy) -> Policy:
-    """Return the newer policy, plus the members that the other refuses: quorum recovery refuses some locally (G13)."""
+    """Return the policy with the higher version, keeping any node that the other policy marks as refused.
+
+    Recovery from a lost quorum marks nodes as refused in the local copy only, and this must not be lost (G13).
+    """
     older, newer = (second, first) if first.version >= second.version else (first, second)
     refused = {
         node: stage
@@ -63,7 +67,10 @@ class PolicyKeeper:
         return [node for node, stage in self.policy.stages.items() if stage >= DecommissionStage.REFUSED]
 
     def on_time(self) -> None:
-        """Read the local replica of the row: the node that changed it may have died before it announced that."""
+        """Adopt a newer policy from the local replica of the policy row, if this node has one.
+
+        The node that changed the row may have died before it told the others.
+        """
         row, _ = mvcc.get(self._node.engine, ROW_KEY, TIMESTAMP_MAX)
         if row is not None and row != self._row:
             self._row = row
@@ -85,7 +92,9 @@ class PolicyKeeper:
         self.synced_version = max(self.synced_version, version)
 
     async def change(self, change: Callable[[Policy], Policy]) -> None:
-        """Change the row, in a transaction of its own; `change` may raise, and may be called several times."""
+        """Apply `change` to the stored policy, in a transaction of its own. It may raise, and may be called several
+        times.
+        """
         must_be_upgraded(self._node)
         changed = self.policy
 

@@ -16,7 +16,9 @@ SETTLED_US: Final = 10_000_000
 """A lease moves for balance only after it has stayed this long."""
 TRANSFERS_MAX: Final = 50
 SHARE: Final = 20
-"""One lease in this many moves for balance per round, since other nodes pick the same targets meanwhile."""
+"""Per round, about 1/20 of a node's leases may move for balance, because other nodes pick the same targets
+meanwhile.
+"""
 
 
 def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, NodeView]) -> None:

@@ -1,13 +1,15 @@
-"""Merges small, cold ranges into their left neighbours (R2, G7, G14). The right range's leader does it:
+"""Merges small, rarely used ranges into their left neighbors (R2, G7, G14). The right range's leader does it:
 
 1. It moves its replicas to the nodes of the left range.
-2. It freezes its range, recording the left range's generation.
-3. Every node confirms that it durably holds both ranges, with the right one frozen. So every replica that applies
-   the merge finds the right range on its node.
-4. It asks the left range to merge, or else to refuse. Both go through the left range's log and end that generation.
-5. If a later generation of the left range still ends where the right range begins, the right range thaws.
+2. It *freezes* its range, so that the range stops serving, and records the left range's generation.
+3. Every node confirms that it durably holds both ranges, with the right one frozen. So every replica that applies the
+   merge finds the right range on its node.
+4. It asks the left range to merge or, to abandon the merge, to record a refusal. Either goes through the left range's
+   Raft log and increments its generation, so only one of them can take effect.
+5. If a later generation of the left range still ends where the right range begins, the merge did not happen, and the
+   right range is unfrozen.
 
-A new leader of a frozen range continues with a refusal in step 4.
+A new leader of a frozen range abandons the merge: it continues at step 4 with a refusal.
 """
 
 from __future__ import annotations
@@ -39,12 +41,17 @@ STEP_US: Final = 500_000
 REQUEST_TIMEOUT_US: Final = 3_000_000
 ALIGN_S: Final = 30.0
 HAND_OVER_S: Final = 2.5
-"""A leader that has moved its own replica away reports the alignment this long, so that its successor resumes it."""
+"""How long a node that has lost the lease while moving replicas for a merge keeps announcing that merge in its reports,
+so that the new leader resumes it.
+"""
 DOUBLINGS_MAX: Final = 6
-"""Each attempt wakes both ranges, so failed ones back off exponentially."""
+"""The most times that the pause between failed merge attempts doubles. They back off because each wakes both ranges."""
 PAUSE_US_MIN: Final = 500_000
-"""The shortest pause between attempts, whatever `range_merge_after` is: a refusal is written to the meta index, and
-that write may cause the next refusal."""
+"""The shortest pause between merge attempts, whatever `range_merge_after` is.
+
+An abandoned merge changes the left range's descriptor, and writing that to the meta index can make the next attempt
+fail too.
+"""
 
 
 class HoldsRangesQuery(msgspec.Struct, frozen=True, array_like=True):
@@ -147,8 +154,12 @@ class MergeQueue:
                 return description
 
     async def _may_merge(self, left: api.Description, right: api.Description) -> bool:
-        """Return whether two ranges may merge. Together they must be far from a split, and a backup must protect both
-        or neither, because the result retains only the versions that both have retained."""
+        """Return whether two ranges may merge.
+
+        They must be adjacent and have equally many replicas, the left one must be rarely used, and together they must
+        be under half the maximum size. Each protected timestamp must cover both or neither, because the merged range
+        retains only the history that both have retained.
+        """
         node = self._node
         left_range = left.descriptor
         right_range = right.descriptor
@@ -213,7 +224,9 @@ class MergeQueue:
             self._node.store.propose(replica, ThawCommand(holder.term, right.generation))
 
     async def _is_refused(self, left_at_freeze: RangeDescriptor, right: RangeDescriptor) -> bool:
-        """Return whether the left range's log has advanced without the merge."""
+        """Tell the left range to abandon the merge, and return whether it is certain that the merge will
+        never happen.
+        """
         sender = self._node.sender
         await sender.send(
             left_at_freeze.start, api.Merge(left_at_freeze, None), sender.deadline_us(REQUEST_TIMEOUT_US)

@@ -61,11 +61,13 @@ class Placement:
         return node.version_in_use >= Since.PLACEMENT and len(node.all_members()) > len(node.other_members())
 
     def on_news(self) -> None:
-        """Schedule a round for the next tick, because a change should not wait for the next second."""
+        """Schedule placement decisions for the next tick instead of the next second, because the cluster
+        has changed.
+        """
         self._survey_due = True
 
     def on_report(self, sender: NodeId, report: Report) -> None:
-        """Record a member's report."""
+        """Record a member's report of its liveness and load, and reconsider placement if it has become available."""
         self._survey_due |= self.store_pool.on_report(sender, report)
 
     def _broadcast_policy(self) -> None:
@@ -97,7 +99,10 @@ class Placement:
                 self.sender.on_peer_down(silent)
 
     def run_queues(self, leaders: list[Replica]) -> None:
-        """Run the queues over the ranges led here. Called after `on_time`, unless `scan_backoff` skips the round."""
+        """Run one round of replica GC, splits, merges, consistency checks, decommissioning and lease transfers.
+
+        Called after `on_time`, unless `scan_backoff` skips the round.
+        """
         if not self._is_enabled():
             return
         self.replica_gc.on_time()
@@ -122,7 +127,10 @@ class Placement:
             )
 
     def _skips_round(self) -> bool:
-        """Choosing moves looks at every member, so a large cluster does it less often while nothing changes."""
+        """Return whether to skip this round of replica and lease rebalancing.
+
+        Choosing moves examines every member, so a large cluster does it less often while nothing changes.
+        """
         changed = self.store_pool.has_changed
         self.store_pool.has_changed = False
         is_calm = not (changed or self.replicate_queue.queue or self.replicate_queue.pinned)

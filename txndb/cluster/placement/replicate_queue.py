@@ -1,9 +1,12 @@
-"""Changes the replicas of the ranges that one node leads: a learner first, then one joint change (G4, G10, G11).
+"""Adds, removes and moves the replicas of the ranges that one node leads (G4, G10, G11).
 
-    choose --> add a learner --> it has caught up --> choose again, with it alone --> joint --> Raft leaves that
-                             '-> its node is gone, or it is of no use any more --> drop it
+To add or move a replica, the leader:
 
-The descriptor says how far a change is, so the next leader finishes it.
+1. adds a learner on the chosen node, and waits for it to catch up;
+2. checks that the change is still wanted, and drops the learner if it is not, or if its node is gone;
+3. promotes the learner, and removes the old voter if any, in one joint configuration, which Raft then leaves.
+
+The range descriptor shows how far a change has come, so a new leader can finish it.
 """
 
 from __future__ import annotations
@@ -33,15 +36,18 @@ from txndb.ranges.replica import Replica
 CHANGES_MAX: Final = 2
 """The limit on concurrent changes. With two, a slow change does not delay a repair. At most one is for balance."""
 LEARNER_TIMEOUT_US: Final = 8_000_000
-"""How long a learner's node may be silent. Its snapshot can resume afterwards."""
+"""A learner is dropped once its node has been unresponsive for this long. A shorter outage only pauses its snapshot."""
 BALANCE_EVERY_US: Final = 900_000
 """The pause between changes for balance, so that the reports reflect one before the next is chosen."""
 SEQUENCES_SPARED: Final = 1_000
-"""The last replica ids of a range are reserved for changes that are necessary."""
+"""How many of a range's finite supply of replica ids are reserved for necessary changes, not rebalancing or merges."""
 FAILURE_BACKOFF_US: Final = 250_000
 DOUBLINGS_MAX: Final = 14
-"""Each learner uses up an id. So a node that keeps failing as a learner, perhaps because the copy fills its disk, is
-skipped with exponential backoff: for up to about an hour, or until it is restarted."""
+"""The most times that the pause doubles before a node that failed as a learner is chosen again.
+
+Each learner uses up a replica id. So a node that keeps failing, perhaps because the snapshot fills its disk, is skipped
+for up to about an hour, or until it is restarted.
+"""
 REMINDER_DELAYS_US: Final = (5_000_000, 15_000_000, 45_000_000)
 """A node is told of its replica's removal again after these times, because such messages are not acknowledged."""
 
@@ -56,7 +62,9 @@ class ReplicateQueue:
         self.queue: list[tuple[Replica, ReplicaChange]] = []
         """The changes that were due at the last scan and had to wait, in order."""
         self.pinned: dict[RangeId, tuple[NodeId, ...]] = {}
-        """The nodes on which some ranges must be placed, regardless of balance."""
+        """For each range that is being prepared for a merge, the nodes that its replicas must move to, regardless of
+        balance.
+        """
         self.changed_count = 0
         self._last_change_end_us = 0
         self._failures: dict[tuple[NodeId, int], tuple[int, int]] = {}
@@ -65,15 +73,20 @@ class ReplicateQueue:
         """A heap of the times at which to send a range's descriptor to a node that was removed from it."""
 
     def remind_removed_nodes(self) -> None:
-        """Send the reminders that are due. A quiescent follower can miss its removal in an outage that is too short
-        to wake it, and would then never ask whether it is still a member (G5)."""
+        """Resend range descriptors to the nodes whose replicas were recently removed, so that they delete them (G5).
+
+        A quiescent follower can miss its removal during an outage that is too short to wake it, and would then never
+        ask whether it is still a member.
+        """
         while self._reminders and self._reminders[0][0] <= self._node.env.time.monotonic_us():
             _, range_id, removed = heappop(self._reminders)
             if (descriptor := self._node.sender.cache.of_range(range_id)) is not None:
                 self._node.send(removed, Descriptors([descriptor]))
 
     def survey(self, leaders: list[Replica]) -> None:
-        """Scan all ranges, and start the most urgent changes."""
+        """Choose a replica change for each range that this node leads. Start the most urgent ones, and queue the
+        others.
+        """
         views = self._store_pool.views()
         for process, (_, until_us) in self._failures.items():
             if until_us > self._node.env.time.monotonic_us() and process == self._process_of(process[0]):

@@ -42,8 +42,10 @@ class StorePool:
         self._probes_all = True
         self._last_round_us = node.env.time.monotonic_us()
         self._dead: dict[NodeId, list[NodeId]] = {}
-        """The dead nodes, each with the members that judged it dead, so that a joining replacement does not reopen the
-        vote."""
+        """The dead nodes, each with the members that were entitled to vote when it was declared dead.
+
+        That list stays fixed, so that a newly joined node cannot overturn the majority.
+        """
         self._counts = (False, 0, 0, 0)
         self.stopping = False
 
@@ -117,7 +119,11 @@ class StorePool:
         self._counts = (receiving, replicas, leases, load)
 
     def report(self, aligning: list[RangeId], *, probe: bool) -> None:
-        """Send this node's report to all peers if it has changed, and with `probe` to those probed in this round."""
+        """Send this node's report of its state and load to all peers if it has changed.
+
+        With `probe`, also send it to the members that the failure detector probes in this round. `aligning` lists the
+        ranges whose replicas this node is moving for a merge.
+        """
         node = self._node
         suspects = self.detector.suspects
         is_available = node.store.capacity.has_room and node.clock.within_bound() and not self.stopping
@@ -154,13 +160,16 @@ class StorePool:
         ]
 
     def is_live(self, member: NodeId) -> bool:
-        """Return whether a member is connected and reports."""
+        """Return whether a member is connected, has sent a report, and has not been unresponsive for `AWAY_US`."""
         has_reported = member in self.reports or compat.is_live_without_report(self._node.version_in_use)
         connected = has_reported and member in self._node.live_peers
         return member == self._node.node or (connected and self.silent_us(member) < AWAY_US)
 
     def is_dead(self, member: NodeId) -> bool:
-        """Return whether a member's replicas are to be replaced."""
+        """Return whether a majority of machines has not heard from a member for `node_dead_after`.
+
+        Its replicas are then replaced.
+        """
         node = self._node
         if self.silent_us(member) < node.policy.settings.node_dead_after:
             return False
@@ -190,7 +199,7 @@ class StorePool:
         )
 
     def views(self) -> dict[NodeId, NodeView]:
-        """Return the views of all current and former members."""
+        """Return the liveness, locality and load of every current and former member, for placement decisions."""
         views = {member.node: self._view(member) for member in self._node.all_members()}
         return views | {gone: NodeView(gone, dead=True, leaving=True) for gone in self._keeper.refused()}
 

@@ -88,7 +88,9 @@ class InternalTables:
         ]
 
     async def _collect(self) -> tuple[list[Inventory], list[RangeDescriptor], dict[RangeId, ReplicaReport]]:
-        """Return the inventories, the ranges, and the latest leader of each range."""
+        """Ask all nodes for their replicas. Return their replies, all range descriptors, and each range's newest
+        leader.
+        """
         inventories = await collect_inventories(self._node)
         ranges = ranges_of(inventories, self._node.sender.cache.descriptors())
         leaders = sorted(

@@ -38,7 +38,7 @@ class SettingType(NamedTuple):
 
 
 def read_duration(text: str) -> int:
-    """Parse any interval into microseconds."""
+    """Parse SQL interval text, such as '5 min', into microseconds. Raise `ValueError` if it is invalid."""
     try:
         return sort_key(types.parse_text(INTERVAL, text))
     except TxndbError as error:

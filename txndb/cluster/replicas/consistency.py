@@ -62,7 +62,7 @@ class ConsistencyChecker:
     def __init__(self, node: HoldingNode) -> None:
         self._node = node
         self._checksums: dict[RangeId, tuple[int, asyncio.Task[bytes]]] = {}
-        """The latest checksum of each range, with its index."""
+        """For each range, the log index of its latest checksum command, and the task that computes that checksum."""
         self._began_us = node.env.time.monotonic_us()
         self._last_range_id = RangeId(0)
         self.checking: set[RangeId] = set()
@@ -142,7 +142,11 @@ class ConsistencyChecker:
         return await self._node.member_calls.ask(node_of(question.replica), SUBJECT, question, bytes)
 
     async def _answer(self, request: ChecksumRequest) -> bytes:
-        """Return this replica's checksum, or b"" if there is none yet. Discard its state if a quorum disagrees."""
+        """Return this replica's checksum at the requested index, or b"" if it is not available yet.
+
+        If the request carries a different checksum on which a quorum agrees, discard the replica's data so that it is
+        rebuilt.
+        """
         slot = self._node.store.slots.get(request.range_id)
         (index, task) = self._checksums.get(request.range_id, (0, None))
         if slot is None or slot.replica.replica_id != request.replica or index != request.index:

@@ -63,7 +63,11 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
 
 
 def _reconcile_markers(engine: Engine, log: RaftLog) -> set[int]:
-    """Delete partial snapshots and the logs of ranges that were merged away. Returns the uninitialized ranges."""
+    """Clean up the replicas that the engine marks as having no state, and return the ids of those that await a
+    snapshot.
+
+    This deletes partly received snapshots, and the Raft logs of ranges that were merged away.
+    """
     uninitialized: set[int] = set()
     logged_replicas = dict(log.replicas())
     batch = WriteBatch()

@@ -1,4 +1,7 @@
-"""When all ranges of a node are quiescent, periodic scans back off: one skip per 100 ranges, at most 10."""
+"""Lets periodic scans of a node's ranges run less often while all of those ranges are quiescent.
+
+Between two scans, one round is skipped for every 100 ranges, up to 10 rounds.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ SKIPPED_MAX: Final = 10
 
 
 class ScanBackoff:
-    """The backoff of one periodic scan."""
+    """Decides which rounds of one periodic scan to skip while all ranges of the node are quiescent."""
 
     def __init__(self) -> None:
         self._skipped = 0

@@ -1,8 +1,9 @@
-"""Receives snapshots, one at a time (rules P4, P5, G8, G9).
+"""Receives Raft snapshots, one at a time (rules P4, P5, G8, G9).
 
-A small snapshot is buffered in memory and replaces the replica's state in one batch. For a larger one the replica is
-made uninitialized, and the chunks are written in place as they arrive, behind a marker that makes a restart delete
-them. The applied index comes last. The data of a broken stream is retained for a while, so that its sender can resume.
+A small snapshot is buffered in memory and replaces the replica's state in one batch. For a larger one, the replica's
+old state is deleted first, and the chunks are written to the engine as they arrive. A marker record makes a restart
+delete such partial data, and the applied index is written last. The data of a broken stream is retained for a while, so
+that its sender can resume.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ GATHERED_BYTES_MAX = 1024 * 1024
 SYNC_CHUNKS: Final = 16
 """The engine is synced in its worker after this many chunks. Otherwise one large sync would block the loop."""
 IDLE_US: Final = 6_000_000
-"""A snapshot that has been idle this long gives way to any other."""
+"""An incomplete snapshot that has received nothing for this long is discarded if another range's snapshot arrives."""
 PARTIAL_TTL_US: Final = 60_000_000
 REFUSED: Final = b"refused"
 
@@ -36,7 +37,7 @@ class SnapshotTransfer:
         self.head = head
         self.incoming = incoming
         self.stream: Chain | None = None
-        """The stream that may deliver the next chunk."""
+        """The stream from which chunks are currently accepted, or None. Chunks from an older stream are refused."""
         self.heard_us = 0
 
 
@@ -116,15 +117,22 @@ class SnapshotReceiver:
         )
 
     def _is_busy(self, head: SnapshotHeader) -> bool:
-        """Return whether another range's snapshot is arriving, or is worth waiting for."""
+        """Return whether this snapshot must be refused because another range's snapshot is in progress.
+
+        That includes an interrupted one that was recently active and has data in the engine, since it may resume.
+        """
         other = self.transfer
         if other is None or other.head.range_id == head.range_id or self._now_us() - other.heard_us > IDLE_US:
             return False
         return other.stream is not None or other.incoming.in_place
 
     async def _clear_overlaps(self, transfer: SnapshotTransfer) -> None:
-        """Deal with overlapping replicas. One that was merged into this range is destroyed along with the state that
-        needed it (G14). Any other is passed to replica GC."""
+        """Try to remove the local replicas whose keys overlap those of an incoming snapshot.
+
+        A replica that was merged into the snapshot's range is destroyed. If the receiving replica has yet to apply that
+        merge, its own state is deleted first, because it could not apply the merge afterwards (G14). Any other
+        overlapping replica is passed to replica GC.
+        """
         store = self._node.store
         slot = transfer.slot
         descriptor = transfer.incoming.descriptor
@@ -171,8 +179,11 @@ class SnapshotReceiver:
         return True
 
     def _stays_in_memory(self, transfer: SnapshotTransfer) -> bool:
-        """Return whether the snapshot stays in memory. A frozen range is small, and its left neighbour may need its
-        state at any moment."""
+        """Return whether to keep buffering the snapshot in memory, instead of writing its chunks to the engine.
+
+        This applies to small snapshots, old clusters, and ranges that are frozen for a merge. A frozen range is small,
+        and must keep its state because its left neighbor may apply the merge at any moment.
+        """
         state = transfer.slot.replica.state
         incoming = transfer.incoming
         frozen = state is not None and state.freeze is not None and state.descriptor == incoming.descriptor

@@ -16,7 +16,9 @@ T = TypeVar("T")
 
 
 class Recorder:
-    """Records the spans of all statements: only the gateway knows which belong to the traced one."""
+    """Records trace spans for all requests on a node, because only the gateway knows which belong to the traced
+    statement.
+    """
 
     def __init__(self, node: int, now_us: Callable[[], int]) -> None:
         self._node = node

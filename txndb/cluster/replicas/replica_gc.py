@@ -1,7 +1,8 @@
-"""Replica GC: removes replicas that were removed from their range, or merged away, without applying that (G5).
+"""Replica GC: deletes local replicas that never learned that they were removed from their range, or merged away (G5).
 
-Silence, a newer descriptor or an overlapping snapshot only make a replica a suspect. The leaseholder of the replica's
-start key is then asked, and only its answer destroys the replica.
+A replica is suspected if it has no leader for a while, is frozen, is missing from a newer descriptor, or overlaps an
+incoming snapshot. None of these is proof. So the leaseholder of the replica's start key is asked, and the replica is
+destroyed only if its answer confirms the removal.
 """
 
 from __future__ import annotations

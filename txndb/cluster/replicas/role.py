@@ -1,4 +1,4 @@
-"""The interface through which the components around a store use their node."""
+"""The interface through which snapshot transfer, replica GC and consistency checks use their node."""
 
 from __future__ import annotations
 
@@ -27,4 +27,4 @@ class HoldingNode(Gateway, Protocol):
 
     @property
     def policy(self) -> Policy:
-        """The cluster's policy, as far as this node knows it."""
+        """This node's copy of the cluster-wide placement settings: zones, cluster settings and decommissioned nodes."""

@@ -1,9 +1,10 @@
-"""Sends snapshots: one at a time, at a limited rate, resuming where a stream broke (G8).
+"""Sends Raft snapshots: one at a time, at a limited rate, resuming where a stream broke (G8).
 
 Invariants:
+
 1. The end of every accepted snapshot request is reported to Raft, however it ended, because Raft waits for that.
-2. The log after a snapshot stays within what the leader retains. Past half of that, the snapshot runs at full speed and
-   writes are throttled increasingly.
+2. The entries written during a transfer must fit in the log that the leader retains, so that the follower can catch up
+   from the snapshot. Once they fill half of it, the snapshot runs at full speed and writes are throttled increasingly.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from txndb.ranges.replica import Replica
 STALL_S: Final = 30.0
 """A stream is abandoned if its next chunk is not accepted for this long. There is no limit while it progresses."""
 RESUME_S: Final = 5.0
-"""How long the receiver of a broken stream is asked how far it got."""
+"""How long the sender of a broken stream keeps asking the receiver how many chunks it has, in order to resume."""
 ASK_EVERY_S: Final = 0.25
 RESUMED_CHUNKS_MIN = 8
 """A broken stream is resumed only if it has at least this many chunks. A shorter one starts over."""
 ROOM_S: Final = 10
-"""Throttled writes would fill the rest of the retained log in this time."""
+"""During a snapshot, writes are throttled to a rate that would take this long to fill the remaining retained log."""
 
 
 class SnapshotSender:
@@ -125,7 +126,11 @@ class SnapshotSender:
     async def _pace_chunks(
         self, replica: Replica, outgoing: OutgoingSnapshot, proposed: int
     ) -> AsyncIterator[bytes]:
-        """Yield the chunks at the permitted rate. `proposed` is `replica.proposed_bytes` when the view was made."""
+        """Yield a snapshot's chunks at the rate `snapshot_rate`, or at full speed with writes throttled if the log
+        fills up.
+
+        `proposed` is the value of `replica.proposed_bytes` when the snapshot was taken.
+        """
         loop = asyncio.get_running_loop()
         retained_bytes = self._node.options.raft.keep_bytes
         message = outgoing.head.message
@@ -148,7 +153,11 @@ class SnapshotSender:
 
 
 def _is_due(replica: Replica, to: ReplicaId) -> bool:
-    """Return whether to send. A learner gets no state from before it was added: it could not replay a merge."""
+    """Return whether the follower `to` still needs a snapshot, and this replica can send one now.
+
+    A learner must wait until the leader has applied its addition. From an earlier state, it might have to replay a
+    merge without having the right range.
+    """
     if replica.state is None or not replica.raft.awaits_snapshot(to):
         return False
     return to in replica.state.descriptor.learners or to not in replica.raft.config.learners

@@ -1,10 +1,12 @@
-"""A range's snapshot on the wire: a header, lists of pairs, and finally the number of pairs (rules P4, G8).
+"""The wire format of a Raft snapshot: a header, chunks of key-value pairs, and the number of pairs (rules P4, G8).
 
-The sender makes all its iterators in one step of the loop, so they see one engine state: an iterator pins its view.
-Header and chunks are a chain of checksums, whatever carries them (`txndb.cluster.wire.envelopes`). A stream that broke
-resumes under a new header, which names the same view and the first chunk that follows.
+The sender opens all its engine iterators without yielding to the event loop, so they all see the same state. The
+checksum of each message also covers the preceding ones, whatever transport carries them
+(`txndb.cluster.wire.envelopes`). A broken stream resumes with a new header, which identifies the same snapshot and
+gives the number of the next chunk.
 
-Invariant: an `IncomingSnapshot` that is complete has received what `OutgoingSnapshot` saw; anything else raises.
+Invariant: a complete `IncomingSnapshot` has received exactly the data that `OutgoingSnapshot` read. Any difference
+raises an error.
 """
 
 from __future__ import annotations
@@ -29,13 +31,15 @@ CHUNK_BYTES = 256 * 1024
 RESEND_CHUNKS_MAX = 16
 """How many of the last chunks can be resent. This is more than any transport has in flight."""
 POSITION = "snapshot position"
-"""The subject of the request for how many chunks of a view have arrived."""
+"""The subject of the call that asks a receiver how many chunks of a snapshot it has."""
 
 Pairs = list[tuple[bytes, bytes]]
 
 
 class SnapshotHeader(msgspec.Struct, frozen=True, array_like=True):
-    """The start of a snapshot: the Raft message to step when the pairs have arrived, and the range's own state."""
+    """The first message of a snapshot stream: the range's stored settings and applied state, and the message that is
+    passed to Raft once all data has arrived.
+    """
 
     range_id: RangeId
     message: SnapshotMessage
@@ -55,7 +59,7 @@ _decode_chunk: Callable[[bytes], Pairs | int] = msgspec.msgpack.Decoder(Pairs | 
 
 
 class OutgoingSnapshot:
-    """A consistent view of a range, made in one step."""
+    """A Raft snapshot being sent: a consistent view of a range's data, which is read in chunks."""
 
     def __init__(self, engine: Engine, replica: Replica, to: ReplicaId) -> None:
         state = replica.state
@@ -76,7 +80,10 @@ class OutgoingSnapshot:
         self.resume_from(0)
 
     def resume_from(self, position: int) -> bool:
-        """Reset `header` and `chunks` to a stream that starts at this chunk. Returns False if it is no longer held."""
+        """Prepare `header` and `chunks` for a new stream that starts at chunk number `position`.
+
+        Return False if that chunk is no longer buffered.
+        """
         if not 0 <= self.read_count - position <= len(self._resendable):
             return False
         self._to_resend = list(self._resendable)[len(self._resendable) - (self.read_count - position) :]

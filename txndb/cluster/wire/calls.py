@@ -1,8 +1,9 @@
-"""Requests to other nodes and their answers: the outbox, coalesced per turn, and the calls that wait.
+"""Sends key-value requests and other messages to peers, and matches responses to requests.
 
-Frames may be lost when a connection breaks, so a call that hears nothing is sent again (requests are idempotent), and
-given up after `GIVE_UP_US`: the caller then looks for another leaseholder. One sweep serves all calls; a call has no
-timer of its own.
+Messages queued for one peer in the same turn of the event loop are sent together. They may be lost when a connection
+breaks, so an unanswered request is sent again (requests are idempotent). It fails after `GIVE_UP_US` without any
+response, and the caller then looks for another leaseholder. One periodic `sweep` checks all requests, so none needs its
+own timer.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ RESEND_US = 700_000
 GIVE_UP_US = 2_000_000
 INCARNATION_SHIFT = 40
 FRAME_BYTES_GOAL = FRAME_BYTES_MAX // 4
-"""A larger frame holds only one item, because a peer's queue drops a whole frame that does not fit."""
+"""Frames above this size are split unless they hold one item, because a full send queue drops a frame as a whole."""
 
 RemoteHandle = tuple[NodeId, int]
 """Identifies a request from a peer: the peer, and the number of the call there."""
@@ -43,7 +44,7 @@ class PendingCall:
         self.heard_us = now_us
         self.send_count = 1
         self.scanning: Tenant | None = None
-        """The tenant of a snapshot scan."""
+        """If the request is a snapshot scan, the admission control tenant whose count of remote scans includes it."""
 
 
 class Calls:
@@ -58,10 +59,12 @@ class Calls:
         self._last_number = 0
         self._pending: dict[int, PendingCall] = {}
         self._serving: dict[RemoteHandle, None] = {}
-        """Requests of peers that are parked here."""
+        """The requests from peers that this node has received and not yet answered."""
 
     def begin(self, incarnation: int) -> None:
-        """Number calls by incarnation, so that a response to an earlier process is not taken for one of ours."""
+        """Start this process's call numbers from its incarnation, so that it ignores responses meant for an earlier
+        process.
+        """
         self._last_number = incarnation << INCARNATION_SHIFT
 
     @property

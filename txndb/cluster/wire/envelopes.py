@@ -1,21 +1,21 @@
-"""Envelopes: calls between members, their answers, and the messages of snapshots – a checksum around bytes, no sockets.
+"""Wraps unary calls, their responses and snapshot messages in an *envelope*, which adds a version and a checksum.
 
     envelope = protocol version u8 | CRC-32 u32 | body        (little-endian)
-
     call     = (method, payload)                  answer = 0 payload | 1 error
 
-Calls and snapshots travel over gRPC, which has no checksum of its own, and TCP's misses one damaged segment in
-65,536. A damaged message counts as lost: it raises `DamagedError` at the receiver and at the waiting caller.
+Calls and snapshots travel over gRPC, which has no checksum of its own, and TCP's misses one damaged segment in 65,536.
+A damaged message counts as lost: it raises `DamagedError` at the receiver and at the waiting caller.
 
-In a stream (`Chain`) each checksum begins with the one before, so a message that is missing, repeated or out of place
-does not match either, nor does one of another stream.
+In a stream (`Chain`), each checksum continues from the previous one. So it also detects a message that is missing,
+repeated, out of order or from another stream.
 
 Invariants:
-1. A peer's bytes raise `TxndbError`, never anything else: `DamagedError` where they are not what was sent.
-2. An answer is the callee's, success or error, or it is a `DamagedError`, which says nothing of what the callee did.
 
-Frames have the checksum of their packet (`txndb.cluster.wire.packets`). Used by `txndb.server.peers.rpc` on gRPC, by
-the simulated network, and by `txndb.cluster.replicas.snapshots`.
+1. Invalid bytes from a peer raise only `TxndbError`: a `DamagedError` if they differ from what was sent.
+2. A caller gets either the callee's real result or error, or a `DamagedError`, which leaves the outcome unknown.
+
+Frames need no envelope, because their packet has a checksum (`txndb.cluster.wire.packets`). This module does no I/O. It
+is used by `txndb.server.peers.rpc` on gRPC, by the simulated network, and by `txndb.cluster.replicas.snapshots`.
 """
 
 from __future__ import annotations
@@ -29,8 +29,11 @@ import msgspec
 from txndb.errors import DamagedError, InternalError, ProtocolError, SqlError, TxndbError
 
 PROTOCOL_VERSION: Final = 3
-"""The version of the protocol between members, and of how they apply commands. Version 1 had no checksums around calls
-and snapshots, and version 2 collected outcomes by the age of their attempts alone."""
+"""The version of the protocol between members, and of how they apply commands.
+
+It rules out version 1, which has no checksums on calls and snapshots, and version 2, which garbage-collects transaction
+outcomes by the transaction's age alone.
+"""
 _HEADER: Final = struct.Struct("<BI")
 _ANSWER: Final = b"\x00"
 _ERROR: Final = b"\x01"
@@ -38,7 +41,10 @@ _ERROR_TEXT_CHARS_MAX: Final = 1500
 
 
 class Chain:
-    """The checksums of one direction of a stream, message after message; sender and receiver have one each."""
+    """The running checksum of a stream, in which each message's checksum continues from the previous one.
+
+    The sender and the receiver have one each.
+    """
 
     __slots__ = ("_checksum",)
 

@@ -35,7 +35,9 @@ class KvRequest(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
     range_id: RangeId
     request: Request
     share: Share | None = None
-    """The tenant that the leaseholder charges. The node's own requests have none, and never wait for admission."""
+    """The admission control tenant to charge for the request. Internal requests have none, and never wait for
+    admission.
+    """
 
 
 class KvResponse(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
@@ -46,7 +48,7 @@ class KvResponse(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
 
 
 class WoundNotice(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False):
-    """Notifies a gateway that its attempt lost its locks. It would find out at its next request anyway."""
+    """Tells a gateway that its transaction lost its locks to an older one. Its next request would also reveal that."""
 
     attempt: AttemptId
     key: bytes = b""
@@ -54,7 +56,9 @@ class WoundNotice(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False)
 
 
 class AliveQuery(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """A leaseholder asks a gateway which of these attempts are alive (rule K5)."""
+    """A leaseholder's question to a gateway: which of these transactions, which hold locks, is it still running (rule
+    K5)?
+    """
 
     range_id: RangeId
     incarnation: int
@@ -62,7 +66,7 @@ class AliveQuery(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
 
 
 class AliveReply(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
-    """A gateway's live and ended attempts, with the incarnation that was asked (rule K5)."""
+    """A gateway's reply to `AliveQuery`: which transactions are still running, and which have ended (rule K5)."""
 
     range_id: RangeId
     incarnation: int
@@ -84,7 +88,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Members(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False):
-    """The sender's member list, which the receiver merges by incarnation."""
+    """The sender's member list. For each node, the receiver keeps the entry with the higher incarnation."""
 
     members: list[Member]
 
@@ -141,7 +145,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
 
 
 class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
-    """The policy as the sender knows it. Since cluster version 3."""
+    """The sender's copy of the cluster's settings, zones and decommissioned nodes. Since cluster version 3."""
 
     policy: Policy
 

@@ -1,16 +1,18 @@
-"""Packets: how frames travel between members – lengths and a checksum around bytes, no sockets and no meaning.
+"""Encodes frames (lists of messages between members) into packets, which add lengths and a checksum.
 
     packet = body length u32 | CRC-32 of the body u32 | body        (little-endian)
     body   = (frame length u32 | frame)*
 
-A packet holds one frame, or those that were queued while the socket's buffer was full. A packet
-that does not match its checksum ends the connection, so a damaged frame is a lost frame: it never has an effect.
+A packet holds one frame, or all frames that were queued while the socket's buffer was full. A packet that does not
+match its checksum ends the connection, so a damaged frame is lost and never has an effect.
 
 Invariants:
-1. `PacketReader` never holds more than one packet, and a packet is at most `PACKET_BYTES_MAX`.
-2. A peer's bytes raise `ProtocolError`, never anything else.
 
-Used by `txndb.server.peers.links` on sockets, and by the simulated network on the frames that it damages.
+1. `PacketReader` never holds more than one packet, and a packet is at most `PACKET_BYTES_MAX`.
+2. Invalid bytes from a peer raise `ProtocolError`, never anything else.
+
+This module does no I/O and does not interpret frames. It is used by `txndb.server.peers.links` on sockets, and by the
+simulated network on the frames that it damages.
 """
 
 from __future__ import annotations

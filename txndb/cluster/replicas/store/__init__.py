@@ -5,7 +5,7 @@ requests. `txndb.cluster.node` owns the store and connects it to the network, th
 
 | Module | Job |
 |---|---|
-| `slots` | records which replicas exist, and which keys they claim |
+| `slots` | records which replicas exist, and which key spans they occupy |
 | `flush_loop` | persists, sends and applies what Raft has ready |
 | `factory` | builds a replica from its log and its state |
 | `lifecycle` | loads, creates, uninitializes and destroys replicas |
@@ -16,6 +16,7 @@ requests. `txndb.cluster.node` owns the store and connects it to the network, th
 | `writer` | writes to the engine, and stops the node if that fails |
 
 Invariants:
+
 1. No entry is applied, and no message but a leader's is sent, before what it depends on is durable (P1, B5).
 2. A replica's creation is synced in the engine before any log record or message presumes it (P5).
 3. A log is truncated only up to an applied index that was read before the engine was synced (P3).

@@ -27,7 +27,9 @@ class Capacity:
         self._log = log
         self._resources = resources
         self._statistics_room = LATE_STATISTICS_BYTES_MAX
-        """The bytes of statistics that are still accepted while other data is not."""
+        """How many more bytes of table statistics may be appended while the node refuses other new data (see
+        `refuses`).
+        """
         self.free_bytes = env.log_disk.free_bytes()
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""
@@ -69,8 +71,11 @@ class Capacity:
         return False
 
     def check_engine(self, period_s: float, leaders: Callable[[], Iterable[Replica]]) -> None:
-        """Stall writes while the engine is behind: followers take no data, and leaseholders park commits until the
-        next check. Heartbeats and reads go on."""
+        """Check whether the storage engine has fallen behind on writes, and stall new writes if so.
+
+        During a stall, followers accept no data and leaseholders delay commits until the next check. Heartbeats and
+        reads continue.
+        """
         self.is_stalled = self._engine.is_behind()
         if not self.is_stalled:
             return
@@ -81,7 +86,10 @@ class Capacity:
                 replica.leaseholder.writes_from_us = max(replica.leaseholder.writes_from_us, until_us)
 
     async def check_disk(self) -> None:
-        """Check the free space. Proposals are refused before the reserve is used, and a used one is refilled (P1)."""
+        """Measure the free disk space, and update whether the node accepts proposals and Raft entries (P1).
+
+        Proposals are refused first, before the log needs its reserved space. A reserve that has been used is refilled.
+        """
         try:
             await self._env.log_io.run(self._log.refill_reserve)
             for_proposals, for_entries, self.free_bytes = await self._env.log_io.run(

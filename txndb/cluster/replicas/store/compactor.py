@@ -51,8 +51,10 @@ class LogCompactor:
         """How many calls have brought the log within its size limit."""
 
     async def compact(self) -> None:
-        """Truncate logs below what is durable in the engine (P3), write memtables out when they have grown, and delete
-        old segments (P8)."""
+        """Truncate the replicas' Raft logs, flush large memtables, and delete old log segments (P8).
+
+        Only entries whose effects are durable in the engine are truncated (P3).
+        """
         self.running_count += 1
         try:
             recent = self._log.oldest_segment_within(self._options.recent_log_bytes)
@@ -68,8 +70,12 @@ class LogCompactor:
             self.running_count -= 1
 
     async def _move_entries_before(self, limit: int) -> bool:
-        """Rewrite the logs that truncation has left in segments before `limit`, such as that of a range without a
-        quorum. Return whether the disk had room for all of them."""
+        """Copy the entries that remain in segments before `limit` to the end of the log, so that those segments can be
+        deleted.
+
+        Such entries could not be truncated, for example because their range has no quorum. Return whether the disk had
+        room for all of them.
+        """
         room_bytes = self._capacity.free_bytes - LOG_ROOM_BYTES_MIN
         for log in self._log.logs_with_entries_before(limit):
             if not log.dead and log.has_entries_before(limit) and log.log_bytes() <= room_bytes:
@@ -102,8 +108,11 @@ class LogCompactor:
         await self._env.engine_io.run(self._engine.sync)
 
     def _truncation_point(self, slot: Slot, recent: int, limit: int) -> tuple[int, int] | None:
-        """Return the index and term up to which a log should be truncated now. Entries before the segment `recent`
-        stay only for followers. Those before the segment `limit` stay only while a snapshot is being sent (G8)."""
+        """Return the index and term up to which a replica's log should be truncated now, or None.
+
+        Applied entries in segments before `recent` are kept only for lagging followers. Those in segments before
+        `limit` are kept only while a snapshot is being sent (G8).
+        """
         replica = slot.replica
         state = replica.state
         if state is None or slot.installing is not None:

@@ -174,7 +174,11 @@ class Store:
     # -- inputs --------------------------------------------------------------------------------------------
 
     def handle(self, range_id: RangeId, request: api.Request, handle: Handle) -> api.Response | None:
-        """Answer a request now, or return None: an answer to `handle` follows."""
+        """Pass a key-value request to a range's local replica, and return its response.
+
+        Return None if the request has to wait. The response is then delivered to `handle`: a future for a local caller,
+        or the node id and call number of a remote one.
+        """
         slot = self.slots.get(range_id)
         if slot is None or slot.replica.state is None:
             return api.NotLeaseholder(range_id, ReplicaId(0))
@@ -188,7 +192,10 @@ class Store:
                 self._process_outputs(slot)
 
     def drop_dead(self, replica: Replica, attempt: AttemptId) -> PreparedAttempt | None:
-        """Drop an attempt whose gateway forgot it or is dead (K5). Returns its prepare record, if any, to recover."""
+        """Release the locks of a transaction whose gateway has died or no longer runs it (K5).
+
+        If it is prepared, return its prepare record instead, so that the caller can recover it.
+        """
         if replica.leaseholder is None:
             return None
         record = replica.leaseholder.drop_dead(attempt)
@@ -196,7 +203,7 @@ class Store:
         return record
 
     def propose(self, replica: Replica, command: Command) -> None:
-        """Propose one of the node's own commands. Raises a `TxndbError` if the replica is no longer the leader."""
+        """Propose a command for background work, such as garbage collection. Raises a `TxndbError` on a non-leader."""
         replica.propose(command)
         self.process_outputs(replica)
 
@@ -234,7 +241,7 @@ class Store:
                 self._process_outputs(slot)
 
     def mark(self, replica: Replica) -> None:
-        """Schedule a replica whose Raft state machine has a Ready."""
+        """Queue a replica for the flush loop, because its Raft state machine has output (a `Ready`) to process."""
         slot = self.slots.get(replica.range_id)
         if slot is not None and slot.replica is replica:
             self.flush_loop.mark(slot)
@@ -272,7 +279,11 @@ class Store:
         self._owner.send_probe(output.probe)
 
     def _wake_in(self, slot: Slot, output: WakeIn) -> None:
-        """Set the replica's only timer to the earliest request. Later ones are requested again when it fires."""
+        """Handle a replica's request to be woken after a delay.
+
+        Each replica has one timer, set to the earliest time requested. The replica requests later times again when it
+        fires.
+        """
         due_s = self._loop.time() + max(output.delay_us, WAKE_MIN_US) / 1e6
         if slot.timer is not None:
             if slot.timer_due_s <= due_s:

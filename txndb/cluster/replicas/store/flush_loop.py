@@ -1,9 +1,10 @@
-"""The loop that persists, sends and applies what the Raft state machines of a store have ready.
+"""The loop that persists, sends and applies the output of a store's Raft state machines.
 
-Each input to a replica (a proposal, a message or a tick) may mark it. `_pump` takes one `Ready` from each marked
-replica. Those with something to persist share one flush of the Raft log, which runs in a worker while the next flush is
-collected (group commit). When the flush is durable, their messages are sent and their committed entries are applied
-(rule P1).
+That output comes as a `Ready`: a batch of entries to persist, messages to send and committed entries to apply. Any
+input to a replica (a proposal, a message or a tick) may produce one, and the replica is then queued by `mark`. `_pump`
+takes one `Ready` from each queued replica. Those with something to persist share one flush of the Raft log, which runs
+in a worker while the next flush is collected (group commit). When the flush is durable, their messages are sent and
+their committed entries are applied (rule P1).
 
 A replica has only one Ready outstanding at a time, which keeps its steps in order. A leader sends its messages before
 the flush (B5), and applies durable entries as soon as they are committed.
@@ -107,8 +108,12 @@ class FlushLoop:
         self._bulk_timer = self._loop.call_later(delay_us / 1e6, self._send_in_bulk)
 
     def _send_in_bulk(self) -> None:
-        """Send the withheld entries that are due to followers outside the quorum. This cannot wait for `tick`, because
-        commits need those followers if another follower has stalled."""
+        """Send the entries that leaders have held back, in order to batch them, from followers not needed for the
+        quorum.
+
+        This has its own timer and does not wait for `tick`, because commits need those followers if another one has
+        stalled.
+        """
         self._bulk_timer = None
         if self.is_closed:
             return
@@ -155,7 +160,7 @@ class FlushLoop:
         self._pump_due = False
 
     def _take_ready(self, slot: Slot) -> None:
-        """Apply what a marked leader has committed, and take a replica's next Ready."""
+        """Apply a leader's newly committed entries, then take the replica's next Ready and queue or process it."""
         raft = slot.replica.raft
         if not slot.gone and (committed := raft.take_committed()):
             if not self._apply(slot, committed):

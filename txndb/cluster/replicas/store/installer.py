@@ -53,8 +53,11 @@ class SnapshotInstaller:
         self._process_outputs = process_outputs
 
     def may_hold(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
-        """Return whether a replica can accept a snapshot of these keys now (invariant 4). If snapshots of a left half
-        from before its split and of its right half both arrive, the second must be sent again."""
+        """Return whether a replica can accept a snapshot for this descriptor's key span now.
+
+        No other local replica may occupy any of the keys (invariant 4). For example, if snapshots of a range from
+        before its split and of the new right half both arrive, the second is refused and must be sent again.
+        """
         if (
             slot.gone
             or slot.is_replaced

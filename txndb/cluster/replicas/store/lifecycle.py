@@ -77,7 +77,11 @@ class Lifecycle:
         return slot
 
     def find_or_create(self, range_id: RangeId, to: ReplicaId) -> Slot | None:
-        """Find a message's recipient, creating a replica to hold its vote unless a tombstone covers its id (P5)."""
+        """Return the local replica that a Raft message is addressed to, or None if the message must be dropped.
+
+        If the range has no replica here, create an uninitialized one so that it can vote, unless a tombstone shows that
+        this replica id was destroyed (P5).
+        """
         slot = self._table.slots.get(range_id)
         if slot is not None and slot.replica.replica_id == to:
             return slot
@@ -94,8 +98,11 @@ class Lifecycle:
         return None
 
     def uninitialize(self, slot: Slot, partial: RangeDescriptor | None = None) -> bool:
-        """Delete a replica's state but keep its log, until a snapshot fills it. `partial` describes a snapshot whose
-        chunks follow. Returns False if that is not possible now."""
+        """Delete a replica's data but keep its Raft log, so that a snapshot can rebuild it. Return False if that is not
+        possible now.
+
+        `partial` is the descriptor of a snapshot whose chunks are about to be written to the engine.
+        """
         replica = slot.replica
         if slot.gone or slot.is_replaced or replica.range_id in self._table.unsynced_halves:
             return False
@@ -125,7 +132,7 @@ class Lifecycle:
         return None if slot.gone or slot.is_replaced else self._begin_destroy(slot, slot.claims())
 
     def destroy_merged(self, range_id: RangeId) -> None:
-        """Destroy the right range of a merge. It claims no keys, because they now belong to the left range."""
+        """Destroy the right-hand replica of a merge, without reserving its keys, which now belong to the left range."""
         slot = self._table.slots.get(range_id)
         if slot is not None:
             self._begin_destroy(slot, claims=[])

@@ -31,7 +31,7 @@ class StoreNode(Protocol):
         """Answer a peer's request."""
 
     def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:
-        """Notify an attempt's gateway that it was wounded."""
+        """Tell a transaction's gateway that it was aborted because an older transaction needed its lock."""
 
     def send_probe(self, probe: api.Probe) -> None:
         """Send a probe for deadlocks to its target's gateway."""
@@ -49,7 +49,9 @@ class StoreNode(Protocol):
         """A checksum command applied."""
 
     def on_superseded(self, range_id: RangeId) -> None:
-        """A leader has addressed a later replica of a range than the one on this node."""
+        """Note that a Raft message named a newer replica id for this range than the local one, which may be
+        obsolete.
+        """
 
     def start_snapshot(self, replica: Replica, to: ReplicaId) -> None:
         """A follower needs a snapshot."""

@@ -1,4 +1,4 @@
-"""The replicas of a store, and the keys that they claim."""
+"""Tracks the replicas of a store, and the key spans that each occupies in the storage engine."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Slot:
         self.gone = False
         """Whether the replica was destroyed, or replaced by the right half of a split."""
         self.early_appends = 0
-        """The number of appends that arrived before the split that creates this range was applied here."""
+        """The number of Raft appends that arrived for this range before this node applied the split that creates it."""
 
         self.marked = False
         """Whether the slot is in the flush loop's queue."""
@@ -55,10 +55,10 @@ class Slot:
 
         self.timer: asyncio.Handle | None = None
         self.timer_due_s = 0.0
-        """When `timer` is due. The handle that uvloop returns for an immediate timer does not report this."""
+        """When `timer` is due. It is stored here because uvloop's handle for an immediate timer does not report it."""
 
         self.partial: RangeDescriptor | None = None
-        """The descriptor of a snapshot whose chunks are being written in place."""
+        """The descriptor of a large snapshot whose chunks are being written to the engine as they arrive."""
         self.incoming: IncomingSnapshot | None = None
         """A received snapshot that Raft has accepted."""
         self.installing: RangeDescriptor | None = None
@@ -71,7 +71,9 @@ class Slot:
         return self.incoming is not None or self.installing is not None
 
     def claims(self) -> list[RangeDescriptor]:
-        """Return the descriptors under which the replica has keys in the engine, or is about to."""
+        """Return the descriptors of all key spans that the replica occupies in the engine, or will once a snapshot is
+        installed.
+        """
         state = self.replica.state
         applied = None if state is None else state.descriptor
         incoming = None if self.incoming is None else self.incoming.descriptor
@@ -119,10 +121,12 @@ class ReplicaTable:
         self.unsynced_halves: dict[RangeId, RangeDescriptor] = {}
         """The right halves of splits whose state is in the engine, but not yet synced."""
         self.being_destroyed: dict[RangeId, list[RangeDescriptor]] = {}
-        """The replicas that are being destroyed, with the keys that they still claim."""
+        """The ranges whose replicas are being destroyed, each with the key spans that stay reserved until its data is
+        deleted.
+        """
 
     def is_claimed_by_other(self, slot: Slot, descriptor: RangeDescriptor) -> bool:
-        """Return whether a replica other than `slot` claims any of the descriptor's keys (invariant 4)."""
+        """Return whether another replica on this node occupies any of the descriptor's keys (invariant 4)."""
         claims = [claim for other in self.slots.values() if other is not slot for claim in other.claims()]
         claims += self.unsynced_halves.values()
         for remaining in self.being_destroyed.values():

@@ -37,7 +37,9 @@ from txndb.storage.engine import WriteBatch
 from txndb.storage.raftlog import RaftLog
 
 EARLY_APPENDS_MAX = 20
-"""A right half waits for its split during this many appends, which come a heartbeat apart."""
+"""How many Raft appends, a heartbeat apart, a new right half ignores while it waits for this node to apply
+the split.
+"""
 
 
 class RightHalves:
@@ -69,8 +71,11 @@ class RightHalves:
 
     @staticmethod
     def drops_early_append(slot: Slot, message: AnyMessage) -> bool:
-        """Return whether to drop the first append of a right half, whose split this node may be about to apply. A
-        rejection would make the leader send a snapshot of data that is here already. It repeats the append instead."""
+        """Return whether to ignore an append for the right half of a split that this node has not applied yet.
+
+        Rejecting it would make the leader send a snapshot of data that this node already has. If it is ignored, the
+        leader repeats the append instead.
+        """
         if not isinstance(message, Append) or message.prev_index != RAFT_INITIAL_INDEX:
             return False
         slot.early_appends += 1
@@ -127,7 +132,10 @@ class RightHalves:
         await self._env.engine_io.run(self._engine.sync)
 
     def _is_obsolete_split(self, right: RangeDescriptor, placeholder: Slot | None) -> bool:
-        """Return whether this store's replica of the right half has already moved past the split (P5)."""
+        """Return whether this node's replica of the right half has been destroyed, replaced or set to await a snapshot.
+
+        The state that the split created is then outdated, and must be deleted instead of started (P5).
+        """
         replica_id = right.replica_on(self._node_id) or 0
         if (
             right.range_id in self._table.being_destroyed

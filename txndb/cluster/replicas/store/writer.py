@@ -1,4 +1,4 @@
-"""Writes to the storage engine whose failure stops the node (rule P1)."""
+"""Wraps writes to the storage engine, so that a failed write stops the node (rule P1)."""
 
 from __future__ import annotations
 
