@@ -1,8 +1,8 @@
 """txndb: a distributed transactional SQL database in typed Python.
 
-The package itself is the PEP 249 module: its names are the driver's (`txndb.client`), imported when first asked for,
-so that a node, which imports this package too, does not load the driver. `__all__` duplicates the driver's list,
-which cannot be read without importing it; a test compares them.
+The package is also a PEP 249 (DB-API) module, so `txndb.connect` works. These names come from the driver,
+`txndb.client`, and are imported on first use, so that a server process does not load the driver. `__all__` repeats the
+driver's list, because reading that would import the driver. A test checks that the two lists agree.
 """
 # ruff: noqa: F405
 

@@ -1,4 +1,4 @@
-"""The annotation for SQL values."""
+"""Defines `Datum`, the type annotation for SQL values."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""The exception hierarchy: every error txndb raises, and what its receiver should do about it.
+"""The exception hierarchy of txndb.
 
-A class states its SQLSTATE and whether retrying the transaction may help (`retryable`) on its class line. Errors
-raised for one user statement are built by `sql_error(sqlstate, …)`, which yields `SqlError`; the named classes are
-those that txndb's own code catches. Fields follow PostgreSQL's error fields (protocol chapter "Error and Notice
-Message Fields").
+Each class declares its SQLSTATE, and whether retrying the transaction may help (`retryable`), as class keyword
+arguments. Ordinary errors in a user's statement are created with `sql_error(sqlstate, …)`, which returns a `SqlError`.
+Errors that txndb's own code needs to catch have their own classes. The attributes follow PostgreSQL's error fields
+(protocol chapter "Error and Notice Message Fields").
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class TxndbError(Exception):
     of_peer = False
     """Whether the error happened on another node, so that it says nothing about this node's state."""
     shown: tuple[Any, Sequence[int]] | None = None
-    """The table, and the positions of its columns, whose values the detail shows."""
+    """If `detail` reveals values of a row, the table and the positions of those columns. See `restrict_detail_to`."""
 
     def __init_subclass__(cls, *, sqlstate: str | None = None, retryable: bool | None = None) -> None:
         super().__init_subclass__()
@@ -63,7 +63,9 @@ class TxndbError(Exception):
         """The input row of an INSERT that caused the error."""
 
     def restrict_detail_to(self, table: object, positions: Sequence[int]) -> Self:
-        """Restrict the detail to roles that may read these columns."""
+        """Record that `detail` reveals values of these columns of `table`, so that only roles that may read them see
+        it.
+        """
         self.shown = table, positions
         return self
 
@@ -109,17 +111,22 @@ class SqlError(TxndbError):
 
 
 class RetryError(TxndbError, sqlstate=SqlState.SERIALIZATION_FAILURE, retryable=True):
-    """The transaction lost a conflict and had no effect. Retrying it in full, with the same age, may succeed.
+    """The transaction lost a conflict and had no effect. Retrying it from the start may succeed.
 
-    `key` is the key of the conflict, if known. The SQL layer reports its table and values.
+    A retry should keep the transaction's age, which is its priority in lock conflicts. `key` is the key of the
+    conflict, if known. The SQL layer reports its table and values.
     """
 
     key: bytes = b""
 
 
 class KeyExistsError(RetryError):
-    """A key that the transaction expected to be absent (`Txn.expect_absent`) exists, or could not be checked at once.
-    The transaction had no effect, and its retry has to read the key."""
+    """A transaction assumed without reading that a key was absent (`Txn.expect_absent`), and that could not be
+    confirmed.
+
+    Either the key exists, or it could not be checked without waiting. The transaction had no effect, and its retry has
+    to read the key.
+    """
 
 
 class InFailedTransactionError(TxndbError, sqlstate=SqlState.IN_FAILED_SQL_TRANSACTION):
@@ -127,7 +134,7 @@ class InFailedTransactionError(TxndbError, sqlstate=SqlState.IN_FAILED_SQL_TRANS
 
 
 class FeatureNotSupportedError(TxndbError, sqlstate=SqlState.FEATURE_NOT_SUPPORTED):
-    """Valid PostgreSQL that txndb does not do (yet); names the construct and its position."""
+    """The statement is valid in PostgreSQL, but uses a feature that txndb does not support."""
 
 
 class UnavailableError(TxndbError, sqlstate=SqlState.CANNOT_CONNECT_NOW, retryable=True):
@@ -135,7 +142,10 @@ class UnavailableError(TxndbError, sqlstate=SqlState.CANNOT_CONNECT_NOW, retryab
 
 
 class ClocksApartError(UnavailableError):
-    """A leaseholder's clock is so far behind the gateway's that it does not wait for a read's timestamp (rule T2)."""
+    """A leaseholder refused a read whose timestamp is too far ahead of its own clock to wait for (rule T2).
+
+    This means that its clock is far behind the gateway's.
+    """
 
 
 class DamagedError(UnavailableError, sqlstate=SqlState.CONNECTION_FAILURE):
@@ -143,14 +153,21 @@ class DamagedError(UnavailableError, sqlstate=SqlState.CONNECTION_FAILURE):
 
 
 class LockTimeoutError(UnavailableError, sqlstate=SqlState.LOCK_NOT_AVAILABLE, retryable=False):
-    """A wait for a lock, or for users of the old catalog, exceeded `lock_timeout` or the node's limit."""
+    """A wait exceeded `lock_timeout` or the node's limit.
+
+    The statement was waiting for a lock or, in DDL, for transactions that still use the old catalog version.
+    """
 
     def __init__(self, message: str = "canceling statement due to lock timeout", *, detail: str = "") -> None:
         super().__init__(message, detail=detail)
 
 
 class OutcomeUnknownError(TxndbError, sqlstate=SqlState.TRANSACTION_RESOLUTION_UNKNOWN):
-    """The gateway timed out learning a sent commit's outcome (no quorum). It may have committed or aborted."""
+    """The gateway sent a commit but timed out before learning its outcome, so the transaction may or may not have
+    committed.
+
+    This happens when a range has no quorum.
+    """
 
 
 class QueryCanceledError(TxndbError, sqlstate=SqlState.QUERY_CANCELED):
@@ -186,7 +203,9 @@ class DiskFullError(TxndbError, sqlstate=SqlState.DISK_FULL):
 
 
 class OverloadedError(TxndbError, sqlstate=SqlState.INSUFFICIENT_RESOURCES, retryable=True):
-    """The statement was refused before it began, because its tenant's queue at this node is full."""
+    """Admission control refused the statement before it began, because the queue of its role or database on this node
+    is full.
+    """
 
 
 class InternalError(TxndbError, sqlstate=SqlState.INTERNAL_ERROR):
@@ -194,11 +213,13 @@ class InternalError(TxndbError, sqlstate=SqlState.INTERNAL_ERROR):
 
 
 class CorruptionError(TxndbError, sqlstate=SqlState.DATA_CORRUPTED):
-    """Bytes on disk are not what was written and synced; the node must stop."""
+    """Data on disk differs from what was written and synced. The node must stop."""
 
 
 class StoreError(TxndbError, sqlstate=SqlState.SYSTEM_ERROR):
-    """The store cannot be opened as asked: locked, foreign, half missing, or of another version."""
+    """A node's data directory cannot be opened, for example because it is locked or partly missing, or belongs to
+    another node or version.
+    """
 
 
 class ProtocolError(TxndbError, sqlstate=SqlState.PROTOCOL_VIOLATION):
@@ -210,7 +231,7 @@ sql_error = SqlError
 
 
 def statement_name(node: object) -> str:
-    """A syntax node's kind in SQL's words: `DeclareCursor` is DECLARE CURSOR."""
+    """Return the SQL name of a statement's syntax node, such as "DECLARE CURSOR" for a `DeclareCursor`."""
     return "".join(f" {c}" if c.isupper() else c for c in type(node).__name__).strip().upper()
 
 
@@ -223,4 +244,4 @@ class ColumnarStoreError(ColumnarError):
 
 
 class ColumnarMemoryError(ColumnarError):
-    """A query of DuckDB needs more memory than it could get, even though it spills."""
+    """A DuckDB query ran out of memory, even with spilling to disk."""

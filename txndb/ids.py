@@ -14,14 +14,21 @@ ReplicaId = NewType("ReplicaId", int)
 """The id of a replica. It is never reused within its range; 0 means none."""
 
 Timestamp = NewType("Timestamp", int)
-"""Microseconds since the Unix epoch << 12 | logical counter; 8 bytes big-endian on disk."""
+"""A hybrid logical clock timestamp: `microseconds since the Unix epoch << 12 | logical counter`.
+
+On disk it takes 8 big-endian bytes.
+"""
 
 AttemptId = NewType("AttemptId", bytes)
-"""16 bytes naming one attempt of a transaction: start timestamp (8), node (3), incarnation (2), counter (3)."""
+"""The id of one attempt (one try) of a transaction. Each retry gets a new one.
+
+Its 16 bytes are the start timestamp (8), the node id (3), the node's incarnation number (2) and a counter (3).
+"""
 
 Token = NewType("Token", bytes)
-"""The id of a lock-table entry: range, term and counter, as 8 big-endian bytes each. A transaction whose token the
-leaseholder does not know counts as wounded (rule K1).
+"""The id of a transaction's entry in a range's lock table: range id, Raft term and counter, as 8 big-endian bytes each.
+
+If the leaseholder does not know a transaction's token, the transaction has lost its locks and must abort (rule K1).
 """
 
 TIMESTAMP_MAX = Timestamp((1 << 64) - 1)
@@ -31,7 +38,7 @@ LOGICAL_MASK = (1 << LOGICAL_BITS) - 1
 
 
 def make_timestamp(physical_us: int, logical: int = 0) -> Timestamp:
-    """The timestamp of a physical time in microseconds since the epoch and a logical counter (< 4096)."""
+    """Build a timestamp from microseconds since the Unix epoch and a logical counter below 4096."""
     return Timestamp(physical_us << LOGICAL_BITS | logical)
 
 
@@ -41,7 +48,11 @@ def physical_us(timestamp: Timestamp) -> int:
 
 
 def make_attempt_id(start: Timestamp, node: NodeId, incarnation: int, counter: int) -> AttemptId:
-    """The id of a new attempt; unique because a node's HLC, incarnation and counter never repeat together."""
+    """Build the id of a new try of a transaction.
+
+    It is unique, because a node never repeats the same combination of timestamp, incarnation (which identifies one
+    start of its process) and counter.
+    """
     return AttemptId(
         start.to_bytes(8, "big")
         + node.to_bytes(3, "big")
@@ -51,5 +62,9 @@ def make_attempt_id(start: Timestamp, node: NodeId, incarnation: int, counter: i
 
 
 def attempt_start(attempt: AttemptId) -> Timestamp:
-    """The start timestamp inside an attempt id (compared with a range's `outcome_gc_ts`, rule M6)."""
+    """Return the start timestamp that is encoded in the id of a transaction attempt.
+
+    A range compares it with its `outcome_gc_ts`, to tell whether the attempt's commit record may have expired (rule
+    M6).
+    """
     return Timestamp(int.from_bytes(attempt[:8], "big"))

@@ -29,7 +29,7 @@ STATEMENT_DEPTH_MAX: Final = 128
 CURSOR_ROWS_MAX: Final = 1_000_000
 """The most rows that a cursor holds in memory, for scrolling back or materialized before a write."""
 HASHED_CTIDS_MAX: Final = 1_000_000
-"""The most rows without an integer key whose ctid a session remembers."""
+"""The most ctids that a session remembers for rows whose ctid is a hash, because they have no integer key."""
 HASHED_CTIDS_KEPT: Final = 20_000
 """Once a session remembers more hashed ctids than this, the next transaction that reads a ctid forgets the earlier
 ones.
@@ -49,32 +49,38 @@ LEASE_DRIFT_PERCENT: Final = 10
 """A leader's lease is shortened by this share of the minimum election timeout, for clock-rate differences."""
 APPEND_BYTES_MAX: Final = 1024 * 1024
 APPLY_BYTES_MAX: Final = 128 * 1024
-"""The most bytes of committed entries that are applied at once, unless one is larger. That takes a few milliseconds."""
+"""The most bytes of committed Raft entries applied in one batch, which takes a few milliseconds. A larger entry is
+applied alone.
+"""
 APPLY_ENTRIES_MAX: Final = 64
-"""The most entries applied at once. A replica catching up on small entries would stall its node for seconds."""
+"""The most Raft entries applied in one batch. Without a limit, catching up on small entries would stall a node for
+seconds.
+"""
 COMMIT_NOTICE_US: Final = 10_000
 """An idle leader announces a new commit index after this long, if no append has carried it."""
 GATHER_US: Final = 10_000
 """A leader keeps one append in flight while round trips are shorter than this. Over longer ones it pipelines."""
 BULK_US: Final = 20_000
-"""Under load, the followers that commits do not need are sent entries this often."""
+"""Under load, a Raft leader sends entries only this often to followers that it does not need for a quorum."""
 INFLIGHT_APPENDS_MAX: Final = 64
 INFLIGHT_BYTES_MAX: Final = 8 * 1024 * 1024
 """A lagging follower gets no further appends while this much is in flight. It is far below the frame limit."""
 UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
 LOG_CACHE_BYTES_MAX: Final = 8 * 1024 * 1024
 LOG_SEGMENT_BYTES: Final = 16 * 1024 * 1024
-"""A segment file is sealed when the next flush would make it longer."""
+"""The size of a Raft log segment file. A new file is started when the next write would exceed it."""
 LOG_RESERVE_BYTES: Final = 8 * 1024 * 1024
 """Reserved disk space, released so that a full disk can still take writes that must not fail (rule P1)."""
 LOG_ROOM_BYTES_MIN: Final = 64 * 1024 * 1024
-"""Proposals are refused while less than this is free."""
+"""Raft proposals are refused while the free disk space is below this."""
 LATE_STATISTICS_BYTES_MAX: Final = LOG_RESERVE_BYTES // 4
 """A node with a full disk still accepts this many bytes of table statistics that leaders proposed before they learned
 that it was full.
 """
 LOG_SEGMENTS_MAX: Final = 8
-"""Above this many segments, short log tails that pin the oldest are rewritten."""
+"""When the Raft log has more segment files than this, the few live entries in the oldest are rewritten so that it can
+be deleted.
+"""
 LOG_REWRITE_BYTES_MAX: Final = 1024 * 1024
 LOG_BYTES_MAX: Final = 512 * 1024 * 1024
 """A compaction keeps only this many of the log's newest bytes, even if followers need older entries (rule P8)."""
@@ -85,8 +91,10 @@ LOG_TRUNCATE_ENTRIES_MIN: Final = 256
 LOG_TRUNCATE_BYTES_MIN: Final = 4 * 1024 * 1024
 """A log is also truncated when it reaches this size, because entries may be large."""
 LOG_KEEP_ENTRIES: Final = 2_000
-"""A silent follower this far behind is still served from the log when it comes back, if these entries are not longer
-than `LOG_KEEP_BYTES`; one further behind gets a snapshot."""
+"""A Raft log retains up to this many entries, within `LOG_KEEP_BYTES`, for a follower that is not responding.
+
+A follower that is further behind when it returns gets a Raft snapshot.
+"""
 LOG_KEEP_BYTES: Final = 64 * 1024 * 1024
 """The entries that a responsive follower, or one receiving a snapshot, still needs are retained up to this size,
 whatever their number. Otherwise its snapshot would be outdated on arrival, and another one would begin."""
@@ -96,11 +104,16 @@ RANGE_BYTES_SPLIT: Final = 64 * 1024 * 1024
 REPLICATION_FACTOR: Final = 3
 LOCK_WAITERS_MAX: Final = 10_000
 DEADLOCK_TIMEOUT_US: Final = 1_000_000
-"""How long a transaction waits for a younger one before it wounds it, unless its session says otherwise (K9)."""
+"""The default of `deadlock_timeout`: how long a transaction waits for a younger one's lock before it aborts that one
+(K9).
+"""
 LOCK_WAIT_US: Final = 60_000_000
 """A request waits this long for a lock, unless the node's options or the session's `lock_timeout` say otherwise."""
 PARKED_US: Final = 10_000_000
-"""A request parked for any reason but a lock returns to its gateway after this long, where the timeout applies."""
+"""How long a request may wait at a leaseholder for anything other than a lock.
+
+It is then returned to its gateway, which enforces the statement's timeout.
+"""
 SCAN_PAGE_ROWS_MAX: Final = 4096
 SCAN_PAGE_US_MAX: Final = 4_000
 """How long a leaseholder scans for one page. Nothing else runs on the node meanwhile."""
@@ -115,13 +128,17 @@ PAGE_CACHE_BYTES_MIN: Final = 32 * 1024 * 1024
 """A node's cache of scanned pages is half as large as its block cache, and at least this large."""
 GC_TTL_US: Final = 4 * 3600 * 1_000_000
 EXPORTED_SNAPSHOTS_MAX: Final = 100
-"""The most snapshots that one transaction may export. Every report of its session lists them."""
+"""The most snapshots that one transaction may export. They are limited because each activity report of its session
+lists them.
+"""
 GC_EVERY_US: Final = 60_000_000
 OUTCOME_TTL_US: Final = 600 * 1_000_000
-"""How long outcome records are kept; an outcome lookup for an older attempt is answered "too old" (rule M6)."""
+"""How long a range keeps the record of whether a transaction committed. A lookup for an older one is answered "too old"
+(rule M6).
+"""
 OUTCOME_TTLS_MAX: Final = 24
-"""A range keeps outcome records for up to this many TTLs while an older transaction that may still commit holds locks
-in it.
+"""A range keeps commit and abort records for up to this many times `OUTCOME_TTL_US`, while an old transaction that may
+still commit holds locks in it.
 """
 
 FUTURE_US_MAX: Final = 10_000_000
@@ -130,13 +147,16 @@ FUTURE_US_MAX: Final = 10_000_000
 # transactions
 ENTRY_WRITES_MAX: Final = 4_000
 ENTRY_WRITE_BYTES_MAX: Final = 1024 * 1024
-"""Larger writes to one range are prepared in parts, so that no entry delays a node's heartbeats."""
+"""A transaction that writes more than this to one range is prepared in several Raft entries, so that no entry delays
+heartbeats.
+"""
 STATEMENT_TIMEOUT_US: Final = 60_000_000
 HEARTBEAT_MISSED_US: Final = 3_000_000
 """Locks of a gateway that did not answer for this long are dropped (rule K5)."""
 CATALOG_LEASE_US: Final = 12_000_000
-"""The duration of a catalog lease. It is long compared with twice the clock error bound, a failover and the longest
-commit. DDL waits this long for a dead node.
+"""How long a node may use its cached catalog version without renewing its lease. DDL waits this long for a dead node.
+
+It is long compared with twice the clock error bound, a failover and the longest commit.
 """
 CATALOG_LEASE_BOUNDS: Final = 12
 """A catalog lease lasts at least this many times the clock error bound. Acquiring one takes about twice the bound,
@@ -151,7 +171,9 @@ HTTP_CONNECTIONS_MAX: Final = 32
 RPC_CONNECTIONS_MAX: Final = 32
 """The most connections to a node's gRPC server. Each calling member and each tool needs one."""
 UNIDENTIFIED_MAX: Final = 64
-"""The most --rpc connections that have not yet stated their kind. As many again may not have stated their identity."""
+"""The most --rpc connections that have not yet shown which protocol they speak. The same limit applies to those that
+have not yet identified themselves.
+"""
 STARTUP_US: Final = 60_000_000
 """The time allowed from accepting a connection to the end of its startup."""
 UNREAD_US: Final = 300_000_000
@@ -167,9 +189,9 @@ PEER_QUEUE_BYTES_MAX: Final = 64 * 1024 * 1024
 
 # node shutdown
 DRAIN_S: Final = 10.0
-"""How long open transactions get to finish, unless the node's options say otherwise."""
+"""How long a stopping node lets open transactions finish, unless its options say otherwise."""
 CONNECTIONS_LEAVE_S: Final = 2.0
-"""How long connections get to report that they are being terminated."""
+"""How long a stopping node waits for its connections to tell their clients that they are being terminated."""
 CATALOG_LEASE_GIVE_UP_S: Final = 2.0
 LEASES_HANDOVER_US: Final = 5_000_000
 STORE_CLOSE_S: Final = 3.0
@@ -187,14 +209,20 @@ ELLE_SHOWN_MAX: Final = 16
 ELLE_SEARCHES_MAX: Final = 64
 """The most edges from which to search for a shortest cycle of a kind that is already known to exist."""
 ELLE_PAIRS_MAX: Final = 64
-"""The most transactions per version that both read it and wrote an unread value, and that get pairwise edges."""
+"""Limits the quadratic number of edges in Elle's `Graph.add_all`.
+
+Of the transactions that are both sources and targets (they read a version and also overwrote it), only this many get
+outgoing edges.
+"""
 LONG_FORK_PAIRS_MAX: Final = 4_000_000
 """The most pairs of reads with partly overlapping keys that are compared. Beyond that the verdict is unknown."""
 
 
 class NodeLimits(msgspec.Struct, frozen=True):
-    """The limits of one node (`txndb start --limit NAME=VALUE`). `CEILINGS` caps them at what the protocol, or a
-    constant that other parts rely on, allows."""
+    """The limits that an operator can set per node, with `txndb start --limit NAME=VALUE`.
+
+    `CEILINGS` gives the highest allowed value for those that the protocol or other code cannot exceed.
+    """
 
     connections: int = CONNECTIONS_MAX
     startup_us: int = STARTUP_US
@@ -219,7 +247,9 @@ class NodeLimits(msgspec.Struct, frozen=True):
     backup_file_bytes: int = 8 * 1024 * 1024
     """The size of a backup's files before compression. A backup or restore saves a checkpoint after each file."""
     job_claim_us: int = 10_000_000
-    """How long a job's node may be silent before another node adopts the job."""
+    """How long the node that runs a job, such as a backup, may be unresponsive before another node takes
+    the job over.
+    """
     s3_request_us: int = 60_000_000
     """A request to S3 that takes longer is given up and sent again."""
     s3_retry_us: int = 300_000_000

@@ -93,7 +93,10 @@ def sync_directory(path: str | Path) -> None:
 
 
 def flush_drive_cache(directory: str) -> None:
-    """Complete a sync that a library did with plain fsync, on the drive that holds `directory`."""
+    """Flush the write cache of the drive that holds `directory`, after a library has synced files with plain fsync.
+
+    This is needed only on macOS, where fsync leaves data in that cache.
+    """
     if MACOS:
         sync_directory(directory)
 
@@ -151,7 +154,9 @@ class KernelClock:
         self._adjtimex = _libc().adjtimex if LINUX else None
 
     def error_us(self) -> int:
-        """Return the kernel's bound, or `UNBOUNDED_US` if it is not synchronised or cannot be asked."""
+        """Return the kernel's bound on the clock error, or `UNBOUNDED_US` if the clock is unsynchronized or this is not
+        Linux.
+        """
         if self._adjtimex is None:
             return UNBOUNDED_US
         timex = _Timex()
@@ -241,7 +246,10 @@ def set_tcp_option(sock: socket.socket, name: str, value: int) -> None:
 
 
 def limit_retransmission_interval(sock: socket.socket, interval_s: int) -> None:
-    """Bound the time between retransmissions and window probes. Linux can since 6.15; before, it reaches 120 s."""
+    """Limit the time between TCP retransmissions and window probes.
+
+    This works on Linux 6.15 and later. On older kernels the interval grows to 120 s.
+    """
     if LINUX:
         with suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, _TCP_RTO_MAX_MS, 1000 * interval_s)
@@ -317,7 +325,10 @@ def usable_cores() -> int:
 
 
 def _cgroup_values(name: str, *older_paths: str) -> list[list[str]]:
-    """Return the words of a limit's file, for each control group of this process that sets the limit."""
+    """Read the cgroup limit file `name`, such as `memory.max`, for this process's control group and its ancestors.
+
+    Return the words of each file that sets a limit. `older_paths` are the equivalent files of cgroup v1.
+    """
     files = [_CGROUPS / path for path in (*older_paths, name)]
     with suppress(OSError):
         own = Path(_OWN_CGROUP.read_text().rpartition("::/")[2].strip())

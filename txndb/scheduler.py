@@ -1,19 +1,22 @@
-"""Admission control: the scheduler that divides the time of a node's event loop among tenants.
+"""Admission control: the scheduler that divides the time of a node's event loop among tenants (roles or databases).
 
-Statements and background work run in *steps*, from one suspension to the next, and each step's time is charged to a
-tenant. Once a turn of the loop has spent its slice, further *jobs* wait for a later turn: before their first step,
-and wherever they yield to the loop. A step that follows a reply or a lock runs at once. Raft, leases and timers are
-not jobs, so they run in every turn.
+A *job* is work such as a statement or a background task. It runs in *steps*, from one suspension of its coroutine to
+the next, and each step's time is charged to its tenant. Each *turn* (iteration) of the event loop has a time budget,
+its *slice*. Once that is spent, jobs wait for a later turn, either before their first step or when they voluntarily
+yield to the loop. A job that is woken by a reply or a granted lock continues at once. Raft, leases and timers are not
+jobs, so they run in every turn.
 
 Tenants are served in order of their virtual time, which is their processor time divided by their weight (start-time
 fair queueing). Within a tenant, transactions that hold locks go first. Background work is a tenant of low weight.
 
 Invariants:
+
 1. No waiting job starts in a turn that has spent its slice (rule Q1).
-2. A job holds nothing between its steps, so one that waits for a lock or a client blocks no other job (rule Q2).
+2. A job holds no scheduler resource between its steps, so one that waits for a lock or a client blocks no other job
+   (rule Q2).
 3. Of the tenants that wait and are within their limits, the one with the least virtual time is next (rule Q5).
 
-It does not interrupt a step, and knows nothing of memory or disks.
+The scheduler does not interrupt a step, and does not account for memory or disk use.
 """
 
 from __future__ import annotations
@@ -36,17 +39,21 @@ SLICE_US: Final = 10_000
 SHARED_SLICE_US: Final = 500
 """The time budget per turn while several tenants are active. It is short, so that none waits long for another."""
 RECENT_US: Final = 1_000_000
-"""A node still counts as shared or overloaded for this long after the condition has ended."""
+"""How long `is_shared` and `is_overloaded` stay true after a node last had several active tenants or a backlog."""
 STEP_US: Final = 20
 """This is added to each step's time, for the work on sockets that goes with it."""
 EMPTY_TURNS_MAX: Final = 8
-"""After a step overruns its slice, waiting jobs skip one turn per slice used, up to this many turns."""
+"""After a step overruns the time budget, waiting jobs skip one event loop iteration per budget used, up to
+this many.
+"""
 CREDIT_US: Final = 5_000
 """A tenant of the default weight that has been idle may run this long ahead of those that wait."""
 BURST_US: Final = 100_000
-"""A tenant with a limit may save up its allowance for this long."""
+"""A tenant with a CPU limit may accumulate unused allowance for this long, and then spend it in a burst."""
 LOCK_HOLDERS_FACTOR: Final = 8
-"""Lock holders get this many times the time of their tenant's other jobs, which therefore do not starve."""
+"""Within a tenant, jobs that hold locks get at most this many times the CPU time of its other jobs, so that those do
+not starve.
+"""
 CONGESTED_JOBS: Final = 8
 """Once this many of a tenant's scans wait at a leaseholder, it tells the gateway that further scans are queued."""
 WEIGHT: Final = 100
@@ -144,8 +151,11 @@ class Job:
 
 
 class Wakeup(asyncio.Future[None]):
-    """A future that can resume its task at once, from a callback of the loop. The scheduler thus knows a step's time
-    before it chooses the next, and a connection starts a statement in the turn in which it arrives."""
+    """A future whose `resume_task` runs the waiting task immediately, instead of in the event loop's next iteration.
+
+    This lets the scheduler measure a step before it chooses the next job, and lets a connection start a statement in
+    the iteration in which it arrives.
+    """
 
     def add_done_callback(self, fn: Callable[[Any], object], /, *, context: Context | None = None) -> None:
         assert context is not None
@@ -169,7 +179,10 @@ class Scheduler:
         self.is_shared = False
         """Whether several tenants are active, not counting background work."""
         self.let_threads_run: Callable[[], None] = lambda: None
-        """Called after each full turn of a shared node, so that no tenant's disk write waits for the GIL."""
+        """Called after an event loop iteration has used up its budget while several tenants are active.
+
+        It lets other threads run, so that no tenant's disk write waits for the GIL.
+        """
         self._tenants = {(0, 0): self.background}
         self._waiting: dict[Tenant, None] = {}
         """The tenants that may have waiting jobs."""
@@ -202,8 +215,10 @@ class Scheduler:
             self._tenants = {key: one for key, one in self._tenants.items() if one in kept}
 
     def may_run(self, tenant: Tenant) -> bool:
-        """Whether a job may take a step without waiting. A tenant that has had less time than the others may exceed
-        the slice.
+        """Return whether a job of `tenant` may run now, instead of being queued.
+
+        Normally the current event loop iteration must have budget left. A tenant that has had less time than the others
+        may exceed the budget.
         """
         if tenant.lock_holders or tenant.others or (tenant.remote_scans and tenant.is_congested()):
             return False
@@ -214,7 +229,9 @@ class Scheduler:
         )
 
     def is_full(self, tenant: Tenant) -> bool:
-        """Whether a tenant's queue has reached one of its bounds."""
+        """Return whether the tenant's queue has reached its length or delay limit, so that new statements must be
+        refused.
+        """
         queue = tenant.others
         return bool(queue) and (
             0 < tenant.queue_length_max <= len(queue)
@@ -270,7 +287,11 @@ class Scheduler:
 
     @coroutine
     def run(self, job: Job, work: Awaitable[T], *, waits: bool) -> Generator[Any, None, T]:
-        """Await `work` as a job. With `waits`, it is queued before its first step."""
+        """Await `work`, charging the time between its suspensions to the job's tenant.
+
+        Whenever it yields voluntarily and may not continue, it is queued. With `waits`, it is also queued before it
+        starts.
+        """
         TENANT.set(job.tenant)
         steps = work.__await__()
         error: BaseException | None = None
@@ -314,7 +335,7 @@ class Scheduler:
         asyncio.get_running_loop().call_soon(self._turn)
 
     def _turn(self) -> None:
-        """Begin a new slice, and start waiting jobs until it is spent."""
+        """Reset the time budget for this event loop iteration, and start waiting jobs until it is spent."""
         if self._spent_us >= 2 * self._slice_us and self._empty_turns < EMPTY_TURNS_MAX:
             self._spent_us -= self._slice_us
             self._empty_turns += 1
@@ -402,6 +423,8 @@ _VIRTUAL_TIME: Final = attrgetter("virtual_time")
 
 
 def for_same_tenant(work: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
-    """Return a coroutine for a new task that works for the running task's tenant, if that has one."""
+    """Wrap `work` so that, when run as a new task, its CPU time is charged to the current task's tenant, if there is
+    one.
+    """
     tenant = TENANT.get()
     return work() if tenant is None else tenant.scheduler.run_for(tenant, work)

@@ -18,7 +18,9 @@ class Since:
     """The first cluster version of each feature."""
 
     CATALOG_READ_SETS: Final = 2
-    """DDL reports what it changes (rule D9), instead of revoking whole catalog leases."""
+    """DDL reports which catalog lookups it changes, so that it conflicts only with their users (rule D9) instead of
+    revoking whole catalog leases.
+    """
     INGEST: Final = 2
     PUSHDOWN: Final = 2
     SPAN_LOCKS: Final = 2
@@ -36,7 +38,7 @@ class Since:
     """Zones, rebalancing, range merges, replica GC and recovery from a loss of quorum."""
     READ_COMMITTED: Final = 3
     SCHEMA_OBJECTS: Final = 3
-    """The catalog has more than databases, tables, indexes and sequences."""
+    """The catalog may hold objects other than databases, tables, indexes and sequences."""
     SEQUENCE_OPTIONS: Final = 3
     SKIP_LOCKED: Final = 3
     STREAMED_SNAPSHOTS: Final = 3
@@ -50,11 +52,13 @@ class Since:
     RESOLVED_DEFINITIONS: Final = 5
     """Descriptors hold resolved trees and their dependencies, instead of SQL text."""
     VIRTUAL_INDEX_COLUMNS: Final = 5
-    """An index stores the values of its expressions, instead of the table's rows."""
+    """The values of an index's expressions are stored only in the index, not as hidden columns of the table's rows."""
     SCOPED_LOOKUP_KEYS: Final = 5
-    """Read sets tell schemas apart by their database, and functions by their schema."""
+    """The catalog lookups recorded for conflict detection identify a schema by its database, and a function by its
+    schema.
+    """
     DERIVED_BACK_REFERENCES: Final = 5
-    """A table does not record the foreign keys to it, or that it is the type of a column."""
+    """A table's descriptor does not store which foreign keys or column types refer to it. These are derived instead."""
     CATALOG_CHANGE_LOG: Final = 5
     """A DDL logs the ids that it changed, so that other nodes read only those descriptors."""
     DATABASE_DETAILS: Final = 5
@@ -72,13 +76,17 @@ class Since:
     """A pushed-down scan may ask for single columns, and use CASE, COALESCE and some functions."""
 
     LOCKS_WITH_COMMIT: Final = 7
-    """A 1PC or a prepare takes the locks that are free, and an attempt's locks can pass to its successor."""
+    """A one-phase commit or prepare request can acquire free locks itself, and a transaction's retry can inherit its
+    locks.
+    """
     PARALLEL_COMMITS: Final = 7
-    """An attempt is committed once all its prepares are applied (rule M8), and decisions are forgotten in bulk."""
+    """A transaction is committed once all its prepares are applied (rule M8), and commit records are
+    deleted in bulk.
+    """
     WOUND_AFTER_GRACE: Final = 7
     """A lock request may wait for a younger holder, while probes look for a deadlock (rule K9)."""
     RANGE_DELETIONS: Final = 7
-    """A large index that is dropped is retired, and later removed from each range by one command."""
+    """The data of a large dropped index is removed later with one command per range, instead of key by key."""
 
     TID_COLUMNS: Final = 8
     COLLATIONS: Final = 8
@@ -106,7 +114,7 @@ class Since:
     CONSOLE: Final = 9
     """Nodes serve requests from each other's web consoles, and keep copies of each other's recent metrics."""
     HASH_SHARDING: Final = 9
-    """The keys of an index may begin with a bucket."""
+    """Hash-sharded indexes, whose keys begin with a bucket number."""
     JOBS: Final = 9
     """Jobs and schedules have records, their protected timestamps do not expire, and backups may have format 2."""
 

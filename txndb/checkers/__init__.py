@@ -1,15 +1,16 @@
-"""History checkers: each takes a history and reports its anomalies. They know nothing of the database.
+"""History checkers: each takes a history of client operations and reports its anomalies.
 
-Each is tested against histories with known verdicts and against hand-made wrong ones. From the bottom up:
+They do not depend on the database. Each is tested against histories with known verdicts, and against histories that are
+deliberately wrong. The modules, from the bottom up:
 
     verdict             the result type of every checker
-    reader, calls       a file -> operations -> calls, split by key
-    linearizability     the two searches; `objects` explains their verdicts
+    reader, calls       parse a file into operations, pair them into calls, and split them by key
+    linearizability     two algorithms that search for a linearization; `objects` explains their verdicts
     register, kv, mutex, counter, multiregister
                         objects that must be linearizable
     sets, queues, monotonic, uniqueids, sequential, cycle, balances, bank, schema
-                        invariants, decided without a search
+                        invariants that can be checked without a search
     elle, longfork, g2, comments
-                        orders of transactions
-    models              all of them by name
+                        checks of the order of transactions
+    models              the registry of all checkers by name
 """

@@ -48,7 +48,10 @@ def _rows(call: Call) -> list[Row]:
 
 
 def check_total(read: Call, accounts: int, total: int) -> str:
-    """Check one read by itself (condition 1)."""
+    """Check that a read saw all accounts, the expected total and no negative balance (condition 1).
+
+    Return a description of the problem, or an empty string if there is none.
+    """
     rows = _rows(read)
     if [row[0] for row in rows] != list(range(accounts)):
         return f"1: read at {read.invoked} saw accounts {[row[0] for row in rows]} instead of {accounts}"
@@ -106,7 +109,10 @@ def _check_order(reads: Sequence[Call]) -> list[str]:
 
 
 def _check_real_time(reads: Sequence[Call], transfers: Sequence[Call], accounts: int) -> list[str]:
-    """Check condition 5 in one pass over real time, tracking each account's highest version in completed operations."""
+    """Check that each operation sees all operations that returned before it was invoked (condition 5).
+
+    One pass in real-time order tracks each account's highest version in the operations completed so far.
+    """
     moments: list[tuple[int, bool, Call]] = []
     for call in (*reads, *transfers):
         assert call.returned is not None
@@ -133,7 +139,11 @@ def _check_real_time(reads: Sequence[Call], transfers: Sequence[Call], accounts:
 
 
 def _check_not_invented(reads: Sequence[Call], transfers: Sequence[Call], unknown: int) -> list[str]:
-    """Check condition 6. Each transfer raises two versions by one, which bounds the sum of a read's versions."""
+    """Check that no read sees more updates than the transfers could have made (condition 6).
+
+    Each transfer raises two versions by one, which bounds the sum of a read's versions. `unknown` is the number of
+    transfers that may or may not have committed.
+    """
     updates_max = 2 * (len(transfers) + unknown)
     problems = []
     for read in reads:

@@ -31,7 +31,7 @@ def frozen(value: Any) -> Any:
 
 
 def frozen_calls(calls: Iterable[Call]) -> list[Call]:
-    """The calls with hashable keys, arguments and results."""
+    """Return copies of the calls whose keys, arguments and results are hashable."""
     return [
         msgspec.structs.replace(
             call, key=frozen(call.key), argument=frozen(call.argument), result=frozen(call.result)
@@ -119,7 +119,8 @@ def judge_each_key(
 ) -> Verdict:
     """Check each key's operations separately and combine the verdicts. The history is valid if every key is.
 
-    Undecided keys are retried with each of the `harder` checkers, unless some key is already invalid.
+    If `judge` cannot decide a key, each of the `harder` checkers is tried on it in turn, unless some key has already
+    been found invalid.
     """
     parts = by_key(ops)
     verdicts = {key: judge(part) for key, part in parts.items()}

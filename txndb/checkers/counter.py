@@ -37,7 +37,7 @@ def check(
 
 
 def check_bounds(ops: Sequence[Op], calls: Sequence[Call], initial: float) -> list[Anomaly]:
-    """Return the `out-of-bounds` anomalies, found in one pass over real time."""
+    """Return an `out-of-bounds` anomaly for each read that is below the smallest or above the largest possible sum."""
     moments: list[tuple[int, bool, Call]] = []
     for call in calls:
         moments.append((call.invoked, False, call))

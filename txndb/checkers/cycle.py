@@ -1,9 +1,10 @@
-"""The ring invariant (FoundationDB's Cycle workload): the keys form one ring that visits each of them once.
+"""Checks FoundationDB's Cycle workload: each key points to another, and together they must form a single ring.
 
-Every transaction swaps two neighbours, which keeps the ring; any lost update, dirty read or torn commit breaks it
-into several rings or a tail. A read of all keys in one transaction must see one ring.
+Every transaction swaps two neighbors, which preserves the ring. A lost update, dirty read or partial commit breaks it
+into several rings, or leaves keys outside it. A read of all keys in one transaction must see one ring.
 
-In a recorded history a `read`'s result is a list of `[key, next]`, or an object; `swap` operations are ignored.
+In a recorded history, a `read` returns a list of `[key, next]`, or an object that maps each key to the next. `swap`
+operations are ignored.
 """
 
 from __future__ import annotations
@@ -56,7 +57,7 @@ def _pairs(op: Op) -> list[tuple[str, str]]:
 
 
 def check_ring(successor: Mapping[int, int], keys: int) -> str:
-    """Describe the defect of the ring, or return an empty string."""
+    """Return why `successor` is not a single ring through the keys 0 to `keys` - 1, or an empty string if it is."""
     if not successor:
         return "no ring at all: no keys were read"
     if sorted(successor) != list(range(keys)):

@@ -15,7 +15,7 @@ import msgspec
 
 
 class Op(msgspec.Struct):
-    """One line of a history."""
+    """One event of a history: the invocation or the completion of a client's operation."""
 
     index: int
     process: int
@@ -42,7 +42,7 @@ class Call(msgspec.Struct, frozen=True):
 
 
 class History:
-    """Collects operations; positions in `ops` are the real-time order."""
+    """A recorder of client operations, which keeps them in `ops` in real-time order."""
 
     def __init__(self) -> None:
         self.ops: list[Op] = []
@@ -55,7 +55,7 @@ class History:
         return op
 
     def calls(self) -> list[Call]:
-        """Every operation that happened or may have happened, in order of invocation; failed ones are left out."""
+        """Return the calls that took effect or may have, in order of invocation. Failed calls are left out."""
         return pair(self.ops)
 
 
@@ -70,7 +70,9 @@ def load(lines: Iterable[bytes]) -> list[Op]:
 
 
 def pair(ops: list[Op]) -> list[Call]:
-    """Join invocations with their completions."""
+    """Pair each invocation with its completion, and return the calls in order of invocation, without the
+    failed ones.
+    """
     open_calls: dict[int, int] = {}
     calls: list[Call | None] = []
     for position, op in enumerate(ops):

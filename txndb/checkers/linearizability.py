@@ -52,7 +52,10 @@ Pure = Callable[[Call], bool]
 """A function that returns whether a call is read-only in every state."""
 
 Blur = Callable[[Sequence[Call]], list[Call]]
-"""A function that merges the values that no result distinguishes, so that more calls are alike (invariant 3)."""
+"""A function that rewrites calls so that values which no result tells apart become equal.
+
+More calls are then identical, and identical calls need to be tried in only one order (invariant 3).
+"""
 
 STEPS_MAX: Final = 5_000_000
 MEMORY_BYTES_MAX: Final = 1 << 30
@@ -64,10 +67,10 @@ _STATES_SHOWN: Final = 8
 
 
 class Judgement:
-    """The result of a search. `valid` is True, False or None (undecided).
+    """The result of a linearizability check. `valid` is True, False or None (undecided).
 
-    `stuck` is the first call that no order of the calls before its return explains; `states` are (some of) the states
-    the object may have been in when the call before it had returned.
+    For an invalid history, `stuck` is the first call to return whose result no order of the calls can explain. `states`
+    is a sample of the states that the object could have been in after the previous return.
     """
 
     __slots__ = ("states", "stuck", "valid")
@@ -86,10 +89,11 @@ def check(
     pure: Pure = lambda call: False,
     blur: Blur = list,
 ) -> Judgement:
-    """Whether some order of the calls, consistent with real time, explains every result.
+    """Decide whether some order of the calls, consistent with real time, explains every result.
 
-    `initial` is the model's first state and `step` its transition function. `steps_max` limits each search in its
-    last turn. `pure` identifies read-only calls, and `blur` merges values that no result distinguishes.
+    `initial` is the model's first state and `step` its transition function. The two algorithms run alternately with
+    growing step limits, up to `steps_max`. `pure` identifies read-only calls, and `blur` merges values that no result
+    distinguishes. Both reduce the number of orders to try.
     """
     known = frozen_calls(calls)
     calls = blur(known)
@@ -105,7 +109,7 @@ def check(
 
 
 def budgets(steps_max: int) -> list[int]:
-    """Return the growing step limits for successive turns of the two searches."""
+    """Return the step limits for successive rounds of the two algorithms, growing geometrically up to `steps_max`."""
     turns = [min(steps_max, _STEPS_FIRST)]
     while turns[-1] < steps_max:
         turns.append(min(steps_max, _STEPS_GROWTH * turns[-1]))
@@ -137,8 +141,11 @@ def _twins(calls: Sequence[Call]) -> list[int]:
 
 
 class _Configurations:
-    """A set of search configurations. For each state and bit mask of applied pending calls, it stores only the
-    minimal sets of applied calls with unknown outcomes (invariant 4).
+    """A set of configurations, each a way in which the calls so far could have been linearized.
+
+    A configuration consists of the model's state and two bit masks of calls that have taken effect: `done` for calls
+    that have yet to return, and `used` for calls with unknown outcomes. For the same state and `done`, only the minimal
+    `used` sets are kept, because a subset allows every continuation that its superset does (invariant 4).
     """
 
     def __init__(self) -> None:
@@ -146,7 +153,10 @@ class _Configurations:
         self.count = 0
 
     def add(self, state: Hashable, done: int, used: int) -> bool:
-        """Add a configuration unless an existing one covers it. Return whether it was added."""
+        """Add a configuration, and return whether it was added.
+
+        It is skipped if an existing one has the same `state` and `done`, and a subset of its `used` calls.
+        """
         sets = self.used.setdefault((state, done), [])
         for other in sets:
             if other & used == other:
@@ -159,7 +169,7 @@ class _Configurations:
 
 
 class _Sweep:
-    """One sweep over the returns of a history."""
+    """Just-in-time linearization: visits the returns in order, and tracks all states that the object may be in."""
 
     def __init__(self, calls: Sequence[Call], step: Step, pure: Pure) -> None:
         self.calls = calls
@@ -212,7 +222,10 @@ class _Sweep:
             self.pending[i] = self._free.pop()
 
     def _return(self, current: _Configurations, i: int) -> _Configurations | None:
-        """Return the configurations in which call `i` has taken effect, or None at the step or memory limit."""
+        """Process the return of call `i`: extend each `current` configuration until that call has taken effect.
+
+        Return the resulting configurations, or None if the step or memory limit was reached.
+        """
         bit = self.pending[i]
         following = _Configurations()
         visited = _Configurations()
@@ -245,7 +258,11 @@ class _Sweep:
         visited: _Configurations,
         following: _Configurations,
     ) -> None:
-        """Try to apply call `i` in this configuration, and push the configurations that other pending calls lead to."""
+        """Explore one configuration (`state`, `done`, `used`) while processing the return of call `i`.
+
+        If call `i` can take effect here, add the result to `following`. For every other call that could take effect
+        first, push the resulting configuration on `stack`.
+        """
         calls = self.calls
         step = self.step
         moves = []
@@ -286,9 +303,10 @@ class _Sweep:
 
 
 class _Entries:
-    """Known calls and their returns in order, as a doubly linked list in arrays; index 0 is the head, -1 the end.
+    """The invocations and returns of the calls with known outcomes, as a doubly linked list in real-time order.
 
-    Entry 2i+1 is call i, entry 2i+2 its return. Whenever a call is out of the list, so is its return.
+    The links are stored in arrays. Entry 2i+1 is the invocation of call i, and entry 2i+2 its return. Entry 0 is the
+    head, and -1 marks the end. The search always unlinks and relinks a call's two entries together.
     """
 
     def __init__(self, calls: Sequence[Call]) -> None:
@@ -322,7 +340,10 @@ class _Entries:
 
 
 class _Search:
-    """A depth-first search. At each step it tries the pending calls in order, then the calls with unknown outcomes."""
+    """A depth-first search for a valid order of the calls, with backtracking.
+
+    At each step it tries the pending calls in order of invocation, then the calls with unknown outcomes.
+    """
 
     def __init__(self, calls: Sequence[Call], step: Step, pure: Pure) -> None:
         self.calls = calls

@@ -103,7 +103,10 @@ def _read(txn: Txn, bits: dict[Hashable, int]) -> Read | None:
 
 
 def _forks(reads: Sequence[Read]) -> tuple[list[tuple[Read, Read]], bool]:
-    """Return examples of contradictory pairs of reads, and whether all pairs were compared."""
+    """Find long forks: pairs of reads that each saw a write that the other missed.
+
+    Return a few such pairs, and whether all pairs were compared before reaching `LONG_FORK_PAIRS_MAX`.
+    """
     groups: dict[int, dict[int, Read]] = {}
     for read in reads:
         groups.setdefault(read.keys, {}).setdefault(read.seen, read)

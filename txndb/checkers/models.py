@@ -1,8 +1,8 @@
-"""The registry of models: the operations of each, the options that it uses, and its checker.
+"""The registry of consistency models by name, each with its checker and the options that it uses.
 
-`judge` is the entry point for `txndb check` and other callers. It splits the history by key, checks it, and never
-guesses; a history of another form raises `HistoryError`. An empty history is valid if the model constrains all
-operations, and unknown if the model needs a read.
+`judge` is the entry point for `txndb check` and other callers. It splits the history by key if the model allows that,
+and checks it. A history in a format that the model does not expect raises `HistoryError`. An empty history is valid,
+except that the verdict is unknown for models that need at least one read.
 """
 
 from __future__ import annotations
@@ -48,14 +48,16 @@ class Options(msgspec.Struct, frozen=True):
     """The isolation level to check, for `append` and `rw`."""
     sequential_keys: bool = False
     linearizable_keys: bool = False
-    """For `rw`: the guarantees that each key by itself is assumed to give."""
+    """For `rw`: assume that each key by itself is sequentially consistent, or linearizable, respectively."""
     total: int | None = None
     accounts: tuple[str, ...] | None = None
     negative_allowed: bool = False
     keys: int | None = None
-    """The number of keys in the ring, for histories whose reads show fewer."""
+    """For `cycle`: the number of keys in the ring. None means the number of distinct keys that were read."""
     null_unknown: bool | None = None
-    """Whether a read of null has an unknown result (the default for `cas-register`) rather than an empty one."""
+    """Whether a read of null means that its result is unknown, rather than that the register was empty. It defaults to
+    True for `cas-register`.
+    """
     allow_stale: bool = False
     bounds_only: bool = False
     gapless: bool = False
@@ -64,7 +66,7 @@ class Options(msgspec.Struct, frozen=True):
     steps_max: int = STEPS_MAX
 
     def first(self, default: Any) -> Any:
-        """The initial value, hashable."""
+        """Return the `initial` option in hashable form, or `default` if it is not set."""
         return default if self.initial is msgspec.UNSET else frozen(self.initial)
 
 
@@ -76,8 +78,9 @@ class Model(msgspec.Struct, frozen=True):
     options: tuple[str, ...] = ()
     """The names of the `Options` fields that the model uses."""
     reads: frozenset[str] = frozenset()
-    """The model's read operations, used to detect `[key, value]` pairs. If there are any, each key is checked
-    separately.
+    """The names of the model's read operations, which are used to detect values of the form `[key, value]`.
+
+    If this set is not empty, the history is split by key and each key is checked separately.
     """
     whole: Callable[[Sequence[Op]], list[Op]] = list
     """A preprocessing step on the whole history, before it is split by key."""

@@ -41,7 +41,9 @@ class _Row(msgspec.Struct, frozen=True):
 
 
 class _Moment(msgspec.Struct, frozen=True):
-    """A finished call and the row that it observed."""
+    """A completed call's positions in the history, with the row that an add returned or the largest row that a read
+    saw.
+    """
 
     invoked: int
     returned: int
@@ -172,8 +174,10 @@ def _missing(
 
 
 def _revived(ops: Sequence[Op], reads: Sequence[tuple[Call, Sequence[_Row]]]) -> list[Anomaly]:
-    """Report reads of rows whose add failed. A failure with a bare number is ignored, because that may be the
-    client's own counter.
+    """Report a `revived` anomaly for each row that was read although its add failed.
+
+    A failed add that records only a number instead of a row is ignored, because that number may be the client's own
+    counter rather than the inserted value.
     """
     failed = {}
     for op in ops:
@@ -192,7 +196,9 @@ def _revived(ops: Sequence[Op], reads: Sequence[tuple[Call, Sequence[_Row]]]) ->
 def _rising(
     ops: Sequence[Op], adds: Sequence[tuple[Call, _Row]], reads: Sequence[tuple[Call, Sequence[_Row]]]
 ) -> list[Anomaly]:
-    """Report `not-monotonic` anomalies in one pass over real time, tracking the largest row of any completed call."""
+    """Report a `not-monotonic` anomaly for each add whose row is not above those of calls that ended before
+    it began.
+    """
     known = [
         _Moment(call.invoked, call.returned or 0, row, True) for call, row in adds if call.argument != row.val
     ]
@@ -221,8 +227,10 @@ def _rising(
 
 
 def _falls(before: _Moment, add: _Moment) -> bool:
-    """Return whether `add` failed to exceed the earlier `before`. An add that returns a timestamped row may return
-    the previous largest row, so it may equal an earlier read.
+    """Return whether the row of `add` is too low, given that the call `before` ended before the add began.
+
+    The add must have a larger number, and no smaller timestamp. However, an add that returns a timestamped row may be
+    returning the previous largest row, so its number may equal the largest one of an earlier read.
     """
     if add.row.sts is not None and before.row.sts is not None and add.row.sts < before.row.sts:
         return True
@@ -241,7 +249,10 @@ def _unexpected(
     adds: Sequence[tuple[Call, _Row]],
     reads: Sequence[tuple[Call, Sequence[_Row]]],
 ) -> list[Anomaly]:
-    """Report `unexpected` anomalies. This applies only if each add returns the bare number that it inserted."""
+    """Report `unexpected` anomalies: numbers that were read although no add could have inserted them by then.
+
+    The check is skipped if any add returns a timestamped row, because that may not be the row that it inserted.
+    """
     if any(row.sts is not None for _, row in adds) or not adds:
         return []
     begun = {row.val: call.invoked for call, row in adds}

@@ -1,10 +1,11 @@
-"""Multi-register: transactions that read and write several registers at once, linearizable as one object.
+"""Checks that transactions which read and write several registers are linearizable.
 
-An operation's value is `[["r", key, value], ["w", key, value], …]`; a read's value is null when it is invoked. Its
-steps take effect in order and together. Unlike Elle, this checker searches for an order of the transactions, in real
-time, that explains every read.
+An operation's value is `[["r", key, value], ["w", key, value], …]`, where a read's value is null in the invocation. The
+steps take effect atomically and in order. Unlike Elle, this checker searches for an order of the transactions that
+respects real time and explains every read.
 
-Keys that no transaction connects are independent, so the search is by groups of connected keys. Keep them small.
+Keys that no chain of transactions connects are independent, so each group of connected keys is searched separately.
+Workloads should keep these groups small, to keep the search fast.
 """
 
 from __future__ import annotations
@@ -25,8 +26,10 @@ _WRITES: Final = ("w", "write")
 
 
 def _prepare(ops: Sequence[Op], *, null_unknown: bool) -> list[Call]:
-    """Return calls whose argument and result are `((f, key, value), ...)`, where f is `r` or `w`. Reads with unknown
-    values are dropped from the result.
+    """Convert operations to calls whose argument and result are `((f, key, value), ...)`, where f is `r` or `w`.
+
+    The argument holds the transaction's writes, and the result all its steps. With `null_unknown`, reads of null are
+    dropped. Raise `HistoryError` for a value that is not a list of steps.
     """
     for op in ops:
         if op.value is None and op.type != "invoke":

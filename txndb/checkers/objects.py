@@ -88,7 +88,7 @@ def short(value: Any) -> str:
 
 
 def known_only(ops: Sequence[Op], operations: Iterable[str]) -> None:
-    """Raise `HistoryError` for an operation that the object does not have."""
+    """Raise `HistoryError` if the function name of any operation is not among `operations`."""
     for op in ops:
         if op.f not in operations:
             raise HistoryError(
@@ -97,5 +97,8 @@ def known_only(ops: Sequence[Op], operations: Iterable[str]) -> None:
 
 
 def answered(ops: Sequence[Op], reads: Sequence[str]) -> list[Call]:
-    """Return the calls except for unanswered reads. Their positions are indexes into `ops`."""
+    """Pair `ops` into calls, leaving out failed calls, and read calls (named in `reads`) whose outcome is unknown.
+
+    The calls' positions are indexes into `ops`.
+    """
     return [call for call in pair_strictly(ops) if call.returned is not None or call.f not in reads]

@@ -81,7 +81,7 @@ def _operation(where: str, raw: Any, index_min: int) -> Op | None:
 
 
 def _name(value: Any) -> Any:
-    """A name without the colon that keywords keep when a history is turned from EDN into JSON."""
+    """Strip the leading colon that a keyword keeps when a history is converted from EDN to JSON: ":ok" becomes "ok"."""
     return value.removeprefix(":") if isinstance(value, str) else value
 
 

@@ -43,7 +43,7 @@ def step(state: Any, call: Call) -> tuple[bool, Hashable]:
 
 
 def pure(call: Call) -> bool:
-    """Whether the call changes no value."""
+    """Return whether the call leaves the register unchanged: a read, a lookup or a refused compare-and-set."""
     return call.f in ("read", "is") or (call.f == "cas" and call.result is False)
 
 
@@ -58,10 +58,11 @@ _UNSEEN: Final = _Unseen()
 
 
 def blur(calls: Sequence[Call]) -> list[Call]:
-    """In calls with unknown outcomes, replace values that no result depends on with one shared placeholder.
+    """Replace the never-observed values in calls with unknown outcomes by one shared placeholder.
 
-    A result depends on the values that were read, looked up or compared against. If a compare-and-set with an unknown
-    outcome may have written such a value, its expected value counts too.
+    This makes more calls identical, so the search has fewer orders to try. A value is observed if it was read, looked
+    up or expected by a completed compare-and-set. If a compare-and-set with an unknown outcome may have written an
+    observed value, its expected value counts as observed too.
     """
     seen = {call.result for call in calls if call.f == "read"}
     seen |= {call.argument for call in calls if call.f == "is"}
@@ -122,11 +123,11 @@ def _describe(call: Call | None) -> str:
 
 
 def settle(ops: Sequence[Op]) -> list[Op]:
-    """Interpret failed compare-and-sets according to the whole history, across all keys.
+    """Decide what each failed compare-and-set (`cas`) means, and return the operations rewritten accordingly.
 
-    Normally a failure means that the value differed, so it becomes an `ok` with the result False. A failure with an
-    `error` is left as it is. If any `cas` in the history reports its result as a boolean, then failures mean that the
-    operation did not happen, and are given an `error`.
+    Normally a failure means that the register held a different value, so it becomes an `ok` with the result False. But
+    if any `cas` in the history, on any key, reports its result as a boolean, a failure must mean that the operation did
+    not happen, and it is given an `error`. A failure that already has an `error` is left as it is.
     """
     answers = any(op.f == "cas" and op.type == "ok" and isinstance(op.value, bool) for op in ops)
     settled = []
@@ -157,9 +158,11 @@ def check_history(
     null_unknown: bool | None = None,
     steps_max: int = STEPS_MAX,
 ) -> Verdict:
-    """Check one register in the dialect `model`. If `null_unknown` is None, the dialect's default applies.
+    """Check one register's history for linearizability.
 
-    For a history with several keys, call `settle` on the whole history before splitting it.
+    `model` selects the recording convention, `register` or `cas-register` (see the module docstring). `null_unknown`
+    says whether reads of null are ignored, and defaults to True only for `cas-register`. For a history with several
+    keys, call `settle` on the whole history before splitting it.
     """
     knossos = model == "cas-register"
     reads = partial(prepare, null_unknown=knossos if null_unknown is None else null_unknown)

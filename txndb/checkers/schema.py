@@ -73,7 +73,9 @@ def _is_look(result: Any) -> bool:
 
 
 def check_schema(calls: Sequence[Call], keys: int) -> list[str]:
-    """Return the problems in a history."""
+    """Return a description of each violation of conditions 1 to 4. `keys` is the number of rows that `put`
+    may write.
+    """
     looks = [call for call in calls if call.f == "look" and call.returned is not None]
     problems = [f"look at {look.invoked}: {text}" for look in looks if (text := check_look(look.result))]
     if problems:
@@ -91,7 +93,10 @@ def check_schema(calls: Sequence[Call], keys: int) -> list[str]:
 
 
 def check_look(result: Any) -> str:
-    """Check one `look` by itself (conditions 1 to 3)."""
+    """Check that the result of one `look` (a read of both tables) is consistent in itself (conditions 1 to 3).
+
+    Return a description of the problem, or an empty string if there is none.
+    """
     rows, by_value, probes, side = result
     if not rows or rows[0][0] != -1:
         return f"1: row -1 is missing in {rows}"
@@ -110,7 +115,11 @@ def check_look(result: Any) -> str:
 
 
 def _registers(calls: Sequence[Call], keys: int) -> list[tuple[str, Any, list[Call]]]:
-    """Model the history as registers, and return the name, initial value and calls of each."""
+    """Translate the history into reads and writes of separate registers, to check their linearizability.
+
+    There is a register for each row, the epoch that TRUNCATE sets, the last column's value and the number in the table
+    `side`. Return each register's name, initial value and calls.
+    """
     rows: list[list[Call]] = [[] for _ in range(keys)]
     epoch: list[Call] = []
     column: list[Call] = []

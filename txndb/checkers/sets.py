@@ -41,12 +41,12 @@ _ELEMENTS_SHOWN: Final = 10
 
 
 class Element(msgspec.Struct):
-    """The history positions of one element's additions. A missing position is `_FOREVER`."""
+    """When one element was added, as positions in the history. A position is `_FOREVER` if the event never occurred."""
 
     begun: int = _FOREVER
     """The invocation of the first attempt that did not fail."""
     added: int = _FOREVER
-    """The first acknowledgement."""
+    """The completion of the first successful add."""
     failed: int = _FOREVER
     """The first failed attempt's invocation."""
 
@@ -152,7 +152,11 @@ def _duplicates(ops: Sequence[Op], reads: Sequence[Read]) -> list[Anomaly]:
 def missing(
     ops: Sequence[Op], elements: dict[Hashable, Element], reads: Sequence[Read]
 ) -> tuple[list[Anomaly], list[Anomaly]]:
-    """Return the anomalies for lost and for stale elements. Each cites the last read that missed the element."""
+    """Find elements that a read missed although they were known to be present before it began.
+
+    Return the `lost` anomalies (never seen again) and the `stale` ones (seen again later). Each cites the last read
+    that missed the element.
+    """
     known_since = {value: known.added for value, known in elements.items()}
     last_seen: dict[Hashable, int] = {}
     for read in reads:

@@ -1,8 +1,8 @@
-"""A timeline picture for an anomaly without a cycle: its operations and those that overlap them.
+"""Draws an SVG timeline for an anomaly that is not a cycle, showing its operations and those concurrent with them.
 
 Each process has a row. Each operation is a bar from its invocation to its completion, positioned by its order in the
-history. The bar is open-ended if the outcome is unknown. The anomaly's operations are red. Other operations are
-drawn only if they overlap those, use the same key and fit on the page.
+history. The bar is open-ended if the outcome is unknown. The anomaly's operations are red. Other operations are drawn
+only if they overlap the red ones, use the same key and fit on the page.
 """
 
 from __future__ import annotations
@@ -79,7 +79,10 @@ def _spans_to_draw(anomaly: Anomaly, ops: Sequence[Op]) -> list[Span]:
 
 
 def _spans(ops: Sequence[Op]) -> list[Span]:
-    """Every operation that happened or may have, in order of invocation."""
+    """Return (invocation, completion) for each operation that did not fail, in order of invocation.
+
+    The completion is None if the outcome is unknown.
+    """
     begun: dict[int, Op] = {}
     found: dict[int, Span] = {}
     for op in ops:

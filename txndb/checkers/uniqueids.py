@@ -1,4 +1,4 @@
-"""Unique ids: no id is handed out twice. Operation: `generate` (result: the id)."""
+"""Checks that no id is generated twice. The only operation is `generate`, whose result is the id."""
 
 from __future__ import annotations
 

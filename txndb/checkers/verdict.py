@@ -1,9 +1,9 @@
-"""The result of a checker. It has one shape for all models, so that shell, soak and tests print it alike.
+"""The result type of all checkers, which lets the shell, soak tests and unit tests print any result the same way.
 
 `valid` is True if nothing in the history contradicts the model. It is False if the anomalies prove that no execution
-allowed by the model could have produced the history. It is None (unknown) if the checker gave up or the history is
-too malformed to check, and `note` then gives the reason. A checker never guesses: each anomaly's `text` gives a
-proof that a reader can follow.
+allowed by the model could have produced the history. It is None (unknown) if the checker gave up or the history is too
+malformed to check, and `note` then gives the reason. A checker never guesses: each anomaly's `text` gives a proof that
+a reader can follow.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class Anomaly(msgspec.Struct, frozen=True):
     text: str
     """A small counter-example in words; may hold several lines."""
     ops: tuple[int, ...] = ()
-    """The history indexes of the operations that prove it."""
+    """The history indexes of the operations involved in the anomaly."""
     cycle: tuple[tuple[int, str, int], ...] = ()
     """The edges of a dependency cycle in order, each as (source index, kind, target index). The kind is `ww`, `wr`,
     `rw`, `process` or `realtime`.
@@ -44,10 +44,13 @@ class Verdict(msgspec.Struct, frozen=True):
     levels: dict[str, bool] = {}
     """For transactional models, every level with whether it still holds."""
     note: str = ""
-    """A note on what the verdict leaves open, or on why it is unknown."""
+    """A remark for the reader, such as why the verdict is unknown or which checks were skipped."""
 
     def as_json(self) -> dict[str, Any]:
-        """The object `txndb check --json` prints: `valid` is true, false or "unknown"; empty parts are left out."""
+        """Return the object that `txndb check --json` prints.
+
+        `valid` is true, false or "unknown". `weakest_level`, `levels` and `note` are left out if they are empty.
+        """
         out: dict[str, Any] = {"valid": "unknown" if self.valid is None else self.valid, "model": self.model}
         out["anomalies"] = [_plain(anomaly) for anomaly in self.anomalies]
         if self.weakest_level:

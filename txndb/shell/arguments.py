@@ -1,4 +1,4 @@
-"""Variables in statements and the arguments of backslash commands, by psql's rules."""
+"""Substitutes `:name` variables in statements, and parses the arguments of backslash commands, as psql does."""
 
 from __future__ import annotations
 

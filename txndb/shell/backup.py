@@ -39,7 +39,11 @@ _detached = click.option("--detached", is_flag=True, help="Print the job's id, a
 
 
 def _encryption(command: Callable[..., None]) -> Callable[..., None]:
-    """Add the options for a passphrase or key, which reach the command as `secret`: a list of options for WITH."""
+    """Decorate a command with the options --passphrase-file and --key-file.
+
+    The command receives them as `secret`, a list of SQL options such as `encryption_passphrase = '...'` for the
+    statement's WITH clause.
+    """
 
     @click.option(
         "--passphrase-file", type=click.File("rb"), help="A file with the passphrase, or - for stdin."
@@ -56,7 +60,7 @@ def _encryption(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def _read_secret(file: BinaryIO) -> str:
-    """Return a file's only line as a literal."""
+    """Read a passphrase or key from a one-line file, and return it as an SQL string literal."""
     data = file.read(_SECRET_BYTES_MAX + 1)
     text = data.decode("utf-8-sig", "replace").rstrip("\r\n")
     if not text or len(data) > _SECRET_BYTES_MAX or not set(text).isdisjoint("\0\n\ufffd"):
@@ -79,7 +83,10 @@ def _target(databases: tuple[str, ...], tables: tuple[str, ...]) -> str:
 
 
 def _show_progress(busy: Connection, pid: int, work: Future[Any]) -> None:
-    """Show a progress bar until the work is done. It polls a second connection, whose failure ends only the bar."""
+    """Show a progress bar until `work`, a statement that runs on the connection `busy`, is done.
+
+    Progress is polled through a second connection. If that fails, the bar disappears but the statement continues.
+    """
     console = Console(stderr=True)
     if not console.is_terminal:
         return

@@ -1,4 +1,4 @@
-"""The backslash commands: one table, from which they are run, listed and completed."""
+"""The shell's backslash commands. The table `COMMANDS` drives their dispatch, the help text and tab completion."""
 
 from __future__ import annotations
 

@@ -54,7 +54,7 @@ _SETTING: Final = re.compile(
     r"(?:alter (?:role|user|database) \S+ (?:in database \S+ )?)?(?P<verb>set|reset|show) (?:(?:local|session) )?"
     r"(?P<cluster>cluster (?P<setting>setting )?)?(?:(?P<name>\S+) (?P<to>to |= )?)?"
 )
-"""The beginning of a statement about a setting, with a space after each token."""
+"""Matches the start of a SET, RESET or SHOW statement whose tokens are each followed by one space."""
 _SETTING_KEYWORDS: Final = {
     "set": "CLUSTER CONSTRAINTS LOCAL ROLE SESSION TRANSACTION",
     "reset": "ALL CLUSTER ROLE",
@@ -108,7 +108,10 @@ class SqlCompleter(Completer):
         return [name for name in self._names.tables if "." in word or not name.startswith("public.")]
 
     def _expected(self, before: list[str], word: str, after: list[str]) -> tuple[Iterable[str], str]:
-        """The names and the keywords that may follow the tokens `before`."""
+        """Return the object names and the space-separated keywords that could complete `word`.
+
+        `before` and `after` are the statement's tokens on either side of it.
+        """
         before = [token for token in before if token not in ("if", "exists", "only")]
         if not before:
             return (), _STATEMENTS
@@ -164,7 +167,7 @@ class SqlCompleter(Completer):
                 yield following if is_alias else token, self._names.tables[token]
 
     def _scope(self, tokens: list[str]) -> dict[str, Table]:
-        """Return the tables that a statement names, by the names that may qualify their columns."""
+        """Return the tables that a statement mentions, keyed by alias, or by name if they have no alias."""
         return dict(self._references(tokens))
 
     def _join_conditions(self, before: list[str]) -> list[str]:

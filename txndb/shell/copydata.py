@@ -23,7 +23,7 @@ _MARKS: Final = (
     (codecs.BOM_UTF16_LE, "UTF-16", "utf-16-le"),
     (codecs.BOM_UTF16_BE, "UTF-16", "utf-16-be"),
 )
-"""Each byte-order mark with its encoding and Python codec. A mark comes before any that is a prefix of it."""
+"""Each byte-order mark with its encoding and Python codec. UTF-32 precedes UTF-16, whose mark is a prefix of it."""
 _ENCODING: Final = re.compile(r"\bencoding\s+'?([\w-]+)", re.IGNORECASE)
 
 
@@ -33,7 +33,11 @@ def marked_as(first: bytes) -> str:
 
 
 def file_data(sql: str, file: IO[bytes]) -> Iterator[bytes]:
-    """Yield the data to send. Raise `DataError` if the file contradicts its byte-order mark or the statement."""
+    """Yield the contents of `file` in chunks, as data for the COPY statement `sql`.
+
+    A file with a byte-order mark is converted to UTF-8 without the mark. Raise `DataError` if its contents or the
+    statement's ENCODING contradict the mark, or if it looks like UTF-16 without a mark.
+    """
     first = file.read(_PIECE_BYTES)
     for mark, name, codec in _MARKS:
         if first.startswith(mark):

@@ -1,4 +1,4 @@
-"""\\copy: COPY from and to files of the client, with a progress bar where a terminal shows it."""
+r"""The `\copy` command, which runs COPY from or to a file on the client, with a progress bar on a terminal."""
 
 from __future__ import annotations
 

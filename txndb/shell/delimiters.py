@@ -23,7 +23,9 @@ _WRONG_SHAPE: Final = (SqlState.BAD_COPY_FILE_FORMAT, SqlState.STRING_DATA_RIGHT
 
 
 class DataSample:
-    """Passes the data of a COPY on, and keeps its beginning."""
+    """Wraps the data chunks of a COPY, and remembers the first 64 KiB so that the delimiter can be guessed after an
+    error.
+    """
 
     def __init__(self, chunks: Iterable[bytes]) -> None:
         self._chunks = chunks
@@ -35,7 +37,10 @@ class DataSample:
             yield chunk
 
     def delimiter_hint(self, sql: str, error: DataError) -> str:
-        """Return a hint if another delimiter divides the first rows more evenly and may explain the error, or ""."""
+        """Return a hint that names the data's likely delimiter, if the COPY statement `sql` expected a different one.
+
+        Return "" if no other delimiter splits the first rows better, or if a wrong delimiter would not explain `error`.
+        """
         options = "".join(_OPTIONS.findall(without_comments(sql)))
         is_csv = re.search(r"\bcsv\b", options, re.IGNORECASE) is not None
         given = _DELIMITER.search(options)

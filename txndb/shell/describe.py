@@ -91,7 +91,10 @@ _VERBOSE_SECTIONS: Final = {
 
 
 def _expressions(runner: Runner, pattern: str) -> tuple[str, str]:
-    """Regular expressions for the schema and the name in a pattern: * and ? are wild, quotes keep the case."""
+    """Convert a psql name pattern, such as `public.user*`, to regular expressions for the schema and the name.
+
+    `*` and `?` are wildcards. Letters are folded to lower case unless they are in double quotes.
+    """
     parts = [".*", ""]
     for piece in re.findall(r'"(?:[^"]|"")*"|.', substitute(pattern, runner.variables) or "*"):
         if piece == ".":
@@ -103,7 +106,7 @@ def _expressions(runner: Runner, pattern: str) -> tuple[str, str]:
 
 
 def listing(query: str, runner: Runner, pattern: str) -> None:
-    """List objects that belong to no schema."""
+    """Run `query` to list the databases, schemas or roles whose names match `pattern`, and show the result."""
     runner.display.show(runner.conn.execute(query, _expressions(runner, pattern)[1:]))
 
 
@@ -120,7 +123,11 @@ def list_privileges(runner: Runner, pattern: str) -> None:
 
 
 def details(runner: Runner, pattern: str, *, verbose: bool = False) -> None:
-    """Describe each matching relation. Those on the search path hide others of the same name."""
+    r"""Run `\d PATTERN`: show the columns, indexes and constraints of each matching relation.
+
+    If the pattern names no schema and some matches are visible on the search path, only those are shown. Without a
+    pattern, list all relations.
+    """
     if not pattern:
         relations(runner, "", "rpvmS", verbose=verbose)
         return

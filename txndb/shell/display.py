@@ -75,7 +75,7 @@ class Display:
         self.write(text)
 
     def redirect(self, path: str) -> None:
-        """Send results to a file; without one, to the standard output again."""
+        """Send results to the file at `path`, or back to standard output if `path` is empty."""
         old = self._file
         self._file = FileIO(path, "w") if path else None
         if old is not None:
@@ -89,7 +89,7 @@ class Display:
         return f"{name} is {value if name in ('expanded', 'pager') else repr(value)}.\n"
 
     def set(self, name: str, value: str | None) -> None:
-        """Change an option. A switch without a value is toggled."""
+        r"""Set the `\pset` option `name`. If `value` is None, an on/off option is toggled."""
         if name not in PrintOptions.__struct_fields__:
             raise CommandError(
                 f"unknown option {name}: expected one of {', '.join(PrintOptions.__struct_fields__)}"

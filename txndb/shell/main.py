@@ -1,4 +1,4 @@
-"""`txndb sql`: the interactive SQL shell, and the same over -e, -f or a pipe."""
+"""`txndb sql`: the SQL shell, which runs interactively or takes its statements from -e, -f or a pipe."""
 
 from __future__ import annotations
 

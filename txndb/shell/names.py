@@ -44,14 +44,16 @@ class ForeignKey(NamedTuple):
 
 
 class Setting(NamedTuple):
-    """A setting. `values` is empty unless it is a switch or an enumeration."""
+    """A configuration parameter. `values` lists its possible values if it is a boolean or an enum, and is empty
+    otherwise.
+    """
 
     is_settable: bool
     values: list[str]
 
 
 class Names:
-    """The names in one database, quoted where SQL needs it."""
+    """The names of one database's tables, columns, other objects and settings, quoted where SQL needs it."""
 
     def __init__(self) -> None:
         self.tables: dict[str, Table] = {}

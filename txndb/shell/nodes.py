@@ -1,4 +1,4 @@
-"""The command `node`: ALTER NODE and `txndb_internal.nodes`, with a progress bar."""
+"""The `txndb node` commands, which list nodes from `txndb_internal.nodes` and run ALTER NODE with a progress bar."""
 
 from __future__ import annotations
 
@@ -62,7 +62,10 @@ def _members(conn: Connection) -> list[NodeRow]:
 
 
 def _watch(conn: Connection, node: int, what: str, is_over: Callable[[NodeRow], bool]) -> NodeRow:
-    """Show the progress of moving a node's replicas or leases, until `is_over`."""
+    """Poll a node's row in `txndb_internal.nodes` until `is_over` accepts it, and return that row.
+
+    Meanwhile a progress bar shows how many "replicas" or "leases" (`what`) the node has left.
+    """
     console = Console(stderr=True)
     with Progress(console=console, transient=True, disable=not console.is_terminal) as bar:
         task, most, said, since_s = bar.add_task(""), 1, "", time.monotonic()

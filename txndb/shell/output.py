@@ -1,4 +1,4 @@
-"""Results as text: aligned table, CSV, JSON, vertical; errors with a caret under the position."""
+"""Formats results as an aligned table, CSV, JSON or vertical records, and errors with a caret under their position."""
 
 from __future__ import annotations
 
@@ -183,7 +183,7 @@ def _center(text: str, width: int) -> str:
 
 
 def format_error(error: Error, sql: str) -> str:
-    """An error as psql shows it: message, the line with a caret, detail, hint, context, SQLSTATE."""
+    """Format an error as psql does: the message, the line of `sql` with a caret, detail, hint, context and SQLSTATE."""
     severity = error.fields.get("S", "ERROR")
     out = [f"{severity}:  {error.message}"]
     if 0 < error.position <= len(sql) + 1:

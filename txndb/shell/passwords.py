@@ -16,7 +16,9 @@ from txndb.sqlstate import SqlState
 
 
 def log_in(target: str, *, autocommit: bool = True) -> Connection:
-    """Connect. If the server wants a password and there is none, take PGPASSWORD or ask."""
+    """Connect to `target`. If the server asks for a password that was not given, retry with PGPASSWORD or prompt for
+    one.
+    """
     attempt = partial(connect, target, autocommit=autocommit, application_name="txndb sql")
     try:
         return attempt()

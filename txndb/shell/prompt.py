@@ -1,4 +1,4 @@
-"""The terminal: line editing, history, completion, highlighting and the prompt, by prompt_toolkit and pygments."""
+"""The interactive prompt, with line editing, history, completion and highlighting from prompt_toolkit and Pygments."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class _PasswordFreeHistory(FileHistory):
 
 
 def _history() -> History:
-    """The history file, or memory where no file can be written."""
+    """Return the input history, which is kept in a file, or only in memory if that file cannot be written."""
     path = os.environ.get("TXNDB_HISTORY") or os.path.expanduser("~/.txndb_history")
     try:
         with open(path, "a", encoding="utf-8"):
@@ -85,7 +85,7 @@ def _copy_data() -> Iterator[str]:
 
 
 def interact(runner: Runner) -> None:
-    """Read and run until the user leaves."""
+    """Prompt for statements and run them, until the user quits."""
     session: PromptSession[str] = PromptSession(
         history=_history(),
         lexer=PygmentsLexer(PostgresLexer),

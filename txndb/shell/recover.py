@@ -100,7 +100,9 @@ async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> 
 
 
 def _print_findings(recovery: QuorumRecovery) -> bool:
-    """Print the findings, and return whether any range can be recovered here."""
+    """Print each range that has lost its quorum, with what recovering it may lose. Return whether this node can recover
+    any.
+    """
     from txndb.sql.catalog.store import NEXT_ID_KEY
 
     findings = recovery.findings()

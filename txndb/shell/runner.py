@@ -44,7 +44,10 @@ class Failed(Exception):
 
 
 class Runner:
-    """One session of the shell. `warn` shows all output except results, and `dispatch` runs a backslash command."""
+    """One session of the shell, which collects input lines into statements and runs them on its connection.
+
+    Results go to `display`, and all other output to `warn`. `dispatch` runs a backslash command.
+    """
 
     def __init__(
         self,
@@ -62,9 +65,11 @@ class Runner:
         self.names_stale = True
         self.variables: dict[str, str] = {}
         self.restriction = ""
-        """The key of the \\restrict that is in force."""
+        r"""The key given to `\restrict`, or "" if there is none. While it is set, other backslash commands
+        are refused.
+        """
         self.buffer = ""
-        """The statement that is not finished yet."""
+        """The text entered so far of a statement that has not been terminated yet."""
         self.last = ""
         self.script = Script(())
         self._dispatch = dispatch
@@ -107,7 +112,9 @@ class Runner:
             self.script, self._data_file, self.buffer, self._line = outer
 
     def feed(self, line: str) -> None:
-        """Take one more line, and run the statements and the command that it completes."""
+        """Append an input line to the buffer, and run any statements that it completes and any backslash
+        command in it.
+        """
         number = self.script.line
         text = self.buffer + line
         command = ""
@@ -130,7 +137,11 @@ class Runner:
         self.run_inline(self.last)
 
     def run_inline(self, sql: str) -> bool:
-        """Run a statement like `run`, reading COPY data from the statement's own source."""
+        """Run a statement like `run`, and supply the data if it is a COPY … FROM STDIN.
+
+        The data is typed at the terminal, read from the script's data file, or taken from the script lines that follow
+        the statement.
+        """
         if not copies_in(sql):
             return self.run(sql)
         if self.typed_data is not None and self.interactive:

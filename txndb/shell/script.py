@@ -13,7 +13,7 @@ class NotTextError(Exception):
 
 
 class Script:
-    """An iterator of lines that counts them. Typed input has no `name`."""
+    """An iterator over a script's lines that tracks the line number. `name` is its file name, or "" for typed input."""
 
     def __init__(self, lines: Iterable[str], name: str = "") -> None:
         self.name = name
@@ -65,7 +65,7 @@ def _must_be_narrow(first: bytes, name: str) -> None:
 
 
 def copy_lines(lines: Iterator[str]) -> Iterator[bytes]:
-    """COPY data up to the line `\\.` or the end."""
+    r"""Yield `lines` as encoded COPY data, up to the end-of-data marker `\.` or the end of the input."""
     for line in lines:
         if line.rstrip("\r\n") == "\\.":
             return

@@ -25,7 +25,11 @@ def pieces(text: str) -> Iterator[Piece]:
 
 
 def spans(text: str) -> tuple[list[tuple[int, int]], int]:
-    """Return the spans of the complete statements (first word to semicolon), and the offset of the rest."""
+    """Find the statements in `text` that end with a semicolon.
+
+    Return the (start, end) offsets of each, without the semicolon, and the offset at which the unterminated remainder
+    begins.
+    """
     found = []
     start = depth = 0
     previous = ""
@@ -44,14 +48,16 @@ def spans(text: str) -> tuple[list[tuple[int, int]], int]:
 
 
 def cut(text: str) -> tuple[list[str], str]:
-    """The finished statements (without their semicolons) and the rest."""
+    """Split `text` into its complete statements, without their semicolons, and the unterminated text after them."""
     found, rest = spans(text)
     return [text[start:end].rstrip() for start, end in found], text[rest:]
 
 
 def split_command(text: str) -> tuple[str, str]:
-    """Split at the first backslash outside quotes and comments into the text before it (whole lines) and the
-    command."""
+    """Split `text` into SQL and a backslash command, at the first backslash outside quotes and comments.
+
+    If there is a command, a newline is appended to the SQL. Otherwise the command is "".
+    """
     for piece in pieces(text):
         if piece.kind == "command":
             return text[: piece.start] + "\n", text[piece.start :].strip()
@@ -59,7 +65,9 @@ def split_command(text: str) -> tuple[str, str]:
 
 
 def bare_command(line: str) -> str:
-    """The backslash command that a word such as `exit` stands for, if any."""
+    """Return the backslash command that a line with only `help`, `exit` or `quit` stands for, or "" for any
+    other line.
+    """
     return _BARE.get(line.strip().rstrip(";").lower(), "")
 
 

@@ -1,1 +1,1 @@
-"""Programs around the database: the demo, the benchmark, and clusters of processes on this machine."""
+"""Tools that use the database: the demo, the benchmark, and a launcher for local clusters of node processes."""

@@ -28,7 +28,7 @@ PAUSE_S: Final = 0.25
 """The clients' pause between transfers. Without it, transactions would take all cores and starve the report."""
 REFRESH_S: Final = 0.2
 ROWS_EVERY: Final = 12
-"""One in this many refreshes runs on rows instead of columns, for comparison."""
+"""One in this many runs of the report uses row storage instead of the columnar copies, to compare their speed."""
 REPORT: Final = f"""SELECT branch, transfers, regulars, sent, received, balance
 FROM (SELECT id / {BRANCH_ACCOUNTS} AS branch, sum(balance) AS balance FROM accounts GROUP BY 1) held
 JOIN (SELECT source / {BRANCH_ACCOUNTS} AS branch, sum(times) AS transfers, sum(amount) AS sent,
@@ -41,12 +41,12 @@ ORDER BY branch"""
 
 
 class Branch(NamedTuple):
-    """A line of the report."""
+    """One row of the report: the totals for one branch of the bank, which is a block of consecutive accounts."""
 
     branch: int
     transfers: int
     regulars: int
-    """The pairs of payer and payee with more than one transfer."""
+    """The number of (payer, payee) pairs with more than one transfer, among this branch's payers."""
     sent: int
     received: int
     balance: int
@@ -70,7 +70,10 @@ class ReportScenario:
         """How long each refresh took, by the setting `txndb.columnar`."""
 
     async def prepare(self, demo: Demo) -> None:
-        """Fill the ledger with pairs of transfers that cancel out, and wait for the columnar copies."""
+        """Fill the `transfers` table with pairs of transfers that cancel out, and wait for the columnar copies.
+
+        Raise `UnavailableError` if the report cannot run on the copies.
+        """
         rand = random.Random()
         lines = []
         for number in range(0, HISTORY, 2):
@@ -108,13 +111,15 @@ class ReportScenario:
         self._wrong += not is_exact(self._report)
 
     def result(self) -> ReportResult:
-        """Return the results so far. A time that is not known yet is 0."""
+        """Return the report's statistics so far. A median time is 0 until the report has run on that kind
+        of storage.
+        """
         columns_ms, rows_ms = (round(median(times or [0]), 1) for times in self._times_ms.values())
         entries = sum(one.transfers for one in self._report)
         return ReportResult(entries, self._refreshes, self._wrong, columns_ms, rows_ms)
 
     def picture(self, demo: Demo) -> RenderableType:
-        """Render the current state."""
+        """Render the latest report as a table, with how many refreshes were exact and how long they take."""
         if not self._report:
             return Text(f"Entering {HISTORY:,} earlier transfers, and copying them to columns …")
         totals = ["total", *(f"{sum(values):,}" for values in list(zip(*self._report, strict=True))[1:])]

@@ -1,16 +1,17 @@
-"""`txndb bench`: small workloads against any PostgreSQL URL, txndb's or PostgreSQL's own.
+"""`txndb bench`: measures small workloads against txndb or PostgreSQL, given a connection URL.
 
-The client shares its machine with what it measures, so it must cost little: one thread a client, statements
-prepared once, no result converted. It uses libpq where psycopg is installed, else txndb's driver.
+The client often shares its machine with the server, so it must use little CPU. Each client is one thread, prepares its
+statements once, and does not decode results. It uses libpq if psycopg is installed, and txndb's driver otherwise.
 
     insert  one row with a new key
     update  one row chosen at random
     select  one row chosen at random, by primary key
-    bank    BEGIN, two UPDATEs, COMMIT: between the two halves of the accounts, which lie in two ranges on txndb
+    bank    BEGIN, two UPDATEs, COMMIT: one account from each half of the table, which on txndb are two ranges
     tpcb    pgbench's transaction, five statements
 
-A transaction that fails with 40001 is retried and its latency counts from the first try: what an application sees.
-Other errors are counted and the next transaction begins. The first `WARM_UP_S` are not measured.
+A transaction that fails with 40001 is retried, and its latency counts from the first try, as an application would
+experience it. Other errors are counted, and the next transaction begins. The first `WARM_UP_S` seconds are not
+measured.
 """
 
 from __future__ import annotations
@@ -69,7 +70,9 @@ def open_connection(url: str) -> BenchConnection:
 
 
 class Client:
-    """One connection, with prepared statements."""
+    """One benchmark client: its connection, its prepared statements, and the latencies and errors that it
+    has measured.
+    """
 
     def __init__(self, url: str, number: int) -> None:
         self.number = number
@@ -90,7 +93,7 @@ class Client:
         return key
 
     def run(self, statement: bytes, *params: int | str) -> int:
-        """Run a prepared statement and count its rows; `StatementError` if it fails."""
+        """Run a prepared statement and return the number of rows in its result. Raise `StatementError` if it fails."""
         try:
             return self._connection.run(statement, [str(param).encode() for param in params])
         except Error as error:
@@ -231,7 +234,7 @@ class Bank:
 
 
 class Tpcb:
-    """pgbench's TPC-B-like transaction; a branch for each thousand accounts, ten tellers a branch."""
+    """pgbench's TPC-B-like transaction. There is one branch per thousand accounts, and ten tellers per branch."""
 
     def __init__(self) -> None:
         self.rows = self.branches = self.tellers = 0

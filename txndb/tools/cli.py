@@ -1,6 +1,6 @@
-"""The commands `demo` and `bench`.
+"""The commands `txndb demo` and `txndb bench`.
 
-Heavy imports happen inside the commands: `txndb --help` answers at once.
+Heavy modules are imported inside the commands, so that `txndb --help` starts quickly.
 """
 
 from __future__ import annotations

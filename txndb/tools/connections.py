@@ -1,4 +1,7 @@
-"""The benchmark's connection interface, and its implementation over txndb's driver. `libpq` has the other one."""
+"""The benchmark's connection interface, and its implementation with txndb's driver.
+
+`txndb.tools.libpq` implements the same interface with libpq.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,10 @@ _ENVIRONMENT: Final = {
 
 
 class BenchConnection(Protocol):
-    """Runs statements and only counts their rows. A failure is an `Error` of txndb's driver."""
+    """A benchmark client's connection, which runs statements and counts result rows without decoding them.
+
+    Its methods raise `txndb.client.Error` on failure.
+    """
 
     version: str
 

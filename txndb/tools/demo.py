@@ -1,15 +1,16 @@
-"""`txndb demo`: a cluster of real processes takes transfers, loses its leader to SIGKILL, and keeps every cent.
+"""`txndb demo`: runs bank transfers on a cluster of real processes, kills the leader, and checks that no money is lost.
 
-Accounts lie in several ranges; clients on all gateways move money between them, each transfer in one transaction that
-also enters it in a ledger under an id of its own. Half-way the node that leads the accounts is killed, and started
-again a little later. A reader adds up all balances all the while.
+The accounts lie in several ranges. Clients on all gateways move money between them. Each transfer is one transaction,
+which also inserts a row with a unique id into a ledger table. Halfway through, the node that holds the most leases on
+the accounts is killed with SIGKILL, and it is restarted a little later. Throughout, a reader sums all balances.
 
-A client whose gateway died in the middle of COMMIT asks another one: it tries to enter the id as void. Either its
-entry is there – the transfer happened – or the void one now keeps it from ever happening. So `ambiguous` counts only
-what the database itself called unknown (08007), and stays 0.
+If a client's gateway dies during COMMIT, the client learns the outcome from another gateway, by trying to insert an
+empty ledger row with the transfer's id. A conflict means that the transfer committed. Otherwise the empty row prevents
+it from ever committing. The result's `ambiguous` therefore counts only outcomes that the database itself reported as
+unknown (08007), and should stay 0.
 
-`ok` means that transfers happened, the total never changed, the ledger holds exactly the acknowledged or resolved
-transfers, nothing was ambiguous, and all replicas of each range agree at one log index.
+The result is `ok` if transfers happened, the total never changed, the ledger holds exactly the transfers known to have
+committed, nothing was ambiguous, and all replicas of each range hold the same data at the same log index.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ Story = Callable[["Demo"], Awaitable[None]]
 
 
 class ReportResult(msgspec.Struct, frozen=True):
-    """The results of the report of `--analytics`. Times are medians."""
+    """Statistics on the report query that `--analytics` runs repeatedly. The times are medians."""
 
     ledger_rows: int
     refreshes: int
@@ -107,7 +108,7 @@ class Tally:
     unresolved: list[uuid.UUID] = field(default_factory=list)
 
     def committed(self) -> None:
-        """Count an acknowledged transfer, and the gap since the one before."""
+        """Count an acknowledged transfer, and update the longest time between two commits."""
         now_s = time.monotonic()
         if self.last_commit_s:
             self.longest_gap_s = max(self.longest_gap_s, now_s - self.last_commit_s)
@@ -116,7 +117,7 @@ class Tally:
 
 
 class Demo:
-    """One run against a started cluster."""
+    """One run of the demo on a running cluster: the transfers, the injected failure and the final checks."""
 
     def __init__(
         self,
@@ -129,9 +130,12 @@ class Demo:
         splits: Sequence[int] = SPLITS,
         pause_s: float = 0.0,
     ) -> None:
-        """`story` is an extra scenario to run against the cluster. The transfers end when it does. `prepare` runs
-        before they begin, and may enter earlier transfers in the ledger. Each client waits for `pause_s` between
-        transfers, on average."""
+        """Set up a run of `seconds` seconds. With `kill`, the leader is killed halfway through.
+
+        `story` is an optional scenario, such as `--grow`, that runs alongside the transfers. They stop when it returns.
+        `prepare` runs before the transfers begin, and may fill the ledger with earlier transfers. Each client waits
+        `pause_s` between transfers, on average.
+        """
         self._pause_s = pause_s
         self._prepare = prepare
         self._story = story
@@ -229,7 +233,7 @@ class Demo:
         await conn.copy_in("COPY accounts (id, balance) FROM STDIN", rows)
 
     async def _client(self, number: int) -> None:
-        """Transfer until the time is over, on another gateway after each lost connection."""
+        """Run one client's transfers until the demo ends. After a lost connection, continue on the next node."""
         gateway = number
         while self.elapsed_s < self.seconds:
             try:
@@ -328,7 +332,7 @@ class Demo:
         self.tally.phase = f"node {victim.number} is back"
 
     async def _leader(self) -> LocalNode:
-        """The node that leads most ranges of the accounts."""
+        """Return the node that is the leaseholder of the most ranges of the `accounts` table."""
         async with await connect(self.cluster.nodes[0]) as conn:
             cursor = await conn.execute("SHOW RANGES FROM TABLE accounts")
             names = [column[0] for column in cursor.description or ()]
@@ -358,10 +362,11 @@ async def total(conn: Connection) -> int:
 async def replicas_agree(
     nodes: Sequence[LocalNode], timeout_s: float = AGREE_TIMEOUT_S, *, complete: bool = True
 ) -> bool:
-    """Return whether all replicas of each range hold the same bytes.
+    """Return whether all replicas of each range hold the same data, by comparing their checksums.
 
-    Replicas are compared once they have applied the same index. A difference at one index is final, and replicas that
-    never reach the same index also disagree. With `complete`, no range may lack a replica and no node may be empty.
+    Replicas can be compared only once they have applied the same log index, so this polls for up to `timeout_s`. It
+    returns False at once if two differ at the same index, and also if they do not reach the same index in time. With
+    `complete`, every range must have all its replicas, and every node at least one.
     """
     client = RpcClient(next((node.keyring.certificates for node in nodes if node.keyring), None))
     deadline_s = time.monotonic() + timeout_s
@@ -389,7 +394,11 @@ async def _checksums(client: RpcClient, nodes: Sequence[LocalNode]) -> list[dict
 
 
 def compare(nodes: list[dict[int, tuple[int, str]]], *, complete: bool = True) -> bool | None:
-    """Return True if all replicas agree, False if two differ at one index, or None if they are not comparable yet."""
+    """Compare the replicas' checksums. `nodes` has, for each node, a map of range id -> (applied index, checksum).
+
+    Return True if all replicas agree, False if two differ at the same index, and None if some have not caught up yet.
+    With `complete`, a missing replica or a node without replicas also gives None.
+    """
     settled = bool(nodes) and (all(nodes) if complete else any(nodes))
     replicas = min(3, len(nodes)) if complete else 1
     for range_id in sorted({range_id for node in nodes for range_id in node}):

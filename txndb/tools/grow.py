@@ -1,4 +1,6 @@
-"""`txndb demo --grow`: under the demo's transfers a cluster grows to five nodes, loses one for good, and heals."""
+"""`txndb demo --grow`: while transfers run, the cluster grows to five nodes, loses one permanently, and replaces its
+replicas.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +92,7 @@ class GrowScenario:
         raise UnavailableError(f"a step did not finish within {STEP_S:g} s: {what}")
 
     def picture(self, demo: Demo) -> RenderableType:
-        """Render the current state."""
+        """Render the steps so far, each node's replicas and leases, and the number of transfers."""
         table = Table("node", "state", "replicas (● leads, ○ follows)", box=None)
         for one in self.loads:
             state = one.liveness if one.membership == "active" else one.membership

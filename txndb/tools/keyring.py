@@ -1,4 +1,6 @@
-"""Certificates for a cluster that lives for one run. Every client must authenticate, even on loopback."""
+"""Creates throwaway TLS certificates for a demo or test cluster, in which even clients on loopback must
+authenticate.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +16,10 @@ DAYS: Final = 365
 
 
 class Keyring:
-    """Creates certificates in a directory. `options` are the flags for `txndb start`, `parameters` the connection
-    parameters for root, and `monitoring` the TLS context for HTTPS.
+    """Creates a CA and the node and client certificates for one cluster, in a directory.
+
+    `options` holds the flags that make `txndb start` use them, `parameters` the connection parameters for the user
+    root, and `monitoring` a TLS context for requests to the nodes' HTTPS endpoints.
     """
 
     def __init__(self, directory: Path) -> None:

@@ -1,4 +1,4 @@
-"""The benchmark's connection through libpq (the extra `psycopg`), which costs the client less time."""
+"""A benchmark connection that uses libpq (from the extra `psycopg`), which needs less CPU than txndb's driver."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _OK: Final = (pq.ExecStatus.COMMAND_OK, pq.ExecStatus.TUPLES_OK)
 
 
 def as_our_error(error: psycopg.Error) -> Error:
-    """Convert psycopg's error to the driver's. It has a SQLSTATE only if the server sent one."""
+    """Convert a psycopg error to a `txndb.client.Error`. It has a SQLSTATE only if the server sent one."""
     message = error.diag.message_primary or " ".join(str(error).split())
     return Error(message, sqlstate=error.sqlstate or "", detail=error.diag.message_detail or "")
 

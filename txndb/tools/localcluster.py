@@ -1,7 +1,7 @@
-"""A cluster of real node processes on this machine: for the demo, the benchmark and tests against processes.
+"""Runs a cluster of real node processes on this machine, for the demo, the benchmark and tests.
 
-Each node is `python -m txndb.server start` with its own directory, ephemeral loopback ports and a log file. A node is
-ready when it has printed its ready line; that is waited for on its pipe, never by polling.
+Each node is `python -m txndb.server start` with its own directory, ephemeral loopback ports and a log file. A node
+prints a line to its standard output when it is ready, so callers wait on that pipe instead of polling.
 
 Invariant: no node outlives `close` (or the `with` block), which sends SIGTERM, and SIGKILL if that takes too long.
 """
@@ -85,7 +85,7 @@ class LocalNode:
 
     @property
     def info(self) -> ReadyInfo:
-        """The contents of the node's ready file."""
+        """The node's id and addresses, as it wrote them to its `--ready-file` at startup."""
         if self.ready is None:
             raise StoreError(f"node {self.number} has not become ready")
         return self.ready
@@ -123,7 +123,10 @@ class LocalNode:
             )
 
     def wait_ready(self, timeout_s: float = START_TIMEOUT_S) -> ReadyInfo:
-        """Wait for the ready line; `StoreError` with the end of the node's log if there is none."""
+        """Wait until the node reports that it is ready, and return its id and addresses.
+
+        Raise `StoreError` with the last line of the node's log if it exits or times out first.
+        """
         process = self.process
         assert process is not None and process.stdout is not None
         deadline_s = time.monotonic() + timeout_s
@@ -188,8 +191,11 @@ def free_port() -> int:
 
 
 def wait_replicated(nodes: Sequence[LocalNode], timeout_s: float = START_TIMEOUT_S) -> None:
-    """Wait until every range has all its replicas, or raise `StoreError` after the timeout. Nodes are ready earlier,
-    but until then the ranges that only one node holds are unavailable while it is down."""
+    """Wait until every range has all its replicas, or raise `StoreError` after the timeout.
+
+    Nodes report that they are ready before replication has finished. Stopping a node that early would make the ranges
+    that only it holds unavailable.
+    """
     deadline_s = time.monotonic() + timeout_s
     while not replicated([node.status() for node in nodes]):
         if time.monotonic() > deadline_s:
@@ -208,7 +214,9 @@ def replicated(statuses: Sequence[Mapping[str, Any]]) -> bool:
 
 
 class LocalCluster:
-    """Several node processes under one directory."""
+    """A cluster of node processes on this machine, each with a subdirectory of `directory`. Use it as a context
+    manager.
+    """
 
     def __init__(
         self, directory: Path, nodes: int, options: Sequence[str] = (), keyring: Keyring | None = None

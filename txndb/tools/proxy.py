@@ -1,18 +1,23 @@
-"""A TCP proxy that breaks links between node processes, and one that fails transactions of their clients.
+"""A TCP proxy that injects network faults between node processes, and serialization failures into client connections.
 
     node 2 --dials what node 1 advertises--> FaultProxy --> node 1's --rpc listener
 
-Each node advertises its port in the proxy (`--advertise`, an operator's option), so all traffic of peers and of gRPC
-passes through it and no node knows. The dialling node is found in the kernel's tables, as the owner of the other end of
-the socket. A link is (from node, to node); its faults are `block` (nothing passes; connections that are older
-than `DEAD_S` break, as the kernel would give them up), `delay`, `reset`.
+Each node advertises a port of the proxy instead of its own (with the ordinary `--advertise` option). All peer and gRPC
+traffic therefore passes through the proxy, without any support in the nodes. The proxy finds out which node opened a
+connection by looking up the owner of the socket in the kernel's tables.
 
-Invariants
-1. Bytes of one direction keep their order; none is lost while its connection lives (it is TCP).
+Faults apply to a *link*, a pair (from node, to node). They are `delay`, `reset` and `block`. A blocked link holds back
+all data. A connection whose data has been held back for `DEAD_S` seconds is broken, as if TCP had timed out.
+
+Invariants:
+
+1. As in TCP, the bytes in each direction keep their order, and none is lost while the connection lives.
 2. A connection that is reset is reset at both ends.
-3. Threads: one, with its own event loop. Methods of `FaultProxy` may be called from any other and return when done.
+3. The proxy runs in one thread with its own event loop. The methods of `FaultProxy` may be called from any other
+   thread, and return when they have taken effect.
 
-Used where network namespaces are unavailable, by the fixture `txndb_cluster`, and by `txndb demo --regions`.
+The proxy is used where network namespaces are unavailable, by the fixture `txndb_cluster`, and by `txndb demo
+--regions`.
 """
 
 from __future__ import annotations
@@ -27,7 +32,7 @@ from txndb.platform import owns_socket, socket_inode
 from txndb.tools.retryfilter import FailurePlan, RetryFilter
 
 Link = tuple[int, int]
-"""A link is (dialling node, dialled node). 0 stands for a process that is not a node."""
+"""One direction of traffic between two nodes, as (sender, receiver). 0 stands for a process that is not a node."""
 
 DEAD_S: Final = 3.0
 BUFFER_BYTES_MAX: Final = 1 << 20
@@ -53,11 +58,16 @@ class FaultProxy:
     # --- listeners
 
     def listen_for_peers(self, node: int, address: tuple[str, int]) -> int:
-        """Listen on behalf of a node whose --rpc listener is (or will be) at `address`, and return the port."""
+        """Open a port that forwards to a node's --rpc `address`, and return its number. The node need not be running
+        yet.
+        """
         return self._call(self._listen(lambda: _Front(self, node, address, None)))
 
     def listen_for_clients(self, node: int, address: Callable[[], tuple[str, int]]) -> int:
-        """Listen for a node's SQL clients, whose transactions `failures` may fail, and return the port."""
+        """Open a port that forwards SQL clients to a node, and return its number.
+
+        Transactions on these connections get the serialization failures that `self.failures` schedules.
+        """
         return self._call(self._listen(lambda: _Front(self, node, address(), RetryFilter(self.failures))))
 
     async def _listen(self, front: Callable[[], asyncio.Protocol]) -> int:

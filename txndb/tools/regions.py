@@ -1,7 +1,8 @@
-"""`txndb demo --regions`: three regions with real delay between them, of which one is lost and comes back.
+"""`txndb demo --regions`: runs three regions with realistic network delays, kills one of them, and brings it back.
 
-Each region has a node, and a table whose lease it prefers. While the demo's transfers run, a client in each region
-times a commit in its own table, and two reads of the next region's table: one of the present, and a follower read.
+Each region has one node, and one table whose lease prefers that region. While the demo's transfers run, a client in
+each region times a commit in its own table, and two reads of the next region's table: an ordinary read and a follower
+read.
 """
 
 from __future__ import annotations
@@ -30,10 +31,10 @@ if TYPE_CHECKING:
     from txndb.tools.keyring import Keyring
 
 REGIONS: Final = ("virginia", "oregon", "ireland")
-"""The region of each node. The first leads the catalog, and is the one that is lost."""
+"""The region of each node. The first holds the lease on the catalog, and is the one that the demo kills."""
 ROUND_TRIPS_MS: Final = ((0, 60, 80), (60, 0, 130), (80, 130, 0))
 PAUSE_S: Final = 0.5
-"""The mean pause of a client between transfers. A busy machine would add its own delay."""
+"""The mean pause of a client between transfers. Without it, the load on the machine would distort the latencies."""
 POLL_S: Final = 0.1
 STEP_S: Final = 60.0
 SAMPLES_MIN: Final = 5
@@ -68,7 +69,7 @@ class RegionalCluster(LocalCluster):
 
 
 class _Phase:
-    """The regions that are up, and the milliseconds that the probes of each took."""
+    """One phase of the demo: which regions are up, and the latencies in milliseconds measured from each of them."""
 
     def __init__(self, name: str, up: range) -> None:
         self.name = name
@@ -135,7 +136,10 @@ class RegionsScenario:
             ) from None
 
     async def _probe(self, nodes: list[LocalNode], at: int, phase: _Phase) -> None:
-        """Time the probe statements from one region, once each lease has moved to its preferred region."""
+        """Repeatedly time a commit, a read and a follower read from region number `at`, and add the times to `phase`.
+
+        Timing starts once the leases of the tables involved have moved to their preferred regions.
+        """
         after = phase.up[(phase.up.index(at) + 1) % len(phase.up)]
         probes = [sql.format(own=REGIONS[at], other=REGIONS[after]) for sql in _PROBES]
         leaders = {REGIONS[one]: nodes[one].info.node for one in (at, after)}
@@ -149,7 +153,7 @@ class RegionsScenario:
                 await asyncio.sleep(POLL_S)
 
     def picture(self, demo: Demo) -> RenderableType:
-        """Render the medians so far."""
+        """Render the steps so far, and a table of the median latencies of each region in each phase."""
         table = Table("", "client in", box=None)
         for title in (
             "round trip to\nnearest region",
@@ -167,8 +171,9 @@ class RegionsScenario:
 
 
 async def _is_settled(conn: Connection, leaders: dict[str, int], probes: list[str]) -> bool:
-    """Return whether each table has its expected leaseholder and all probes succeed. Follower reads fail while a
-    table is too new.
+    """Return whether each table has the leaseholder given in `leaders`, and all statements in `probes` succeed.
+
+    A follower read fails at first, because its timestamp is from before the table was created.
     """
     with suppress(Error):
         for table, node in leaders.items():

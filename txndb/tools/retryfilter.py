@@ -1,23 +1,27 @@
-"""Serialization failures on demand: a filter between a PostgreSQL client and its server, bytes in, bytes out.
+"""Injects serialization failures into a PostgreSQL connection, by filtering the bytes between client and server.
 
     client --from_client--> RetryFilter --to_server--> server
     client <--to_client---- RetryFilter <--from_server-- server
 
-An application must cope with 40001 at any statement of a transaction, COMMIT included; real contention shows it a few
-of these cases by luck. `FailurePlan.fail(count, at)` makes the next `count` transaction blocks fail at their statement
-number `at`, as the server would have failed them: nothing of the transaction is kept, whatever follows is answered
-25P02 until ROLLBACK, and ROLLBACK TO SAVEPOINT does not help (rule K7).
+An application must cope with 40001 at any statement of a transaction, including COMMIT, but real contention triggers
+only a few of these cases, by chance. `FailurePlan.fail(count, at)` makes the next `count` transaction blocks fail at
+their statement number `at`, just as the server would fail them. The transaction has no effect, later statements get
+25P02 until ROLLBACK, and ROLLBACK TO SAVEPOINT does not rescue it (rule K7).
 
-Invariants
+Invariants:
+
 1. A block that got 40001 is rolled back at the server.
-2. Responses keep the order of the requests: the filter's own wait until the server has answered the requests that were
-   sent before.
-3. Before the first ReadyForQuery, and while no block is to fail, everything passes unchanged.
+2. Responses keep the order of the requests. A response that the filter generates waits until the server has answered
+   all earlier requests.
+3. Before the first ReadyForQuery, and while no failure is planned, everything passes unchanged.
 
-Limits: a statement alone is never failed, because the server retries it itself, up to fifty times (rule K6).
-Not failed either, though the server may fail them with 40001: COPY, and outside of blocks several statements in one
-simple query or before one Sync. Within a block, several statements in one simple query count as one. Source of the
-message formats: PostgreSQL 15 documentation, chapter 55.7. Driven by `world` and by `proxy`.
+Limits: the filter never fails a single autocommit statement, because the server retries those itself, up to fifty times
+(rule K6). It also never fails COPY, or an implicit transaction of several statements in one simple query or before one
+Sync, although the server may fail these with 40001. Within a block, several statements in one simple query count as
+one.
+
+The message formats are from the PostgreSQL 15 documentation, chapter 55.7. The modules `world` (simulated clusters) and
+`proxy` (real processes) use this filter.
 """
 
 from __future__ import annotations
@@ -53,7 +57,9 @@ _ENDS: Final = ("COMMIT", "END", "ROLLBACK", "ABORT")
 
 
 class FailurePlan(msgspec.Struct):
-    """The failures that are still to be injected. All connections of a cluster share it."""
+    """Says which upcoming transactions are to get an injected 40001 error. All connections of a cluster
+    share one plan.
+    """
 
     count: int = 0
     at: int = 1
@@ -71,7 +77,7 @@ class FailurePlan(msgspec.Struct):
         self.fired = 0
 
     def describe(self) -> str:
-        """Describe the planned failures, as a line of a cluster's story."""
+        """Describe the planned failures in one line, for a test cluster's log of injected faults."""
         return f"40001 for the next {self.count} transaction blocks, at statement {self.at}"
 
     def take(self, statement: int) -> bool:
@@ -86,8 +92,11 @@ class FailurePlan(msgspec.Struct):
 
 
 class _PendingReady(msgspec.Struct):
-    """The handling of one expected ReadyForQuery. `ready` is a response of the filter itself. Otherwise `before`
-    precedes the server's ReadyForQuery, `status` replaces its status, and `silent` drops the server's other messages.
+    """A queue entry that says how to finish answering one Query or Sync message of the client.
+
+    If `ready` is set, it is the filter's own complete response, and the server is not involved. Otherwise the server's
+    response is edited: `before` is inserted before its ReadyForQuery, `status` replaces the transaction status in that
+    message (b"-" drops the message), and `silent` drops all its other messages.
     """
 
     ready: bytes = b""
@@ -97,7 +106,9 @@ class _PendingReady(msgspec.Struct):
 
 
 class _Messages:
-    """Splits a stream into (type, whole message) pairs."""
+    """Splits a stream of PostgreSQL protocol bytes into (type byte, whole message) pairs, buffering an
+    incomplete one.
+    """
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -133,7 +144,7 @@ class RetryFilter:
         self._skipping = False
         """Whether messages are dropped up to the next Sync, after a failed Execute."""
         self._own: list[bytes] = []
-        """The filter's own responses to the incoming batch, while the block is failed."""
+        """The responses that the filter has generated since the last Sync, while the transaction block is failed."""
         self._ending = False
         self._answers: deque[_PendingReady] = deque()
 
@@ -167,7 +178,10 @@ class RetryFilter:
             out.append(whole)
 
     def _note(self, verb: str) -> bool:
-        """Count a statement, and return whether it must fail."""
+        """Track a statement's position in its transaction block, and return whether to inject a failure at it.
+
+        `verb` is the statement's first word.
+        """
         if verb in ("BEGIN", "START"):
             self._in_block = True
             self._count = 0
@@ -222,7 +236,11 @@ class RetryFilter:
         self._answers.append(_PendingReady(before=before, silent=True))
 
     def _take_failed(self, kind: str, whole: bytes, out: list[bytes]) -> None:
-        """Handle a message in a failed block. Only the end of the block reaches the server."""
+        """Handle a client message after a failure was injected into the transaction block.
+
+        The filter answers statements itself with 25P02. When the client ends the block, it sends ROLLBACK to the
+        server.
+        """
         if kind == "Q":
             if _verb(whole[5:-1]) in _ENDS:
                 self._end_failed(out, backend.command_complete("ROLLBACK"))
@@ -283,7 +301,9 @@ class RetryFilter:
         return b"".join(out)
 
     def _own_answers(self) -> bytes:
-        """Return the filter's own responses that are due, because all earlier requests are answered."""
+        """Dequeue and return the responses generated by the filter that no longer wait behind a response of
+        the server.
+        """
         out = []
         while self._answers and self._answers[0].ready:
             out.append(self._answers.popleft().ready)

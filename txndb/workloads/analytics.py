@@ -18,7 +18,7 @@ _REPORTS: Final = (
 
 
 class Analytics(Bank):
-    """A bank whose reads use columnar copies."""
+    """The bank workload, with balances read by analytical queries on the table's columnar copy."""
 
     async def _read(self, client: SqlClient, style: int) -> None:
         report = client.rng.choice(_REPORTS)

@@ -1,27 +1,31 @@
-"""The interfaces between workloads, their clients, and the runs that drive them.
+"""The interfaces between workloads, their clients, and the test runs that drive them.
 
-A workload is SQL plus an invariant of the history that it produces. It depends only on this module, the history and its
-checker, so the same traffic runs against a simulated cluster and against real processes over the wire. The driver
-supplies the clients, such as `txndb.sim.clients` in virtual time.
+A workload consists of SQL traffic and an invariant that the resulting history must satisfy. It depends only on this
+module, the history and its checker, so the same traffic runs against a simulated cluster and against real processes
+over the network. The test driver supplies the clients, such as `txndb.sim.clients` in virtual time.
 
 Rules for a workload:
-1. Values are passed as parameters (`$1`), never in the statement's text. Identifiers, such as table names, may be.
+
+1. Values are passed as parameters (`$1`), never in the statement's text. Only identifiers, such as table names, may be
+   formatted into the text.
 2. Randomness comes from the client's `rng` or the workload's `Random`. Time comes only from the event loop.
 3. Every value it writes is unique, so that a read identifies the write it saw.
-4. A key is retired after a bounded number of operations, so that checking stays fast although unknown outcomes stay
-   open for ever.
-5. Results and arguments are plain JSON values (lists, strings, integers, None), so that a history can be written down.
-6. An operation's `perform` is one transaction, or its documentation says what several guarantee. `body` may run several
-   times, and retains no state between runs.
+4. A key is retired after a bounded number of operations. This keeps checking fast, even though an operation with an
+   unknown outcome is concurrent with all later ones.
+5. Results and arguments are plain JSON values (lists, strings, integers, None), so that a history can be saved.
+6. The `perform` function passed to `SqlClient.operation` runs one transaction, or else documents what its several
+   transactions guarantee. The `body` passed to `SqlClient.transaction` may be retried, so it keeps no state between
+   runs.
 
-Rules for a client (pinned by `tests/sim/test_clients.py`):
+Rules for how a client records outcomes (tested in `tests/sim/test_clients.py`):
+
 1. `ok` only after the commit was acknowledged.
 2. `fail` when COMMIT was never sent, when the node answered with an error other than "outcome unknown", or when
    `perform` raised `RefusedError` or `GaveUpError`.
-3. `info` otherwise: the connection broke or timed out while a COMMIT, or a single statement that writes, was under way.
+3. `info` otherwise: the connection broke or timed out while a COMMIT, or a single statement that writes, was in flight.
    The process number is then never used again.
-4. A transaction that conflicts (40001) or is refused for overload (53000) is retried on the same connection, from BEGIN
-   on; so is a single statement.
+4. A transaction or single statement that conflicts (40001) or is refused for overload (53000) is retried from its
+   start, on the same connection.
 """
 
 from __future__ import annotations
@@ -66,7 +70,7 @@ class QueryResult(Protocol):
 
 
 class SqlClient(Protocol):
-    """One sequential client: it performs one operation at a time, on a gateway that it may change."""
+    """A test client that runs one operation at a time and records it in the history. It may switch gateways."""
 
     locking: bool
     """Whether the client runs read-only and READ COMMITTED transactions as ordinary read-write ones."""
@@ -74,10 +78,13 @@ class SqlClient(Protocol):
     """The process number under which operations are recorded. It changes after each unknown outcome."""
     rng: Random
     operations_ok: int
-    """Operations that were answered so far: `ok`, or refused with `RefusedError`."""
+    """The number of operations that were answered so far, either with `ok` or by a `RefusedError`."""
 
     async def operation(self, f: str, key: Any, value: Any, perform: Callable[[], Awaitable[Any]]) -> bool:
-        """Record one operation around `perform`, whose result becomes the `ok` value; returns whether it was ok."""
+        """Run `perform` and record it in the history as the operation `f` with `key` and `value`.
+
+        If it succeeds, its result is recorded as the value of the `ok` event. Return whether it succeeded.
+        """
 
     async def transaction(self, body: Callable[[], Awaitable[T]], begin: str = "BEGIN") -> T:
         """Run `body` between `begin` and COMMIT, and retry it after a serialization failure.
@@ -98,10 +105,10 @@ class SqlClient(Protocol):
         """
 
     async def leave(self) -> None:
-        """Disconnect between transactions. The next one goes to any gateway, which knows nothing of this client.
+        """Disconnect between transactions, so that the next one may run on any gateway.
 
-        A connection carries its gateway's clock readings along. Only after a disconnect must the database provide
-        real-time order by itself.
+        A client that stays connected gets real-time order from its one gateway's clock. Only a change of gateway tests
+        whether the database guarantees that order across nodes.
         """
 
 
@@ -112,18 +119,23 @@ async def wander(client: SqlClient, share: float) -> None:
 
 
 async def meet(client: SqlClient, share: float) -> None:
-    """With probability `share`, wait for the loop clock's next tenth of a second, so that several clients start
-    together. Many bugs show only for the duration of a commit."""
+    """With probability `share`, sleep until the event loop's clock reaches the next tenth of a second.
+
+    This makes several clients start transactions at the same moment, which exposes bugs that are visible only while a
+    commit is in progress.
+    """
     if client.rng.random() < share:
         now_s = asyncio.get_running_loop().time()
         await asyncio.sleep(_BEAT_S - now_s % _BEAT_S)
 
 
 class Workload(Protocol):
-    """One kind of traffic and its invariant. A `Random` chooses its parameters."""
+    """A kind of SQL traffic, with the check of its history. Its parameters are drawn from the `Random` that it is
+    created with.
+    """
 
     model: str
-    """The name of its checker in `txndb check --model`."""
+    """The name of the workload's checker in `txndb check --model`."""
 
     async def set_up(self, client: SqlClient) -> None:
         """Create, fill and split the tables. This is not recorded."""
@@ -135,7 +147,7 @@ class Workload(Protocol):
         """Read all relevant data once more at the end, when the cluster is healed and idle."""
 
     def split_statement(self, rng: Random) -> str:
-        """A statement that splits a table somewhere."""
+        """Return an `ALTER TABLE ... SPLIT AT` statement that splits one of the workload's tables at a random key."""
 
     def check(self, history: History, *, real_time: bool = True) -> list[str]:
         """Return the problems found in the history.

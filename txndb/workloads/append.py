@@ -1,13 +1,13 @@
-"""Append: transactions append unique elements to lists and read whole lists. Elle infers the most from this.
+"""The append workload: transactions append unique elements to lists and read whole lists, and Elle checks the history.
 
-An element's position in a list reveals the order of all its writers, so every dependency between transactions can be
-inferred, and any cycle of them found: lost updates, write skew, long forks, reads of aborted or half-committed
-transactions, stale reads. It targets G0, G1a-c, G-single, G2 (items and, through scans for the next position,
-predicates).
+A list shows the order of all transactions that appended to it, so Elle can infer the dependencies between transactions
+and find any cycle among them. This detects lost updates, write skew, long forks, stale reads, and reads of aborted or
+partly committed transactions. In Adya's terms, it targets G0, G1a-c, G-single and G2. That includes G2 on predicates,
+because some appends scan for the next free position.
 
-There are three tables, each with a list representation chosen per seed (`txndb.workloads.cells`): text, rows, or rows
-behind an index. Historical reads (AS OF SYSTEM TIME) are serializable but not in real-time order, so the history is
-checked twice: for strict serializability without them, and for serializability with them.
+There are three tables. Each stores its lists in a way that the seed chooses (`txndb.workloads.cells`): as text, as
+rows, or as rows found through an index. Historical reads (AS OF SYSTEM TIME) are serializable but not in real-time
+order, so the history is checked twice: for strict serializability without them, and for serializability with them.
 """
 
 from __future__ import annotations

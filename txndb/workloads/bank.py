@@ -1,9 +1,12 @@
-"""Bank: transfers between accounts that lie in several ranges; the checker is `txndb.checkers.bank`.
+"""The bank workload: clients transfer money between accounts in several ranges. `txndb.checkers.bank` checks the
+history.
 
-Each seed chooses the number of accounts and ranges, and the contention. Each transfer either locks as it reads (FOR
-UPDATE), reads and writes back, or computes in UPDATE … RETURNING. All accounts are read by one statement, in a
-read-only block, or in a read-write transaction. Some transfers search without an index, or first undo a change. In a
-third of the seeds, transfers that lock what they read run under READ COMMITTED.
+The seed determines the number of accounts and ranges, and the contention. A transfer changes a balance in one of three
+ways: with UPDATE … RETURNING, with SELECT FOR UPDATE and then UPDATE, or with a plain SELECT and then UPDATE. Some
+transfers find their accounts without an index, and some first make a change and roll it back to a savepoint. In a third
+of the seeds, transfers that lock the rows they read run under READ COMMITTED.
+
+A read fetches all accounts in a single statement, a read-only transaction or a read-write transaction.
 """
 
 from __future__ import annotations

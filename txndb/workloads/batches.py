@@ -1,10 +1,11 @@
-"""Registers that clients use at the same moment with single statements, so that gateways run them in batches.
+"""The batches workload: clients run autocommit statements at the same moment, so that gateways batch them.
 
-The statements look up rows by the primary key and by a unique index, in a table with a foreign key. Some fail after
-they have written, and some time out. Meanwhile, transaction blocks keep rows locked and replace the index. Rows are
-retired soon, so that inserts race.
+Each row is a register that must be linearizable. The statements look up rows by the primary key and by a unique index,
+in a table with a foreign key. Some fail after they have written, and some time out. Meanwhile, explicit transactions
+keep rows locked and rebuild the index. Clients soon move on to new keys, so that their inserts race.
 
-It tests the ordering and atomicity of batched statements (rules B1 to B4), and commits that take their own locks.
+It tests the ordering and atomicity of batched statements (rules B1 to B4), and commit requests that acquire their own
+locks.
 """
 
 from __future__ import annotations
@@ -123,7 +124,9 @@ class Batches:
         await client.operation(f, key, argument, perform)
 
     async def _replace_index(self, client: SqlClient) -> None:
-        """Build the index on `name` anew, so that a write under the earlier catalog would be missing from it."""
+        """Drop and recreate the index on `name`. A write that wrongly used the old catalog would be missing from the
+        new one.
+        """
 
         async def replace() -> None:
             await client.statement("DROP INDEX batched_name")

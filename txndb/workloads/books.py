@@ -1,9 +1,10 @@
-"""Functions, triggers, types and views under traffic: the definitions that a statement used still hold at its commit.
+"""Tests changes to functions, triggers, types and views while clients write: no commit may use an outdated definition.
 
-This schema is added to another workload's tables. Triggers maintain the total of its entries, and stamp each entry with
-a function's result. That function is replaced in one transaction with all stamps. Writers reach it only through the
-trigger, and read no row that reveals the change. Meanwhile the column types change, and other objects are created and
-dropped.
+The `ddl` workload runs this alongside its own tables, in the schema `books`. One trigger keeps the sum of `books.entry`
+in `books.total`. Another stamps each entry with the result of the function `books.stamp()`. A transaction that replaces
+this function also restamps all entries, so every stamp must always match the current function. Writers call the
+function only through the trigger, and read no row that would reveal the change. Meanwhile the columns' user-defined
+types are altered, and other objects are created and dropped.
 """
 
 from __future__ import annotations
@@ -89,7 +90,7 @@ _WRONG: Final = (
 
 
 class Books:
-    """The schema `books` and its operations, with their own random stream."""
+    """The operations and checks on the schema `books`. They draw from their own random number generator."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -107,7 +108,7 @@ class Books:
             await client.single(sql, writes=True)
 
     async def change(self, client: SqlClient) -> None:
-        """Change a row or a definition."""
+        """Run a random transaction that either writes an entry or alters a function, trigger, type or other object."""
         rng = self.rng
         defines = rng.random() < _DEFINING
         statements = self._drawn(rng.choice(_DEFINITIONS) if defines else [rng.choice(_CHANGES)])
@@ -128,7 +129,10 @@ class Books:
         await client.operation("book", None, statements[0], perform)
 
     async def compare(self, client: SqlClient) -> None:
-        """Look for data that contradicts the current definitions."""
+        """Check in one snapshot that the stored rows agree with the current functions, types and constraints.
+
+        Mismatches, including a wrong total or a repeated sequence number, are added to `problems`.
+        """
 
         async def perform() -> None:
             found = await client.transaction(lambda: client.statement(_WRONG), "BEGIN READ ONLY")

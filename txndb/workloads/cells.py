@@ -1,17 +1,17 @@
-"""Tables that hold one value, or one list of values, per row number: the storage under the transactional workloads.
+"""Table layouts for the transactional workloads. Each stores one *cell* per number: an integer or a list of integers.
 
-Each kind writes and reads in one statement, and each exercises a different part of the database:
+All layouts have the same `read` and `write` methods, but each exercises a different part of the database:
 
-| kind | holds | what it exercises |
+| layout | cell | what it exercises |
 |---|---|---|
 | `Plain` | a register | the primary key; INSERT … ON CONFLICT DO UPDATE |
-| `Named` | a register | a secondary index that reads go through; UPDATE, and INSERT where there was no row |
-| `Distinct` | a register | a unique index on the value, whose entry every write moves |
-| `Text` | a list | one row, `v || ',' || new` |
-| `Rows` | a list | a row per element under a composite key; the next position is a scan's maximum |
-| `Scattered` | a list | a row per element, found through an index: entries and rows lie apart |
+| `Named` | a register | reads through a secondary index; UPDATE, then INSERT if there was no row |
+| `Distinct` | a register | a unique index on the value, whose entry every write replaces |
+| `Text` | a list | one row, extended with `v || ',' || new` |
+| `Rows` | a list | a row per element under a composite key; a scan finds the next position |
+| `Scattered` | a list | a row per element, found through an index that is stored apart from the rows |
 
-A reader sees integers (None where there is no row), or lists of integers.
+A read returns an integer (None if there is no row) or a list of integers.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from typing import Any, Final, Protocol
 from txndb.workloads.api import QueryResult, SqlClient
 
 Execute = Callable[[str, tuple[Any, ...]], Awaitable[QueryResult]]
-"""Runs one statement with parameters, in a transaction or alone."""
+"""A function that runs one statement with parameters, either in an open transaction or in autocommit mode."""
 
 
 class Cells(Protocol):
-    """A table of cells, each of which holds a register or a list."""
+    """A table that stores one register (an integer) or one list of integers, called a cell, for each row number."""
 
     name: str
 
@@ -35,10 +35,12 @@ class Cells(Protocol):
         """Return the statements that create the table."""
 
     async def read(self, execute: Execute, row: int, *, lock: bool = False) -> Any:
-        """Read a cell. With `lock`, use FOR UPDATE where the kind supports it."""
+        """Return the register or list stored under the number `row`. With `lock`, read it with FOR UPDATE."""
 
     async def write(self, execute: Execute, row: int, value: int) -> None:
-        """Set the register, or append to the list. Each value is written once."""
+        """Set the register numbered `row` to `value`, or append `value` to that list. Callers never write a value
+        twice.
+        """
 
 
 class Plain:
@@ -149,7 +151,8 @@ class Rows:
 class Scattered:
     """A table of lists with one row per element. The element is the primary key, and lists are read through an index.
 
-    Only isolation stops two elements from taking one position, so a lost update is visible rather than rejected.
+    No unique constraint stops two elements from taking the same position. A lost update therefore shows up in the
+    history, instead of failing with an error.
     """
 
     def __init__(self, name: str) -> None:
@@ -178,7 +181,7 @@ LISTS: Final[tuple[Callable[[str], Cells], ...]] = (Text, Rows, Scattered)
 
 
 async def make(client: SqlClient, tables: list[Cells], splits: int) -> None:
-    """Create the tables, each over `splits` + 1 ranges."""
+    """Create the tables, and split each of them into `splits` + 1 ranges."""
     for cells in tables:
         for statement in cells.definition():
             await client.single(statement)
@@ -187,13 +190,13 @@ async def make(client: SqlClient, tables: list[Cells], splits: int) -> None:
 
 
 def split_at(cells: Cells, row: int) -> str:
-    """The statement that splits a table before a row number."""
+    """Return the statement that splits the table just before the row number `row`."""
     values = f"({row}, 1)" if isinstance(cells, Rows) else f"({row})"
     return f"ALTER TABLE {cells.name} SPLIT AT VALUES {values}"
 
 
 def split_somewhere(tables: list[Cells], rng: Random, rows: int) -> str:
-    """A statement that splits one of the tables below row number `rows`."""
+    """Return a statement that splits a random one of `tables` at a random row number below `rows`."""
     return split_at(rng.choice(tables), rng.randrange(max(rows, 2)))
 
 

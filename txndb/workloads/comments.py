@@ -1,11 +1,12 @@
-"""Comments: a reader that sees a comment must also see all comments that were committed before it was started.
+"""The comments workload: a reader that sees a comment must also see all comments committed before that insert began.
 
-Writers insert numbered comments into several tables, one transaction each; readers read all tables in one
-transaction. If one comment's insertion ended before another's began, no reader may see the second without the first.
-Serializability alone allows it (the "causal reverse"); strict serializability does not. Jepsen's workload of this
-name found the anomaly in CockroachDB.
+Writers insert numbered comments into several tables, one per transaction. Readers read all tables in one transaction.
+If one insert ended before another began, no reader may see the second comment without the first. Serializability alone
+allows this anomaly ("causal reverse"), but strict serializability does not. Jepsen's workload of the same name found it
+in CockroachDB.
 
-It tests commit wait and clock bounds (T1, T2, T3), snapshots that one of the ranges does not honour (S1).
+It tests the clock error bound and commit wait (T1, T2, T3), and that a snapshot read waits for committing writers in
+every range (S1).
 """
 
 from __future__ import annotations

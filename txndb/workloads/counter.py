@@ -1,10 +1,12 @@
-"""Counter: additions to numbers that are spread over several rows; no addition is lost, none counts twice.
+"""The counter workload: clients add to counters that span several rows, and no addition may be lost or counted twice.
 
-A counter is the sum of its shards, which lie in different ranges, so a read is a snapshot over ranges. Additions are
-one UPDATE, an INSERT … ON CONFLICT DO UPDATE, or a read (at times FOR UPDATE) and a write back in a transaction. A
-read must lie between the sums of the acknowledged additions and of all attempted ones.
+A counter is the sum of its shards, which are rows in different ranges, so a read needs a consistent snapshot of several
+ranges. An addition is an UPDATE, an INSERT … ON CONFLICT DO UPDATE, or a transaction that reads a shard (sometimes FOR
+UPDATE) and writes it back. A read must include all acknowledged additions, and may include any of those that are in
+progress or have an unknown outcome.
 
-It looks for lost updates (K1, K2, M4), commits applied twice (C2, M6), torn reads and stale ones (S1, L2).
+It looks for lost updates (K1, K2, M4), commits that are applied twice (C2, M6), and inconsistent or stale reads (S1,
+L2).
 """
 
 from __future__ import annotations

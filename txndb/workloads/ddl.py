@@ -1,15 +1,19 @@
-"""DDL under traffic: tables are altered while clients read and write them, and no partial change is ever visible.
+"""The DDL workload: tables are altered while clients read and write them, and no partial change may ever be visible.
 
-One table, `items`, has rows (k, v, g) and one more column whose name and default change: `x<n>` is n in every row. Row
--1 is always there; its value is the epoch, which TRUNCATE, in one transaction with the new row -1, replaces, and which
-every other row carries as `g`. `side` is dropped and recreated with two rows that hold the same number. The rows of
-`forms` (`txndb.workloads.forms`) change to equal values of another form, under indexes. One client does DDL all the
-time, the others read and write, through whatever indexes there are, and at times change the schema as well.
+One client runs DDL all the time. The others read and write through whichever indexes exist, and sometimes run DDL too.
 
-The checker is `txndb.checkers.schema`. An error that only a wrong catalog explains is also a finding: an unknown table
-or column, a unique violation (values are unique), or a unique index created over duplicates. The workload also covers
-foreign keys (`txndb.workloads.foreign_keys`), concurrent index builds (`tags`), partitions (`shelves`), and functions,
-triggers, types and views (`books`).
+The main table, `items`, has the columns (k, v, g) and a fourth column that DDL keeps replacing. That column is named
+`x<n>` and holds n in every row. The row with k = -1 always exists and stores the *epoch*, a number that identifies the
+latest TRUNCATE. Each TRUNCATE inserts a new row -1 in the same transaction, and every other row repeats the epoch in
+`g`. A second table, `side`, is repeatedly dropped and recreated with two rows that hold the same number.
+
+The checker is `txndb.checkers.schema`. Errors that only a wrong catalog can explain also count as failures: an unknown
+table or column, or a unique violation although all values are unique. So does a unique index that is created despite
+duplicates.
+
+The workload also runs these modules of `txndb.workloads`, each on its own tables: `forms` (indexes on equal values such
+as 1.0 and 1.00), `foreign_keys`, `tags` (concurrent index builds), `shelves` (partitions), and `books` (functions,
+triggers, types and views).
 """
 
 from __future__ import annotations
@@ -157,7 +161,11 @@ class Ddl:
     # --- reading and writing
 
     async def _look(self, client: SqlClient, style: int) -> None:
-        """Read everything at one instant: in one statement, in a read-only block, or under locks."""
+        """Read the tables in one transaction, and record the result as a `look` operation.
+
+        `style` 0 reads `items` with a single statement. Styles 1 (a read-only transaction) and 2 (a read-write one)
+        also look its rows up by value, and read `side`.
+        """
 
         dawdle = self._dawdling(client)
 
@@ -264,7 +272,7 @@ class Ddl:
             self._problems.append("a unique index was created although the column has duplicates")
 
     async def _column(self, client: SqlClient) -> None:
-        """Replace the column x with one that has another name and default."""
+        """Replace the last column of `items`, `x<n>`, with one that has a new number n as its name and default."""
         value = self._value()
         at_once = client.rng.random() < 0.5
         dawdle = self._dawdling(client)

@@ -1,8 +1,9 @@
-"""Foreign keys under traffic and under DDL: no child is ever seen without its parent.
+"""Tests foreign keys under concurrent writes and DDL: no child row may ever be seen without its parent.
 
-These two tables are added to another workload's tables. Parents are inserted and deleted, children are inserted for
-random parents, and the constraint is sometimes recreated in one transaction with another action. Some transactions
-switch the constraint off and keep it true themselves. A reader exports its snapshot, and an importer must see the same.
+The `ddl` workload runs this alongside its own tables. Parents are inserted and deleted, and children are inserted for
+random parents. Sometimes one transaction drops the constraint and recreates it with different options, such as ON
+DELETE CASCADE. Some transactions disable the constraint's checks, but still leave the data consistent. Some readers
+export their snapshot, and a transaction that imports it must see the same rows.
 """
 
 from __future__ import annotations
@@ -48,14 +49,18 @@ _PAUSE_S: Final = 0.2
 
 
 class ForeignKeyTables:
-    """The parent and child tables and their operations, with their own random stream."""
+    """The operations and checks on the tables `parents` and `children`. They draw from their own random number
+    generator.
+    """
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
         self.problems: list[str] = []
         self._children = 0
         self._exported: tuple[str, tuple[set[int], set[int]]] | None = None
-        """The identifier of a snapshot that no client has tried to import yet, and what its exporter has read."""
+        """The id of an exported snapshot that no client has tried to import yet, with the keys that its
+        exporter read.
+        """
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single("CREATE TABLE parents (k INT PRIMARY KEY)")

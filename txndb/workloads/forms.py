@@ -1,8 +1,7 @@
-"""Tests indexes on equal values with different representations: 1.0 = 1.000 and 0 = -0, yet each is read back as it
-was written.
+"""Tests that indexes preserve the representation of values that compare equal, such as 1.0 and 1.000, or 0 and -0.
 
-This table is added to another workload's tables. Its values only ever change their representation. An index must
-return exactly the same text as the table.
+The `ddl` workload runs this alongside its own tables. Updates only ever replace a value with an equal one that is
+written differently. A query through an index must return exactly the same text as a scan of the table.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ _BY_FLOAT: Final = "SELECT k, f::text FROM forms WHERE f = 0 ORDER BY k"
 
 
 class Forms:
-    """The table `forms` and its operations, with their own random stream."""
+    """The operations and checks on the table `forms`. They draw from their own random number generator."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng
@@ -41,7 +40,7 @@ class Forms:
         await client.single(f"INSERT INTO forms VALUES {rows}", writes=True)
 
     async def change(self, client: SqlClient) -> None:
-        """Change the representation of a row's values."""
+        """Overwrite a random row with equal values that may be written differently, such as 1.000 for 1.0."""
         rng = self.rng
         sql = rng.choice(_CHANGES)
         values = (rng.randrange(_ROWS), rng.choice(_NUMBERS), rng.choice(_FLOATS))

@@ -1,13 +1,13 @@
-"""G2: two transactions check for a row, find none, and each insert one where the other has looked.
+"""The G2 workload: two transactions each check that no row exists, and then insert one that the other would have found.
 
-For every key two clients run the same transaction: select from two tables all rows of the key with a predicate; if
-there are none, insert one, the first client into table a, the second into table b. Serializably at most one of them
-succeeds. Both succeeding is an anti-dependency cycle over a *predicate* (Adya's G2): neither read a row that the
-other changed, so only locks on spans – of the primary key, of an index, of a whole table – can forbid it.
+For every key, two clients run the same transaction. It searches two tables for rows with that key, and inserts one if
+it finds none. The first client inserts into table `ga`, and the second into `gb`. Under serializability, at most one of
+them inserts. If both do, they form a cycle of anti-dependencies on a *predicate* (Adya's G2). Row locks cannot prevent
+this, because neither transaction read an existing row. Only locks on key spans can.
 
-How the predicate is evaluated is drawn per seed: by the primary key's prefix, through an index on a column that is
-not a key, or by a scan of the whole table. The workload looks for phantoms (K2), spans not validated at the commit
-timestamp (M4).
+The seed determines how the search runs: by a prefix of the primary key, through a secondary index, or by a scan of the
+whole table. The workload looks for phantoms (K2), and for read spans that are not validated at the commit timestamp
+(M4).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class G2:
         await self._insert(client, *self._halves.pop(client.rng.randrange(len(self._halves))))
 
     async def read_all(self, client: SqlClient) -> None:
-        """Check in the tables themselves that no key has rows in both."""
+        """Read the keys of both tables, so that `check` can verify that no key was inserted twice."""
         parts = [f"SELECT k FROM {table}" for table in _TABLES]
 
         async def perform() -> list[int]:

@@ -1,8 +1,9 @@
-"""Counters that only an explicit lock protects: read at READ COMMITTED, add one at the client, write back.
+"""The locks workload: clients increment counters that only an explicit lock protects from lost updates.
 
-If two clients held one lock at once, they would produce the same number. Each counter has its own kind of lock: an
-advisory lock of the transaction or of the session, a row lock, a table lock, or FOR UPDATE on a parent whose children
-are counted. Half of the transactions first take the lock under a savepoint, and roll back to it.
+A client takes the lock, reads the counter at READ COMMITTED, and writes back the next number. If two clients held the
+lock at once, they would produce the same number. Each counter has its own kind of lock: a transaction or session
+advisory lock, a row lock, a table lock, or FOR UPDATE on a parent row whose children are counted. Half of the
+transactions first take the lock under a savepoint, and roll back to it.
 """
 
 from __future__ import annotations
@@ -42,7 +43,10 @@ _KINDS: Final = (
     ("LOCK counter{k}", "LOCK counter{k} IN SHARE MODE", "LOCK counter{k} IN EXCLUSIVE MODE NOWAIT"),
     _CHILDREN,
 )
-"""For each counter, alternative statements that lock it. A shared lock works too, because it makes one writer abort."""
+"""For each counter, the alternative statements that lock it.
+
+A shared lock is enough: if two holders both try to write, they deadlock and one of them aborts.
+"""
 
 
 class Locks:

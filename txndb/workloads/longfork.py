@@ -1,8 +1,10 @@
-"""Long-fork: keys are written once each, and readers of a group of keys must agree in which order that happened.
+"""The long-fork workload: each key is written once, and all readers of a group of keys must see the writes in one
+order.
 
-Parallel snapshot isolation allows two readers to see two writes in opposite orders; a serializable database never does.
-The keys of a group lie in several tables, so in other ranges under other leaseholders: it targets an inconsistent
-snapshot – a read timestamp not honoured at one of the ranges, a commit that shows at one before the other (T3, S1, M3).
+Parallel snapshot isolation allows two readers to see two writes in opposite orders, but a serializable database never
+does. The keys of a group lie in several tables, and so in different ranges with different leaseholders. The workload
+looks for inconsistent snapshots, in which one range ignores the read timestamp, or a commit becomes visible in one
+range before another (T3, S1, M3).
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ _TABLES: Final = 3
 _RECENT: Final = 2
 """The number of most recent groups that readers choose from."""
 _BURST_MAX: Final = 4
-"""The most reads in a burst. A fork is visible only for the duration of a commit."""
+"""The most reads that a client runs back to back. Bursts help, because a fork is visible only during a commit."""
 
 
 class LongFork:

@@ -1,10 +1,12 @@
-"""Transactions of micro-operations: what append, rw, multi-register and long-fork have in common.
+"""Runs transactions given as lists of reads and writes, for the append, rw, multi-register and long-fork workloads.
 
-A transaction's value is a list of `[f, key, value]`, where f is "r" or a write ("w", "append"), as in Elle and Jepsen.
-A read's value is None at invocation and the observed value on completion. A transaction randomly runs as one statement,
-in a read-only block or in a read-write block. Some reads use FOR UPDATE, and some writes are first tried under a
-savepoint and undone. Leading reads may run under a savepoint that is rolled back before the first write; they still
-count (rule K7). Undone values are recorded, and no client may ever see them.
+As in Elle and Jepsen, each step is a *micro-operation* `[f, key, value]`, where f is "r" for a read, or "w" or "append"
+for a write. A read's value is None at invocation, and the observed value on completion.
+
+A transaction runs as a single statement, in a read-only block or in a read-write block. Some reads use FOR UPDATE. Some
+writes are preceded by a dummy write that is rolled back to a savepoint, and no client may ever see such a value. The
+reads before the first write may also run under a savepoint that is then rolled back. They must still be serializable,
+because savepoints do not undo reads (K7).
 """
 
 from __future__ import annotations
@@ -59,8 +61,12 @@ class ActiveKeys:
 
 
 class MicroOpRunner:
-    """Runs micro-operations over tables; key k is row k // n of table k % n. With probability `stall_p`, a client
-    stalls before it rolls back its leading reads."""
+    """Translates micro-operations (`[f, key, value]` reads and writes) into SQL on n tables, and runs them.
+
+    Key k is stored as row `k // n` of table `k % n`. Some transactions read under a savepoint and roll back to it
+    before they write. `stall_p` is the probability that a client sleeps before that rollback, long enough to be aborted
+    by an older transaction that needs its locks.
+    """
 
     def __init__(self, tables: list[Cells], stall_p: float = 0.0) -> None:
         self.tables = tables
@@ -90,7 +96,11 @@ class MicroOpRunner:
         return [await self.micro(execute, micro, lock=False)]
 
     async def together(self, client: SqlClient, micros: Sequence[Micro], begin: str = "BEGIN") -> list[Micro]:
-        """Run micro-operations in one transaction. If it writes, some reads lock and some writes are first undone."""
+        """Run the micro-operations in one transaction, and return them with the values that were read.
+
+        In a read-write transaction, some reads use FOR UPDATE, and some writes are preceded by a dummy write that is
+        rolled back. Raise `RefusedError` if `begin` asks for a time before the tables existed.
+        """
         rng = client.rng
         writes = begin == "BEGIN"
         lock_p, undo_p = (rng.choice((0.0, 0.3)), rng.choice((0.0, 0.0, 0.3))) if writes else (0.0, 0.0)
@@ -133,7 +143,7 @@ class MicroOpRunner:
         await client.statement("ROLLBACK TO SAVEPOINT before")
 
     def found(self, history: History) -> list[str]:
-        """Return the findings that need no model: reads of values that were rolled back."""
+        """Return a problem for each read in `history` that saw a value whose write was rolled back to a savepoint."""
         problems: list[str] = []
         for op in history.ops:
             if op.type == "ok" and isinstance(op.value, list):
@@ -147,17 +157,22 @@ class MicroOpRunner:
 
 
 def reads_of(micros: Iterable[Micro]) -> list[Micro]:
-    """The reads of a transaction."""
+    """Return the reads among a transaction's micro-operations."""
     return [micro for micro in micros if micro[0] == "r"]
 
 
 def present(history: History, f: str) -> list[Op]:
-    """Return only the operations named `f`. This omits historical reads, which are not in real-time order."""
+    """Return the operations named `f`. Callers use this to leave out AS OF SYSTEM TIME reads, which have
+    another name.
+    """
     return [op for op in history.ops if op.f == f]
 
 
 def timeless(history: History, f: str, past: str) -> list[Op]:
-    """Return the history with historical reads treated as current ones, for checks that ignore real time."""
+    """Return the operations named `f` or `past`, all renamed to `f`.
+
+    This treats AS OF SYSTEM TIME reads (named `past`) as ordinary transactions, for checks that ignore real time.
+    """
     return [
         Op(op.index, op.process, op.type, f, op.value, op.key, op.time_us)
         for op in history.ops

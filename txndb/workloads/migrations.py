@@ -1,7 +1,8 @@
-"""Rows are added at READ COMMITTED, while other clients archive them and migrate their table (rules K11 and D11).
+"""The migrations workload: clients insert rows while others archive them and alter the table, all at READ COMMITTED.
 
-Every acknowledged element must end up in the inbox or in the archive, exactly once. A statement with two snapshots
-deletes rows that it has not copied, and a backfill that misses a row loses its element with the old column.
+Every acknowledged element must end up exactly once in either the table `inbox` or the table `archive`. If an archiving
+statement did not read from a single snapshot (K11), it could delete rows that it had not copied. If a migration's
+backfill missed a concurrent write (D11), that element would be lost when the old column is dropped.
 """
 
 from __future__ import annotations
@@ -124,7 +125,10 @@ async def _maintain(client: SqlClient, statements: Sequence[str]) -> None:
 
 
 async def _run(client: SqlClient, name: str, value: int | None, steps: Sequence[Step]) -> None:
-    """Run the steps as one operation. It pauses before the commit, so that other transactions overlap with it."""
+    """Run `steps` in one READ COMMITTED transaction, and record it in the history as the operation `name`.
+
+    The transaction may pause before it commits, so that others overlap with it.
+    """
 
     async def body() -> int | None:
         await client.statement("SET LOCAL lock_timeout = 1000")

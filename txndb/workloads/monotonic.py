@@ -1,11 +1,12 @@
-"""Monotonic: every addition is one more than the largest number so far, wherever that number lies.
+"""The monotonic workload: each transaction inserts a number that is one higher than the maximum over several tables.
 
-A transaction reads the maximum over several tables – a backward scan of an index each – and inserts the next number
-into one of them. Numbers are therefore given in the order of commits: two additions never get one number (a phantom
-that the scan's lock missed, a lost update), and one that began after another ended gets a larger one (a stale read
-under lock). A read sees all numbers up to some largest, without gaps, and none that is older than what was known.
+Each maximum is read from the end of an index, and the next number goes into a random one of the tables. Numbers are
+therefore assigned in commit order. If two transactions get the same number, a scan's lock missed a phantom or an update
+was lost. If a transaction that began after another ended does not get a larger number, it read stale data. A read must
+see the numbers without gaps, including all that were acknowledged before it began.
 
-It looks for phantoms (K2), reads of a stale leaseholder (L2, L4), read locks not validated at the end (M4).
+The workload looks for phantoms (K2), reads served by a former leaseholder (L2, L4), and read locks that are not
+validated at commit (M4).
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""Multi-register: transactions read or write several registers at once; each group of registers is linearizable as
-one.
+"""The multi-register workload: transactions read and write a group of registers, which must be linearizable as a whole.
 
-The registers of a group lie in tables of three kinds and so in several ranges. The checker searches for an order of
-the transactions that respects real time and explains every read. It targets torn commits (a reader that sees one
-range's half), stale reads at one of two leaseholders, and lost updates.
+The registers of a group lie in three tables, and so in several ranges. The checker searches for an order of the
+transactions that respects real time and explains every read. It looks for commits that a reader sees in one range but
+not in another, for stale reads at one of several leaseholders, and for lost updates.
 
-Groups are retired after a number of transactions, because the search grows with the overlap.
+Each group is retired after a number of transactions, because the search slows down as more of them overlap.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""Mutex: application-level locks, each represented by a row's holder column or by the row's existence.
+"""The mutex workload: clients acquire and release application-level locks that are stored as rows.
 
-`UPDATE … SET holder = me WHERE k = $1 AND holder IS NULL`, or INSERT … ON CONFLICT DO NOTHING, acquires; the reverse
-releases. Each lock must be linearizable: acquired when free, released when held. It is the smallest thing that breaks
-when two nodes both believe that they lead a range (L2, L3, L4), when a commit is applied twice or lost (C2, C3), or
-when two updates of one row, or two insertions of one key, overlap (K1, K2).
+A client acquires a lock with `UPDATE … SET holder = me WHERE k = $1 AND holder IS NULL`, or with INSERT … ON CONFLICT
+DO NOTHING. It releases the lock in a later transaction, by clearing the holder or deleting the row. Each lock must be
+linearizable: it is acquired only when free, and released only when held. A release that does not find its client as the
+holder is also reported.
 
-Holding spans several transactions of one client. A release that finds another holder is a finding of its own. Locks
-are retired after some operations, since an acquisition with an unknown outcome may hold one for ever.
+This is the smallest workload that fails when two nodes both believe that they hold a range's lease (L2, L3, L4), when a
+commit is applied twice or lost (C2, C3), or when two updates of one row or two inserts of one key overlap (K1, K2).
+Locks are retired after some operations, because an acquisition with an unknown outcome may hold one forever.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Write skew through every access path and join method: each must lock the place where a row would have been.
+"""The paths workload: tests that every access path and join method prevents write skew on a row that does not exist.
 
 Two transactions work on each key. Each looks for the key in the other's table, and if it is absent inserts it into its
-own. At most one may succeed. Planner settings force the way in which a transaction looks.
+own. At most one may insert, so every query plan must lock the key span where the row would have been. The `enable_*`
+planner settings force a different plan for each search.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ class Queue:
         self.splits = rng.randrange(3)
         self._numbers = count(1)
         self._answered: set[int] = set()
-        """The dequeue operations whose client was told which job it has."""
+        """The numbers of the dequeue operations whose client received its job, as opposed to failing or timing out."""
 
     async def set_up(self, client: SqlClient) -> None:
         await client.single("CREATE TABLE jobs (id INT PRIMARY KEY, worker INT)")

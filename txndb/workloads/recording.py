@@ -1,13 +1,14 @@
-"""A sequential client, independent of its environment. It retries transactions and records their results.
+"""The base class of workload clients, which retries transactions and records their outcomes in a history.
 
 A subclass defines how to connect and how to read the time: `txndb.sim.clients` in the simulator, and
-`txndb.testing.jepsen.client` over the wire. Both record the same kind of history.
+`txndb.testing.jepsen.client` over the network. Both record the same kind of history.
 
-The recorded outcome follows from what a client can know (invariants):
+An operation is recorded according to what its client can know (invariants):
+
 1. `ok` only after the commit was acknowledged.
 2. `fail` when the transaction's COMMIT was never sent, the node answered with an error other than "outcome unknown", or
    the operation itself found that there was nothing to do (`RefusedError`).
-3. `info` otherwise: the connection broke or timed out while a COMMIT, or a single statement that writes, was under way.
+3. `info` otherwise: the connection broke or timed out while a COMMIT, or a single statement that writes, was in flight.
 """
 
 from __future__ import annotations
@@ -52,7 +53,9 @@ class OpenConnection(Protocol):
 
 
 class RecordingClient(ABC):
-    """One sequential client (`txndb.workloads.api.SqlClient`)."""
+    """An implementation of `txndb.workloads.api.SqlClient` that runs one operation at a time and records it in a
+    history.
+    """
 
     def __init__(
         self,
@@ -64,8 +67,12 @@ class RecordingClient(ABC):
         clients: int,
         locking: bool = False,
     ) -> None:
-        """`clients` is the number of clients, which is added to a retired process number. With `locking`, all reads
-        take locks, so that no clock error can affect them."""
+        """Create the client with process number `number`, out of `clients` in total.
+
+        After an unknown outcome, the client adds `clients` to its process number, which keeps the numbers unique.
+        `count` is called with the name of each event, such as "retry", for statistics. With `locking`, all reads take
+        locks, so that no clock error can affect them.
+        """
         self.process = number
         self.rng = rng
         self.operations_ok = 0
@@ -89,7 +96,10 @@ class RecordingClient(ABC):
         self._count("outcome_unknown")
 
     async def operation(self, f: str, key: Any, value: Any, perform: Callable[[], Awaitable[Any]]) -> bool:
-        """Record one operation around `perform`, whose result becomes the `ok` value; returns whether it was ok."""
+        """Run `perform` and record it in the history as the operation `f` with `key` and `value`.
+
+        If it succeeds, its result is recorded as the value of the `ok` event. Return whether it succeeded.
+        """
         self._history.add(self.process, "invoke", f, value, key, self._now_us())
         self._commit_sent = False
         try:

@@ -1,9 +1,11 @@
-"""Register: reads, writes and compare-and-set of single rows through SQL; linearizable key by key.
+"""The register workload: clients read, write and compare-and-set single rows, and each row must be linearizable.
 
-Rows live in several tables: `reg0` is plain, `reg1` has an index on a column that names the row (reads go through it),
-`reg2` has a unique index on the value itself (every write moves an index entry, and "which row holds v" is a read of
-the index). Values are unique per write. Keys are retired after some operations, so that the checker's search stays
-short although unknown outcomes stay open for ever.
+The rows are spread over three tables. `reg0` has only a primary key. `reg1` is read through an index on a name column.
+`reg2` has a unique index on the value, so every write moves an index entry, and clients also use that index to ask
+which row holds a value.
+
+Every write has a unique value. Keys are retired after some operations. This keeps the checker's search short, even
+though an operation with an unknown outcome is concurrent with all later ones.
 """
 
 from __future__ import annotations
@@ -123,7 +125,10 @@ class Register:
         await client.operation("write", key, value, perform)
 
     async def _cas(self, client: SqlClient, key: Key) -> None:
-        """Compare and set. Concurrent clients expect the same value until one of them learns that it succeeded."""
+        """Run a compare-and-set that expects the value most recently recorded for `key`.
+
+        All clients expect the same value until one of them has replaced it, so concurrent calls race.
+        """
         table, row = key
         old = self._last.get(key, 0)
         self._values += 1
@@ -155,9 +160,10 @@ class Register:
 
 
 def check_unordered(calls: Sequence[Call]) -> list[str]:
-    """Return anomalies that no serial order explains: a value never written, or two compare-and-sets of one value.
+    """Check a register history without assuming real-time order, and return its problems.
 
-    Every value is written once, so at most one compare-and-set finds it.
+    These are reads of values that were never written, and two successful compare-and-sets that replaced the same value.
+    The latter is impossible in any serial order, because every value is written only once.
     """
     written: dict[Any, set[Any]] = {}
     for call in calls:

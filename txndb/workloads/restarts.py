@@ -1,7 +1,8 @@
-"""All nodes draw from one sequence, while setval() and RESTART move it to values that it has never had.
+"""The restarts workload: clients on all nodes call nextval() on one sequence, while setval() and RESTART move it.
 
-Each move begins an *epoch* of a million values. No value may be returned twice. A draw that begins after a move was
-acknowledged must not come from an epoch that had ended by then, which would mean that a node still used its old block.
+Each move takes the sequence to an unused interval of a million values, called an *epoch*. No value may be returned
+twice. A nextval() that begins after a move was acknowledged must not return a value from an earlier epoch. That would
+mean that a node was still using the block of values that it had cached before the move.
 """
 
 from __future__ import annotations
@@ -28,8 +29,9 @@ class Restarts:
     def __init__(self, rng: Random) -> None:
         self.moves = rng.choice((0.05, 0.2))
         self._moves_due = 2.0
-        """The budget of moves, which grows with each successful draw. Unlimited moves would starve all clients where
-        a commit takes seconds.
+        """How many more setval() or RESTART operations may run. Each successful nextval() adds a fraction of one.
+
+        Without this limit, they would starve all clients in runs where a commit takes seconds.
         """
         self._odd_epochs = count(1, 2)
 

@@ -1,10 +1,11 @@
-"""Rw: transactions read and overwrite registers with unique values; judged by Elle's inference for registers.
+"""The rw workload: transactions read registers and overwrite them with unique values, and Elle checks the history.
 
-An overwritten value says less about order than a list does, but this is what applications do: INSERT … ON CONFLICT,
-UPDATE through an index, unique values whose index entries move. It targets the same anomalies as append, and above all
-lost updates and write skew on rows reached through secondary and unique indexes.
+An overwritten value reveals less about the order of writes than a list does, but these statements are typical of
+applications: INSERT … ON CONFLICT, UPDATE through an index, and updates of uniquely indexed values. The workload
+targets the same anomalies as `append`, especially lost updates and write skew on rows that are reached through
+secondary and unique indexes.
 
-Most transactions read a key before they write it, because only then is a value's predecessor known.
+Most transactions read a key before they write it, because only then does the checker know which value was overwritten.
 """
 
 from __future__ import annotations
@@ -33,7 +34,9 @@ class Rw(Append):
 
     @staticmethod
     def judge(ops: list[Op], level: str) -> Verdict:
-        """Return the checker's verdict. Where real time holds, each key is assumed to be linearizable."""
+        """Check a history against the isolation `level`. For strict serializability, assume that each key is
+        linearizable.
+        """
         return check_rw(ops, level=level, linearizable_keys=level == levels.STRICT)
 
     def _draw(self, rng: Random) -> list[Micro]:

@@ -1,11 +1,12 @@
-"""Sequential: readers must see one client's writes in the order in which they were made.
+"""The sequential workload: readers must see one client's writes in the order in which they were made.
 
-A writer inserts the subkeys 0, 1, 2 … of a key, each in a transaction of its own and each into another table. A
-reader asks for them in reverse, each in a transaction of its own: a reader that sees a later subkey must see all
-earlier ones.
+A writer inserts the subkeys 0, 1, 2 … of a key, each in its own transaction, and consecutive ones into different
+tables. A reader fetches them in reverse order, also in one transaction each. Once it has seen a later subkey, it must
+see all earlier ones.
 
-It looks for commits that become visible before an earlier commit in another range. Possible causes are commit wait
-left out (T3), timestamps above a node's own clock (T2), a new leaseholder that reads below what was committed (L1).
+The workload looks for commits that become visible before an earlier commit in another range. Possible causes are a
+skipped commit wait (T3), a timestamp ahead of the node's own clock (T2), and a new leaseholder that serves reads before
+it has caught up (L1).
 """
 
 from __future__ import annotations

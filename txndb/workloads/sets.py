@@ -1,13 +1,17 @@
-"""Set and set-full: every element that was added is there, from the moment its addition ended.
+"""The set and set-full workloads: once the insert of an element has been acknowledged, every later read must contain
+it.
 
-Elements are rows of several tables. *Set* adds them and reads all at the end: a missing element was lost, and one
-that was never added is a phantom. *Set-full* reads all the time: an element that was seen once, or whose addition was
-acknowledged, may never be missing later (stale reads, lost writes, phantoms that a scan's lock missed). Reads go
-through the primary key, through a secondary index, or count on both; additions are single statements, ON CONFLICT DO
-NOTHING, several rows at once, or rows put in behind a savepoint that undid others.
+Elements are rows in several tables. *Set* inserts them and reads them all at the end, when none may be missing and none
+may appear that was never added. *Set-full* also reads throughout the run. An element that was seen once, or whose
+insert was acknowledged, may never be missing later. This detects stale reads, lost writes, and phantoms that a scan's
+lock missed.
 
-The workloads look for acknowledged writes lost to crashes and changes of leader (C1, C3, L1, T4), splits that forget
-rows (R1, R3), index entries that differ from rows.
+Reads use the primary key or a secondary index. An element is inserted by a single statement (with or without ON
+CONFLICT DO NOTHING), by a transaction that also moves another row, or after a rollback to a savepoint has undone other
+changes.
+
+The workloads look for acknowledged writes that are lost in crashes and leader changes (C1, C3, L1, T4), for splits that
+lose rows (R1, R3), and for index entries that differ from their rows.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Partition DDL under traffic: no row is lost, duplicated, or stored in a partition that a search by key skips.
+"""Tests partition DDL under concurrent writes: no row may be lost, duplicated or stored in the wrong partition.
 
-This table is added to another workload's tables. Its rows move between partitions, at both isolation levels, while one
-partition is split off the default partition and merged back.
+The `ddl` workload runs this alongside its own tables. Updates move rows between partitions, at SERIALIZABLE and at READ
+COMMITTED. Meanwhile one partition is repeatedly split off the default partition and merged back.
 """
 
 from __future__ import annotations
@@ -37,7 +37,9 @@ _GIVE_BACK: Final = (
 
 
 class Shelves:
-    """The partitioned table `shelves` and its operations, with their own random stream."""
+    """The operations and checks on the partitioned table `shelves`. They draw from their own random number
+    generator.
+    """
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng

@@ -1,8 +1,9 @@
-"""Write skew through every way in which a transaction can learn that a row is absent (rule K8).
+"""The skew workload: tests that write skew is prevented however a transaction learns that a row is absent (rule K8).
 
-Two transactions work on each key. Each finds out whether the other's table has the key, and if not inserts it into its
-own. At most one may succeed. They find out by FOR SHARE or FOR UPDATE with and without NOWAIT, by a subquery or a join
-of a SKIP LOCKED statement, by a caught foreign-key error, or at READ COMMITTED under LOCK TABLE.
+Two transactions work on each key. Each checks whether the other's table has the key, and if not inserts it into its
+own. At most one may insert. The check uses one of these methods: FOR SHARE or FOR UPDATE, with or without NOWAIT; a
+subquery or join in a SKIP LOCKED statement; catching a foreign key violation; or a READ COMMITTED query under LOCK
+TABLE.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ class Skew:
 
 
 def check_skew(history: History) -> list[str]:
-    """Return the keys that both of their transactions have inserted."""
+    """Return a problem for each key that was inserted into both tables, according to the inserts or the final read."""
     reads = [op.value for op in history.ops if op.f == "read" and op.type == "ok"]
     problems = [f"skew: key {key} is in both tables" for keys in reads for key in keys]
     return problems + findings(g2.check([op for op in history.ops if op.f == "insert"]))

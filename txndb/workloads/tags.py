@@ -1,8 +1,8 @@
-"""Concurrent index builds under traffic: an index must find the same rows as a scan.
+"""Tests CREATE INDEX CONCURRENTLY under concurrent writes: an index must find the same rows as a table scan.
 
-This table is added to another workload's tables. Its rows are inserted, updated, moved and deleted at both isolation
-levels. Meanwhile indexes on terms, ranges, vectors, collated texts and a unique expression are built, interrupted by
-faults, resumed and dropped.
+The `ddl` workload runs this alongside its own tables. Rows are inserted, updated, given new primary keys and deleted,
+at SERIALIZABLE and at READ COMMITTED. Meanwhile GIN, GiST, HNSW, collated and unique expression indexes are built,
+interrupted by faults, resumed and dropped.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ _COLLATED_LOOKS: Final = (
 
 
 class Tags:
-    """The table `tags` and its operations, with their own random stream."""
+    """The operations and checks on the table `tags`. They draw from their own random number generator."""
 
     def __init__(self, rng: Random) -> None:
         self.rng = rng

@@ -1,8 +1,9 @@
-"""Unique ids: the database hands out each number once, to any client at any node.
+"""The unique-ids workload: a sequence must never return the same number twice, to any client on any node.
 
-It uses SERIAL and IDENTITY columns, which have no unique constraint so that only the sequence keeps them distinct,
-and `nextval` itself. Nodes receive blocks of numbers. A node that crashes loses its block, and must not use another
-node's. The workload looks for a lost or repeated sequence advance (C1, C2, K1), and a block used after a restart.
+Numbers come from `nextval`, and from SERIAL and IDENTITY columns. These columns have no unique constraint, so only the
+sequence keeps their values distinct. Each node reserves a block of numbers at a time. A node that crashes loses its
+block, and must not use another node's. The workload looks for an advance of the sequence that is lost or applied twice
+(C1, C2, K1), and for a block that is reused after a restart.
 """
 
 from __future__ import annotations

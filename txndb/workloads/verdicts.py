@@ -1,6 +1,7 @@
-"""The findings in a run's history, one line each. A checker's "unknown" is a finding too.
+"""Turns a test run's history into a list of problems, one line each.
 
-If a checker gives up on a history, the workload is too large. It must be made smaller, not counted as passing.
+A checker's "unknown" verdict counts as a problem. If a checker gives up on a history, the workload is too large and
+must be made smaller, not counted as passing.
 """
 
 from __future__ import annotations
@@ -17,7 +18,9 @@ or wrong names, statement limits (which endless recursion also reaches) and inte
 
 
 def judge(workload: Workload, history: History, *, real_time: bool) -> list[str]:
-    """Return all findings in a run's history: unexpected errors, and those of the workload's checker."""
+    """Return all problems in a run's history: errors that no operation should get, and the anomalies that the
+    workload's checker finds.
+    """
     unearned = [
         f"{op.f} {op.key} {op.value}: {op.error}"
         for op in history.ops
@@ -27,7 +30,10 @@ def judge(workload: Workload, history: History, *, real_time: bool) -> list[str]
 
 
 def findings(verdict: Verdict, what: str = "") -> list[str]:
-    """Return a verdict's findings, or none if the history is valid. `what` names the part that was checked."""
+    """Return one line for each anomaly in `verdict`, or a single line if it is undecided. A valid verdict gives none.
+
+    `what` says which part of the history was checked, such as "of key 3".
+    """
     name = f"{verdict.model} {what}".rstrip()
     if verdict.valid is None:
         return [f"{name}: undecided: {verdict.note}"]

@@ -57,12 +57,12 @@ _PREFERENCE = (WW, WR, PROCESS, REALTIME, RW)
 
 
 class Cycle(msgspec.Struct, frozen=True):
-    """A dependency cycle. Its nodes are all transactions, never hubs."""
+    """A dependency cycle among transactions. The graph's auxiliary hub nodes have been removed from it."""
 
     kind: str
     edges: tuple[Edge, ...]
     reasons: tuple[tuple[object, ...], ...]
-    """The reason for each edge."""
+    """For each edge, the key and values from which it was inferred. Empty for process and real-time edges."""
 
     def suffixed(self, suffix: str) -> Cycle:
         """Return the cycle with `suffix` ("-process" or "-realtime") on its kind, to show which order was assumed."""
@@ -118,7 +118,7 @@ def _rw_inside(graph: Graph, inside: dict[int, int]) -> list[tuple[int, int]]:
 
 
 def _through(graph: Graph, inside: dict[int, int], needed: int, mask: int, found: CyclesByKind) -> None:
-    """Add to `found` cycles that use only edges in `mask`, including at least one of kind `needed`."""
+    """Find cycles that use only the edge kinds in `mask`, with at least one `needed` edge, and add them to `found`."""
     successors = _within(graph.step(mask), inside)
     parts = [part for part in components(inside, successors) if len(part) > 1]
     part_of = {node: number for number, part in enumerate(parts) for node in part}
@@ -163,7 +163,11 @@ def _label(graph: Graph, a: int, b: int, mask: int) -> int:
 
 
 def _nonadjacent(graph: Graph, inside: dict[int, int], mask: int, found: CyclesByKind) -> None:
-    """Search the product graph for G-nonadjacent cycles. Its nodes are 2 * node, plus 1 if the last edge was rw."""
+    """Add G-nonadjacent cycles, in which no two rw edges are consecutive, to `found`.
+
+    The search runs on a graph with two states per node: `2 * node + 1` if the node was reached by an rw edge, and `2 *
+    node` otherwise. No rw edge leaves an odd state.
+    """
 
     def successors(state: int) -> list[int]:
         node = state >> 1
@@ -215,7 +219,10 @@ Reasons = list[tuple[object, ...]]
 
 
 def _through_hubs(graph: Graph, walk: list[Edge]) -> tuple[list[Edge], Reasons]:
-    """Remove the hubs from a walk, by merging each edge into a hub with the edge that leaves it."""
+    """Remove the hubs (auxiliary nodes that are not transactions) from a closed walk.
+
+    Each edge into a hub is merged with the edge that leaves it. Return the remaining edges and their reasons.
+    """
     first = next(place for place, (a, _, _) in enumerate(walk) if not graph.is_hub(a))
     edges: list[Edge] = []
     reasons: Reasons = []

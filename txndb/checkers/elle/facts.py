@@ -15,7 +15,7 @@ from txndb.checkers.elle.txns import Mop, Txn, Txns, thaw
 
 
 class Found(msgspec.Struct):
-    """An anomaly found during inference. It identifies transactions by their graph nodes."""
+    """An anomaly found while inferring dependencies from reads. `nodes` are the transactions involved."""
 
     kind: str
     text: str

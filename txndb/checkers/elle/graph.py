@@ -33,7 +33,7 @@ Successors = Callable[[int], Iterable[int]]
 
 
 class Graph:
-    """A graph over transactions 0..n-1 and hubs from n on."""
+    """A dependency graph. Nodes 0 to n-1 are the transactions, and higher ones are hubs (see the module docstring)."""
 
     def __init__(self, txns: list[Txn]) -> None:
         self.txns = txns
@@ -92,7 +92,10 @@ class Graph:
                     yield a, b
 
     def step(self, mask: int) -> Successors:
-        """Return a successor function that follows the edges in `mask` and all edges out of hubs."""
+        """Return a function that lists a node's successors along the edge kinds in `mask`.
+
+        `VIA` edges, which lead out of the auxiliary hub nodes, are always followed.
+        """
         succ = self.succ
         mask = mask | VIA
         return lambda node: [b for b, bits in succ[node].items() if bits & mask]

@@ -72,7 +72,10 @@ def check_rw(
 
 
 def build(ops: Sequence[Op], model: str, assume: tuple[str, ...] = ()) -> tuple[Txns, Facts, Graph]:
-    """Return a history's transactions, the facts inferred from their reads, and the full dependency graph."""
+    """Return a history's transactions, the index of their writes, and the full dependency graph.
+
+    `assume` names the orders ("process", "realtime") that the versions of each register are assumed to follow.
+    """
     txns = transactions(ops)
     facts = Facts(txns, model)
     graph = Graph(txns.all)
@@ -147,7 +150,10 @@ def _ruled_out(cycle: Cycle) -> tuple[str, ...]:
 
 
 def _direct_anomalies(txns: Txns, facts: Facts) -> tuple[list[Anomaly], list[str]]:
-    """Return the first few anomalies of each kind that need no graph, and notes with the total counts."""
+    """Return the anomalies that were found without a cycle search, limited to the first few of each kind.
+
+    Also return a note with the total count for each kind that was cut short.
+    """
     kinds: dict[str, list[Found]] = {}
     for found in facts.found:
         kinds.setdefault(found.kind, []).append(found)

@@ -126,11 +126,10 @@ def holding(ruled_out: Iterable[str]) -> dict[str, bool]:
 
 
 def weakest(holds: dict[str, bool], *, sessions: bool, real_time: bool) -> str:
-    """Return the strongest level that holds and that the history could have refuted, or "none".
+    """Return the strongest level that holds and that the history is able to test, or "none".
 
-    Args:
-        sessions: Some process ran more than one transaction.
-        real_time: The history says when transactions were invoked.
+    A history can test session guarantees only if some process ran more than one transaction (`sessions`). It can test
+    strict serializability only if it records when transactions were invoked (`real_time`).
     """
     silent = {SESSION_SERIALIZABLE: not sessions, STRICT: not real_time}
     return next((level for level in CHAIN if holds[level] and not silent.get(level, False)), "none")

@@ -58,7 +58,7 @@ class ListKey:
         self.longest = longest
         raw: list[Any] = longest.value if longest else []
         self.agreed = len(raw)
-        """The length of the prefix of `order` that no read contradicts."""
+        """The length of the prefix of the longest read (`order`) that no other read contradicts."""
         self.divergent: list[tuple[Read, int]] = []
         """The reads that are not a prefix of the longest, each with the length of the common prefix."""
         for read in reads:
@@ -71,7 +71,7 @@ class ListKey:
         for read, shared in self.divergent:
             self.observed.update(freeze(element) for element in read.value[shared:])
         self.writers: list[Writer | None] = []
-        """The committed writer of each agreed element, or None if it aborted or is unknown."""
+        """The writer of each of the first `agreed` elements, or None if no committed transaction appended it."""
 
     @property
     def whole(self) -> bool:
@@ -109,7 +109,9 @@ class _State(msgspec.Struct):
     base: list[Any] | None = None
     own: list[Hashable] = []
     contradicted: bool = False
-    """Whether a read contradicted this view. That read and later ones then show no valid version."""
+    """Whether a read contradicted the transaction's own earlier steps. If so, that read and later ones are not treated
+    as reads of a valid version.
+    """
 
 
 def _reads_of(facts: Facts, txn: Txn, reads: dict[Hashable, list[Read]]) -> None:
@@ -325,11 +327,15 @@ def _order_edges(graph: Graph, at: ListKey) -> None:
 
 def _read_edges(facts: Facts, graph: Graph, at: ListKey) -> None:
     below: list[int] = [-1]
-    """For each length, the position of the last element up to there that a transaction installed."""
+    """For each list length n, the position of the last of the first n elements that was a committed transaction's final
+    append to the key, or -1.
+    """
     for place, writer in enumerate(at.writers):
         below.append(place if writer is not None and writer.final else below[-1])
     above: list[int] = [-1] * (len(at.writers) + 1)
-    """For each length, the position of the next element with a known writer."""
+    """For each list length n, the position of the first element beyond the first n that has a committed
+    writer, or -1.
+    """
     for place in range(len(at.writers) - 1, -1, -1):
         above[place] = place if at.writers[place] is not None else above[place + 1]
     for read in at.reads:
@@ -351,7 +357,7 @@ def _read_edges(facts: Facts, graph: Graph, at: ListKey) -> None:
 
 
 def _unread(facts: Facts, graph: Graph, at: ListKey) -> None:
-    """Order committed appends that were never read after everything that was read (rule 4)."""
+    """Add edges for committed appends that no read saw, which must follow all observed appends and reads (rule 4)."""
     unread = {
         writer.node: element
         for element, writer in facts.writers.get(at.key, {}).items()

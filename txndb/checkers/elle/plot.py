@@ -51,7 +51,7 @@ def _cyclic(verdict: Verdict) -> list[Anomaly]:
 
 
 def _label(index: int, by_index: dict[int, Txn]) -> list[str]:
-    """The lines of a box: the transaction's name and its steps."""
+    """Return the lines of text for a transaction's box in the plot: its name and its steps."""
     txn = by_index.get(index)
     if txn is None:
         return [f"T{index}"]
@@ -120,7 +120,9 @@ def _panel(anomaly: Anomaly, by_index: dict[int, Txn]) -> tuple[str, float, floa
 
 
 def _arrow(start: tuple[float, float], end: tuple[float, float], box: tuple[float, float], kind: str) -> str:
-    """A curve from box to box, bent to the left so that two opposite arrows stay apart."""
+    """Return the SVG for a labeled arrow between two boxes. It curves to the left, so that opposite arrows
+    stay apart.
+    """
     dx = end[0] - start[0]
     dy = end[1] - start[1]
     length = math.hypot(dx, dy)
@@ -142,7 +144,7 @@ def _arrow(start: tuple[float, float], end: tuple[float, float], box: tuple[floa
 def _border(
     centre: tuple[float, float], towards: tuple[float, float], box: tuple[float, float]
 ) -> tuple[float, float]:
-    """Return the point where a line from the center of a box crosses its border."""
+    """Return the point where the line from the center of a box to `towards` crosses the box's border."""
     dx = towards[0] - centre[0]
     dy = towards[1] - centre[1]
     scale = min(

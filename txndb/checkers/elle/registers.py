@@ -61,7 +61,7 @@ class RegisterKey:
         self.has_initial = True
         """Whether the initial value is known."""
         self.installed: dict[Hashable, int] = {}
-        """Versions of committed transactions, with their writers."""
+        """Maps each value that was a committed transaction's last write to the key to that transaction."""
         self.readers: dict[Hashable, list[int]] = {}
         """The transactions that read each version before any write of their own."""
 
@@ -189,11 +189,13 @@ def _lost_updates(facts: Facts, at: RegisterKey) -> None:
 
 Versions = dict[Hashable, dict[Hashable, None]]
 Pair = tuple[Hashable, Hashable, int, int]
-"""Two versions in order, and the transactions that observed them in that order."""
+"""(earlier value, later value, transaction that read or wrote the earlier, transaction that read or wrote
+the later).
+"""
 
 
 def _versions(facts: Facts, at: RegisterKey, assume: tuple[str, ...]) -> Versions:
-    """Return the known successors of each installed version and of the initial one."""
+    """Infer a key's version order: map the initial value and each committed value to the values known to follow it."""
     known: Versions = {}
     _extend(facts, at, known, _follows_reads(at), "")
     for order, pairs in (("process", _process_pairs), ("realtime", _realtime_pairs)):
@@ -206,7 +208,11 @@ def _versions(facts: Facts, at: RegisterKey, assume: tuple[str, ...]) -> Version
 
 
 def _extend(facts: Facts, at: RegisterKey, known: Versions, pairs: list[Pair], suffix: str) -> None:
-    """Add `pairs` to the known version order, except for pairs that would form a cycle."""
+    """Add the (earlier, later) version `pairs` to the order in `known`.
+
+    Pairs that would form a cycle are left out, and the cycle is reported as an anomaly of kind `cyclic-versions` plus
+    `suffix`.
+    """
     trial: Versions = {u: dict(later) for u, later in known.items()}
     why: dict[tuple[Hashable, Hashable], tuple[int, int]] = {}
     versions = set(at.installed) | ({at.initial} if at.has_initial else set())

@@ -27,7 +27,7 @@ class Mop(msgspec.Struct, frozen=True):
 
 
 class Txn(msgspec.Struct):
-    """One transaction, as far as the clients know."""
+    """One transaction of a history, with its steps and the outcome that its client saw."""
 
     node: int
     """The transaction's node in the graph. Transactions are numbered in order of completion."""
@@ -78,10 +78,10 @@ def thaw(value: Hashable) -> Any:
 
 
 def transactions(ops: Sequence[Op]) -> Txns:
-    """Join invocations with completions.
+    """Return the transactions of a history, pairing each invocation with its completion.
 
-    Args:
-        ops: The history in real-time order. Indexes that are not unique are replaced by positions.
+    `ops` must be in real-time order. If the operations' indexes are not unique, transactions are identified by their
+    positions in `ops`.
     """
     unique = len({op.index for op in ops}) == len(ops)
     running: dict[int, int] = {}
@@ -128,7 +128,7 @@ def _txn(ops: Sequence[Op], invoked: int | None, completed: int | None) -> Txn |
 
 
 def _mops(value: Any) -> tuple[Mop, ...] | None:
-    """The steps of a transaction, or None when `value` is not a transaction."""
+    """Parse an operation's value into the steps of a transaction. Return None if it is not a list of steps."""
     if not isinstance(value, list | tuple):
         return None
     mops: list[Mop] = []
