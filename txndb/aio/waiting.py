@@ -1,6 +1,6 @@
-"""The driver's waits on an event loop.
+"""The asyncio implementation of the driver's `Waiter`, which waits for sockets on the event loop.
 
-Only readiness is awaited, never a read or a write: a task that is cancelled in a wait has lost no byte.
+It awaits only a socket's readiness, never a read or a write, so canceling a waiting task cannot lose data.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ class ConnectionState:
     def __init__(self, session: ProtocolSession) -> None:
         self._session = session
         self.replaying = threading.Lock()
-        """`run_transaction` holds this lock while it runs."""
+        """Held by `run_transaction` while it runs a transaction and its retries on this connection."""
 
     @property
     def closed(self) -> bool:
@@ -110,7 +110,9 @@ class Connection(ConnectionState):
         autocommit: bool = False,
         settings: dict[str, str] | None = None,
     ) -> None:
-        """Wrap an open protocol session, or open one through a dialer with the keyword arguments."""
+        """Wrap an open `ProtocolSession`, or connect through a `Dialer`. The keyword arguments apply only
+        to a dialer.
+        """
         if not isinstance(dialer, ProtocolSession):
             dialer = finish(
                 ProtocolSession.open(dialer, BLOCKING, ConnectOptions(paramstyle, autocommit, settings or {}))
@@ -134,14 +136,14 @@ class Connection(ConnectionState):
         return cursor
 
     def commit(self) -> None:
-        """Commit the open transaction; a failed one is an error (the server rolls it back).
+        """Commit the open transaction. If it had already failed, the server rolls it back and this raises an error.
 
-        SQLSTATE 08007 when the answer to COMMIT was lost: whether it committed is unknown.
+        If the connection is lost during COMMIT, raise SQLSTATE 08007: the transaction may or may not have committed.
         """
         self._in_turn(self._session.commit())
 
     def rollback(self) -> None:
-        """Roll back the open transaction; a COPY … TO STDOUT that is half read ends with it."""
+        """Roll back the open transaction, and abandon any COPY … TO STDOUT that has not been read to its end."""
         self._in_turn(self._session.rollback())
 
     def close(self) -> None:

@@ -25,7 +25,9 @@ class Cursor(Results[CursorConnection]):
     """A cursor that `Connection.cursor` returns. Cursors of one connection share its transaction."""
 
     def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
-        """Run a statement; without parameters it may be several, whose results `nextset` walks through."""
+        """Run a statement. Without parameters, `sql` may hold several statements, and `nextset` moves between their
+        results.
+        """
         self._forget()
         self._hold(self._open().run(sql, parameters))
         return self
@@ -37,7 +39,10 @@ class Cursor(Results[CursorConnection]):
         return self
 
     def callproc(self, name: str, parameters: Sequence[Any] = ()) -> Sequence[Any]:
-        """Call a function, whose result is then fetched. A procedure is called by executing CALL."""
+        """Call the SQL function `name`, and make its result available to the fetch methods.
+
+        To call a stored procedure, use `execute("CALL ...")` instead.
+        """
         self.execute(call_of(name, len(parameters)), parameters)
         return parameters
 

@@ -26,13 +26,16 @@ _DIGITS_256 = 76
 _DAY_US: Final = 86_400_000_000
 _CAST_ONLY: Final = frozenset((16, 17, 20, 21, 23, 25, 700, 701, 1042, 1043))
 _DAYS: Final = (-730_118, 2_921_938)
-"""The range of dates, in days since 2000, that Python can hold in every time zone: all but its first and last date."""
+"""The lowest and highest date, in days since 2000-01-01, that Python's `datetime` can represent in every time zone."""
 _DATETIMES: Final = {
     1082: (10_957, *_DAYS),
     1083: (0, 0, _DAY_US - 1),
     **dict.fromkeys((1114, _TIMESTAMPTZ), tuple(days * _DAY_US for days in (10_957, *_DAYS))),
 }
-"""For each type: the offset from a node's integer to Arrow's, and the lowest and highest value that the driver loads.
+"""For each date or time type's oid: (offset, lowest, highest).
+
+Adding the offset converts a node's integer (epoch 2000) to Arrow's (epoch 1970). Values outside the two bounds are not
+converted directly, because Python could not represent them.
 """
 _ARROW: Final = {
     **{16: "bool", 17: "binary", 20: "int64", 21: "int16", 23: "int32", 26: "uint32"},
@@ -59,7 +62,9 @@ def _values(rows: RawRows, at: int, load: Load) -> list[Any]:
 
 
 def data_frame(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders: Loaders) -> Any:
-    """Return the rows as a `pandas.DataFrame`. They are not consumed if pandas is missing."""
+    """Return the rows from `take()` as a `pandas.DataFrame`. If pandas is not installed, raise before
+    taking any rows.
+    """
     pandas = _library("pandas", "pandas")
     rows = take()
     series = {}
@@ -72,7 +77,7 @@ def data_frame(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders
 
 
 def arrow_table(columns: tuple[Column, ...], take: Callable[[], RawRows], loaders: Loaders) -> Any:
-    """Return the rows as a `pyarrow.Table`. They are not consumed if pyarrow is missing."""
+    """Return the rows from `take()` as a `pyarrow.Table`. If pyarrow is not installed, raise before taking any rows."""
     arrow = _library("pyarrow", "arrow")
     rows = take()
     arrays = []
@@ -142,8 +147,9 @@ def _decimal_type(arrow: Any, typmod: int, numbers: list[Any]) -> Any:
 
 
 def converted_table(columns: tuple[Column, ...], internal: Any) -> Any:
-    """Convert an Arrow table of a node's internal values directly to the result of `arrow_table`. Return None if a
-    type or value can only be converted row by row.
+    """Cast an embedded node's Arrow result, column by column, to the same types that `arrow_table` would produce.
+
+    This avoids creating a Python object for each value. Return None if a type or value needs the row-by-row conversion.
     """
     arrow = _library("pyarrow", "arrow")
     compute = _library("pyarrow.compute", "arrow")
@@ -170,8 +176,11 @@ def _converted(arrow: Any, compute: Any, column: Column, values: Any) -> Any:
 
 
 def _type_of_decimal_texts(arrow: Any, compute: Any, typmod: int, texts: Any) -> Any:
-    """Return the type of numerics that are written like 1234E-2, from the longest text with each scale. A sign counts
-    as a digit here, so this raises `ValueError` above 128-bit precision, and the caller converts row by row.
+    """Choose the Arrow decimal type for a NUMERIC column whose values are strings such as "1234E-2" (12.34).
+
+    The precision is estimated from the longest string of each scale, and is one too high if that has a minus sign. If
+    it exceeds the 38 digits of decimal128, raise `ValueError`, so that the caller converts row by row with the exact
+    precision.
     """
     scales = compute.list_element(compute.split_pattern(texts, "E-"), 1)
     widths = arrow.table({"scale": scales, "length": compute.find_substring(texts, "E")}).drop_null()

@@ -1,8 +1,9 @@
-"""Opens connections, over TCP to the first host of a target that answers, or to a node inside this process.
+"""Opens the driver's connections: over TCP to one of the hosts in a URL, or to an embedded node inside this process.
 
-Hosts are tried in order. A connection stays with its host until that fails, and then tries that host last. All
-connections to one directory in this process, and those from `Connection.clone`, share an embedded node, which holds the
-lock on its files. The node stops when the last of them closes.
+Hosts are tried in order. A connection stays with its host until that host fails, and tries it last when it reconnects.
+
+A data directory can be locked only once, so all connections of this process to one directory share an embedded node, as
+do those from `Connection.clone`. The node stops when its last connection closes.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ _UNFIT: Final = {
     "read-write": ("default_transaction_read_only", "in_hot_standby"),
     "primary": ("in_hot_standby",),
 }
-"""For each value of `target_session_attrs`, the reported parameters that must not be on."""
+"""For a `target_session_attrs` value, the server parameters that disqualify a host if they are "on"."""
 _OPPOSITES: Final = {"read-only": "read-write", "standby": "primary"}
 
 
@@ -152,7 +153,9 @@ class TcpDialer:
         raise failure
 
     async def _open_host(self, index: int, settings: dict[str, str], waiter: Waiter) -> Wire:
-        """Log in to one host. sslmode `allow` and `prefer` try again in the other mode if TLS or pg_hba.conf fails."""
+        """Log in to one host. With sslmode `allow` or `prefer`, retry with TLS switched on or off if the first try
+        fails in the TLS handshake or is refused by pg_hba.conf.
+        """
         first, *second = self._target.tls.attempts
         try:
             return await self._log_in(index, first, settings, waiter)

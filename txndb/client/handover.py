@@ -1,6 +1,7 @@
-"""Results that an embedded node hands over as Arrow tables, instead of sending their rows through the socket.
+"""Query results that an embedded node passes to the driver as Arrow tables, instead of sending rows through the socket.
 
-Rows are made only if they are fetched, by the encoder that the node would have used. So they cannot differ.
+If the program fetches them as rows, they are encoded on demand with the node's own DataRow encoder, and parsed as
+usual. So they are identical to rows that came through the socket.
 """
 
 from __future__ import annotations
@@ -45,7 +46,9 @@ class HandedRows:
         return rows
 
     def _chunk_at(self, first: int) -> list[RawRow]:
-        """Return a chunk of rows, and keep it for the next `fetchone`."""
+        """Return up to CHUNK_ROWS rows starting at row `first`. The last chunk is cached, so `fetchone` does not
+        re-encode it.
+        """
         if first != self._first:
             data = self._encode(self._rows[first : first + CHUNK_ROWS])
             messages = cast(list[backend.DataRow], backend.BackendParser().feed(data))

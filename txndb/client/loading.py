@@ -1,6 +1,7 @@
-"""Converts result values from text to Python values, by type OID. A type without a Python equivalent stays a str.
+"""Loaders, which convert result values from PostgreSQL's text format to Python values, by type OID.
 
-A value that the Python type cannot represent, such as the year 10000 or infinity, raises DataError when it is fetched.
+A type without a Python equivalent stays a str. A value that the Python type cannot represent, such as the year 10000 or
+infinity, raises DataError when it is fetched.
 """
 
 from __future__ import annotations
@@ -174,7 +175,10 @@ def precision_and_scale(typmod: int) -> tuple[int, int]:
 
 
 class Loaders:
-    """A connection's loaders: built-in ones, those that the program registers, and those for user-defined arrays."""
+    """A connection's converters from result text to Python values, by type OID.
+
+    It holds those for built-in types, those that the program registers, and those for arrays of user-defined types.
+    """
 
     def __init__(self) -> None:
         self._known = dict(_LOADERS)
@@ -195,7 +199,9 @@ class Loaders:
         self._known |= {array: load_array(load) for array, oid in self._elements.items() if oid == type_oid}
 
     def unknown_in(self, answer: RawResult) -> list[int]:
-        """Return the result's types that must be looked up: those that are unknown and whose text may be an array."""
+        """Return the type OIDs of a result that `learn` must look up: unknown types with a value that ends in "}", like
+        an array.
+        """
         return [
             column.type_oid
             for at, column in enumerate(answer.columns or ())
@@ -221,7 +227,9 @@ class Loaders:
             self._known[oid] = load_array(self.of(element)) if element else bytes.decode
 
     def fail(self, oids: list[int], error: Error) -> None:
-        """Record that the lookup of these types failed. Until one succeeds, fetching their values raises."""
+        """Record that the catalog lookup of these types failed. Fetching their values raises an error until a lookup
+        succeeds.
+        """
 
         def refuse(raw: bytes) -> None:
             raise InterfaceError(

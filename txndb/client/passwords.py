@@ -27,7 +27,11 @@ def _unbound() -> OperationalError:
 
 
 class Login:
-    """One login attempt. `end_point` is TLS's channel binding data, and `binding` the parameter `channel_binding`."""
+    """The client's side of one password authentication exchange.
+
+    `end_point` is the TLS connection's tls-server-end-point data for SCRAM channel binding, and `binding` is the value
+    of the connection parameter `channel_binding`.
+    """
 
     def __init__(
         self, user: str, password: str, end_point: bytes | None = None, binding: str = "prefer"

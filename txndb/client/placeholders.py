@@ -25,12 +25,13 @@ def place(sql: str, style: str, parameters: Parameters) -> tuple[str, Sequence[A
 
 @lru_cache(maxsize=1024)
 def convert(sql: str, style: str, positional: bool = True) -> tuple[str, tuple[str | None, ...]]:
-    """Convert a statement's placeholders to $n, and return it with the source of each parameter: a name, or None for
-    the next of a sequence.
+    """Replace a statement's placeholders by $1, $2, ..., and return it with each parameter's name (None if positional).
 
-    Quoted strings are left alone, except for %% in pyformat, which means % there too. `style` is pyformat or qmark; a
-    pyformat statement without any percent placeholder but with question marks is read as qmark, if there are
-    `positional` values: otherwise they are operators of JSONB.
+    For example, "a = %(x)s OR b = %(x)s" gives ("a = $1 OR b = $1", ("x",)). `style` is pyformat or qmark. Quoted
+    strings are left alone, except that in pyformat %% means % there too.
+
+    A pyformat statement that has question marks but no % placeholders is read as qmark if the caller has `positional`
+    values. Otherwise the question marks are left in place as JSONB operators.
     """
     pieces = list(find_pieces(_PIECE, sql))
     has_marks = any(piece.text == "?" for piece in pieces)

@@ -14,7 +14,10 @@ Key = tuple[str, tuple[int, ...]]
 
 
 class PreparedStatements:
-    """Tracks the names of statements on the server. A statement is unnamed until its second use."""
+    """Tracks which statements a connection has prepared on the server, and their names.
+
+    A statement is sent unnamed the first time. It gets a name, and stays prepared, when it is used again.
+    """
 
     def __init__(self) -> None:
         self._names: OrderedDict[Key, str] = OrderedDict()
@@ -45,6 +48,8 @@ class PreparedStatements:
             self._to_close.append(frontend.close("S", name))
 
     def forget_all(self) -> None:
-        """Evict all statements, because the server refuses one whose result columns have changed."""
+        """Evict all statements, so that they are prepared again. This is needed after a schema change alters their
+        result columns.
+        """
         for key in list(self._names):
             self.forget(key)

@@ -168,9 +168,9 @@ class ProtocolSession:
         self._begin_message = frontend.query(f"BEGIN {modes}".rstrip())
 
     async def commit(self) -> None:
-        """Commit the open transaction; a failed one is an error (the server rolls it back).
+        """Commit the open transaction. If it had already failed, the server rolls it back and this raises an error.
 
-        SQLSTATE 08007 when the answer to COMMIT was lost: whether it committed is unknown.
+        If the connection is lost during COMMIT, raise SQLSTATE 08007: the transaction may or may not have committed.
         """
         self.must_be_open()
         if self.lost:
@@ -191,7 +191,7 @@ class ProtocolSession:
             )
 
     async def rollback(self) -> None:
-        """Roll back the open transaction; a COPY … TO STDOUT that is half read ends with it."""
+        """Roll back the open transaction, and abandon any COPY … TO STDOUT that has not been read to its end."""
         self.must_be_open()
         self.lost = False
         await self.wire.end_copy()
@@ -380,7 +380,10 @@ class ProtocolSession:
         return await self.wire.read_copy_chunk(copy)
 
     async def end_copy_out(self, copy: object) -> None:
-        """Cancel a COPY that is half read. For an abandoned one, garbage collection may call this much later."""
+        """Cancel the COPY … TO STDOUT identified by `copy` if it is still being read.
+
+        Otherwise do nothing, because garbage collection of an abandoned iterator may call this much later.
+        """
         wire = self.wire
         if wire.is_copying(copy):
             with self._track_loss(wire, wire.status != "I"):

@@ -1,9 +1,10 @@
 """Transaction retries: `run_transaction(conn, fn)` and the decorator `transaction`.
 
-Retries use the same connection, where the server preserves the transaction's age (rule K3). So each retry is older than
-new transactions, and a finite number suffices. SQLSTATE 40001, 40P01, 53000 and 57P03 are retried, and so is a
-connection lost before COMMIT was sent, since the transaction had no effect then. A connection lost during COMMIT is not
-retried: the outcome is unknown, and the error says so (08007).
+SQLSTATE 40001, 40P01, 53000 and 57P03 are retried, and so is a connection lost before COMMIT was sent, since the
+transaction had no effect then. A connection lost during COMMIT is not retried, because the outcome is unknown (08007).
+
+Retries use the same connection, so that the server keeps the first attempt's start time as the transaction's priority.
+Older transactions win lock conflicts (rule K3), so a retried one eventually succeeds.
 """
 
 from __future__ import annotations
@@ -54,7 +55,11 @@ class RetryPolicy:
 
 @contextlib.contextmanager
 def without_autocommit(conn: ConnectionState) -> Iterator[None]:
-    """Turn autocommit off for all attempts. Refuse concurrent use, where each caller would commit the other's work."""
+    """Turn autocommit off while `run_transaction` runs, and restore it afterward.
+
+    Raise `ProgrammingError` if a transaction is open or another `run_transaction` is using the connection, because each
+    would commit the other's work.
+    """
     if conn.in_transaction or not conn.replaying.acquire(blocking=False):
         raise ProgrammingError("run_transaction needs a connection that is not in a transaction")
     autocommit = conn.autocommit

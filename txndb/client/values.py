@@ -1,8 +1,8 @@
-"""Python values to parameters; PEP 249's type objects and constructors. `docs/guides/python.md` has the table of types.
+"""Converts Python values to query parameters, and defines PEP 249's type objects and constructors.
 
-Parameters travel as text with a type OID where Python's type says it (str and None leave it to the server), bytes as
-binary. Integers take the smallest of int4, int8 and numeric that holds them, so that functions declared for integer are
-found.
+bytes are sent in binary format, and everything else as text, with a type OID that follows from the Python type. For str
+and None the server infers the type. An int gets the smallest of int4, int8 and numeric that holds it, so that it
+matches functions that take `integer`. `docs/guides/python.md` has the table of types.
 """
 
 from __future__ import annotations
@@ -95,8 +95,10 @@ def _json(value: object) -> bytes:
 
 
 def _range(value: Range[Any]) -> Adapted:
-    """Adapt a range without a type, because integers may belong to three range types that have no casts between
-    them."""
+    """Encode a range parameter with type OID 0, so that the server infers its type.
+
+    Integer bounds could mean int4range, int8range or numrange, and there are no casts between those.
+    """
     if value.empty:
         return 0, b"empty"
     bounds = (adapt(value.lower)[1], adapt(value.upper)[1])

@@ -20,7 +20,7 @@ class Waiter(Protocol):
     """Waits for sockets, and for calls that block."""
 
     blocks: bool
-    """Whether socket calls may block themselves, which saves a system call."""
+    """Whether the driver may call a blocking `recv` directly, which saves polling the socket first."""
     interrupts: tuple[type[BaseException], ...]
     """The exceptions that a wait raises when the program interrupts it."""
 

@@ -96,7 +96,8 @@ class Wire:
         self.notices: list[dict[str, str]] = []
         self.notifications: list[backend.NotificationResponse] = []
         self.handed: deque[Any] = deque()
-        """The `HandedRows` that an embedded node has passed directly, and whose marker message has not been read yet.
+        """Results that an embedded node has passed in memory. Each is picked up when its `HANDED_OVER`
+        message arrives.
         """
         self._key = (0, 0)
         self._copying: _ResultReader | None = None
@@ -215,7 +216,9 @@ class Wire:
         self._pending.extend(self._messages(data))
 
     def _close_and_read_error(self) -> Error | None:
-        """Close, and return the FATAL error with which the server stopped reading (such as an oversized message)."""
+        """Close the connection after a failed send, and return the server's FATAL error if it sent one, or
+        else None.
+        """
         with contextlib.suppress(OSError):
             while self._sock is not None and (data := receive_now(self._sock, RECEIVE_BYTES)):
                 self._pending.extend(self._messages(data))
@@ -383,8 +386,10 @@ class Wire:
         return reader.answers[-1]
 
     async def _fail_copy(self, *, cancel: bool) -> None:
-        """Abort a COPY whose data source failed; with `cancel`, also cancel the server's work on the data it has. If
-        that fails, only close the connection, so that the caller raises the source's error."""
+        """Send CopyFail after the source of a COPY's data has raised. With `cancel`, also cancel the running statement.
+
+        Errors from the server are suppressed, so that the caller can re-raise the original exception.
+        """
         if self._sock is None:
             return
         reader = _ResultReader(self)

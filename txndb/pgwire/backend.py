@@ -225,7 +225,7 @@ class CopyResponse(msgspec.Struct, frozen=True):
 
 
 HANDED_OVER: Final = "txndb.handed_over"
-"""A ParameterStatus of this name stands for all rows of a result, which an embedded node has handed to its client."""
+"""The name of a ParameterStatus that an embedded node sends in place of DataRows, after passing the rows in memory."""
 
 
 class DataRow(msgspec.Struct, frozen=True):

@@ -121,7 +121,9 @@ def _transcoding_decoder(
 
 
 def _joined_bodies(data: bytes, at: int, length_max: int) -> tuple[bytes, int]:
-    """Join the bodies of the complete and valid messages of one type from `at` on, and return where they end."""
+    """Concatenate the bodies of the consecutive complete messages of one type at offset `at`. Return them and the end
+    offset.
+    """
     bodies = []
     kind = data[at]
     end = len(data)

@@ -127,7 +127,7 @@ class Close(msgspec.Struct, frozen=True):
 
 
 class Sync(msgspec.Struct, frozen=True):
-    """The end of an extended batch."""
+    """Ends a series of extended-protocol messages. The server answers with ReadyForQuery."""
 
 
 class Flush(msgspec.Struct, frozen=True):
@@ -185,7 +185,9 @@ _FUNCTION_CALL: Final = FunctionCall()
 _USUAL_FORMATS: Final = {b"\0\0": (), b"\0\1\0\0": (TEXT,), b"\0\1\0\1": (BINARY,)}
 _RUN_PORTAL: Final[list[FrontendMessage | Malformed]] = [Describe("P", ""), Execute("", 0), _SYNC]
 _RUN_PORTAL_BYTES: Final = b"D\0\0\0\6P\0E\0\0\0\x09\0\0\0\0\0S\0\0\0\4"
-"""Most clients end each statement with these messages, so they are not decoded each time."""
+"""The bytes of Describe, Execute and Sync for the unnamed portal. Most statements end with them, so the parser matches
+them as a whole instead of decoding them.
+"""
 
 
 def _query(data: bytes, at: int, stop: int) -> FrontendMessage:
@@ -222,7 +224,7 @@ def _formats(data: bytes, at: int) -> tuple[tuple[int, ...], int]:
 
 
 def _bind(data: bytes, at: int, stop: int) -> FrontendMessage:
-    """Decode Bind, which comes with nearly every statement. The usual formats are recognized without a call."""
+    """Decode a Bind message. The most common format codes have shortcuts, because nearly every statement has a Bind."""
     middle = data.index(0, at, stop)
     end = data.index(0, middle + 1, stop)
     portal = data[at:middle].decode()

@@ -1,1 +1,1 @@
-"""The real environment of a node: event loop, disks, sockets, gRPC and command line."""
+"""The server process: it gives a node a real event loop, disks, sockets and gRPC, and has the `start` command."""

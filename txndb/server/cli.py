@@ -1,6 +1,7 @@
-"""The command `start`, and `python -m txndb.server`. `txndb.shell.cli` puts all commands into one program.
+"""The `txndb start` command, and the entry point of `python -m txndb.server`.
 
-Heavy imports happen inside the commands: `txndb --help` answers at once, and a node loads only what it runs.
+`txndb.shell.cli` combines these commands with all others into the `txndb` program. Heavy imports happen inside the
+commands, so that `txndb --help` answers at once and a node loads only the modules that it uses.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ COMMANDS: Final[Commands] = {
 
 
 def fail(message: str, exit_code: int) -> NoReturn:
-    """End the command: one clear line on standard error, and the exit code."""
+    """Print `message` on standard error and exit the process with `exit_code`."""
     click.echo(f"txndb: {message}", err=True)
     sys.exit(exit_code)
 
 
 def require_node_platform() -> None:
-    """End the command if this platform cannot run a node. Call it before importing a node's modules."""
+    """Exit with an error message if this platform cannot run a node. Call it before importing a node's modules."""
     from txndb.errors import StoreError
     from txndb.platform import check_nodes_can_run
 
@@ -195,5 +196,5 @@ def server() -> None:
 
 
 def main() -> None:
-    """Run `python -m txndb.server`, which processes started by txndb itself use."""
+    """Run the command line of `python -m txndb.server`, which txndb uses to spawn nodes as subprocesses."""
     server.main(args=sys.argv[1:], prog_name="python -m txndb.server")

@@ -1,8 +1,9 @@
 """The options of a node (addresses, data directory, time source), which are checked before anything is opened.
 
-An address is HOST:PORT, or a port on loopback. Without a port, or with port 0, a free port is chosen and recorded in
-the data directory, so that a restarted node listens where its peers and clients expect it. Without the option at all,
-the well-known port is tried first.
+A listen address (`--sql`, `--rpc`, `--http`) is HOST:PORT, or just a port, which means loopback. For a host without a
+port, or with port 0, a free port is chosen and recorded in the data directory, so that a restarted node listens where
+its peers and clients expect it. If the option is omitted and no address is recorded, the default port (such as 7432 for
+SQL) is tried first.
 
 A listener that other machines can reach needs `--certs` or `--insecure`.
 """
@@ -61,7 +62,9 @@ class ServerConfig:
     settings: dict[str, str] = field(default_factory=dict)
     """This node's defaults for session parameters."""
     stop_with_stdin: bool = False
-    """Stop when standard input ends: a node then never outlives the program that started it."""
+    """Whether the node stops when its standard input is closed, so that it cannot outlive the program that
+    spawned it.
+    """
     hold_version: int | None = None
     """The cluster version does not rise above this, so that a downgrade remains possible."""
     certs: Path | None = None
@@ -71,10 +74,16 @@ class ServerConfig:
     cache_bytes: int | None = None
     """The size of RocksDB's block cache. None derives it from the machine's memory."""
     init: bool = False
-    """Whether an empty node bootstraps the cluster once all nodes of `join` have reported that they are in none."""
+    """`--init`: whether this node, if it has no data, creates the cluster. It does so once all nodes in `join` have
+    reported that they do not belong to a cluster yet.
+    """
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
-        """Return the three listeners, using the recorded addresses as defaults. Raise `ConfigError` for a bad one."""
+        """Return the addresses to listen on for "sql", "rpc" and "http".
+
+        `remembered` holds the addresses of the previous run, which serve as defaults. Raise `ConfigError` if an address
+        is invalid, or if other machines could reach it and neither `--certs` nor `--insecure` was given.
+        """
         found = {name: self._listener(name, remembered.get(name)) for name in DEFAULT_PORTS}
         if self.insecure and self.certs:
             raise ConfigError("--certs and --insecure cannot be used together")
@@ -107,8 +116,10 @@ class ServerConfig:
 
 
 def stable_ports() -> list[int]:
-    """Return candidate listening ports below the ephemeral range. Inside that range, an outgoing connection could
-    take the port while the node is stopped.
+    """Return 32 random ports to try listening on, all below the system's ephemeral port range.
+
+    A node keeps its ports across restarts, and an ephemeral port could be taken by an outgoing connection while the
+    node is stopped.
     """
     return random.SystemRandom().sample(range(10_000, 15_000), 32)
 
@@ -135,7 +146,7 @@ def parse_advertise(text: str) -> str:
 
 
 def parse_locality(text: str) -> dict[str, str]:
-    """Parse "region=eu,zone=a"; the order is kept, outermost first."""
+    """Parse a `--locality` value such as "region=eu,zone=a" into a dict in the same order, widest level first."""
     locality: dict[str, str] = {}
     for part in filter(None, text.split(",")):
         key, equals, value = part.partition("=")
@@ -186,7 +197,7 @@ def parse_cache(text: str) -> int:
 
 
 def parse_processes(text: str) -> int | None:
-    """Parse the number of `--processes`. None stands for one process for each core."""
+    """Parse the value of `--processes`. Return None for "auto", which means one process for each core."""
     if text != "auto" and not (text.isdecimal() and len(text) < 9 and 1 <= int(text) <= PROCESSES_MAX):
         raise ConfigError(f"--processes {text}: expected auto, or a number from 1 to {PROCESSES_MAX}")
     return None if text == "auto" else int(text)

@@ -1,15 +1,17 @@
-"""A node inside this process: its own thread, its own event loop, no listener.
+"""Runs a single node inside the application's process, on its own thread and event loop, without listening on a port.
 
     Program thread                       node thread
     driver --- one end of a socketpair   PgServer.attach(other end) -> Session -> ranges
 
-The driver uses pgwire over the pair as it would over a socket, so embedded and remote behave alike; nothing
-listens, and the node has no peers (`NoPeers`). Memory: engine and log in memory. Directory: the same files as a node
-started by `txndb start`, locked in the same way, so a program and a server never share one. Only a result
-that columnar copies have computed bypasses the pair (`txndb.client.handover`).
+The driver speaks pgwire over the socket pair, so an embedded database behaves like a remote one. Only results computed
+by DuckDB from columnar copies bypass the sockets (`txndb.client.handover`).
 
-Invariants: 1. `open_embedded` returns after the node serves, or raises the start-up error. 2. `close` is idempotent,
-ends every connection, waits for the disk, and runs at interpreter exit if the program forgot it.
+Without a path, the engine and the Raft log are in memory. With a path, the node uses the same files and the same lock
+as `txndb start`, so a program and a server cannot have one directory open at the same time.
+
+Invariants:
+1. `open_embedded` returns once the node can serve, or raises the start-up error.
+2. `close` is idempotent, ends every connection and waits for pending disk writes. It also runs at interpreter exit.
 """
 
 from __future__ import annotations
@@ -80,7 +82,7 @@ class Embedded:
         self._thread = threading.Thread(target=self._run, name="txndb-embedded", daemon=True)
 
     def start(self) -> None:
-        """Run the node; returns when it serves."""
+        """Start the node's thread and block until the node can serve. Raise its start-up error, if there is one."""
         self._thread.start()
         self._started.wait()
         if self._error is not None:
@@ -105,7 +107,7 @@ class Embedded:
         return ours
 
     def close(self) -> None:
-        """End connections, write everything, stop the thread."""
+        """Close all connections, finish pending disk writes, and stop the node's thread."""
         with self._closing:
             if self._loop is not None and self._stop is not None and self._thread.is_alive():
                 with contextlib.suppress(RuntimeError):  # the loop may just have ended by itself
@@ -157,7 +159,7 @@ class Embedded:
             await self._stop.wait()
 
     async def _close_connections(self) -> None:
-        """Close the connections that were still waiting when the node stopped."""
+        """Close the SQL connections that are still open after the node has stopped."""
         if self._pg is not None:
             await self._pg.close()
 
@@ -168,7 +170,9 @@ class Embedded:
         return await Node.open(environment, NodeOptions())
 
     def _on_fatal(self, error: BaseException) -> None:
-        """Stop the node but not the program, whose connections fail with an error."""
+        """Handle a fatal error by stopping the node instead of exiting the host program, whose connections
+        then fail.
+        """
         self._event(f"fatal: {error}; the embedded node stops")
         self._error = error
         if self._loop is not None and self._stop is not None:

@@ -1,8 +1,8 @@
-"""The real implementation of `txndb.cluster.environment.Environment`.
+"""The real implementation of `txndb.cluster.environment.Environment`: a node's clock, disk, network and randomness.
 
-It has two workers: one for the Raft log, whose syncs every write waits for, and one for the engine, whose syncs may be
-long. Engine and log are either RocksDB and files, or both in memory without workers, because a log that outlived its
-engine could not be opened (P7).
+The Raft log and the storage engine each have their own I/O thread, so that the log's syncs, which every write waits
+for, never queue behind a slow sync of the engine. Either both are on disk, or both are in memory and need no threads.
+They cannot be mixed, because a node whose log survived a restart without its engine cannot start (P7).
 """
 
 from __future__ import annotations
@@ -58,7 +58,10 @@ def stderr_event(message: str) -> None:
 
 
 def end_process(error: BaseException) -> None:
-    """Exit immediately. The disk may not hold what was written, so the node must send nothing more."""
+    """Log a fatal error and exit at once, without cleanup.
+
+    After an error such as a failed sync, the node's writes may not be on disk, so it must not send any further message.
+    """
     stderr_event(f"fatal: {error or type(error).__name__}; the node stops")
     os._exit(EXIT_FATAL)
 
@@ -66,10 +69,11 @@ def end_process(error: BaseException) -> None:
 def exception_handler(
     fatal: Callable[[BaseException], None],
 ) -> Callable[[asyncio.AbstractEventLoop, dict[str, Any]], None]:
-    """Return the event loop's handler for uncaught exceptions.
+    """Return the event loop's handler for uncaught exceptions, which logs them and passes the serious ones to `fatal`.
 
-    An exception is fatal if it comes from a callback or indicates corrupt state, because no step may follow a
-    half-finished one (rule P1 for a failed write). Any other exception ends only its connection or unawaited task.
+    An exception is fatal if it indicates a storage failure, corruption or a bug, or if it escaped from a plain loop
+    callback. Such a callback may have left the node's state half updated, so the node must not continue (rule P1, for a
+    failed write). Any other exception ends only the connection or task that raised it.
     """
 
     def handle(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -139,7 +143,7 @@ class RealEnvironment:
         return RocksEngine(str(self._data.engine_path), self.fatal, cache_bytes)
 
     def open_scratch(self) -> Scratch:
-        """Open a temporary file. The worker for such files starts with the first one."""
+        """Open a temporary file for spilling. The first call starts the I/O thread that all such files share."""
         if self._scratch_io is None:
             self._scratch_io = ThreadIo("txndb-scratch")
             self._workers += (self._scratch_io,)

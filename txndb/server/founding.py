@@ -19,7 +19,7 @@ from txndb.server.config import ConfigError
 METHOD: Final = "founding"
 EMPTY: Final = b"empty"
 FOUNDER: Final = b"founder"
-"""An empty node's replies to a probe: FOUNDER if it has `--init`, and otherwise EMPTY."""
+"""The replies of a node without data when asked for its state: FOUNDER if it was started with `--init`, else EMPTY."""
 
 
 async def should_bootstrap(transport: Transport, others: Sequence[str], event: Callable[[str], None]) -> bool:

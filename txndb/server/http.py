@@ -1,7 +1,7 @@
-"""The HTTP listener: /healthz, /metrics (Prometheus text format), /status (JSON), and the console.
+"""The HTTP listener: /healthz, /metrics (Prometheus text format), /status (JSON), and the web console.
 
-starlette routes, uvicorn serves, inside the node's own event loop and without uvicorn's signal handlers. Both cost
-3 MB and 40 ms (measured), so they are imported here, after the node's data are open.
+It is a starlette application that uvicorn serves on the node's own event loop, without uvicorn's signal handlers.
+Importing the two libraries costs 3 MB and 40 ms, so this module is imported only after the node has opened its data.
 """
 
 from __future__ import annotations
@@ -50,7 +50,9 @@ _HEADERS: Final = {
 
 
 class HttpSource:
-    """The callbacks that provide the pages' data. The node's start-up supplies them."""
+    """The callbacks from which the HTTP pages get the node's health, status and metrics. `txndb.server.main` supplies
+    them.
+    """
 
     def __init__(
         self,
@@ -68,12 +70,17 @@ class HttpSource:
         self.metrics = metrics
         self.warnings: Callable[[], list[str]] = list
         self.metrics_by_node: Callable[[], Awaitable[dict[NodeId, dict[str, float]]]] | None = None
-        """On a machine with several processes, this replaces `metrics`."""
+        """Returns the metrics of all node processes of this machine. If it is set, /metrics uses it instead of
+        `metrics`.
+        """
 
 
 class _Collector:
-    """Exposes metrics to Prometheus, with the label `node` for any node but 0. A name that ends in _total is a
-    counter."""
+    """A Prometheus collector for metric values that are given by node id.
+
+    Each value gets a `node` label, unless the only id is 0, which stands for a single-process server. A name that ends
+    in _total is exported as a counter, and any other as a gauge.
+    """
 
     def __init__(self, by_node: Mapping[NodeId, dict[str, float]]) -> None:
         self._by_node = by_node
@@ -211,7 +218,7 @@ class HttpServer:
         self._task: asyncio.Task[None] | None = None
 
     async def start(self, host: str, port: int) -> int:
-        """Listen; returns the port. Raises `OSError` when the address cannot be bound."""
+        """Start listening and return the bound port. Raise `OSError` if the address cannot be bound."""
         authenticator = self._authenticator
         certificates = self._certificates
         app: ASGIApp = make_app(self._source, is_loopback(host) and certificates is None)

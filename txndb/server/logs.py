@@ -20,13 +20,18 @@ def one_line(text: str) -> str:
 
 
 def quoted(text: str) -> str:
-    """Quote text as a JSON string, so that it cannot pose as the next field."""
+    """Truncate text and quote it as a JSON string, so that a client cannot forge further key=value fields in a log
+    line.
+    """
     return json.dumps(text[:QUOTED_CHARS_MAX], ensure_ascii=False)
 
 
 class LineFormatter(logging.Formatter):
-    """A `logging` formatter that writes one line per event. A traceback keeps its lines, but none looks like an
-    event."""
+    """A `logging` formatter that escapes control characters, so that each message takes one line.
+
+    A traceback still takes several lines. Those that start with a digit are indented, so that they cannot be mistaken
+    for a log entry, which starts with a timestamp.
+    """
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         return one_line(super().formatMessage(record))

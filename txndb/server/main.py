@@ -57,9 +57,11 @@ EXIT_CANNOT_START: Final = 1
 EXIT_INTERRUPTED: Final = 130
 SWITCH_INTERVAL_S: Final = 0.0005
 THREADS_PAUSE_S: Final = 0.00001
-"""How long the event loop sleeps to let worker threads run. A loop that releases the GIL only for socket calls takes
-it back before a waiting thread has woken. That also restarts the thread's switch interval, so it can wait for many
-turns. Any real sleep lets it in.
+"""How long the event loop's thread sleeps to let worker threads acquire the GIL.
+
+A busy loop releases the GIL only during socket calls, and takes it back before a waiting thread has woken up. Each such
+release also restarts the waiter's switch interval, so the thread can starve for many loop iterations. Even a very short
+sleep prevents that.
 """
 DECOMMISSION_GRACE_S: Final = 1.0
 
@@ -79,7 +81,7 @@ class ReadyInfo(msgspec.Struct, frozen=True):
     start_s: float
     secured: bool = False
     nodes: tuple[int, ...] = ()
-    """With --processes, the nodes of all processes."""
+    """With --processes, the node ids of all processes on this machine."""
 
     def line(self) -> str:
         nodes = f"nodes {' '.join(map(str, self.nodes))}" if len(self.nodes) > 1 else f"node {self.node}"
@@ -90,7 +92,10 @@ class ReadyInfo(msgspec.Struct, frozen=True):
 
 
 class Parent(Protocol):
-    """The supervisor of a node that is one of several processes. It owns the SQL address."""
+    """A node's interface to the supervisor process that runs it under `--processes`.
+
+    The supervisor listens on the SQL address and passes accepted connections to its nodes.
+    """
 
     serves_http: bool
 
@@ -143,7 +148,7 @@ class NodeProcess:
         self._advice: asyncio.Task[None] | None = None
 
     async def start(self) -> ReadyInfo:
-        """Start everything; on an error everything already started is stopped again."""
+        """Start the node and its listeners. If a step fails, undo the earlier steps and re-raise the error."""
         try:
             return await self._start()
         except BaseException:
@@ -308,8 +313,11 @@ class NodeProcess:
         return await bind("http", listener, self._http.start)
 
     async def _to_join(self, node: Node, transport: ServerTransport, rpc: str) -> list[str]:
-        """Return the addresses through which the node joins or finds its cluster. With none, an empty node
-        bootstraps."""
+        """Return the addresses of other nodes to pass to `Node.start`, which contacts them to join or find the cluster.
+
+        An empty list makes a node without data create a new cluster. With `--init`, this first waits until the other
+        nodes have said whether a cluster already exists.
+        """
         from txndb.server import founding
 
         others = self._others(node, rpc)
@@ -337,7 +345,10 @@ class NodeProcess:
         return others
 
     def _advertised(self, rpc: str) -> str:
-        """Return --advertise, or else the listening address with this host's name in place of a wildcard."""
+        """Return the address at which other nodes should reach this one: `--advertise` if given, or else `rpc`.
+
+        A wildcard host such as 0.0.0.0 is replaced by this machine's host name.
+        """
         host, _, port = rpc.rpartition(":")
         given = self.config.advertise
         if given is not None:

@@ -1,4 +1,6 @@
-"""Makes the processes of one machine answer as one: a cancel request, the health check and the metrics cover all."""
+"""Lets the node processes of one machine (`--processes`) act as one server for cancel requests, /healthz
+and /metrics.
+"""
 
 from __future__ import annotations
 

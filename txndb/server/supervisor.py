@@ -1,13 +1,14 @@
 """Runs several nodes on one machine as one service: `txndb start --processes N`.
 
-The supervisor stores nothing and runs no SQL. It listens at the SQL address, and passes each new connection to the next
-ready worker (`txndb.server.worker`) in turn. The first worker listens at the HTTP address, and the others join it.
+Each node runs in a worker process (`txndb.server.worker`). The supervisor stores nothing and runs no SQL. It listens on
+the SQL address, and passes new connections to the ready workers in round-robin order. The first worker serves the HTTP
+address, and the other workers join the cluster through it.
 
 Invariants:
-1. No worker outlives the supervisor for longer than a graceful stop takes, even after SIGKILL.
-2. A worker that ends is restarted, unless it was decommissioned, its disk has failed, or the machine has not been ready
-   yet. In the last case the whole start fails with the worker's reason.
-3. When the machine stops, each worker serves its ranges until the clients of all have left.
+1. If the supervisor dies, even by SIGKILL, all workers shut down gracefully.
+2. A worker that exits is restarted, unless it was decommissioned or had a fatal error such as a disk failure. If it
+   exits before all workers have first become ready, the whole start fails with that worker's error.
+3. During shutdown, each worker keeps serving its ranges until the clients of all workers have disconnected.
 """
 
 from __future__ import annotations
@@ -50,7 +51,9 @@ from txndb.server.worker import Status
 BACKLOG: Final = 1024
 RESTART_MIN_S: Final = 0.1
 RESTART_MAX_S: Final = 10.0
-"""The pause before a restart doubles up to this, while the worker keeps ending within this time."""
+"""The longest pause before a worker is restarted. The pause doubles after each exit, and is reset once the worker has
+run for longer than this.
+"""
 
 
 class Worker:
@@ -107,7 +110,9 @@ class Worker:
         self._on_change()
 
     def take(self, descriptor: int) -> bool:
-        """Pass a client's connection to the process, and return whether it can take one."""
+        """Send a client's socket descriptor to the worker process. Return False if the worker is not ready or the send
+        fails.
+        """
         if self.ready is not None and self._channel is not None:
             with suppress(OSError):
                 return socket.send_fds(self._channel, [b"c"], [descriptor]) > 0
@@ -243,8 +248,10 @@ class Supervisor:
         )
 
     def _config_of(self, worker: Worker, shared: ServerConfig, rpc: Listener) -> ServerConfig:
-        """Return a worker's configuration. Process N listens N - 1 ports above those that --rpc and --advertise name,
-        or else at a free port.
+        """Return one worker's configuration, with its own data directory and RPC address.
+
+        Process N adds N - 1 to the ports of --rpc and --advertise: with `--rpc 7433`, process 3 listens on 7435. If no
+        port was given, it uses a free one.
         """
         offset = worker.number - 1
         if not offset:

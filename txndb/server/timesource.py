@@ -1,16 +1,17 @@
-"""Real time: the wall clock, a monotonic clock that counts while suspended, and this node's own clock error.
+"""A node's real clocks: the wall clock, a monotonic clock, and a bound on the wall clock's error.
 
-Three sources of the error (rule T1):
-- `fixed:US` – the operator vouches for a bound in microseconds.
-- `kernel` – `adjtimex(2)`: the kernel's `maxerror`, which its time daemon keeps and which grows by 500 ppm between
-  updates. Where the kernel does not say that it is synchronised there is no bound: `UNBOUNDED_US`.
-- `auto` (default) – zero while every member runs on one host, hence on one clock; `leave_host()` is called before a
-  member on another host is admitted, and from then on it is `kernel`.
+`Clock.within_bound` checks that bound against the cluster's maximum clock error (rule T1). `--clock` chooses its
+source:
 
-Invariants: 1. `monotonic_us` never steps and counts suspended time. 2. A source never reports less than the error it
-can vouch for: not knowing is `UNBOUNDED_US`, never zero.
+- `fixed:US`: the operator guarantees a bound in microseconds.
+- `kernel`: the `maxerror` of `adjtimex(2)`, which the time daemon maintains and which grows by 500 ppm between updates.
+  If the kernel reports an unsynchronized clock, the error is `UNBOUNDED_US`.
+- `auto` (default): zero while all nodes run on one host and so share a clock. `leave_host()` is called before a node on
+  another host is admitted, and switches to `kernel`.
 
-`Clock.within_bound` compares the error with the cluster's bound. Driven by the clock of one node.
+Invariants:
+1. `monotonic_us` never jumps when the wall clock is set, and keeps counting while the machine is suspended.
+2. The error is never understated: an unknown error is reported as `UNBOUNDED_US`, not as zero.
 """
 
 from __future__ import annotations

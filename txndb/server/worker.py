@@ -1,7 +1,8 @@
-"""A node that runs under `txndb.server.supervisor`: `python -m txndb.server.worker SOCKET`.
+"""The entry point of a node process that `txndb.server.supervisor` starts: `python -m txndb.server.worker SOCKET`.
 
-It reads its configuration from standard input, and stops when that ends. It writes one `Status` a line to standard
-output. SQL clients arrive as file descriptors on the socket, so the node sees their own addresses and does their TLS.
+It reads its configuration from standard input, and stops when standard input is closed. It reports to the supervisor on
+standard output, with one JSON `Status` per line. The supervisor passes it the file descriptors of accepted SQL
+connections over SOCKET, so the node sees the clients' real addresses and handles TLS itself.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ class Status(msgspec.Struct, frozen=True, omit_defaults=True):
     """A status message from a worker to its supervisor. One field is set."""
 
     rpc: str = ""
-    """The worker has locked its directory, and peers reach it at this address."""
+    """The address at which peers reach the worker. It is sent once the worker has locked its data directory and is
+    listening.
+    """
     ready: ReadyInfo | None = None
     is_stopping: bool = False
     is_drained: bool = False

@@ -21,7 +21,10 @@ def _unless_null(process: Process) -> Process:
 
 
 def _cast_when_bound(kind: type[Any]) -> type[Any]:
-    """Make a type render a cast: a str and None are sent without a type, which the server cannot always infer."""
+    """Return a subclass of a SQLAlchemy type whose bound parameters get an explicit cast, such as `::VARCHAR`.
+
+    The driver sends str and None without a type, and the server cannot always infer one.
+    """
     return type(f"Cast{kind.__name__}", (kind,), {"render_bind_cast": True})
 
 

@@ -1,6 +1,6 @@
-"""The driver's connections and cursors as SQLAlchemy's pools hold them.
+"""Adapts the driver's connections and cursors for SQLAlchemy's connection pools.
 
-An engine for asyncio calls them like blocking ones, in a greenlet that may await.
+An asyncio engine calls the same synchronous methods, inside a greenlet from which they can await.
 """
 
 from __future__ import annotations
@@ -130,5 +130,5 @@ class AwaitingConnection(PooledConnection, AdaptedConnection):
         await_(self._session.close())
 
     def terminate(self) -> None:
-        """Close where nothing can be awaited, as in the garbage collector."""
+        """Close the connection without awaiting, for callers such as the garbage collector that cannot await."""
         finish(self._session.close(BLOCKING))

@@ -1,6 +1,6 @@
-"""The dialects: PostgreSQL's, over txndb's drivers.
+"""SQLAlchemy dialects for txndb's blocking and asyncio drivers, derived from the PostgreSQL dialect.
 
-Their name stays "postgresql", by which Alembic, `postgresql_where=` and `with_variant` find what applies.
+Their `name` stays "postgresql", so that Alembic, `postgresql_where=` and `with_variant` treat them as PostgreSQL.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ _NETWORK_OIDS: Final = (650, 869)
 
 
 class _EmbeddedNodes:
-    """Keeps an engine's embedded database open while connections come and go: all of them reach the same one."""
+    """Keeps an engine's embedded database running even while its pool has no connections, so that all connections share
+    it.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -48,8 +50,9 @@ class _EmbeddedNodes:
                 self._dialers.popitem()[1].close()
 
     def release_later(self) -> None:
-        """Release the nodes in another thread. The garbage collector calls this, perhaps in the node's own thread or
-        under the dialers' lock."""
+        """Run `release` in a new thread. The garbage collector may call this in the node's own thread or while a lock
+        is held, where stopping the node would deadlock.
+        """
         if self._dialers:
             threading.Thread(target=self.release, name="txndb-release").start()
 

@@ -1,7 +1,7 @@
 """Retries of SQLAlchemy's transactions, by the rules of `txndb.client.retry`.
 
-All attempts use one connection of the pool, where the server preserves the transaction's age. Each gets a new session,
-so that no object retains the changes of a failed attempt.
+Attempts reuse one pooled connection, so that the transaction keeps its priority in lock conflicts. Each attempt gets a
+new ORM session, so that no object retains the changes of a failed attempt.
 """
 
 from __future__ import annotations

@@ -10,7 +10,9 @@ from typing import Protocol
 
 
 class File(Protocol):
-    """An open file; one descriptor serves a segment from creation to seal (rule P1)."""
+    """An open file. A Raft log segment is written and synced through one descriptor, from its creation until it is full
+    (rule P1).
+    """
 
     def pwrite(self, data: bytes, offset: int) -> None:
         """Write all of `data` at `offset` or raise `OSError` (a short write is an error)."""

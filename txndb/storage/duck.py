@@ -1,8 +1,10 @@
-"""An embedded DuckDB, which holds a node's columnar copies. Importing this module takes about half a second.
+"""An embedded DuckDB, which holds a node's columnar copies of tables for analytical queries.
 
-Nothing here is durable: the database has no log, and its directory is emptied when it is opened. DuckDB starts no
-threads, so a statement runs on the thread that calls it. It loads no extension, and can touch no file outside of that
-directory (rule V6). Its optimizer runs only the passes on an allow-list (rule V7).
+Nothing here is durable: the database has no write-ahead log, and its directory is emptied when it is opened. DuckDB
+starts no threads, so a statement runs on the thread that calls it. For safety, it loads no extension and cannot access
+files outside its directory (rule V6), and its optimizer runs only an allow-list of tested passes (rule V7).
+
+Importing this module takes about half a second.
 """
 
 from __future__ import annotations
@@ -87,7 +89,7 @@ class DuckDatabase:
         self._connection.execute("SET enable_external_access = false; SET lock_configuration = true")
 
     def connect(self) -> DuckConnection:
-        """Return a connection for one call. This does not block."""
+        """Return a new connection that is good for one `query`, `write` or `checkpoint` call. This does not block."""
         try:
             return DuckConnection(self._connection.cursor())
         except duckdb.Error as error:
@@ -101,7 +103,10 @@ class DuckDatabase:
 
 
 class DuckConnection:
-    """A single-use connection, which closes after one call. `inputs` are Arrow tables that statements read by name."""
+    """A single-use DuckDB connection, which closes after one call of `query`, `write` or `checkpoint`.
+
+    The `inputs` argument of a call maps names to Arrow tables, which its SQL can read as views of those names.
+    """
 
     def __init__(self, cursor: duckdb.DuckDBPyConnection) -> None:
         self._cursor = cursor
@@ -121,7 +126,10 @@ class DuckConnection:
             raise ColumnarStoreError(f"DuckDB cannot write: {_first_line(error)}") from error
 
     def checkpoint(self) -> None:
-        """Compress new rows and free the space of deleted ones, unless a running query may still read those."""
+        """Run DuckDB's CHECKPOINT, which compresses new rows and frees the space of deleted ones.
+
+        It is silently skipped if DuckDB refuses because a running query may still read the old rows.
+        """
         try:
             with self._cursor as cursor, suppress(duckdb.TransactionException):
                 cursor.execute("CHECKPOINT copies")
@@ -129,7 +137,10 @@ class DuckConnection:
             raise ColumnarStoreError(f"DuckDB cannot write: {_first_line(error)}") from error
 
     def query(self, statement: Statement, inputs: Mapping[str, Any], bytes_max: int) -> Any:
-        """Return the result as an Arrow table. An error's text is dropped, because it may show rows that are hidden."""
+        """Run a query and return its result as an Arrow table. Raise `ColumnarError` if that exceeds `bytes_max`.
+
+        DuckDB's error text is left out of the errors raised here, because it may quote rows that the user must not see.
+        """
         try:
             with self._cursor as cursor:
                 self._register(inputs)

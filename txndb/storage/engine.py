@@ -1,8 +1,8 @@
-"""The `Engine` protocol: an ordered map of bytes with atomic batches, which MVCC and range state live in.
+"""The `Engine` protocol: a node's ordered key-value store, which holds its MVCC data and the state of its ranges.
 
-Two implementations pass one conformance suite: `txndb.storage.memory` (SortedDict) and `txndb.storage.rocks`
-(RocksDB). Writes are atomic and ordered but durable only after `sync()`; after a crash an engine holds a prefix of
-its batches (rule P3).
+The two implementations, `txndb.storage.memory` (SortedDict) and `txndb.storage.rocks` (RocksDB), pass the same
+conformance tests. Write batches are atomic, but durable only after `sync()`. After a crash, an engine holds all batches
+up to some point and none after it (rule P3).
 """
 
 from __future__ import annotations
@@ -46,14 +46,17 @@ class WriteBatch:
 
 
 class Reader(Protocol):
-    """The read interface, which an `Engine` and a pinned view of one both implement."""
+    """The read interface of an `Engine`, which the cursors from `Engine.cursor` also implement."""
 
     def get(self, key: bytes) -> bytes | None:
         """The value at `key`."""
 
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs with start <= key < end, in order (descending with `reverse`). The view is pinned when the iterator
-        is made: later writes are not seen. Close it (or exhaust it) soon; it pins memory."""
+        """Iterate over the (key, value) pairs with start <= key < end, in key order, or descending with `reverse`.
+
+        The iterator does not see writes made after it was created. Exhaust or close it soon, because it holds on to
+        memory.
+        """
 
 
 class Engine(Reader, Protocol):
@@ -63,12 +66,17 @@ class Engine(Reader, Protocol):
     """If set, this is called after each batch."""
 
     def cursor(self, end: bytes) -> Reader:
-        """Return a reader that makes many short iterations below `end` cheaper, above all in ascending order. It is
-        valid only until the next write, and starting an iteration invalidates the previous one.
+        """Return a reader that is faster for a series of short scans of keys below `end`, especially in ascending
+        order.
+
+        It is valid only until the next write, and each call of its `iterate` invalidates the previous iterator.
         """
 
     def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
-        """Yield the first pair in each of one or more spans, or None for an empty one. Do not write while iterating."""
+        """For each (start, end) span, yield its first (key, value) pair, or None if it holds no keys.
+
+        `spans` must not be empty, and the engine must not be written to during the iteration.
+        """
 
     def write(self, batch: WriteBatch) -> None:
         """Apply a batch atomically; durable after the next `sync()`."""
@@ -80,13 +88,19 @@ class Engine(Reader, Protocol):
         """Write a consistent copy of the store into a new directory `path`."""
 
     def flush_memtables(self) -> None:
-        """Write memtables out, only right after a successful `sync()` with no write between (rule P3). Blocks."""
+        """Write the memtables to disk, and block until that is done.
+
+        Call it only right after a successful `sync()`, with no write in between, so that it never flushes unsynced
+        writes (rule P3).
+        """
 
     def needs_flush(self) -> bool:
         """Whether the write buffer has grown enough that the owner should `sync()` and `flush_memtables()`."""
 
     def is_behind(self) -> bool:
-        """Whether background work has piled up so far that the owner should hold new data back. Writes never wait."""
+        """Return whether compaction is so far behind that the caller should delay new writes. `write` itself never
+        stalls.
+        """
 
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
         """Roughly how many bytes the keys in [start, end) take."""

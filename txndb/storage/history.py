@@ -13,15 +13,19 @@ from txndb.storage.engine import Reader
 from txndb.storage.mvcc import WALK_MAX, decode_value, user_key
 
 PAIRS_MAX: Final = 2048
-"""The most pairs that one page examines, which takes a few milliseconds."""
+"""The most engine key-value pairs (row versions) that one call of `page` examines, which takes a few milliseconds."""
 
 Version = tuple[bytes, int, bytes | None]
 """A key, timestamp and value (None for a deletion). Versions are sorted by key, and then newest first."""
 
 
 class Period(msgspec.Struct, frozen=True, array_like=True):
-    """Selects versions above `since`, and with `whole` also the rows as of `since`. Versions of the span's first key
-    above `first_at` were in the previous page."""
+    """Selects the row versions that a backup reads: those with a timestamp above `since`.
+
+    With `whole`, it also selects the version of each row that was current at `since`. `first_at` resumes a scan in the
+    middle of one key's history: versions of the first key above it are skipped, because the previous page returned
+    them.
+    """
 
     since: int
     whole: bool
@@ -31,7 +35,10 @@ class Period(msgspec.Struct, frozen=True, array_like=True):
 def page(
     reader: Reader, start: bytes, end: bytes, at: int, period: Period, pairs_max: int
 ) -> tuple[list[Version], bytes, int]:
-    """Return a page of versions up to `at`, the next page's start key (b"" for none), and its `first_at`."""
+    """Read one page of the versions in [start, end) that `period` selects, with timestamps up to `at`.
+
+    Return the versions, the next page's start key (b"" after the last page), and the `Period.first_at` for that page.
+    """
     found: list[Version] = []
     high = data_span(start, end)[1]
     pairs = reader.iterate(data_key(start, min(at, period.first_at)), high)

@@ -35,34 +35,48 @@ from txndb.limits import SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX
 from txndb.storage.engine import PUT, Engine, Op, Reader, WriteBatch
 
 WALK_MAX: Final = 8
-"""The number of a key's versions to step over before the iterator seeks (a seek costs about as much as ten steps)."""
+"""How many unneeded versions of one key a scan steps over before it seeks past them. A seek costs about ten steps."""
 SCAN_EXAMINED_MAX: Final = 65_536
-"""The most pairs that one page examines, so that a selective predicate does not block the event loop."""
+"""The most row versions that a scan examines per page, so that a filter that rejects most rows cannot block the event
+loop.
+"""
 LOOK_EVERY: Final = 16
-"""The number of pairs between checks of a page's deadline. A check costs a fifth of a pair, and filtering one row may
-cost a millisecond."""
+"""A scan checks its deadline once per this many row versions.
+
+A check costs a fifth of reading one version, so it is not made every time. It cannot be rare either, because filtering
+a single row may take a millisecond.
+"""
 
 TOMBSTONE: Final = b""
 _ESCAPE: Final = b"\x00"
 _LATEST: Final = b"\x00" * 8
 _AFTER_VERSIONS: Final = b"\x02"
-"""Replaces the last byte (01) of a key's terminator, to sort after all its versions and before the next key."""
+"""Turns a key's prefix into a seek target just past its versions.
+
+An encoded user key ends with the bytes 00 01, followed by the timestamp. Replacing 01 with this byte gives a key that
+sorts after all of those versions, and before the next user key.
+"""
 
 PAGE_ROWS_MAX: Final = 256
-"""The most pairs that `page` examines, which takes a fraction of a millisecond."""
+"""The default number of row versions that one call of `page` examines, which takes a fraction of a millisecond."""
 
 Predicate = Callable[[bytes, bytes], bool]
 
 Take = Callable[[bytes, DecodedColumns], int]
-"""A function that consumes the values of visible rows in key order, joined into one array
-(`txndb.encoding.rows.join_rows`), along with that page's cache of decoded columns. It returns an upper bound on the
-size of the result so far.
+"""The callback that feeds one page of a scan to a `ScanReducer`, and returns an upper bound on the result's size so
+far.
+
+Its arguments are the page's rows in key order, packed into one byte string by `txndb.encoding.rows.join_rows`, and a
+cache of the columns already decoded from them.
 """
 
 
 class ScanReducer(msgspec.Struct, frozen=True):
-    """Reduces a scan's values to a result. `start` returns two functions: one consumes values, and the other produces
-    the result. At most `rows_max` rows are consumed at once."""
+    """Computes one result, such as an aggregate, from the rows of a scan, so that the rows need not be returned.
+
+    `start()` returns two functions. The first is called with each page of at most `rows_max` rows, and the second then
+    returns the encoded result.
+    """
 
     start: Callable[[], tuple[Take, Callable[[], bytes]]]
     rows_max: int = PAGE_ROWS_MAX
@@ -124,7 +138,7 @@ def versions(writes: Sequence[tuple[bytes, bytes | None]], ts: int) -> list[Op]:
 
 
 def write_all(batch: WriteBatch, writes: Sequence[tuple[bytes, bytes | None]], ts: int) -> None:
-    """Add the operations of `versions` to a batch."""
+    """Add a version at `ts` to `batch` for each (key, value) in `writes`. A value of None writes a tombstone."""
     ops = versions(writes, ts)
     batch.add(ops, sum([len(key) + len(value) for _, key, value in ops]))
 
@@ -154,8 +168,11 @@ def get(reader: Reader, key: bytes, ts: int = TIMESTAMP_MAX) -> tuple[bytes | No
 def get_all(
     engine: Engine, keys: Sequence[bytes], ts: int, bytes_max: int
 ) -> tuple[list[bytes | None], int] | None:
-    """Return the values of keys at `ts` and the newest version among them, tombstones included. Return None as soon as
-    the values exceed `bytes_max`."""
+    """Read several keys at `ts`. Return their values (None if absent) and the highest timestamp among the versions
+    read.
+
+    That timestamp includes tombstones. Return None instead if the values together exceed `bytes_max`.
+    """
     suffix = b"\x01" + (TIMESTAMP_MAX - ts).to_bytes(8, "big")
     spans = [
         ((raw := DATA + key.replace(b"\x00", b"\x00\xff") + b"\x00") + suffix, raw + _AFTER_VERSIONS)
@@ -194,17 +211,20 @@ def scan(
     is_over: Callable[[], bool] = lambda: False,
 ) -> ScanPage:
     """Return a page of the rows visible at `ts` with start <= key < end, in key order or descending with `reverse`.
-    It ends after `limit` rows, at `bytes_max` of keys and values (at least one row is returned), after `examined_max`
-    pairs, or when `is_over` says so, which is asked after every few pairs. `predicate(key, value)` filters the rows;
-    rejected ones count as examined only.
+
+    The page ends after `limit` rows, after `bytes_max` bytes of keys and values, after examining `examined_max`
+    versions, or when the deadline check `is_over()` returns True. A row larger than `bytes_max` is still returned. Rows
+    that `predicate(key, value)` rejects are left out, but count as examined.
     """
     scan_page = _scan_reverse if reverse else _scan_forward
     return scan_page(reader, start, end, ts, predicate, (limit, bytes_max, examined_max, is_over))
 
 
 class JoinedPage(msgspec.Struct, gc=False):
-    """A page of visible rows up to the key `end`, joined into one array. `newest` is the highest timestamp among the
-    visible versions, including tombstones.
+    """The values of one page of visible rows, packed into one byte string by `txndb.encoding.rows.join_rows`.
+
+    The page covers the keys before `end`. `newest` is the highest timestamp among the visible versions, including
+    tombstones.
     """
 
     rows: bytes
@@ -213,7 +233,10 @@ class JoinedPage(msgspec.Struct, gc=False):
 
 
 def page(reader: Reader, start: bytes, end: bytes, ts: int, pairs_max: int = PAGE_ROWS_MAX) -> JoinedPage:
-    """Return the first rows of [start, end) visible at `ts`, up to about `pairs_max` pairs or `SCAN_PAGE_BYTES_MAX`."""
+    """Return the values of the first rows of [start, end) that are visible at `ts`, packed into one byte string.
+
+    The page ends after examining about `pairs_max` versions, or at about `SCAN_PAGE_BYTES_MAX` bytes.
+    """
     low, high = data_span(start, end)
     stamp = _LATEST if ts >= TIMESTAMP_MAX else (TIMESTAMP_MAX - ts).to_bytes(8, "big")
     newest = b"\xff" * 8
@@ -257,7 +280,7 @@ def page(reader: Reader, start: bytes, end: bytes, ts: int, pairs_max: int = PAG
 
 
 PageBounds = tuple[int, int, int, Callable[[], bool]]
-"""A page's limits: rows, bytes, pairs examined, and a deadline check."""
+"""The limits of one scan page: the most rows, bytes and examined versions, and a function that says when time is up."""
 
 
 def _scan_forward(
@@ -334,7 +357,9 @@ def _scan_reverse(
     predicate: Predicate | None,
     bounds: PageBounds,
 ) -> ScanPage:
-    """Scan backwards. A key's versions then come oldest first, so its last visible version decides."""
+    """Implement `scan` in descending order. A key's versions then come oldest first, so the last one at or below `ts`
+    is used.
+    """
     limit, bytes_max, examined_max, is_over = bounds
     low, high = data_span(start, end)
     stamp = _LATEST if ts >= TIMESTAMP_MAX else (TIMESTAMP_MAX - ts).to_bytes(8, "big")
@@ -379,7 +404,11 @@ def _scan_reverse(
 
 
 def _newest_at(reader: Reader, raw: bytes, stamp: bytes) -> tuple[bytes | None, bytes]:
-    """Return (inverted timestamp, stored value) of the newest version not newer than `stamp`."""
+    """Find the newest version of one key at or below a timestamp, and return its encoded timestamp and stored value.
+
+    `raw` is the engine key without a timestamp, and `stamp` is the read timestamp in its inverted 8-byte encoding.
+    Return (None, TOMBSTONE) if there is no such version.
+    """
     for engine_key, stored in reader.iterate(raw + stamp, raw[:-1] + _AFTER_VERSIONS):
         return engine_key[-8:], stored
     return None, TOMBSTONE

@@ -58,7 +58,9 @@ OP_OVERHEAD_BYTES: Final = 48
 """The approximate overhead of a memtable entry (skip list node and sequence number)."""
 APPROXIMATE_PAIRS_MAX: Final = 10_000
 LOG_TOTAL_BYTES_MAX: Final = 1 << 40
-"""This is out of reach on purpose, because RocksDB would switch memtables itself above this total log size."""
+"""RocksDB's limit on the total size of its write-ahead log. It is set too high to reach, because at the limit RocksDB
+would switch memtables by itself, without the sync that must come first.
+"""
 BACKLOG_MAX: Final = {
     "rocksdb.num-immutable-mem-table": 3,
     "rocksdb.num-files-at-level0": 24,
@@ -137,7 +139,9 @@ class RocksEngine:
             yield (key, at.value()) if key is not None and key < end else None
 
     def _forward(self, at: RdictIter, start: bytes, options: ReadOptions) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate forwards. The `options` argument keeps the options alive for as long as `at`."""
+        """Yield pairs in ascending order from `start`. `options` is unused, but must be kept alive as long as the
+        iterator `at`.
+        """
         key = at.key
         value = at.value
         following = at.next
@@ -150,7 +154,11 @@ class RocksEngine:
     def _backward(
         self, at: RdictIter, start: bytes, end: bytes, options: ReadOptions
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate backwards. This checks `start` itself, as set_iterate_lower_bound (0.3.29) sets the upper bound."""
+        """Yield the pairs of [start, end) in descending order.
+
+        It compares each key with `start` itself, because in rocksdict 0.3.29 `set_iterate_lower_bound` wrongly sets the
+        upper bound.
+        """
         key = at.key
         value = at.value
         preceding = at.prev
@@ -221,7 +229,9 @@ class RocksEngine:
             self._switch_memtable()
 
     def _switch_memtable(self) -> None:
-        """Sync, then switch; the caller holds the lock, so that no write comes between (P3)."""
+        """Sync the write-ahead log, and then start a new memtable. The caller holds the lock, so no write comes in
+        between (P3).
+        """
         self.sync()
         try:
             self._db.flush(False)
@@ -268,10 +278,11 @@ class RocksEngine:
             self._unflushed_bytes = 0
 
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
-        """Return a span's size, which is exact for a small span.
+        """Return the size of the keys and values in [start, end), which is exact for up to APPROXIMATE_PAIRS_MAX keys.
 
-        Larger spans are estimated, because the binding has no GetApproximateSizes. Each table file counts by the
-        share of its key interval inside the span (keys read as fractions), the memtable by the same total share.
+        Larger spans are estimated, because rocksdict lacks GetApproximateSizes. Each SST file contributes its size
+        times the fraction of its key range that overlaps the span. The memtable is assumed to overlap by the same
+        fraction as all files together.
         """
         total = 0
         for count, (key, value) in enumerate(self.iterate(start, end)):
@@ -310,8 +321,10 @@ class RocksEngine:
 
 
 class _Cursor:
-    """A `Reader` that reuses one iterator, because making one costs more than a seek. A seek in turn costs as much as
-    eight steps, so it steps to the next start instead of seeking while recent starts have been close together.
+    """A `Reader` for many short scans, which reuses one RocksDB iterator because creating one costs more than a seek.
+
+    A seek in turn costs as much as eight `next` calls. So if recent scans have started close together, it tries to
+    reach the next scan's start with `next`, and seeks only if that fails.
     """
 
     def __init__(self, engine: RocksEngine, at: RdictIter, options: ReadOptions) -> None:
@@ -321,9 +334,13 @@ class _Cursor:
         self._options = options
         self._moves = at.key, at.value, at.next, at.seek
         self._passed = b"\xff"
-        """Every key before the iterator's position lies below this one."""
+        """An upper bound on the keys that the iterator has moved past. A scan that starts at or above it can be reached
+        by `next`.
+        """
         self._seeks = 0
-        """The number of seeks since stepping last reached a start."""
+        """How many scans in a row have needed a seek. After two, reaching the start with `next` is only tried
+        occasionally.
+        """
 
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         key, value, following, seek = self._moves

@@ -75,8 +75,10 @@ class CertificateChain:
         return self.key.private_bytes(encoding, PrivateFormat.PKCS8, serialization.NoEncryption())
 
     def load_into(self, context: ssl.SSLContext) -> None:
-        """Load this identity into a context. `ssl` reads keys only from files, so it gets a temporary one, encrypted
-        with a password that is never written."""
+        """Load this certificate chain and its key into a TLS context.
+
+        `ssl` reads keys only from files, so the key is written to a temporary file, encrypted with a random password.
+        """
         password = secrets.token_hex().encode()
         lock = serialization.BestAvailableEncryption(password)
         with (

@@ -1,4 +1,6 @@
-"""One end of a TLS connection, without I/O. The socket's owner remains in charge of waits, limits and probes."""
+"""TLS encryption for one end of a connection, on in-memory buffers. The caller does all socket I/O and handles
+timeouts.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +13,7 @@ HANDSHAKE: Final = b"\x16"
 POSTGRESQL: Final = "postgresql"
 """The name of PostgreSQL's protocol in ALPN."""
 NODE_NAME: Final = "txndb-node"
-"""The DNS name that makes a certificate a node's."""
+"""The DNS name that marks a certificate as belonging to a cluster node, rather than to a client."""
 _SHORT_NAMES: Final = {
     "commonName": "CN",
     "countryName": "C",

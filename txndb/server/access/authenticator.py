@@ -33,8 +33,9 @@ async def _find_no_role(name: str) -> None:
 class Authenticator:
     """Applies the pg_hba.conf rules, checks passwords and writes the audit log.
 
-    `secret` is the same on all nodes and unknown to unauthenticated clients. With `logs_successes`, successful logins
-    are logged too.
+    `secret` derives the fake SCRAM salt that is shown for a role without a password. It must be the same on all nodes
+    and unknown to unauthenticated clients, or the salt would reveal which roles exist. With `logs_successes`,
+    successful logins are logged as well as refused ones.
     """
 
     def __init__(
@@ -56,7 +57,11 @@ class Authenticator:
         self.refusals = 0
 
     async def method_for(self, client: Client, *, may_trust: bool = True) -> str:
-        """Return `trust` or `cert` if the client is authenticated, `password` if it must prove one, or raise 28000."""
+        """Return how pg_hba.conf says to authenticate a client, or raise 28000 if the client is refused.
+
+        `trust` and `cert` mean that no further proof is needed, and `password` that the client must still prove its
+        password. With `may_trust=False`, a `trust` rule is treated as `cert-or-scram`.
+        """
         rule = await self._rule_for(client)
         method = "cert-or-scram" if rule.method == "trust" and not may_trust else rule.method
         named = client.certified == client.user
@@ -95,7 +100,12 @@ class Authenticator:
         return Verifier(ITERATIONS, salt, bytes(32), bytes(32))
 
     async def check_password(self, client: Client, login: Login | None, *, proved: bool) -> None:
-        """Wait for the login throttle, then raise `WrongPassword` unless the password was proved and is valid."""
+        """Finish a password login: raise `WrongPassword` unless the role has an unexpired password and the client knows
+        it.
+
+        `proved` is the result of the caller's comparison with the SCRAM verifier. Success and failure alike first wait
+        for the login throttle.
+        """
         if login is None or login.verifier is None:
             reason = "the role has no password" if login else "no such role"
         else:

@@ -61,7 +61,10 @@ class MutualTls:
         return cls(new_node(authority, (), _FOR_EVER_DAYS), as_pem(authority.chain))
 
     def self_test(self) -> None:
-        """Perform a handshake with itself, and raise the `ssl.SSLError` that any other node would get."""
+        """Run an in-memory TLS handshake between this configuration's client and server contexts.
+
+        If the certificate is unusable, this raises the `ssl.SSLError` that a connection from another node would get.
+        """
         caller = Tunnel(self.dialling, NODE_NAME)
         listener = Tunnel(self.listening)
         caller.handshake(b"")

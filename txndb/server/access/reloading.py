@@ -11,8 +11,9 @@ from txndb.tls.text import FileError, stamp
 
 T = TypeVar("T")
 RETRY_S: Final = 1.0
-"""The delay before a failed load is retried. This is needed because unchanged files can become valid, as when a
-certificate's validity begins.
+"""The delay before files that failed to load are tried again, even if they have not changed.
+
+Unchanged files can become valid, for example when a certificate reaches the start of its validity period.
 """
 
 

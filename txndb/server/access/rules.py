@@ -42,7 +42,10 @@ class Client:
 
 @dataclass(frozen=True)
 class Rule:
-    """One line of pg_hba.conf. Names keep their quotes, because a quoted name is not a key word."""
+    """One line of pg_hba.conf.
+
+    Database and user names keep their double quotes, so that a role named `"all"` is not taken for the keyword `all`.
+    """
 
     encrypted: tuple[bool, ...]
     databases: list[str]

@@ -21,8 +21,10 @@ if TYPE_CHECKING:
 
 
 class Access:
-    """A node's certificates and rules. They load first, so that a bad file stops the start before anything is
-    created."""
+    """A node's TLS certificates and pg_hba.conf rules.
+
+    They are loaded at the very beginning of start-up, so that a bad file stops the node before it creates anything.
+    """
 
     def __init__(self, config: ServerConfig, event: Callable[[str], None]) -> None:
         self._event = event

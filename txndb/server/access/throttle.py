@@ -1,8 +1,9 @@
-"""Throttles password guessing.
+"""Slows down password guessing.
 
-After some failures, attempts for that role from that address are answered one at a time, with a growing delay. A
-correct password waits like a wrong one, or the delay would reveal the result; more connections gain nothing. A milder
-throttle applies to the whole address, against one password tried on many roles. Other addresses are never delayed.
+After three failed logins for one role from one address, further logins of that pair are answered one at a time, with a
+growing delay, so parallel connections do not help an attacker. A correct password is delayed like a wrong one, because
+a quick answer would reveal the result. A milder throttle covers all logins from an address, in case one password is
+tried on many roles. Other addresses are never delayed.
 """
 
 from __future__ import annotations

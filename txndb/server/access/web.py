@@ -1,7 +1,9 @@
-"""Authentication for the HTTP port of a secured node. Only /healthz is open, also without TLS, for probes.
+"""Authentication for the HTTP port of a node that runs with `--certs`.
 
-The monitoring token and certificate need no catalog, so metrics can be read while the cluster has no quorum. `trust`
-rules do not apply here, because a proxy on the node's machine would make every client local.
+Only /healthz needs neither a login nor TLS, so that health checks can reach it. /metrics and /status also accept the
+monitoring token or certificate. Those are checked without a role lookup in the catalog, so they work while the cluster
+has no quorum. `trust` rules of pg_hba.conf do not apply here, because a proxy on the node's machine would make every
+client look local.
 """
 
 from __future__ import annotations
@@ -37,7 +39,10 @@ def _unauthorized(why: str) -> Response:
 
 
 class WebLogin:
-    """Middleware that authenticates every request. A TLS connection has its `Tunnel` in the scope's state."""
+    """ASGI middleware that authenticates every HTTP request except /healthz.
+
+    It finds the connection's TLS session (a `Tunnel`) in `scope["state"]["tunnel"]`, and refuses requests without one.
+    """
 
     def __init__(self, pages: ASGIApp, authenticator: Authenticator, token: Callable[[], str]) -> None:
         self._pages = pages

@@ -1,14 +1,13 @@
-"""A node's data directory: its lock, and the files that it holds besides the log and the engine.
+"""A node's data directory: the lock that keeps other processes out, and the small files beside the log and RocksDB.
 
-    LOCK        flock(2)ed by the process that uses the directory, holds its pid
+    LOCK        locked with flock(2) by the process that uses the directory; holds its pid
     log/        the Raft log's segments
     engine/     RocksDB
-    addresses   JSON: where this node listened last
-    processes/  the other processes of this machine (`txndb.server.disk.machinedir`)
+    addresses   JSON: the addresses that this node last listened on
+    processes/  the data of this machine's other node processes (`txndb.server.disk.machinedir`)
 
-The kernel releases the lock however the process ends, so there is never a stale one to remove.
-
-Only the owner may read any of it: rows and password verifiers are not encrypted.
+The kernel releases the lock however the process ends, so there is never a stale lock to remove. Only the directory's
+owner may read its files, because rows and password verifiers are not encrypted.
 """
 
 from __future__ import annotations
@@ -51,7 +50,8 @@ class DataDir:
     def open(cls, path: Path) -> DataDir:
         """Create the directory if it is missing, and lock it.
 
-        Raise `StoreError` if another process has locked it, it holds foreign files, or it cannot be used.
+        Raise `StoreError` if another process has locked it, if it holds unrelated files instead of a node's data, if it
+        was marked as corrupt, or if it cannot be written.
         """
         try:
             must_not_be_foreign(path)
@@ -139,8 +139,11 @@ def read_addresses(directory: Path) -> dict[str, str]:
 
 
 def _make_private(path: Path) -> None:
-    """Remove all permissions of group and others. The directory itself may be a volume that another user owns, in which
-    case its subdirectories protect the data."""
+    """Remove all group and other permissions from the data directory and the node's files in it.
+
+    If another user owns the directory itself, as with a mounted volume, it is left as it is, and the permissions of its
+    subdirectories protect the data.
+    """
     ours = [path / name for name in sorted(_OURS - {"lost+found"})]
     for one in (path, *ours, *(path / "log").iterdir(), *(path / "engine").iterdir()):
         with suppress(FileNotFoundError):
@@ -177,7 +180,9 @@ def must_not_be_foreign(path: Path) -> None:
 
 
 def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Write a file so that a reader sees all of it or its old content; `StoreError` when that fails."""
+    """Replace a file atomically, so that a reader sees either the old or the new content. Raise `StoreError` on
+    failure.
+    """
     new = path.with_name(f"{path.name}.new")
     try:
         with open(new, "wb") as f:

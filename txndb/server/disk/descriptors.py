@@ -1,7 +1,8 @@
-"""The budget of a node's file descriptors.
+"""Divides the process's limit of open files among storage, other nodes and clients.
 
-Running out of descriptors during a write of the log or the engine is fatal (rule P1). So everything that a client can
-open is limited, and SQL connections get what remains of the process's limit.
+Running out of file descriptors while writing the Raft log or RocksDB is fatal to the node (rule P1). So descriptors are
+reserved for storage, every kind of client connection has a limit, and the limit for SQL connections is lowered to fit
+the remainder.
 """
 
 from __future__ import annotations
@@ -22,18 +23,23 @@ from txndb.limits import (
 from txndb.platform import raise_open_files_limit
 
 _ENGINE: Final = 300
-"""File descriptors for the tables that RocksDB keeps open (`txndb.storage.rocks`), those it is writing, and its logs.
+"""File descriptors for RocksDB: the SST files that it keeps open (`txndb.storage.rocks`) or is writing, and
+its logs.
 """
 _LOG: Final = 64
 """File descriptors for the segments of the Raft log."""
 _PROCESS: Final = 64
 """File descriptors for the interpreter, event loop, gRPC and listeners, which use about 30."""
 _PEERS: Final = 64
-"""Each peer needs two connections for frames and one for calls; this is enough for about twenty peers."""
+"""File descriptors for connections to about twenty other nodes. Each needs two connections for node-to-node messages
+and one for gRPC calls.
+"""
 FURTHER_PEERS: Final = 9_000
 """Extra file descriptors for up to a thousand peers, requested only if the hard limit allows."""
 _SPLICED: Final = 3
-"""A connection that is spliced to gRPC needs the caller's socket and both ends of the internal connection."""
+"""File descriptors for one incoming gRPC connection. The rpc port relays it to an internal gRPC server, which takes the
+accepted socket and both ends of the internal connection.
+"""
 
 RESERVED: Final = (
     _ENGINE
@@ -47,8 +53,10 @@ RESERVED: Final = (
 
 
 def fit(limits: NodeLimits, event: Callable[[str], None]) -> NodeLimits:
-    """Raise the process's soft limit as far as needed and allowed, and return `limits` with as many SQL connections as
-    fit. Raise `StoreError` if none fits."""
+    """Raise the process's soft limit of open files, and return `limits` with `connections` lowered to fit it.
+
+    Raise `StoreError` if the hard limit leaves no room for even one SQL connection.
+    """
     wanted = RESERVED + CANCELS_MAX + 2 * limits.connections  # as many again may be logging in
     files = raise_open_files_limit(wanted + FURTHER_PEERS)
     connections = min(limits.connections, (files - RESERVED - CANCELS_MAX) // 2)

@@ -1,9 +1,10 @@
-"""The real disk: one directory's files through positioned system calls, an implementation of `storage.disk`.
+"""Implements the `storage.disk` interface on a real directory, with `pread` and `pwrite`.
 
-A file keeps one descriptor from `create` or `open` to `close` (rule P1). Errors are the system's `OSError`s.
+A file keeps the same descriptor from `create` or `open` to `close` (rule P1). Failures are raised as plain `OSError`s.
 
-On Linux, new files are opened with O_DSYNC, so that a flush is one system call. After each call the worker needs the
-GIL again, and waits up to a switch interval for it while the event loop is busy.
+On Linux, new files are opened with O_DSYNC, so that writing and syncing take one system call instead of two. That
+matters because after each call the I/O thread must reacquire the GIL, which can take a whole switch interval while the
+event loop is busy.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Final
 from txndb.platform import WRITE_THROUGH, sync_data, sync_directory
 
 RESERVE_BYTES_MAX: Final = 1024**3
-"""At most this much is reserved for the engine's compactions, because RocksDB rewrites no more at a time."""
+"""The most disk space to reserve for RocksDB's compactions, which never rewrite more than this at a time."""
 RESERVE_AGE_S_MAX: Final = 0.25
 """The size of the engine's files is cached this long: the log checks free space whenever it grows, and there may be
 thousands of files."""
@@ -62,10 +63,10 @@ class OsFile:
 
 
 class OsDisk:
-    """The directory `path`, which is created (durably) when missing.
+    """A `Disk` for the files of the directory `path`, which is created and synced if it is missing.
 
-    `reserve_for` is a directory on the same file system whose owner rewrites its files before it deletes the old ones.
-    The space that this takes is not counted as free.
+    `reserve_for` is RocksDB's directory on the same file system. A compaction writes new files before it deletes the
+    old ones, so `free_bytes` subtracts that directory's size, up to `RESERVE_BYTES_MAX`.
     """
 
     def __init__(self, path: str, reserve_for: str = "") -> None:

@@ -1,18 +1,17 @@
-"""`IoExecutor`: one worker thread that runs blocking calls in order, off the event loop.
+"""The implementations of `IoExecutor`, which runs the blocking calls of the Raft log and the storage engine in order.
 
-It uses one thread and one queue instead of `concurrent.futures`. A flush costs a queue put, a future and one wake-up of
-the loop, and completions that accumulate while the loop is busy share a wake-up.
+`ThreadIo` runs them on one worker thread, off the event loop. It uses a plain queue instead of `concurrent.futures`, so
+a call costs only a queue put, a future and one wake-up of the loop. Calls that complete while the loop is busy share a
+wake-up. `InlineIo` is for an in-memory disk, where a thread would cost more than the work: it runs the call at once,
+and returns a completed future.
 
 Invariants:
 1. Calls run in the order of `run`, one at a time.
-2. Completions arrive on the loop's thread, in the same order.
-3. After `close()` returns every accepted call has run.
+2. Their results are delivered on the loop's thread, in the same order.
+3. After `close()` returns, every accepted call has run.
 
-`InlineIo` is the same contract for a disk in memory, where a worker would cost more than the work: the call runs at
-once, and its future is done when `run` returns.
-
-It does not retry, time out or cancel a call: a cancelled waiter leaves its call running (a write that was begun must
-end). Driven by the Raft log's and the engine's owners.
+Calls are never retried, timed out or canceled. If the waiting task is canceled, its call still runs, because a write
+that has begun must finish.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ _Done = tuple["asyncio.Future[Any]", Any, BaseException | None]
 
 
 class ThreadIo:
-    """The real `IoExecutor`."""
+    """An `IoExecutor` that runs blocking calls one at a time on its own worker thread."""
 
     def __init__(self, name: str) -> None:
         self._loop = asyncio.get_running_loop()
@@ -41,7 +40,7 @@ class ThreadIo:
         self._thread.start()
 
     def run(self, call: Callable[[], T]) -> asyncio.Future[T]:
-        """Queue a call; await the result."""
+        """Queue `call` for the worker thread, and return a future for its result."""
         if self._closed:
             raise RuntimeError("the I/O worker is closed")
         future: asyncio.Future[T] = self._loop.create_future()

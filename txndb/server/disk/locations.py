@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 class DirectoryLocation:
-    """The `Location` of a directory. Only the owner may read the files and directories that it creates."""
+    """A backup `Location` in a local directory. Only the owner may read the files and directories that it creates."""
 
     def __init__(self, path: Path) -> None:
         self.address = str(path)

@@ -1,11 +1,11 @@
-"""The data directory of a machine with several processes.
+"""The layout of a data directory that several node processes share (`txndb start --processes N`).
 
-    (the directory itself)       the data of process 1, so a single node's directory can gain processes
+    (the directory itself)       the data of process 1, so that processes can be added to a single node's directory
     processes/machine            the machine's id
-    processes/N/                 the data of process N, from 2
-    processes/N.decommissioned   says that process N is not started any more
+    processes/N/                 the data of process N, for N >= 2
+    processes/N.decommissioned   a marker file: process N must not be started again
 
-The lock of the first process protects all of it.
+The LOCK file of process 1 protects the whole tree.
 """
 
 from __future__ import annotations
@@ -49,8 +49,9 @@ class MachineDir:
         return [number for number in numbers if not self._is_decommissioned(number)]
 
     def numbers(self, processes: int) -> list[int]:
-        """Return the process numbers for a start with `processes` processes. Raises `StoreError` if a process that
-        has data would be left out.
+        """Return the numbers of the `processes` processes to start: all that have data, and then unused numbers.
+
+        Raise `StoreError` if more processes than that have data, or if all are decommissioned.
         """
         stored = self.stored()
         if not stored:
@@ -65,7 +66,9 @@ class MachineDir:
         return [*stored, *islice(unused, processes - len(stored))]
 
     def machine_id(self) -> str:
-        """Return the machine's id, which is made at the first call. The caller holds the first process's lock."""
+        """Return the machine's id, generating and storing it if there is none. The caller must have locked the data
+        directory.
+        """
         path = self._processes / "machine"
         if not path.exists():
             self._processes.mkdir(0o700, exist_ok=True)

@@ -41,7 +41,10 @@ _TRANSIENT_CODES: Final = ("RequestTimeout", "SlowDown", "OperationAborted", "In
 
 
 def _endpoint() -> str:
-    """Return the endpoint from the environment, or "" for Amazon's. An error does not show it: it may hold a secret."""
+    """Return the S3 endpoint URL from the environment variables, or "" to use Amazon's.
+
+    An invalid URL raises 22023. The message leaves the URL out, because it may contain a password.
+    """
     for name in _ENDPOINTS:
         if (value := os.environ.get(name)) is None:
             continue
@@ -76,8 +79,11 @@ def _check_environment() -> None:
 
 
 def _diagnose(error: Exception) -> tuple[str, bool, bool]:
-    """Return the reason for a failure, whether the store has answered, and whether a retry may help. Of an answer's
-    body only the code and the message are used, because the rest may repeat credentials."""
+    """Classify a failed S3 request. Return (a reason to show, whether the store answered, whether a retry may help).
+
+    The reason quotes only the <Code> and <Message> of the store's XML response, because other fields may echo
+    credentials.
+    """
     text = str(error)
     if isinstance(error, TimeoutError):
         return "the request timed out", False, True
@@ -98,7 +104,7 @@ def _diagnose(error: Exception) -> tuple[str, bool, bool]:
 
 
 class S3Location:
-    """The `Location` of s3://bucket/prefix."""
+    """A backup `Location` in an S3 bucket, addressed as s3://bucket/prefix."""
 
     def __init__(self, address: str, limits: NodeLimits) -> None:
         if (found := _ADDRESS.fullmatch(address)) is None:
@@ -165,7 +171,10 @@ class S3Location:
         return await asyncio.to_thread(work)
 
     async def _request(self, verb: str, name: str, send: Callable[[], Awaitable[T]]) -> T:
-        """Send a request until it succeeds, with pauses that double and have jitter."""
+        """Call `send` and return its result, retrying transient errors with exponential backoff and jitter.
+
+        Raise an `SqlError` for any other error, or when the time allowed for retries has run out.
+        """
         loop = asyncio.get_running_loop()
         pause_s = FIRST_PAUSE_S
         attempts = 0

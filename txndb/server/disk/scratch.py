@@ -1,7 +1,8 @@
-"""Temporary files, to which statements spill what does not fit in memory.
+"""Temporary files, to which statements spill data that does not fit in memory.
 
 They are in the data directory, or in the system's temporary directory for an in-memory node. They are unlinked, so the
-kernel frees them however the process ends. They never use the disk space that the log needs.
+kernel frees them however the process ends. Writes to them fail when the disk is nearly full, to leave space for the
+Raft log.
 """
 
 from __future__ import annotations
@@ -15,7 +16,9 @@ from txndb.errors import DiskFullError
 from txndb.limits import LOG_ROOM_BYTES_MIN
 
 ROOM_BYTES_MIN: Final = 4 * LOG_ROOM_BYTES_MIN
-"""Temporary files do not grow while less than this is free, or the node would have to transfer its leases."""
+"""Writes to temporary files fail when less disk space than this is free. Otherwise a large sort could fill the disk so
+far that the node has to transfer its range leases away.
+"""
 
 
 class FileScratch:

@@ -1,1 +1,3 @@
-"""Connections between nodes: framed messages for the hot path, and gRPC for calls and snapshots."""
+"""Connections between nodes: persistent TCP connections for frequent messages, and gRPC for calls and Raft
+snapshots.
+"""

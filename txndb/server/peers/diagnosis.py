@@ -13,7 +13,11 @@ PROBE_TIMEOUT_S: Final = 1.0
 
 
 async def explain_silence(address: str, error: UnavailableError, *, secured: bool) -> UnavailableError:
-    """Return an error that names the cause and the next step, in place of `error`."""
+    """Find out why the node at `address` did not answer a join, and return a more helpful error to raise for `error`.
+
+    It tries a TLS handshake to distinguish a wrong address from a TLS mismatch between the two nodes. `secured` says
+    whether this node has `--certs`.
+    """
     speaks_tls = await _speaks_tls(address)
     if speaks_tls is None:
         message = error.message
@@ -34,7 +38,7 @@ async def explain_silence(address: str, error: UnavailableError, *, secured: boo
 
 
 async def _speaks_tls(address: str) -> bool | None:
-    """Try a TLS handshake, and send nothing after it. Return None if no connection can be made."""
+    """Return whether the server at `address` completes a TLS handshake, or None if no TCP connection can be made."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

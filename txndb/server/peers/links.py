@@ -1,17 +1,19 @@
-"""Peer connections: one persistent outgoing connection to each other node, and the incoming ones.
+"""The persistent TCP connections between nodes: one outgoing connection to each other node, and the incoming ones.
 
-A lost outgoing connection is dialled again after a back-off that doubles from 50 ms to 1 s, or at once when that peer
-has just dialled this node. A frame is written at once, and queued only while the socket's buffer is full.
+They carry frames, which are batches of messages that this module treats as opaque bytes. A frame is written at once,
+and queued only while the socket's buffer is full. A lost outgoing connection is dialed again after a backoff that
+doubles from 50 ms to 1 s, or at once when that peer connects to this node.
 
 Invariants:
 1. `Peer.send` never blocks and queues at most `PEER_QUEUE_BYTES_MAX` bytes. A frame that does not fit, or whose peer is
    not connected, is dropped and counted.
-2. Up and down are reported alternately, up first, and only after the listener proved to be the expected node of the
-   same cluster. Frames of one connection arrive in order and at most once; those in flight when it is lost may be lost.
-3. If a node has two incoming connections, that of the older incarnation is refused or closed.
+2. For each peer, `on_peer_up` and `on_peer_down` are called alternately. `on_peer_up` comes first, and only after the
+   handshake has shown that the peer is the expected node of the same cluster.
+3. Frames of one connection arrive in order and at most once. Frames in flight may be lost if the connection breaks.
+4. If a node connects twice, the connection from its older incarnation (process start) is refused or closed.
 
-This module does not interpret frames. The kernel detects a paused or unplugged peer (keep-alive, TCP_USER_TIMEOUT), and
-Raft a slow one. `txndb.server.peers.transport` drives it.
+The kernel detects a paused or unplugged peer (keep-alive, TCP_USER_TIMEOUT), and Raft a slow one.
+`txndb.server.peers.transport` uses this module.
 """
 
 from __future__ import annotations
@@ -54,11 +56,11 @@ ASK_EVERY_S: Final = 0.1
 UNACKNOWLEDGED_MS: Final = 300
 """A machine that leaves sent data unacknowledged for this long counts as unreachable."""
 _STARTING: Final = "this node is starting and not a member yet"
-"""This refusal is transient, so neither side logs it."""
+"""The reason given for refusing a peer's connection during start-up. It is temporary, so neither side logs it."""
 
 
 class FrameReceiver(Protocol):
-    """The part of the core's `Receiver` that takes frames and peer events."""
+    """The callbacks through which a node receives messages from its peers, and learns that a peer is up or down."""
 
     def on_message(self, sender: NodeId, payload: bytes) -> None: ...
     def on_peer_up(self, peer: NodeId) -> None: ...
@@ -66,7 +68,9 @@ class FrameReceiver(Protocol):
 
 
 class LocalEndpoint:
-    """This node's identity in the cluster, and the destinations of its frames and log lines."""
+    """This node's side of all peer connections: its identity for the handshake, and callbacks for messages
+    and logging.
+    """
 
     def __init__(
         self,
@@ -102,7 +106,10 @@ def tune_socket(transport: asyncio.Transport) -> None:
 
 
 def acknowledges(transport: asyncio.Transport) -> bool:
-    """Return whether the peer's machine acknowledges sent data; False if the kernel does not report that."""
+    """Return whether the peer's kernel is acknowledging the TCP data sent on this connection, according to TCP_INFO.
+
+    Return False if this system does not provide that information.
+    """
     try:
         info = platform.tcp_info(transport.get_extra_info("socket"))
     except OSError:
@@ -204,9 +211,12 @@ class Peer:
         self._flush()
 
     def reachable_us(self) -> int:
-        """Return the age of the connection if the peer's machine acknowledges sent data, or else 0.
+        """Return for how long the connection has been up, or 0 if it is down or the peer's machine has stopped sending
+        ACKs.
 
-        This is called repeatedly while a peer is silent. It sends probes, so each call but the first has data to check.
+        TCP ACKs come from the peer's kernel, so they show that it is reachable even if its process is too busy to
+        answer. The caller polls this while the peer does not respond. Calls also send empty packets, so that later
+        calls have ACKs to check.
         """
         connection = self._connection
         if connection is None or connection.transport is None or connection.transport.is_closing():
@@ -233,7 +243,7 @@ class Peer:
             self._kick.set()
 
     def hang_up(self) -> None:
-        """Send what is queued, and dial no more."""
+        """Write the queued frames, then close the connection and stop reconnecting."""
         self._flush()
         self._task.cancel()
 
@@ -419,7 +429,7 @@ class Incoming(asyncio.Protocol):
 
 
 class IncomingRegistry:
-    """The incoming connections of a node and the rule by which they are accepted."""
+    """Tracks a node's incoming peer connections, and decides from their handshakes whether to accept them."""
 
     def __init__(self, event: Callable[[str], None], on_sign_of_life: Callable[[NodeId], None]) -> None:
         self.event = event

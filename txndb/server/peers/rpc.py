@@ -1,23 +1,22 @@
-"""gRPC between nodes: unary calls (join, admin, debug), snapshot streams, and the standard health service.
+"""gRPC between nodes: unary calls (join, admin, debug), Raft snapshot streams, and the standard health service.
 
-Generic handlers and msgspec payloads, so there is no generated code:
+It uses generic handlers and msgspec payloads, so there is no generated code:
 
-    /txndb.Node/Call      unary         call -> answer
-    /txndb.Node/Snapshot  both streams  SnapshotHead, then chunks; each is acknowledged when the receiver took it, and
-                                        the last message is the receiver's answer
+    /txndb.Node/Call      unary          request -> response
+    /txndb.Node/Snapshot  bidirectional  the sender sends a `SnapshotHead` and then chunks; the receiver
+                                         acknowledges each, and sends its result as the last message
     /grpc.health.v1.Health
 
-Calls, answers and heads travel in envelopes (`txndb.cluster.wire.envelopes`), whose checksum finds damage; a
-snapshot's header and chunks have checksums of their own (`txndb.cluster.replicas.snapshots`). A `TxndbError` is an
-answer too and is raised again, with its class, at the caller; everything else that goes wrong is `UnavailableError`
-there.
+Requests, responses and `SnapshotHead`s are wrapped with a checksum (`txndb.cluster.wire.envelopes`). A snapshot's
+header and chunks have their own checksums (`txndb.cluster.replicas.snapshots`). A `TxndbError` in a handler is sent
+back and raised at the caller with the same class. Network failures are raised there as `UnavailableError`.
 
-Invariants: 1. Every call has a deadline and every step of a stream has one (`STREAM_IDLE_S`): a silent peer ends it.
-2. Flow control: a chunk is asked of the sender only when the receiver took the one before.
+Invariants:
+1. Every call has a deadline, and so has every message of a stream (`STREAM_IDLE_S`), so a silent peer cannot hang it.
+2. Flow control: the next chunk of a snapshot is sent only after the receiver has consumed the previous one.
 
-The server listens on a private address (see `listen_address`): `txndb.server.peers.transport` hands it the
-connections that arrive on the node's one --rpc address. grpc is imported when the first of these objects is made, not
-with this module.
+The server listens on a private address (see `listen_address`), to which `txndb.server.peers.transport` proxies the gRPC
+connections that arrive on the node's --rpc address. grpc is imported when the first server or client is created.
 """
 
 from __future__ import annotations
@@ -58,7 +57,7 @@ _ACK: Final = b"\x00"
 
 
 class CallReceiver(Protocol):
-    """The part of the core's `Receiver` that answers calls and takes snapshots."""
+    """The callbacks through which a node answers gRPC calls and receives Raft snapshots."""
 
     async def on_call(self, method: str, payload: bytes) -> bytes: ...
     async def on_snapshot(self, sender: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes: ...
@@ -74,7 +73,7 @@ class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
 
 
 def load_grpc() -> Any:
-    """Import grpc, quiet and without its fork handlers (a node never forks)."""
+    """Import and return `grpc`, with its logging and its fork handlers turned off (a node never forks)."""
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
     import grpc.aio
@@ -83,7 +82,10 @@ def load_grpc() -> Any:
 
 
 def listen_address() -> str:
-    """Return a private address for the gRPC server behind the node's port. A killed process leaves no file behind."""
+    """Return a local address for the internal gRPC server, to which the node's --rpc port proxies connections.
+
+    It is an abstract Unix socket on Linux and a loopback port elsewhere, so a killed process leaves no socket file.
+    """
     if platform.LINUX:
         return f"unix-abstract:txndb-{os.getpid()}-{secrets.token_hex(8)}"
     return "127.0.0.1:0"
@@ -107,7 +109,7 @@ class RpcServer:
         self.cluster_id = b""
         self.node = NodeId(0)
         self.early_answers: dict[str, bytes] = {}
-        """The fixed answers, by method, that are given before there is a receiver."""
+        """Fixed responses by method name, which are served during start-up while `receiver` is still None."""
         self._grpc = load_grpc()
         from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
@@ -125,9 +127,10 @@ class RpcServer:
         return self._grpc.method_handlers_generic_handler("txndb.Node", handlers)
 
     async def start(self, private: MutualTls | None = None) -> str | tuple[str, int]:
-        """Listen, and return the address for asyncio to connect to: an abstract socket path or (host, port).
+        """Start listening, and return the address for asyncio to connect to: an abstract socket path or (host, port).
 
-        Every user of the machine can reach that address, so with `private` a caller must have its keys.
+        Every user of the machine can connect to that address. If `private` is given, the server therefore requires
+        mutual TLS with those keys, which only this process has.
         """
         address = listen_address()
         if private is None:
@@ -148,7 +151,7 @@ class RpcServer:
         await self._health.set("", statuses.SERVING if serving else statuses.NOT_SERVING)
 
     async def close(self, grace_s: float) -> None:
-        """End running calls, after a grace period."""
+        """Stop the server, giving running calls `grace_s` seconds to finish."""
         await self._server.stop(grace_s)
 
     async def _on_call(self, request: bytes, context: Any) -> bytes:
@@ -272,7 +275,9 @@ class RpcClient:
 
     @asynccontextmanager
     async def _channel(self, address: str) -> AsyncIterator[_Channel]:
-        """Lend the channel to an address for one call, and translate grpc's errors."""
+        """Provide the shared gRPC channel to `address` for the duration of one call, and convert gRPC errors to
+        `TxndbError`s.
+        """
         channel = self._channels.get(address)
         if channel is None:
             channel = _Channel(self._dial(address))

@@ -1,19 +1,19 @@
-"""The real `Transport`: one listening address for a node's frames and its gRPC services.
+"""The real network `Transport`, which serves both node-to-node messages and gRPC on a node's single --rpc address.
 
-The first four bytes of a connection identify its kind: `TXNF` opens a peer connection (`txndb.server.peers.links`),
-`PRI ` is the preface of HTTP/2 (RFC 9113, §3.4), and such a connection is spliced to the gRPC server, which listens
-on a private address. So an operator names, opens and publishes one address, and a member is known by one address
-everywhere. Only calls and snapshots pay for the splice, never the frames of the hot path.
+The first four bytes of a connection identify its kind. `TXNF` opens a peer connection, which carries frames (batches of
+messages, see `txndb.server.peers.links`). `PRI ` is the preface of HTTP/2 (RFC 9113, §3.4), and such a connection is
+*spliced*, that is, proxied to a gRPC server on a private address. So an operator has only one address per node to
+configure and open. Only gRPC calls and Raft snapshots pay for the proxying, never the frequent messages.
 
 Invariants:
-1. At most `UNIDENTIFIED_MAX` connections are not identified yet, each for at most `IDENTIFY_TIMEOUT_S`.
-2. A splice reads from one side no faster than the other side takes it.
-3. At most `RPC_CONNECTIONS_MAX` connections are spliced, or two for each peer if that is more. One more ends the one
-   whose caller has been silent longest.
-4. Before `start` no frame and no call is accepted; calls by address work from the beginning.
-5. With certificates all of this happens inside TLS, and only after the caller has shown a node's certificate.
+1. At most `UNIDENTIFIED_MAX` connections wait for their first four bytes, each for at most `IDENTIFY_TIMEOUT_S`.
+2. A splice reads from one side no faster than the other side accepts the data.
+3. At most `RPC_CONNECTIONS_MAX` connections are spliced, or two for each peer if that is more. At the limit, a new
+   connection evicts the one that has been idle longest.
+4. Incoming frames and calls are refused until `start` is called. Outgoing calls work before that.
+5. With certificates, all of this happens inside TLS, and only after the caller has presented a node certificate.
 
-Driven by `txndb.server.main`: `listen`, then the node's `start`, at the end `close`.
+`txndb.server.main` calls `listen`, the node then calls `start`, and `close` is called at shutdown.
 """
 
 from __future__ import annotations
@@ -192,10 +192,12 @@ class ServerTransport:
         self._splices: set[asyncio.Task[None]] = set()
         self._callers: list[_Splice] = []
         self._open_ends: set[_Splice] = set()
-        """Every end of a splice whose connection is not closed yet."""
+        """Both sides of every proxied gRPC connection, for as long as their sockets are open."""
 
     async def listen(self, host: str, port: int) -> int:
-        """Bind the node's one address; returns the port. Raises `OSError` when it cannot be bound."""
+        """Start the internal gRPC server, bind the node's --rpc address and return its port. Raise `OSError` if it
+        cannot be bound.
+        """
         self._rpc_server = RpcServer()
         private = self.certificates().peers.private() if self.certificates else None
         self._inner_tls = private.dialling if private else None
@@ -214,7 +216,9 @@ class ServerTransport:
         self._rpc_server.early_answers[method] = answer
 
     def start(self, node: NodeId, incarnation: int, cluster_id: bytes, receiver: Receiver) -> None:
-        """Begin to accept and make peer connections as this member."""
+        """Start accepting and dialing peer connections as node `node` of the cluster, delivering messages to
+        `receiver`.
+        """
         self._local = self.registry.local = LocalEndpoint(
             node, incarnation, cluster_id, receiver, self.event, self._new_tunnel
         )
@@ -246,12 +250,17 @@ class ServerTransport:
             peer.hang_up()
 
     def reachable_us(self, node: NodeId) -> int:
-        """Return for how long a peer has been reachable, even if its process is too busy to answer."""
+        """Return for how long a peer's machine has been reachable over TCP, or 0 if it is not.
+
+        A peer whose process is too busy to answer still counts as reachable.
+        """
         peer = self.peers.get(node)
         return peer.reachable_us() if peer is not None else 0
 
     def send(self, to: NodeId, payload: bytes) -> None:
-        """Queue one frame; dropped and counted when the peer is down or its queue full."""
+        """Send a frame (a batch of messages) to a node without blocking. It is dropped if the node is down or its queue
+        is full.
+        """
         peer = self.peers.get(to)
         if peer is not None:
             peer.send(payload)

@@ -15,7 +15,7 @@ from txndb.server.pg.contract import Decoder, Encoder
 from txndb.sql.types.encodings import UTF8, Encoding, encode, find_encoding
 
 _TEXT_OIDS: Final = frozenset((18, 19, 25, 705, 1042, 1043))
-"""Types whose binary form is text too."""
+"""The oids of the string types ("char", name, text, unknown, bpchar, varchar), which are text even in binary format."""
 
 _STRINGS_IN: Final = {
     ord("Q"): 1,
@@ -36,12 +36,17 @@ def transcoding_for(client_encoding: str) -> Encoding | None:
 
 
 def is_text(type_oid: int, wire_format: int) -> bool:
-    """Whether a value travels as text."""
+    """Return whether a value is sent as characters, and so needs transcoding: it is in text format, or of a string
+    type.
+    """
     return not wire_format or type_oid in _TEXT_OIDS
 
 
 def encoder_for(encoding: Encoding, utf8: Encoder) -> Encoder:
-    """Wrap an encoder of text values. It raises 22P05 for a character that the client's encoding lacks."""
+    """Wrap the UTF-8 value encoder `utf8` so that it produces the client's encoding.
+
+    The returned encoder raises 22P05 for a character that the client's encoding lacks.
+    """
     return lambda value: encode(utf8(value).decode(), encoding)
 
 

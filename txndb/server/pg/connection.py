@@ -1,22 +1,23 @@
-"""One PostgreSQL connection: one task that answers the messages of its `stream` in order.
+"""One client connection: an asyncio task that answers the client's pgwire messages in order.
 
-PostgreSQL 15 documentation, chapter 55.2 "Message Flow" (start-up, simple and extended query, COPY, termination).
+It follows the PostgreSQL 15 documentation, 55.2 "Message Flow" (start-up, simple and extended query, COPY,
+termination), and leaves SQL to the session.
 
-                socket --data_received--> FrontendParser --> queue --> task --> handlers --> out --write--> socket
+    socket --data_received--> FrontendParser --> queue --> task --> handlers --> out --write--> socket
 
-A whole statement whose plan is cached bypasses the handlers, and in autocommit the task too (`fastpath`).
+A statement whose plan is cached skips the per-message handlers, and in autocommit mode the task too (see `fastpath`).
 
 Invariants:
-1. Messages are answered in order; answers gather in `_out` and leave in one write per ReadyForQuery, Flush,
-   COPY turn, OUT_BYTES_FLUSH bytes of rows, or OUT_PIECES_FLUSH answers of a batch without Sync.
-2. Memory is bounded (`stream`): messages wait in a bounded queue, and a client that does not read stalls its statement.
-3. After an error in an extended batch everything up to the next Sync is skipped (55.2.3) and the session's transaction
-   has failed; each Sync and each Query is answered by exactly one ReadyForQuery.
-4. If the commit at Sync fails, the CommandComplete still in `_out` is withdrawn: the client sees the error instead.
-5. However the connection ends, its session is closed (rolled back) and its slot is released.
-6. Any exception while a message is answered fails the statement, not the connection. Internal errors are logged.
-
-It does not interpret SQL or values. Driven by asyncio and the session.
+1. Messages are answered in order. Responses collect in `_out`, and are written together at ReadyForQuery, at Flush,
+   when COPY FROM STDIN starts, or once OUT_BYTES_FLUSH bytes of rows or OUT_PIECES_FLUSH responses have accumulated.
+2. Memory is bounded (see `stream`): messages wait in a bounded queue, and a statement pauses while its client does not
+   read the results.
+3. After an error in the extended protocol, the session's transaction has failed, and all messages up to the next Sync
+   are skipped (55.2.3). Each Sync and each Query is answered by exactly one ReadyForQuery.
+4. If the implicit commit at Sync fails, a CommandComplete that is not sent yet is replaced by the error.
+5. However the connection ends, its session is closed, which rolls back its transaction, and it stops counting toward
+   the connection limit.
+6. An exception while handling a message fails the statement, not the connection. Internal errors are logged.
 """
 
 from __future__ import annotations
@@ -73,7 +74,9 @@ MESSAGES_PER_TURN: Final = 8
 """A connection yields to the node's other work after this many messages, because a pipeline may have thousands."""
 
 QUORUM_CHECK_S: Final = 5.0
-"""After this long, a waiting login fails with a clear error if the quorum is lost. Clients usually give up at 10 s."""
+"""How often a pending login checks whether the cluster has lost its quorum, in which case it fails with an error that
+says so. This is shorter than the 10 s after which clients usually give up.
+"""
 _INTERNAL_ERROR: Final = "internal error; the node's log has the details"
 
 log = logging.getLogger(__name__)
@@ -119,7 +122,9 @@ class PgConnection:
         self._is_idle = False
         """Whether the task waits for a message without a timeout."""
         self._was_declined = False
-        """Whether the message at the head of the queue is known not to take the fast path."""
+        """Whether the fast path has already declined the first queued message, so that the task need not
+        try it again.
+        """
         self.process_id = 0
         self.secret = 0
 
@@ -148,7 +153,10 @@ class PgConnection:
         return not self._was_declined
 
     def _take_fast_path(self) -> bool:
-        """Submit the next statement to a batch, and return whether that was possible."""
+        """Try to run the next queued statement in a batch with other sessions' autocommit statements.
+
+        Return False if the statement does not qualify, and needs the regular message handlers.
+        """
         session = self._session
         queue = self.stream.queue
         assert session is not None and self._fast_path is not None
@@ -173,7 +181,11 @@ class PgConnection:
         self._startup_timer = loop.call_later(step_s, self._on_slow_startup, left_s - step_s)
 
     def _on_slow_startup(self, left_s: float) -> None:
-        """End a login that has timed out, or that waits for a catalog without a quorum."""
+        """Check on a login that is still pending, and close it with an error if it has timed out or the cluster has no
+        quorum.
+
+        `left_s` is the time that remains until the start-up timeout.
+        """
         error = self._server.quorum_error()
         if error is None and left_s > 0:
             self._watch_startup(left_s)
@@ -218,8 +230,12 @@ class PgConnection:
         self.close_when_idle()
 
     def before_wait(self) -> None:
-        """Send pending notifications to a client that is idle outside a transaction, and end its connection if the node
-        is draining."""
+        """Prepare to wait for the client's next message: deliver pending NOTIFY messages, and close the connection if
+        asked to.
+
+        Both happen only while the client is idle outside a transaction, except that pg_terminate_backend also closes
+        the connection inside one.
+        """
         session = self._session
         if (
             self._request_pending or (session is not None and session.status != "I")
@@ -407,7 +423,9 @@ class PgConnection:
                 await stream.drain()
 
     async def _answer_in_block(self, running: Awaitable[Result], fast_path: FastPath) -> None:
-        """Answer a statement that the fast path has started in a transaction block, up to ReadyForQuery."""
+        """Await a statement that the fast path started in a transaction block, and send its result and
+        ReadyForQuery.
+        """
         try:
             result = await running
             await self._send(result, fast_path.describe(result))
@@ -420,8 +438,11 @@ class PgConnection:
     # extended protocol
 
     async def _extended_error(self, error: TxndbError) -> None:
-        """Fail the session's transaction after any error in an extended batch, and skip to the next Sync. The error is
-        sent at once, because a later Flush would be skipped."""
+        """Handle an error in the extended query protocol: fail the transaction, and skip all messages up to the next
+        Sync.
+
+        The error is flushed at once, because a Flush message from the client would be among the skipped messages.
+        """
         assert self._session is not None
         self._skipping = True
         await self._session.fail(error)
@@ -432,7 +453,9 @@ class PgConnection:
         return None if self._parse_cached(message) else self._parse(message)
 
     def _parse_cached(self, message: frontend.Parse) -> bool:
-        """Replace the unnamed statement by one whose plan is cached, or return False."""
+        """Handle a Parse of the unnamed statement synchronously from the plan cache. Return False if that is not
+        possible.
+        """
         assert self._session is not None
         if message.name or "" not in self._statements:
             return False
@@ -526,8 +549,11 @@ class PgConnection:
         await self._send(result, shape)
 
     def _check_described_columns(self, portal: str, result: Result) -> None:
-        """Refuse to send rows whose columns differ from those described to the client. The session checks this before
-        it runs a statement, so the remaining case is a cursor whose name another cursor has taken."""
+        """Raise an error if a result's columns differ from those that were described to the client for this portal.
+
+        The session already checks this before it runs a statement. It can still happen with a FETCH whose cursor was
+        replaced by another of the same name.
+        """
         columns = self._portals[portal][0].prepared.columns
         if result.columns is columns or result.columns == columns:
             return
@@ -642,7 +668,10 @@ class PgConnection:
         self._send_ready()
 
     async def _simple_error(self, error: TxndbError) -> None:
-        """Fail the transaction after an error in a Query. The session has not seen an error raised while sending."""
+        """Send an error for a simple Query, and mark the session's transaction as failed.
+
+        The session must be told, because it does not know of errors that were raised while its rows were being sent.
+        """
         assert self._session is not None
         await self._session.fail(error)
         self._send_error(error)
@@ -650,7 +679,7 @@ class PgConnection:
     # results
 
     async def _send(self, result: Result, shape: Shape | None) -> None:
-        """Send the rows and the completion of one statement."""
+        """Send a statement's rows and its CommandComplete, or run the COPY exchange if the statement is a COPY."""
         assert self._session is not None
         out = self._out
         if self._session.notices:
@@ -734,7 +763,10 @@ class PgConnection:
         self.stream.complete(tag)
 
     async def _copy_in(self, copy: CopyIn) -> str:
-        """Read CopyData until the client ends it. Flush and Sync mean nothing here (55.2.6)."""
+        """Feed the client's CopyData to a COPY FROM STDIN until CopyDone, and return the command tag.
+
+        Flush and Sync are ignored during COPY (PostgreSQL documentation, 55.2.6).
+        """
         while True:
             try:
                 message = await self.stream.next_within(copy.bound())
@@ -766,8 +798,10 @@ class PgConnection:
                 )
 
     def _coalesce_copy_data(self, data: bytes) -> bytes:
-        """Append the CopyData that is already queued. Clients send a message per line, and a call for each is too
-        slow."""
+        """Return `data` joined with the CopyData messages that follow it in the queue, up to about COPY_CHUNK_BYTES.
+
+        Clients often send one message per row, and passing each to the session separately would be too slow.
+        """
         queue = self.stream.queue
         parts = [data]
         size = len(data)
@@ -797,7 +831,10 @@ class PgConnection:
         raise message.error
 
     async def _fail_without_sync(self, error: TxndbError) -> None:
-        """Report an error that no Sync follows. This also ends an extended batch that was left open."""
+        """Send an error and ReadyForQuery for a message that no Sync will follow, such as a malformed Query.
+
+        It also ends the implicit transaction of any earlier extended-protocol messages that had no Sync yet.
+        """
         assert self._session is not None
         await self._session.fail(error)
         with contextlib.suppress(TxndbError):

@@ -16,7 +16,10 @@ WireTimeout = tuple[float, TxndbError]
 
 
 HandOver = Callable[[ArrowRows, Callable[[Sequence[Sequence[Datum]]], bytes]], None]
-"""Gives a client in this process the `ArrowRows` of a result, and the function that makes DataRows of them."""
+"""A callback that passes a result's Arrow data directly to an embedded client, instead of over the socket.
+
+Its second argument encodes rows as DataRow messages, in case the client needs the wire format.
+"""
 
 
 NewSession = Callable[[str, str, dict[str, str]], Awaitable[Session] | Session]
@@ -26,10 +29,12 @@ Decoder = Callable[[bytes], Datum]
 
 
 class TypeIO(Protocol):
-    """Encoders and decoders of values; `wire_format` is 0 for text or 1 for binary.
+    """Provides the functions that convert SQL values to and from pgwire bytes. `wire_format` is 0 for text or 1 for
+    binary.
 
-    Sessions with the same time zone share them, except for types that are `bound` to their session because their text
-    is a name in its catalog. `env` is the session's evaluation context.
+    Sessions with the same time zone share these functions. The exceptions are types such as enums and regclass, whose
+    values are shown as names from the session's catalog; `bound` returns True for those. `env` is the session's
+    evaluation context.
     """
 
     def bound(self, type_oid: int) -> bool: ...

@@ -1,11 +1,14 @@
-"""The fast path of a connection, which handles all messages of a statement with a cached plan as one step.
+"""The fast path of a connection: it handles a statement with a cached plan in one step, instead of message by message.
 
-An autocommit statement by key goes from the socket's callback into a batch (`sql.session.batching`), and the batch's
-callback answers it. Its messages stay in the queue until it has an outcome. If it has to run alone, the task handles
-them.
+It applies to a simple Query, and to the sequence Bind, [Describe,] Execute, Sync. No session portal is created.
 
-A statement of a transaction block runs in the connection's task, where a cancel or a timeout can reach it. The socket's
-callback resumes that task directly. Neither kind needs a portal.
+An autocommit statement that accesses rows by key is submitted straight from the socket's read callback to a batch,
+which runs it together with other sessions' statements (`sql.session.batching`). The batch's completion callback sends
+the response. The statement's messages stay queued until then, so that the connection's task can still handle them if
+the batch declines the statement.
+
+A statement in a transaction block runs in the connection's task, so that a cancel request or a timeout can interrupt
+it. The socket's read callback resumes that task directly.
 """
 
 from __future__ import annotations
@@ -73,8 +76,11 @@ class FastPath:
         return started
 
     def start_in_block(self) -> Awaitable[Result] | None:
-        """Take the next statement's messages if it begins, continues or commits a transaction block, and return its
-        execution. Return None if the task has to handle the next message."""
+        """Start the next queued statement on the fast path, if it begins, continues or commits a transaction block.
+
+        Remove its messages from the queue, and return an awaitable for its result. Return None if the regular handlers
+        must process the next message instead.
+        """
         queue = self._stream.queue
         session = self._session
         first = queue[0]
@@ -97,7 +103,10 @@ class FastPath:
         return session.run_in_block(first.statement, params)
 
     def _read_bind(self, bind: frontend.Bind) -> list[Datum] | None:
-        """Return the parameters of a Bind, if the queue holds the rest of its statement up to Sync."""
+        """Decode the parameters of the Bind at the head of the queue, or return None if it cannot take the fast path.
+
+        It can if it uses the unnamed portal, and its Execute and Sync (optionally after a Describe) are already queued.
+        """
         queue = self._stream.queue
         count = 4 if len(queue) > 3 and queue[1] == _DESCRIBE_PORTAL else 3
         if len(queue) < count or bind.portal or type(queue[count - 1]) is not frontend.Sync:
@@ -120,14 +129,17 @@ class FastPath:
             return None
 
     def _confirm_bind(self) -> None:
-        """Answer Bind and Describe."""
+        """Queue BindComplete, and the response to Describe if the client sent one."""
         out = self._stream.out
         out.append(backend.BIND_COMPLETE)
         if self._message_count == 4:
             out.append(backend.NO_DATA if self._shape is None else self._shape.description)
 
     def describe(self, result: Result) -> Shape | None:
-        """Return the shape of a result. For a Query, this also sends its RowDescription."""
+        """Return the row description and encoder for a result, or None if it has no columns.
+
+        For a simple Query, also queue the RowDescription message.
+        """
         if self._message_count > 1:
             return self._shape
         if result.columns is None:

@@ -1,16 +1,16 @@
 """The pgwire listener, which accepts clients and gives each a session.
 
-`PgServer` listens and owns the connections; `connection.PgConnection` is one of them. A cancel request arrives on a
-connection of its own and is matched here by process id and secret (PostgreSQL 15 documentation, 55.2.8).
+`PgServer` listens, and owns one `connection.PgConnection` per client. A cancel request arrives on a connection of its
+own, and is matched to its target here by process id and secret (PostgreSQL 15 documentation, 55.2.8).
 
 Invariants:
-1. At most `connections` sessions; one more is refused with 53300 before a session is made. Of those that are not
-   logged in yet there are at most as many again, and CANCELS_MAX more for cancel requests.
-2. The `authenticator` checks logins. Without one, loopback peers are trusted, and with `trust_remote` all.
-3. After `drain` no client is admitted, and each connection ends with 57P01 as soon as it is outside a transaction, at
+1. There are at most `limits.connections` sessions, and further logins are refused with 53300. Including clients that
+   have not logged in yet, at most twice that many sockets are open, plus CANCELS_MAX for cancel requests.
+2. The `authenticator` checks logins. Without one, loopback clients are trusted, or all clients with `trust_remote`.
+3. After `drain`, no client is admitted. Each connection ends with 57P01 as soon as it is outside a transaction, or at
    the latest after the timeout.
 
-Without `certificates` SSLRequest is answered N. Driven by asyncio; made by the node's start-up.
+Without `certificates`, a client's request for TLS is declined.
 """
 
 from __future__ import annotations
@@ -67,9 +67,13 @@ class PgServer:
         self._certificates = certificates
         self.draining = False
         self.quorum_error: Callable[[], TxndbError | None] = lambda: None
-        """Returns the error for a login that cannot read the catalog, because its range has no quorum."""
+        """Returns an error if the range that holds the catalog has no quorum, or else None. A waiting login fails with
+        it.
+        """
         self.cancel_elsewhere: Callable[[int, int], Awaitable[None]] | None = None
-        """Passes a cancel request on to the other processes behind this SQL address."""
+        """With `--processes`, forwards a cancel request for an unknown connection to the machine's other node
+        processes.
+        """
         self._listener: asyncio.Server | None = None
         self._connections: dict[int, PgConnection] = {}
         self._tasks: dict[asyncio.Task[None], PgConnection] = {}
@@ -122,7 +126,9 @@ class PgServer:
         task.add_done_callback(self._tasks.pop)
 
     def cancel(self, process_id: int, secret: int) -> bool:
-        """Cancel a connection's statement if the secret matches, and return whether the connection is here."""
+        """Cancel the running statement of connection `process_id` if `secret` matches. Return whether this server has
+        that connection.
+        """
         connection = self._connections.get(process_id)
         if connection is not None:
             given = secret.to_bytes(4, "big")
@@ -137,8 +143,11 @@ class PgServer:
             await self.cancel_elsewhere(process_id, secret)
 
     async def drain(self, timeout: float) -> None:
-        """Stop listening, let transactions end, then end every connection with 57P01. A COMMIT in flight waits for its
-        outcome until the node stops (rule M7), so call `close` after the node has stopped."""
+        """Stop listening, give open transactions `timeout` seconds to finish, and end every connection with 57P01.
+
+        A connection with a COMMIT in flight stays open until the outcome is known or the node stops, because a client
+        may only be told the recorded outcome (rule M7). So call `close` after the node has stopped.
+        """
         self._stop_listening()
         for connection in list(self._tasks.values()):
             connection.close_when_idle()

@@ -58,7 +58,9 @@ class Handshake:
             stream.on_handshake = lambda data: self._encrypt(_check_alpn).data_received(data)
 
     async def first_message(self) -> Any:
-        """Negotiate encryption, and return the first message that does not request it."""
+        """Answer any SSLRequest or GSSENCRequest, and return the first other message, normally a Startup or a
+        CancelRequest.
+        """
         stream = self._stream
         asked = set()
         while isinstance(message := await stream.next(), frontend.SSLRequest | frontend.GSSENCRequest):
@@ -77,7 +79,7 @@ class Handshake:
         return message
 
     def connection(self) -> Connection:
-        """Describe the connection for the session, once the handshake is complete."""
+        """Return the client's and the server's addresses and the TLS details, for the session to report."""
         ends = (self._transport.get_extra_info(name) for name in ("peername", "sockname"))
         client, server = (end[:2] if isinstance(end, tuple) else None for end in ends)
         return (
@@ -102,7 +104,10 @@ class Handshake:
 
     @asynccontextmanager
     async def authenticate(self, user: str, database: str) -> AsyncIterator[None]:
-        """Authenticate the client, then run the block, which may still refuse it. The outcome goes to the audit log."""
+        """Authenticate the client on entering the `async with` block, and write the login's outcome to the audit log.
+
+        An error raised inside the block, such as too many connections, is also logged as a refused login.
+        """
         tunnel = self._tunnel
         if self._transport.is_closing() or not (self._host or self._in_process):
             raise GoneError

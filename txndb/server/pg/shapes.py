@@ -1,14 +1,14 @@
-"""The wire form of results and parameters, made once per statement and reused.
+"""Caches the encoders of results and the decoders of parameters, so that they are not rebuilt for every execution.
 
-A shape is what depends on a result's columns but not on its rows: the RowDescription and the function that encodes
-rows. Shapes are cached by SQL text. An entry is checked against the current columns (by identity first, which is
-cheap), so a changed table never gets a stale shape.
+A `Shape` holds a result's RowDescription message and the function that encodes its rows. Both depend only on the
+columns, not on the rows. Shapes are cached by SQL text, and each hit is compared with the statement's current columns,
+so a statement never gets a stale shape after its table has changed.
 
 Invariants:
-1. Both caches are bounded by CACHE_ENTRIES_MAX; when full they are cleared, which costs a rebuild and nothing else.
-2. A shape is used only for columns equal to those it was made for, the same formats, time zone and client encoding.
-   Encoders and decoders that depend on a session's catalog are never cached.
-3. A value that its type cannot send is an error of its statement (XX000), not the end of its connection.
+1. Both caches hold at most CACHE_ENTRIES_MAX entries. A full cache is cleared, which only costs rebuilding.
+2. A shape is reused only for the same columns, formats, time zone and client encoding. Encoders and decoders that
+   depend on a session's catalog, such as those of enums, are never cached.
+3. A value that cannot be encoded as its column's type fails its statement (XX000), but not the connection.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ class _Entry:
 
 
 def expand_formats(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
-    """Return one format code per item. No codes mean all text, and a single code applies to all."""
+    """Expand the format codes of a Bind message to one code for each of `count` parameters or columns.
+
+    No codes mean that all are text, and a single code applies to all.
+    """
     if not formats:
         return (0,) * count
     if len(formats) == 1:
@@ -71,7 +74,7 @@ def expand_formats(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
 
 
 class CodecCache:
-    """A server's caches of result shapes and parameter decoders."""
+    """A server's caches of row encoders (`Shape`) and parameter decoders, which all its connections share."""
 
     __slots__ = ("_decoders", "_entries", "_types")
 
@@ -89,7 +92,9 @@ class CodecCache:
     def shape(
         self, sql: str, columns: Sequence[ColumnInfo], formats: tuple[int, ...], session: Session
     ) -> Shape:
-        """Return the shape of these columns in these formats. `sql` is the cache key."""
+        """Return the RowDescription and row encoder for these columns and format codes, cached under the SQL text
+        `sql`.
+        """
         parameters = session.parameters
         time_zone = parameters["TimeZone"]
         client_encoding = parameters["client_encoding"]

@@ -32,8 +32,10 @@ BASE_PARAMETERS: Final = {
 """The parameters that PostgreSQL reports at start-up. The session's own values override them."""
 
 _UNSENT_MS: Final = 300_000
-"""This timeout drops a client whose unread response fits in the kernel's buffers, where the limit `unread` misses
-it."""
+"""TCP_USER_TIMEOUT for client sockets, which disconnects a client that has stopped reading.
+
+The node's own `unread` limit cannot detect such a client if the whole response fits in the kernel's buffers.
+"""
 
 _OPTION: Final = re.compile(r"(?:-c\s*|--)([A-Za-z0-9_.\-]+)(?:=((?:\\.|[^\s\\])*))?")
 

@@ -1,4 +1,8 @@
-"""A connection's record of a prepared statement, with the codecs of its last Bind. Most Binds repeat their formats."""
+"""A connection's state for one prepared statement.
+
+It keeps the parameter decoders and the row encoder of the last Bind, since the next Bind usually asks for the same
+formats.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,9 @@ from txndb.sql.session.session import Session
 
 
 class Statement:
-    """A prepared statement. Its codecs stay valid until the session's settings change."""
+    """A prepared statement with its cached parameter decoders and row encoder, which are rebuilt when
+    settings change.
+    """
 
     __slots__ = (
         "_codecs",
@@ -48,7 +54,9 @@ class Statement:
         return values
 
     def shape(self, formats: tuple[int, ...], session: Session) -> Shape | None:
-        """Return the shape of the result in these formats, or None if the statement returns no rows."""
+        """Return the RowDescription and row encoder for these format codes, or None if the statement
+        returns no rows.
+        """
         columns = self.prepared.columns
         if columns is None:
             return None

@@ -1,13 +1,14 @@
-"""The bytes of one PostgreSQL connection: messages in through a bounded queue, answers out as fast as they are read.
+"""Buffering and flow control for one client connection: a bounded queue of parsed messages, and a buffer of responses.
+
+`connection.PgConnection` consumes the messages and interprets them.
 
 Invariants:
-1. Reading pauses while QUEUE_BYTES_MAX bytes of messages, or QUEUE_MESSAGES_MAX messages, wait.
-2. A writer waits at the transport's high-water mark (`drain`), for at most `unread_us`: a client that leaves its
-   answer unread for that long is disconnected.
-3. After the connection is lost every wait ends with `GoneError`.
-4. A client whose machine vanished counts as lost (`txndb.silence`), also while reading pauses.
-
-It does not know what messages mean. Driven by asyncio and by the task of `connection.PgConnection`.
+1. Reading from the socket pauses while more than QUEUE_BYTES_MAX bytes or QUEUE_MESSAGES_MAX messages are queued.
+2. When the socket's write buffer is full, `drain` waits for the client to read. A client that does not do so within
+   `unread_us` is disconnected.
+3. After the connection is lost, every wait ends with `GoneError`.
+4. The connection counts as lost if the client's machine stops responding (`txndb.silence`), even while reading is
+   paused.
 """
 
 from __future__ import annotations
@@ -35,7 +36,9 @@ QUEUE_MESSAGES_MAX: Final = 4096
 stall the node.
 """
 COPY_BYTES_MAX: Final = 64 * 1024
-"""The lower queue limit for CopyData, because one joined message may stand for tens of thousands of small ones."""
+"""The queue's size limit during COPY FROM STDIN. It is lower than QUEUE_BYTES_MAX because consecutive CopyData messages
+are merged, so QUEUE_MESSAGES_MAX does not bound how many are parsed at once.
+"""
 QUEUE_BYTES_MAX: Final = 1024 * 1024
 
 log = logging.getLogger(__name__)
@@ -59,8 +62,8 @@ class StreamConsumer(Protocol):
         """Called when the connection is lost."""
 
     def take_messages(self) -> bool:
-        """Called when messages arrive. Return True if they are being handled outside the task, which then need not
-        wake.
+        """Called when messages arrive. Return True if the fast path has taken them, so the connection's task need not
+        be woken.
         """
 
     def before_wait(self) -> None:
@@ -87,7 +90,9 @@ class PgStream(asyncio.Protocol):
         self.writing_paused = False
         self.gone = False
         self.is_held = False
-        """Whether the messages at the head of the queue are being handled outside the consumer's task."""
+        """Whether the fast path is running the statement at the head of the queue. The connection's task must not touch
+        the queue until `release`.
+        """
         self._awaits_release = False
         self._encoding: Encoding | None = None
         self._liveness_timer: asyncio.TimerHandle | None = None
@@ -215,7 +220,10 @@ class PgStream(asyncio.Protocol):
         return self.queue.popleft()
 
     async def wait(self) -> None:
-        """Wait for messages or for `wake`. The queue must be empty, unless the stream is held."""
+        """Wait until messages arrive or `wake` is called.
+
+        Call it only when the queue is empty, or while the fast path is running its first statement (`is_held`).
+        """
         if not self.is_held:
             if self.gone:
                 raise GoneError
@@ -243,7 +251,9 @@ class PgStream(asyncio.Protocol):
     # output
 
     def complete(self, tag: str) -> None:
-        """Queue the completion of a statement, which can be withdrawn until it is sent."""
+        """Queue a statement's CommandComplete, or EmptyQueryResponse if `tag` is empty. `withdraw_complete` can take it
+        back.
+        """
         self._complete_at = len(self.out)
         self.out.append(backend.command_complete(tag) if tag else backend.EMPTY_QUERY)
 

@@ -1,8 +1,8 @@
-"""The wire formats of SQL types for the pgwire server, from `txndb.sql.types`.
+"""Connects the pgwire server to the text and binary formats of the SQL types in `txndb.sql.types`.
 
-Evaluation contexts are cached per time zone and styles and belong to no session, because all sessions share the
-encoders and decoders. A text parameter such as 'now' reads the node's wall clock, since no transaction has begun when a
-Bind is decoded.
+All sessions share the encoders and decoders, so these use an evaluation context that belongs to no session, with one
+context cached per time zone and output style (such as DateStyle). A text parameter such as 'now' reads the node's wall
+clock, since no transaction has begun when a Bind is decoded.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def _wall_clock_us() -> int:
 
 
 class SqlTypeIO:
-    """`TypeIO` over the SQL types. A type unknown here travels as text."""
+    """The `TypeIO` for txndb's SQL types. A type with an unknown oid is treated as text."""
 
     __slots__ = ("_contexts",)
 
@@ -52,7 +52,11 @@ class SqlTypeIO:
     def encoder(
         self, type_oid: int, typmod: int, wire_format: int, time_zone: str, env: EvalContext
     ) -> Encoder:
-        """The encoder of a result column. The modifier was applied when the value was made."""
+        """Return the function that encodes values of a result column.
+
+        `typmod` is ignored, because a modifier such as the scale of numeric(10,2) was applied when the value was
+        computed.
+        """
         sql_type = find_type(type_oid) or TEXT
         if wire_format:
             return binary_encoder(sql_type, env if self.bound(type_oid) else DEFAULT_CONTEXT)

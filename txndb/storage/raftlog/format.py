@@ -51,7 +51,7 @@ TOMBSTONE = 6
 RECORD: Final = struct.Struct(">IBQIQQ")
 RECORD_BYTES: Final = RECORD.size
 ENTRY_RECORD: Final = struct.Struct(">IBQIQQB")
-"""A record header and the first payload byte of an entry, its kind."""
+"""A record header followed by the first byte of the payload, which for a Raft entry holds the entry's kind."""
 VOTE: Final = struct.Struct(">Q")
 _SEGMENT: Final = struct.Struct(">4sI16sI8sIQI8x")
 _FLUSH: Final = struct.Struct(">8sIQIIIQIQ")
@@ -148,7 +148,9 @@ def pack_flush(
     number: int,
     previous_crc: int,
 ) -> tuple[bytes, int]:
-    """Return a flush's encoded header and its body CRC, which seeds the next flush's CRC."""
+    """Encode the header of a flush (one atomic write to the log). Return it with the body's CRC, which seeds the next
+    flush's.
+    """
     head = _FLUSH.pack(
         magic, at.segment, at.offset, len(body), count, attested.segment, attested.offset, floor, number
     )
@@ -190,7 +192,10 @@ def body_matches(header: FlushHeader, head: bytes, body: bytes) -> bool:
 
 
 def read_flush(data: bytes, at: Position, magic: bytes, chain: int) -> FlushHeader | None:
-    """Return the header of the flush at `at.offset` if it is intact and continues the CRC `chain`, else None."""
+    """Verify the flush at `at.offset` in a segment's bytes, and return its header, or None if it is torn or damaged.
+
+    `chain` is the body CRC of the preceding flush, which this flush must name as its predecessor.
+    """
     header = unpack_flush_header(data, at.offset)
     if header is None or header.magic != magic or header.segment != at.segment or header.offset != at.offset:
         return None
@@ -203,9 +208,10 @@ def read_flush(data: bytes, at: Position, magic: bytes, chain: int) -> FlushHead
 
 
 def find_headers(data: bytes, segment: int, magic: bytes | None, start: int) -> Iterator[FlushHeader]:
-    """Yield every self-consistent flush header at or after `start`, whatever lies between them. Without a `magic`
-    (the segment header is lost) headers of any magic count: at worst a sound store is reported as corrupt, never the
-    reverse.
+    """Search a segment's bytes from offset `start` for intact flush headers, skipping any damaged data between them.
+
+    `magic` is None if the segment's header is lost, and then headers with any magic are accepted. That errs on the safe
+    side: a false match can make a sound log look corrupt, but cannot hide corruption.
     """
     needle = struct.pack(">II", segment, 0)  # the header's segment number and the high half of its offset
     at = data.find(needle, start + FLUSH_MAGIC_BYTES)

@@ -1,22 +1,22 @@
-"""The Raft log of a store: append-only segment files shared by all ranges of a node, with group commit.
+"""A node's Raft log: append-only segment files that all its ranges share, with group commit.
 
-Replicas queue records (`ReplicaLog`); a flush writes everything queued with one write and one fdatasync. The storage
-chapter states the rules cited here. `format` defines the file format, and `recovery` opens a log.
+Replicas queue records (`ReplicaLog`), and a *flush* writes everything queued with one write and one fdatasync. `format`
+defines the file format, and `recovery` opens a log. docs/architecture/storage.md states the rules cited here.
 
     loop thread   log.begin_flush() ─► pending           … queues go on filling …        log.end_flush(pending)
     worker                              pending.run(): write, fdatasync, sync the directory, unlink
 
-Only one flush is in flight at a time, so each flush header can attest that all earlier flushes are synced (P6).
-`barrier()` returns a flush number. All records queued before that call are durable once `durable` reaches the number
-(P1).
+Only one flush is in flight at a time, so each flush's header can *attest* (record) that all earlier flushes are synced.
+Recovery uses that to tell corruption from a torn write (P6). `barrier()` returns a flush number, and all records queued
+before that call are durable once `durable` reaches the number (P1).
 
-A segment is created only after the previous one is synced. It uses a single file descriptor, and is never appended
-to after a restart. Deleting a segment requires three things (P2). No replica may still need its entries. Its other
-records that are still current must have been rewritten in a durable flush. Finally, a later durable flush must have
-recorded the new floor, which is the oldest segment that recovery reads.
+A segment is created only after the previous one is synced. It uses a single file descriptor, and is never appended to
+after a restart. Deleting a segment requires three things (P2). No replica may still need its entries. Its other records
+that are still current, such as votes, must have been rewritten in a durable flush. Finally, a later durable flush must
+have recorded the new *floor*, which is the oldest segment that recovery reads.
 
-After a write or sync fails, the log writes nothing more, and the process must exit. The restart rewrites the log's
-tail (P1).
+After a write or sync fails, the log writes nothing more, and the process must exit. The restart rewrites the records
+that were not known to be synced (P1).
 
 This module starts no threads. The node's store decides when to flush, attest and truncate.
 """
@@ -60,10 +60,14 @@ from txndb.storage.raftlog.replica import RecordQueue, ReplicaLog
 
 RESERVE_NAME: Final = "reserve"
 FLOOR_CHECK_FLUSHES: Final = 64
-"""After truncations, the floor is checked again at most once in this many flushes."""
+"""The log looks for old segments that can be deleted at most once per this many flushes, unless a new
+segment begins.
+"""
 DROP_FLUSHES_MAX: Final = 3
-"""The most flushes needed to drop segments. One finishes an earlier drop, the next rewrites state records, and the
-last raises the floor (P2).
+"""The most flushes that it takes to delete unneeded segments (P2).
+
+One finishes a deletion that is already under way. The next rewrites the votes and other current records that the
+segments hold. The last records the new oldest segment and removes the files.
 """
 FILLS_PER_SEGMENT: Final = 64
 """A segment is preallocated with zeros in this many steps. Small flushes overwrite the zeros, so their syncs need not
@@ -106,7 +110,9 @@ class Segment:
         self.filled = 0
         """The length of the file. Beyond `end`, a segment that this process has written holds zeros."""
         self.moved_bytes = 0
-        """The size of the entries that `move_entries` has put here."""
+        """The bytes of old entries that `move_entries` copied into this segment so that older segments could be
+        deleted.
+        """
         self.file: File | None = None
 
 
@@ -132,7 +138,11 @@ class PendingFlush:
         return self._offset == 0
 
     def run(self) -> None:
-        """Write and sync (blocks). An error means that the process must end: `StoreError` or `DiskFullError`."""
+        """Write and sync the flush, and delete obsolete segment files. This blocks, so it normally runs in the I/O
+        thread.
+
+        It raises `StoreError` or `DiskFullError` on failure, after which the process must exit.
+        """
         log = self._log
         disk = log.disk
         segment = self.segment
@@ -155,7 +165,9 @@ class PendingFlush:
         self.done = True
 
     def _sync(self, file: File) -> None:
-        """Make the written data durable, after which it may be reported as such (P1, P6)."""
+        """Sync the segment file. Only after this may the flush's records be acknowledged, or recorded as synced (P1,
+        P6).
+        """
         file.fdatasync()
 
 
@@ -172,8 +184,8 @@ class RaftLog:
         self.floor = 1
         """The oldest segment that is still needed. Older segments may have been deleted."""
         self.on_read_failure: Callable[[Exception], None] | None = None
-        """A callback for a failed read. It must end the process, because entries are read in the middle of steps that
-        cannot be undone.
+        """Called when an old entry cannot be read. It must exit the process, because the read happens in the middle of
+        a Raft state change that cannot be undone.
         """
         self._rand_bytes = rand_bytes
         self._options = options
@@ -214,9 +226,12 @@ class RaftLog:
         rand_bytes: Callable[[int], bytes],
         options: Options | None = None,
     ) -> RaftLog:
-        """Create the log in a directory without one, or recover it. This blocks, and everything read is durable on
-        return. Raises `StoreError` if the log is missing, foreign, of another version or already there, and
-        `CorruptionError` if it is corrupt."""
+        """Create a new log if `create` is set, or else recover the existing one. This blocks.
+
+        All recovered records are durable when it returns. Raise `CorruptionError` if the log is damaged. Raise
+        `StoreError` if it is missing, belongs to another store or has another format version, or if `create` finds a
+        log that has records.
+        """
         if len(store_id) != STORE_ID_BYTES:
             raise ValueError(f"a store id must be {STORE_ID_BYTES} bytes long")
         log = cls(disk, store_id, rand_bytes, options or Options())
@@ -240,7 +255,11 @@ class RaftLog:
         return ReplicaLog(range_id, replica_id, self._queue, self)
 
     def _begin(self, recovered: recovery.Recovered | None, replay: recovery.Replay) -> None:
-        """Durably write the recovered tail, which is empty for a new log, as the first flush of a new segment."""
+        """Start a new segment after opening the log, and write its first flush.
+
+        That flush repeats the recovered records that were not known to be synced, which makes them durable. For a new
+        log it is empty.
+        """
         numbers = recovery.segment_numbers(self.disk)
         body = b""
         count = 0
@@ -296,7 +315,7 @@ class RaftLog:
         return sorted((r.range_id, r.replica_id) for r in self._replicas.values() if r.exists)
 
     def tombstones(self) -> dict[int, int]:
-        """The highest dead replica id of each range that has one."""
+        """Return the highest removed replica id for each range that has had a replica removed from this node."""
         return dict(sorted(self._tombstones.items()))
 
     def tombstone_of(self, range_id: int) -> int:
@@ -331,14 +350,18 @@ class RaftLog:
         return self.durable + (self._in_flight is not None) + self.has_queued()
 
     def needs_attest(self) -> bool:
-        """Return whether the log is idle and no later flush attests that its last records were synced. The caller
-        should then begin an attesting flush soon (P6).
+        """Return whether the log is idle, and no later flush header records that its last records were synced.
+
+        The caller should then soon call `begin_flush(attest=True)`. Until then, recovery would mistake damage to those
+        records for a torn write (P6).
         """
         return self._unattested_records and self._in_flight is None and not self.has_queued()
 
     def begin_flush(self, *, attest: bool = False) -> PendingFlush | None:
-        """Start a flush of all queued records. Return None if a flush is in flight or nothing is queued. With
-        `attest`, an empty flush is started if one is needed to attest that the previous flush was synced.
+        """Start a flush of all queued records. Return None if a flush is in flight or nothing is queued.
+
+        With `attest`, an empty flush is started if needed, so that its header records that the previous flush was
+        synced.
         """
         if self._failure:
             raise StoreError(self._failure)
@@ -368,8 +391,10 @@ class RaftLog:
         return pending
 
     def _writable_segment(self) -> tuple[Segment, bytes]:
-        """Return the segment to write to, and the bytes to write before the flush. A full segment is followed by a
-        new one.
+        """Return the segment for the next flush, starting a new one if the queued records do not fit in the current
+        one.
+
+        The second value is the new segment's header, which must be written first, or b"" for an existing segment.
         """
         segment = self._segments[next(reversed(self._segments))]
         if segment.end + self._queue.bytes <= self._options.segment_bytes:
@@ -430,7 +455,7 @@ class RaftLog:
             replica.evict(last)
 
     def _close_sealed(self) -> None:
-        """Close the descriptors of sealed segments, because a long log has hundreds."""
+        """Close the files of all segments but the newest, because a long log has hundreds of them."""
         last = next(reversed(self._segments))
         for number, segment in self._segments.items():
             if segment.file is not None and number != last:
@@ -440,9 +465,11 @@ class RaftLog:
     # ---- dropping segments (P2, P8)
 
     def oldest_segment_within(self, size: int) -> int:
-        """Return the number of the oldest segment such that it and all newer ones fit into `size` bytes, or else the
-        newest segment's number. Entries that compaction has moved are not counted, so that moving them does not
-        trigger another move.
+        """Return the number of the oldest segment to keep if the log is to fit in `size` bytes. The newest is always
+        kept.
+
+        Entries that `move_entries` copied forward do not count toward the size, so that copying them does not trigger
+        another round of copying.
         """
         oldest = next(reversed(self._segments))
         for segment in reversed(self._segments.values()):
@@ -457,17 +484,22 @@ class RaftLog:
         return [replica for replica in self._replicas.values() if replica.has_entries_before(segment)]
 
     def move_entries(self, replica: ReplicaLog) -> None:
-        """Queue all entries of a log again, however many there are, to release the segments that they pin."""
+        """Copy all of a replica's entries to the end of the log with the next flush, so that older segments can be
+        deleted.
+        """
         self._moved_bytes_queued += replica.log_bytes()
         replica.rewrite_entries()
 
     def moved_bytes(self) -> int:
-        """Return how much of the log consists of moved entries."""
+        """Return the total size of the entries that `move_entries` copied into the current segments."""
         return sum(segment.moved_bytes for segment in self._segments.values())
 
     def request_drop(self) -> bool:
-        """Return whether nothing pins the oldest sealed segment. If so, the next flush takes a step towards deleting
-        it, even if no record is queued. `DROP_FLUSHES_MAX` such steps delete all segments that are free now."""
+        """Request the deletion of old segments. Return False if the oldest segment is still needed or is the only one.
+
+        Otherwise the next flush happens even if no record is queued, and performs one step of the deletion. Up to
+        `DROP_FLUSHES_MAX` such flushes delete all segments that no replica needs at this point.
+        """
         oldest = next(iter(self._segments))
         if len(self._segments) == 1 or self.logs_with_entries_before(oldest + 1):
             return False
@@ -476,8 +508,11 @@ class RaftLog:
         return True
 
     def _maintain_floor(self, current: int) -> None:
-        """Queue copies of the records that keep old segments from being deleted: the state records in the segments to
-        be dropped and, if there are too many segments, short replica logs that pin the oldest ones.
+        """Prepare to delete the old segments that hold no needed entries, by queuing copies of their other current
+        records.
+
+        Those are hard states, truncation points, snapshot intents and tombstones. If there are too many segments, the
+        entries of replicas with short logs are copied too, so that idle ranges do not keep old segments alive.
         """
         oldest = next(iter(self._segments))
         if self._floor_wanted or oldest >= current or oldest < self.floor:
@@ -515,8 +550,11 @@ class RaftLog:
     # ---- reading old entries
 
     def read_entry(self, at: int, spot: int, index: int, term: int) -> Entry:
-        """Read a durable entry and verify its whole flush. On `CorruptionError` or `StoreError` the process must end,
-        and `on_read_failure` is called first."""
+        """Read an entry from disk, verifying the checksum of the whole flush that contains it.
+
+        `at` locates the flush and `spot` the entry in it (see `replica`). On `CorruptionError` or `StoreError`,
+        `on_read_failure` is called before the error is raised, and the process must exit.
+        """
         try:
             return self._read_entry(at, spot, index, term)
         except (CorruptionError, StoreError) as error:
@@ -558,16 +596,24 @@ class RaftLog:
     # ---- space (P1)
 
     def has_room(self) -> bool:
-        """Return whether there is space for proposals: the reserve file exists, and enough of the disk is free."""
+        """Return whether there is enough disk space to accept new proposals.
+
+        That requires `room_bytes_min` free bytes, and that the reserve file has not been used up. The reserve is a file
+        of zeros that the log deletes to gain space when the disk is full.
+        """
         return self._has_reserve and self.disk.free_bytes() >= self._options.room_bytes_min
 
     def can_grow(self) -> bool:
-        """Return whether entries from other leaders may be accepted and still leave room for the node to restart."""
+        """Return whether there is enough disk space to append entries as a follower, and still leave room for a
+        restart.
+        """
         return self.disk.free_bytes() >= self._options.room_bytes_min // 2
 
     def make_room(self, size: int) -> int:
-        """Delete the reserve file if `size` more bytes might not fit, and return how many zeros to preallocate after
-        them. This runs in a worker.
+        """Prepare to grow a segment by `size` bytes, and return how many zeros to preallocate after them.
+
+        If the disk is nearly full, this deletes the reserve file, a placeholder that exists to free space in this case.
+        It runs in the I/O thread.
         """
         if not self._has_reserve:
             return 0
@@ -581,7 +627,11 @@ class RaftLog:
         return fill if 8 * size < fill < free - options.room_bytes_min else 0
 
     def refill_reserve(self) -> None:
-        """Recreate the reserve file if there is enough free space. This runs in a worker."""
+        """Recreate the reserve file, which sets disk space aside for an emergency, if it is missing and there is room
+        for it.
+
+        This runs in the I/O thread.
+        """
         options = self._options
         if self._has_reserve or self.disk.free_bytes() < options.room_bytes_min + options.reserve_bytes:
             return
@@ -603,15 +653,16 @@ class RaftLog:
     # ---- failure and closing
 
     def poison(self, error: OSError) -> StoreError | DiskFullError:
-        """Refuse all further operations after a failed write, sync or read."""
+        """Mark the log as failed after an I/O error, so that it refuses further flushes. Return the error to raise."""
         self._failure = f"the raft log failed and the node must restart: {error}"
         if error.errno == errno.ENOSPC:
             return DiskFullError(self._failure)
         return StoreError(self._failure)
 
     def close(self) -> None:
-        """Flush and attest the remaining records, and close the files. This blocks. Nothing is flushed if the log has
-        failed or a flush is in flight.
+        """Flush the remaining records, write an empty flush to record that they were synced, and close the files.
+
+        This blocks. Nothing is flushed if the log has failed or a flush is in flight.
         """
         if not self._failure and self._in_flight is None:
             for _ in range(2):

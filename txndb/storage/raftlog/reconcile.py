@@ -62,7 +62,9 @@ class SetTruncation(msgspec.Struct, frozen=True, tag=True):
 
 
 class RaiseCommit(msgspec.Struct, frozen=True, tag=True):
-    """Raise the commit index to the applied index, whatever the last flush recorded."""
+    """A repair that raises the log's commit index to the engine's applied index. The stored commit index may lag,
+    because it is written lazily.
+    """
 
     range_id: int
     replica_id: int
@@ -82,8 +84,12 @@ Action = CompleteReset | SetTruncation | RaiseCommit | DeleteData
 def reconcile(
     log: RaftLog, applied: Mapping[int, AppliedState], uninitialized: Container[int] = ()
 ) -> list[Action]:
-    """Return the repairs to make, by range id. The engine must be synced (P4). Raises `CorruptionError` if the log and
-    the engine contradict each other. `uninitialized` holds the ranges whose state was discarded on purpose (G8)."""
+    """Compare the log with the engine's `applied` state of each range, and return the repairs that they need.
+
+    The engine must be synced first (P4). Raise `CorruptionError` if no crash can explain a difference. `uninitialized`
+    holds the ranges whose data was discarded on purpose while they wait for a Raft snapshot (G8), and which may
+    therefore have a log but no data.
+    """
     actions: list[Action] = []
     known = dict(log.replicas())
     tombstones = log.tombstones()

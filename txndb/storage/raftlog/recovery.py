@@ -54,7 +54,11 @@ from txndb.storage.raftlog.replica import ReplicaLog
 
 
 class Recovered(msgspec.Struct):
-    """The result of recovery. `segments` has the file size of each segment from the floor to the attested position."""
+    """The result of reading a log at start-up.
+
+    `attested` is the position up to which the log is known to be synced, and `tail` holds the records after it, which
+    must be written again. `segments` maps the number of each segment that is still needed to its file size.
+    """
 
     segments: dict[int, int]
     attested: Position
@@ -67,7 +71,7 @@ class Recovered(msgspec.Struct):
 
 
 class Replay:
-    """Applies records to replicas, in the order in which they were written."""
+    """Rebuilds each replica's in-memory log state from the records on disk, in the order in which they were written."""
 
     def __init__(self, make: Callable[[int, int], ReplicaLog]) -> None:
         self.replicas: dict[tuple[int, int], ReplicaLog] = {}
@@ -120,7 +124,7 @@ class Replay:
 
 
 class _Loaded:
-    """A segment's bytes with the flushes found valid in them."""
+    """The contents of one segment file, and the valid flushes that have been parsed from it."""
 
     def __init__(self, number: int, data: bytes, header: SegmentHeader) -> None:
         self.number = number
@@ -155,8 +159,11 @@ def segment_numbers(disk: Disk) -> list[int]:
 
 
 def read(disk: Disk, store_id: bytes | None, replay: Replay) -> Recovered | None:
-    """Read and verify the log of `store_id` (None: of any store) and replay it; None when there is none. The tail is
-    replayed as the first flush of the segment that will follow the last number in use."""
+    """Read and verify the log's files, and pass their records to `replay`. Return None if there is no log.
+
+    The log must belong to `store_id`, unless that is None. Records that are not known to be synced are replayed with
+    the position that they will have once rewritten, at the start of a new segment.
+    """
     numbers = segment_numbers(disk)
     head = _find_head(disk, store_id, numbers)
     if head is None:
@@ -209,8 +216,10 @@ def _check_header(header: SegmentHeader, store_id: bytes | None, number: int) ->
 
 
 def _find_head(disk: Disk, store_id: bytes | None, numbers: list[int]) -> _Loaded | None:
-    """Return the newest segment with a valid first flush, after checking that no later header attests data beyond its
-    end.
+    """Return the newest segment that has a valid first flush, or None if there is none.
+
+    Invalid data after its last valid flush is normally a torn write. Raise `CorruptionError` instead if a later header
+    records that this data had been synced.
     """
     ignored: list[tuple[int, bytes, SegmentHeader | None]] = []
     for number in reversed(numbers):
@@ -232,7 +241,9 @@ def _find_head(disk: Disk, store_id: bytes | None, numbers: list[int]) -> _Loade
 
 
 def _check_end(number: int, data: bytes, magic: bytes | None, end: Position) -> None:
-    """Raise `CorruptionError` if a header in `data` attests that more than `end` was synced."""
+    """Raise `CorruptionError` if a flush header in `data` records that the log was synced beyond `end`, where its valid
+    data ends.
+    """
     for header in find_headers(data, number, magic, end.offset if number == end.segment else 0):
         if header.attested > end:
             raise CorruptionError(
@@ -254,7 +265,10 @@ def _check_ignored(number: int, data: bytes, header: SegmentHeader | None, end: 
 
 
 def _walk_back(disk: Disk, head: _Loaded, numbers: list[int], floor: int) -> list[tuple[int, int, int]]:
-    """Return (number, end offset, final CRC) for each segment from the floor to the head, oldest first."""
+    """Follow the segment headers' links from the newest segment (`head`) back to the oldest one needed (`floor`).
+
+    Return the (number, expected end offset, expected final CRC) of each of these segments, oldest first.
+    """
     chain = [(head.number, head.end, head.chain)]
     present = frozenset(numbers)
     previous = head.header.previous
@@ -279,7 +293,7 @@ def _walk_back(disk: Disk, head: _Loaded, numbers: list[int], floor: int) -> lis
 
 
 def _load_sealed(disk: Disk, store_id: bytes | None, number: int, end: int, last_crc: int) -> _Loaded:
-    """Load a sealed segment, and verify that its valid flushes end exactly at `end` with the CRC `last_crc`."""
+    """Load a completed segment, and verify that its valid flushes end exactly at `end` with the CRC `last_crc`."""
     data = _load(disk, number)
     header = unpack_segment_header(data)
     if header is None:

@@ -46,7 +46,9 @@ class Owner(Protocol):
         """Read and verify the durable entry at a position. Raises `CorruptionError` if it is damaged."""
 
     def add_tombstone(self, range_id: int, replica_id: int) -> None:
-        """Queue a tombstone."""
+        """Queue a record saying that the range's replicas with this id or a lower one have been removed
+        from this node.
+        """
 
 
 class RecordQueue:
@@ -78,10 +80,14 @@ class ReplicaLog:
         self.vote = 0
         self.commit = 0
         self.exists = False
-        """Whether anything of this replica was ever recorded."""
+        """Whether any record was ever queued or recovered for this replica."""
         self.truncation: tuple[int, int] = (0, 0)
         self.truncation_known = False
-        """Whether a truncation point or a reset was recorded; a split's replay sets only a missing one (P5)."""
+        """Whether the log has recorded where it starts, by a truncation or a reset.
+
+        Replaying a range split after a crash sets the start only if this is False, so it never overwrites what the new
+        range's log already holds (P5).
+        """
         self.intent: tuple[int, int] | None = None
         self.dead = False
         self._queue = queue
@@ -124,8 +130,11 @@ class ReplicaLog:
         return self.term_number, self.vote, self.commit
 
     def entries(self, low: int, high: int, bytes_max: int = NO_LIMIT) -> list[Entry]:
-        """The entries low <= index < high, as many as `bytes_max` of data allows but at least one. Queued ones are
-        included; old ones are read and verified (`CorruptionError`)."""
+        """Return the entries with low <= index < high, up to `bytes_max` bytes of data but at least one entry.
+
+        This includes entries that are not flushed yet. Entries that are not cached are read from disk, which raises
+        `CorruptionError` if they are damaged.
+        """
         if low < self._start or high > self.last_index() + 1:
             raise InternalError(
                 f"range {self.range_id}: entries [{low}, {high}) were requested, but the log holds "
@@ -158,7 +167,9 @@ class ReplicaLog:
         return sum(word & 0xFFFFFFFF for word in self._spot) + RECORD_BYTES * len(self._spot)
 
     def longest_tail(self, bytes_max: int) -> int:
-        """Return the first index of the longest suffix that takes at most `bytes_max`."""
+        """Return the lowest index such that the entries from there to the end of the log take at most `bytes_max`
+        bytes.
+        """
         size = 0
         index = self.last_index()
         for word in reversed(self._spot):
@@ -179,7 +190,9 @@ class ReplicaLog:
     # ---- queueing
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Queue entries; they follow the last one or overwrite a conflicting suffix above the truncation point."""
+        """Queue entries for the next flush. If they overlap the log, they replace all entries from their first index
+        on.
+        """
         if not entries:
             return
         self._check_alive()
@@ -197,7 +210,7 @@ class ReplicaLog:
             raise InternalError(f"range {self.range_id}: appended entries are not contiguous")
 
     def _add(self, entries: Sequence[Entry]) -> None:
-        """Encode entries into the queue and note where they will be."""
+        """Encode entries into the shared queue, and record each entry's term and its position within the next flush."""
         queue = self._queue
         parts = queue.parts
         terms = self._terms
@@ -232,8 +245,11 @@ class ReplicaLog:
             self._cache_first = first
 
     def set_hard_state(self, term: int, vote: int, commit: int) -> None:
-        """Remember the hard state. A new term or vote is queued; a commit index alone goes with the replica's next
-        flush (it is a hint: at open the commit index is at least the applied one)."""
+        """Set Raft's term, vote and commit index. A changed term or vote is written with the next flush.
+
+        A changed commit index alone is written only when the replica next has something else to write. Losing it is
+        harmless, because start-up raises the commit index to at least the applied index.
+        """
         self._check_alive()
         if term != self.term_number or vote != self.vote:
             self.term_number = term
@@ -242,8 +258,10 @@ class ReplicaLog:
         self.commit = commit
 
     def truncate(self, index: int, term: int) -> None:
-        """Queue the removal of all entries up to `index`; the engine is durable there (rule P3). A lower index has no
-        effect."""
+        """Queue the removal of all entries up to and including `index`. Do nothing if they are already removed.
+
+        The engine must have applied and synced those entries, because they cannot be replayed afterward (rule P3).
+        """
         self._check_alive()
         if index <= self.truncation[0]:
             return
@@ -308,8 +326,11 @@ class ReplicaLog:
             self._cache_first = index + 1
 
     def place(self, at: int) -> int:
-        """Assign the queued records to the flush at `at`, after queueing the hard state if it changed. Return the bytes
-        of newly cached entries."""
+        """Record that this replica's queued records will be in the flush at `at` (`segment << 32 | offset`).
+
+        First queue the hard state if it has changed. Return the size of the entries queued since the last flush, which
+        counts toward the entry cache's limit.
+        """
         if (self.term_number, self.vote, self.commit) != self._hard_written:
             self._write_hard_state()
         segment = at >> 32
@@ -335,8 +356,9 @@ class ReplicaLog:
         self._queue.add(record + VOTE.pack(self.vote))
 
     def evict(self, last: int) -> None:
-        """Drop cached entries up to `last`. No flush may be in flight, so that all entries with a position are
-        durable.
+        """Drop the flushed entries up to index `last` from the in-memory cache.
+
+        No flush may be in flight, or this could drop entries that cannot be read from disk yet.
         """
         count = min(last, self._start + len(self._at) - 1) + 1 - self._cache_first
         if count > 0:
@@ -348,7 +370,10 @@ class ReplicaLog:
         return self._at[0] >> 32 if self._at else None
 
     def rewrite_entries(self) -> None:
-        """Queue the whole log again, to release the segments it pins; it is cached until durable."""
+        """Queue copies of all this replica's entries, so that the old segments that hold them can be deleted.
+
+        The entries stay cached in memory until the copies are durable.
+        """
         entries = self.entries(self._start, self.last_index() + 1)
         del self._terms[:], self._spot[:], self._at[:]
         self._cache = entries
@@ -356,7 +381,11 @@ class ReplicaLog:
         self._add(entries)
 
     def rewrite_state(self, below: int) -> None:
-        """Queue again the latest record of each kind if it is in a segment under `below` (rule P2)."""
+        """Queue new copies of the hard state, truncation point and snapshot intent if they are in segments older than
+        `below`.
+
+        Those segments can then be deleted without losing them (rule P2).
+        """
         if 0 < self._hard_segment < below:
             self._write_hard_state()
             self._touch()
@@ -368,7 +397,11 @@ class ReplicaLog:
     # ---- for recovery: records in the order they were written, the oldest perhaps missing
 
     def replay_entry(self, index: int, term: int, at: int, spot: int) -> None:
-        """Replay an entry record. Dropped segments may leave any first index, but no gap may follow it."""
+        """Add an entry that recovery has read, replacing any entries from its index on.
+
+        The first entry may have any index, because older segments may have been deleted. A gap after it raises
+        `CorruptionError`.
+        """
         last = self._start + len(self._terms) - 1
         if not self._terms or index < self._start:
             del self._terms[:], self._spot[:], self._at[:]
