@@ -1,8 +1,13 @@
 """The requests that gateways send to a range's leaseholder, and its responses. These structs travel between nodes.
 
-Every request names the spans and keys it means; a leaseholder whose descriptor does not contain all of them does
-nothing and answers `Moved` with the true descriptor (rule R3). Requests are idempotent, so an unanswered one is sent
-again: reads by their token, commits because the outcome is looked up first (rule C2).
+Every request names the spans and keys that it touches. If any lie outside the range, the leaseholder does nothing and
+answers `Moved` with its current descriptor (rule R3).
+
+An *attempt* is one try of a transaction, and its *token* identifies its entry in the range's lock table. Its *anchor*
+is the written key whose range records whether it committed.
+
+Requests are idempotent, so an unanswered one is sent again. A repeated read finds its locks by the token, and a
+repeated commit first looks up the recorded outcome (rule C2).
 
 Fields that hold an enum's value are declared as `int`, so that a message with an unknown value still decodes. Compare
 them with `==`, not with `is`.
@@ -35,7 +40,7 @@ OUTLIVED_RETENTION: Final = "it lasted longer than outcomes are kept"
 
 
 class OutcomeStatus(IntEnum):
-    """How an attempt ended."""
+    """Whether an attempt (one try of a transaction) committed or aborted."""
 
     COMMITTED = 1
     ABORTED = 2
@@ -55,7 +60,11 @@ class WaitPolicy(IntEnum):
 
 
 class TxnMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Identifies the requester: the attempt, its age (unchanged across retries), and the gateway's incarnation."""
+    """Identifies the transaction that sends a request.
+
+    `attempt` is the id of its current try. `age_ts` and `age_id` are its wound-wait priority, which retries keep.
+    `gateway` and `incarnation` name the node that coordinates it, and which start of that node's process.
+    """
 
     attempt: AttemptId
     age_ts: Timestamp
@@ -65,8 +74,10 @@ class TxnMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A search for a deadlock (rule K9). `origin` waits for the younger `holder`, and the waits lead from there to
-    `target`. `seen` lists the attempts that have received the probe. It has no response. Since cluster version 7.
+    """A message that follows lock waits from range to range to find a deadlock (rule K9).
+
+    Transaction `origin` waits for the younger `holder`, which in turn waits, directly or indirectly, for `target`.
+    `seen` lists the attempts that have already received the probe. A probe has no response. Since cluster version 7.
     """
 
     origin: TxnMeta
@@ -79,8 +90,10 @@ class Probe(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Lock points in `mode` (1 shared, 2 exclusive) and read their newest values. Mode 3 is how cluster version 3
-    asks for exclusive locks with SKIP_LOCKED."""
+    """Lock `keys` in `mode` (1 shared, 2 exclusive) and read their newest values.
+
+    Gateways of cluster version 3 send mode 3 to ask for exclusive locks with SKIP_LOCKED.
+    """
 
     txn: TxnMeta
     token: bytes
@@ -90,8 +103,9 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     wait_us: int = 0
     """The longest wait for the locks, or 0 for no limit."""
     no_wound: bool = False
-    """READ COMMITTED: wait for other such transactions, whatever their age, instead of wounding them. Since cluster
-    version 3."""
+    """Set under READ COMMITTED. The request waits for lock holders that also set this flag, even younger ones, instead
+    of wounding (aborting) them. Since cluster version 3.
+    """
     wait_policy: int = WaitPolicy.BLOCK
     grace_us: int = 0
     """How long the request waits for younger holders before it wounds them, unless there is a deadlock (rule K9).
@@ -113,8 +127,10 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     wait_us: int = 0
     no_wound: bool = False
     allow_optimistic: bool = False
-    """If an older transaction writes in the page, lock only the matching rows and not the span. The gateway reads the
-    page again at the commit timestamp. Since cluster version 3."""
+    """Lets the scan avoid waiting for an older transaction that writes in the scanned span, by locking only the
+    matching rows and not the whole span. The gateway must then check the result by scanning again at the commit
+    timestamp. Since cluster version 3.
+    """
     wait_policy: int = WaitPolicy.BLOCK
     more: tuple[tuple[bytes, bytes], ...] = ()
     """Further spans, which are scanned in the same way while the response has room. Since cluster version 6."""
@@ -138,7 +154,9 @@ class SnapshotScan(msgspec.Struct, frozen=True, array_like=True, tag=4):
     reverse: bool
     program: bytes
     committing_attempt: bytes = b""
-    """The committing attempt that sends the scan, whose own writes are not waited for. Since cluster version 3."""
+    """Set if a committing transaction repeats a scan to validate it: the id of its attempt, so that the scan does not
+    wait for that transaction's own writes. Since cluster version 3.
+    """
     period: Period | None = None
     """If set, the scan returns the versions in this period instead of rows. Since cluster version 3."""
     more: tuple[tuple[bytes, bytes], ...] = ()
@@ -165,17 +183,22 @@ class OnePhase(msgspec.Struct, frozen=True, array_like=True, tag=5):
     not_before: Timestamp
     not_after: Timestamp
     unlocked: list[bytes] = []
-    """The written keys that are not locked yet. Unless they can be locked at once, the answer is `Declined`. This and
-    `absent` need cluster version 7."""
+    """The written keys that are not locked yet. Unless they can be locked at once, the answer is `Declined`. This field
+    and `absent` need cluster version 7.
+    """
     absent: list[bytes] = []
     """The written keys that must have no stored value. Otherwise the answer is `Declined`."""
     is_batch: bool = False
-    """Whether its statements are independent, so that a gateway would regroup them after a split. Since
-    cluster version 7."""
+    """Whether the transaction is a batch of independent autocommit statements, which the gateway would regroup by range
+    after a split. Since cluster version 7.
+    """
 
 
 class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Make this range's writes durable, and fix their bound: the lowest possible commit timestamp (rule M3)."""
+    """The first phase of two-phase commit: store a transaction's writes to this range durably, but not visibly.
+
+    The leaseholder also chooses their *bound*, the lowest timestamp at which they may commit (rule M3).
+    """
 
     txn: TxnMeta
     token: bytes
@@ -184,23 +207,31 @@ class Prepare(msgspec.Struct, frozen=True, array_like=True, tag=6):
     anchor: bytes
     candidate: Timestamp
     staged: bool = False
-    """Whether this is one of many parts. `FixBound` fixes the bound once all are prepared, so that no reader waits
-    earlier. Since cluster version 2.
+    """Whether this is one of several prepares into which a large transaction's writes are divided.
+
+    Such a prepare chooses no lower bound for the commit timestamp. `FixBound` does so after the last one, so that
+    readers need not wait until then. Since cluster version 2.
     """
     unlocked: list[bytes] = []
-    """As in `OnePhase`. This and all later fields need cluster version 7."""
+    """The written keys that are not locked yet, as in `OnePhase`. This and all later fields need cluster version 7."""
     absent: list[bytes] = []
     parallel: bool = False
-    """The attempt is committed once all its prepares are applied (rule M8)."""
+    """Whether this is a parallel commit, which counts as committed once all its prepares are applied (rule M8)."""
     not_after: Timestamp = Timestamp(0)
-    """In a parallel commit, the highest bound that may be fixed (rule D1)."""
+    """In a parallel commit, the highest commit timestamp that the gateway's catalog lease allows. The prepare fails if
+    it needs a higher one (rule D1).
+    """
     listed_keys: list[bytes] = []
-    """In the anchor's prepare of a parallel commit, every key that the attempt writes."""
+    """Every key that a parallel commit writes, in any range. Only the prepare sent to the anchor key's
+    range has them.
+    """
 
 
 class Validate(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """Check that all `locks` are still held under `token`, and raise `read_ts` to `at`, the final commit timestamp
-    (rule M4). If `at` is 0, only check the locks (rule K4).
+    """Check at commit that a transaction still holds its read `locks`, and make later writers commit above `at`.
+
+    `at` is the final commit timestamp, to which the range's `read_ts` is raised (rule M4). If `at` is 0, only the locks
+    are checked, which a gateway does before it reports an error that depends on its reads (rule K4).
     """
 
     txn: TxnMeta
@@ -210,7 +241,11 @@ class Validate(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class Decide(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """Record in the anchor's range that the attempt committed at `at`, with every participant's keys (rule M5)."""
+    """Record that a prepared transaction committed at `at`. This is the commit point of two-phase commit (rule M5).
+
+    It goes to the range of the `anchor` key, which stores the outcome. `participants` holds the keys by which the other
+    written ranges are found.
+    """
 
     txn: TxnMeta
     anchor: bytes
@@ -227,17 +262,20 @@ class Resolve(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class Recover(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """Get the attempt's outcome. If there is none, ABORTED is recorded first (rule M7)."""
+    """Return whether a transaction attempt committed, first recording ABORTED if it has no outcome yet (rule M7)."""
 
     attempt: AttemptId
     anchor: bytes
     force: bool = False
-    """Abort a parallel commit too, instead of answering `Undecided`: a fence has held, or the attempt's gateway asks
-    before it has answered its client (rule M8). Since cluster version 7."""
+    """Abort even a parallel commit, instead of answering `Undecided` (rule M8).
+
+    This is safe after a `Fence` has shown that one of its prepares can never succeed, or if the transaction's own
+    gateway asks before it has answered its client. Since cluster version 7.
+    """
 
 
 class Forget(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """Remove the participants from a COMMITTED record, because all of them have resolved (rule M5)."""
+    """Remove the list of participants from a COMMITTED record, once all have made their writes visible (rule M5)."""
 
     attempt: AttemptId
     anchor: bytes
@@ -252,7 +290,9 @@ class Release(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class SplitAt(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Split the range at `key` into itself and `right_id`; a no-op where a range starts there already."""
+    """Split the range at `key`, giving the right half the id `right_id`. Does nothing if a range already
+    starts there.
+    """
 
     key: bytes
     right_id: Annotated[RangeId, msgspec.Meta(gt=0)]
@@ -265,7 +305,7 @@ class Describe(msgspec.Struct, frozen=True, array_like=True, tag=14):
 
     key: bytes
     measure: bool = True
-    """Whether to look at the data for the size, which takes milliseconds. If not, the size may be too low."""
+    """Whether to measure the size from the stored data, which takes milliseconds. If not, the size may be too low."""
 
 
 class TransferLease(msgspec.Struct, frozen=True, array_like=True, tag=15):
@@ -276,7 +316,7 @@ class TransferLease(msgspec.Struct, frozen=True, array_like=True, tag=15):
 
 
 class AddReplica(msgspec.Struct, frozen=True, array_like=True, tag=16):
-    """Add a voter on a node at once, as clusters before version 3 do."""
+    """Add a voter on `node` without making it a learner first. Only clusters before version 3 send this."""
 
     key: bytes
     node: NodeId
@@ -295,8 +335,11 @@ class LockSpan(msgspec.Struct, frozen=True, array_like=True, tag=17):
 
 
 class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
-    """Write immediately and permanently, to keys that no reader can see yet. Answered by `Prepared`. Since cluster
-    version 2, in which it needs exclusive locks."""
+    """Bulk-write keys that no reader can see yet, such as those of an index being built, without a commit protocol.
+
+    The writes take effect immediately and permanently. The answer is `Prepared`. Since cluster version 2, in which the
+    keys must be locked exclusively.
+    """
 
     txn: TxnMeta
     token: bytes
@@ -306,7 +349,10 @@ class Ingest(msgspec.Struct, frozen=True, array_like=True, tag=18):
 
 
 class FixBound(msgspec.Struct, frozen=True, array_like=True, tag=19):
-    """Fix the bound of all parts that were staged in the range of `key` (rule M3). Since cluster version 2."""
+    """Choose the lowest possible commit timestamp for a large transaction, after its last staged `Prepare` (rule M3).
+
+    It applies to all writes that the transaction has prepared in the range of `key`. Since cluster version 2.
+    """
 
     txn: TxnMeta
     key: bytes
@@ -315,8 +361,11 @@ class FixBound(msgspec.Struct, frozen=True, array_like=True, tag=19):
 
 
 class DowngradeLocks(msgspec.Struct, frozen=True, array_like=True, tag=20):
-    """Downgrade the exclusive locks on `shared`, and release the locks on `freed`. `number` rises with each request of
-    an attempt, so that a late copy does nothing. Since cluster version 3."""
+    """Make the exclusive locks on the keys `shared` shared, and release the locks on the keys `freed`.
+
+    `number` increases with each such request of a transaction attempt, so that a delayed duplicate is ignored. Since
+    cluster version 3.
+    """
 
     txn: TxnMeta
     token: bytes
@@ -324,26 +373,32 @@ class DowngradeLocks(msgspec.Struct, frozen=True, array_like=True, tag=20):
     shared: list[bytes]
     freed: list[bytes]
     spans: list[tuple[bytes, bytes, int]] = []
-    """The (start, end, mode) in which span locks are released. Since cluster version 4."""
+    """The span locks to release, as (start, end, mode). Since cluster version 4."""
 
 
 class SetMergeable(msgspec.Struct, frozen=True, array_like=True, tag=21):
-    """Set whether the range that begins at `key` may be merged away. This and all later requests need cluster version
-    3."""
+    """Set whether the range that begins at `key` may be merged into its left neighbor.
+
+    This and all later requests need cluster version 3.
+    """
 
     key: bytes
     mergeable: bool
 
 
 class Freeze(msgspec.Struct, frozen=True, array_like=True, tag=22):
-    """Stop serving, in order to be merged into this neighbour (G14). The response `Moved` means "not now"."""
+    """Ask a range to stop serving, so that it can be merged into its neighbor `left` (G14).
+
+    The response `Moved` means that it cannot do so at the moment.
+    """
 
     left: RangeDescriptor
 
 
 class Merge(msgspec.Struct, frozen=True, array_like=True, tag=23):
-    """Merge the frozen range `right` into `left`. If `right` is None, rule the merge out instead. Both end the
-    generation of `left` that the frozen range waits for.
+    """Merge the frozen range `right` into `left`, or cancel the merge if `right` is None.
+
+    Either way the descriptor generation of `left` increases, which tells the frozen range that the merge is settled.
     """
 
     left: RangeDescriptor
@@ -357,8 +412,10 @@ class Close(msgspec.Struct, frozen=True, array_like=True, tag=24):
 
 
 class TransferLocks(msgspec.Struct, frozen=True, array_like=True, tag=25):
-    """When the attempt ends, pass its locks and its token on to `successor`. The range must contain [start, end), in
-    which they lie. This and all later requests need cluster version 7."""
+    """When `attempt` ends, pass its locks and its lock-table token to `successor`, the transaction's next attempt.
+
+    The locks lie in [start, end), which the range must contain. This and all later requests need cluster version 7.
+    """
 
     attempt: AttemptId
     token: bytes
@@ -377,13 +434,17 @@ class Fence(msgspec.Struct, frozen=True, array_like=True, tag=26):
 
 
 class ForgetMany(msgspec.Struct, frozen=True, array_like=True, tag=27):
-    """`Forget` for those of the attempts that are anchored in this range."""
+    """Several `Forget` requests in one. Attempts whose outcome is recorded in another range are ignored."""
 
     attempts: list[AttemptId]
 
 
 class Settlement(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One step of a parallel commit at `at`: its decision if it has `participants`, and otherwise a resolve."""
+    """One follow-up action for a parallel commit that has committed at `at`.
+
+    With `participants`, it records the outcome as `Decide` does. Without, it makes the prepared writes visible as
+    `Resolve` does.
+    """
 
     attempt: AttemptId
     at: Timestamp
@@ -391,14 +452,19 @@ class Settlement(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Settle(msgspec.Struct, frozen=True, array_like=True, tag=28):
-    """Apply many settlements in one log entry. Any that would have to wait are left to `Decide` and `Resolve`."""
+    """Decide or resolve many parallel commits in one log entry.
+
+    Any that cannot be handled at once are skipped, and are left to separate `Decide` and `Resolve` requests.
+    """
 
     settlements: list[Settlement]
 
 
 class ReadIndex(msgspec.Struct, frozen=True, array_like=True, tag=29):
-    """Wait as a snapshot read of [start, end) would, but leave the reading to a replica that has applied the index in
-    the answer (rule V3). Since cluster version 9."""
+    """Ask which log index a replica must have applied to read [start, end) at `at` from its own data (rule V3).
+
+    The leaseholder first waits for committing writers, as it would for a snapshot read. Since cluster version 9.
+    """
 
     at: Timestamp
     start: bytes
@@ -457,8 +523,10 @@ class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Answers `Scan` and `SnapshotScan` with a page. `resume` is where the next page starts (or ends, in reverse), and
-    b"" after the last."""
+    """One page of the result of a `Scan` or `SnapshotScan`.
+
+    `resume` is the key at which the next page starts (or ends, in a reverse scan). It is b"" on the last page.
+    """
 
     token: bytes
     rows: list[tuple[bytes, bytes]]
@@ -467,9 +535,11 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     is_optimistic: bool = False
     """Only the rows are locked, not the span (`Scan.allow_optimistic`)."""
     versions: bytes = b""
-    """For a scan with a period: a list of `Version` as msgpack. `newest` is then the next page's `first_at`."""
+    """The result of a scan with a `period`: a msgpack-encoded list of `Version`. In that case, `newest` is the
+    `Period.first_at` with which to request the next page.
+    """
     more: tuple[Rows, ...] = ()
-    """The first pages of some leading spans of the request's `more`."""
+    """The first page of each additional span in the request's `more`, in order, for as many spans as fit."""
 
     def covered(self, start: bytes, end: bytes, reverse: bool) -> tuple[bytes, bytes]:
         """Return the part of the requested span that this page has read."""
@@ -487,7 +557,10 @@ class Prepared(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class Outcome(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Answers `OnePhase`, `Decide` and `Recover` with the recorded outcome. A decision has resolved [start, end)."""
+    """Answers `OnePhase`, `Decide` and `Recover` with whether, and at which timestamp, the transaction committed.
+
+    After a `Decide`, [start, end) is the span in which the prepared writes are already visible and need no `Resolve`.
+    """
 
     status: int
     at: Timestamp
@@ -497,7 +570,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Resolved(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Answers `Resolve` with the interval that it was applied to (rule R3)."""
+    """Answers `Resolve` with the key span that is now resolved. Keys outside it need another request (rule R3)."""
 
     start: bytes
     end: bytes
@@ -528,7 +601,7 @@ class NotLeaseholder(msgspec.Struct, frozen=True, array_like=True, tag=9):
     leader: ReplicaId
     unknown: bool = False
     descriptor: RangeDescriptor | None = None
-    """The descriptor as the answering replica knows it: the sender may know only older replicas."""
+    """The range's descriptor as the answering replica knows it, in case the sender's list of replicas is outdated."""
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag=10):
@@ -544,7 +617,10 @@ ANSWER_TOO_LARGE = Refused(
     f"an answer of more than {ANSWER_BYTES_MAX} bytes is not given at once",
     "answer too large",
 )
-"""Replaces a response that does not fit in a frame, so that the request can be split. Its detail identifies it."""
+"""Replaces a response that is too large for one network message, so that the gateway can divide the request.
+
+It is recognized by its `detail`.
+"""
 
 TOO_OLD = Refused(
     SqlState.SNAPSHOT_TOO_OLD, "snapshot too old: the versions it needs may be collected already"
@@ -559,7 +635,9 @@ CLOCKS_APART = Refused(
 
 
 class Waiting(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """The request was received before and is parked; keep waiting."""
+    """Answers a repeated request whose first copy is still waiting at the leaseholder. The sender should
+    keep waiting.
+    """
 
 
 class Description(msgspec.Struct, frozen=True, array_like=True, tag=12):
@@ -573,7 +651,7 @@ class Description(msgspec.Struct, frozen=True, array_like=True, tag=12):
 
 
 class BoundFixed(msgspec.Struct, frozen=True, array_like=True, tag=13):
-    """Answers `FixBound` with the bound, and the span for which it holds (rule R3)."""
+    """Answers `FixBound` with the lowest possible commit timestamp, and the key span that it is valid for (rule R3)."""
 
     bound: Timestamp
     start: bytes
@@ -581,8 +659,11 @@ class BoundFixed(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 
 class Declined(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """Answers a 1PC or a prepare whose locks are not free, or one of whose `absent` keys `exists`. Nothing was done,
-    but a late copy of the request may still succeed."""
+    """Answers a `OnePhase` or `Prepare` that could not lock its `unlocked` keys at once.
+
+    If `exists` is set, the reason is instead that one of its `absent` keys has a value. Nothing was changed, but a
+    delayed duplicate of the request may still succeed.
+    """
 
     exists: bool = False
 
@@ -599,7 +680,7 @@ class Fenced(msgspec.Struct, frozen=True, array_like=True, tag=16):
 
 
 class Settled(msgspec.Struct, frozen=True, array_like=True, tag=17):
-    """Answers `Settle` with the attempts whose step was taken, and the interval that is resolved (rule R3)."""
+    """Answers `Settle` with the attempts that were decided or resolved, and the key span that this covers (rule R3)."""
 
     attempts: list[AttemptId]
     start: bytes

@@ -1,7 +1,7 @@
-"""The replicated commands of a range, as they are stored in its Raft log.
+"""The replicated commands of a range, as they are stored in its Raft log. `txndb.ranges.state` applies them.
 
-Rule C1: every command carries its term and the descriptor generation it was checked under; apply rejects, on every
-replica alike, a command of another term or generation. `txndb.ranges.state` applies them.
+Every command carries the Raft term and the descriptor generation under which the leaseholder checked it. If either
+differs when the command is applied, every replica rejects it (rule C1).
 """
 
 from __future__ import annotations
@@ -35,13 +35,18 @@ class PrepareCommand(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=Fal
     anchor: bytes
     writes: list[Write]
     parallel: bool = False
-    """If set, a fence on any key rejects the command (rule M8). This and `listed_keys` need cluster version 7."""
+    """Whether this is a parallel commit, which is rejected if recovery has blocked any of its keys with a
+    `FenceCommand` (rule M8). This and `listed_keys` need cluster version 7.
+    """
     listed_keys: list[bytes] = []
-    """At the anchor of a parallel commit, every key that the attempt writes."""
+    """Every key that a parallel commit writes, in any range. Set only in the range that records its outcome."""
 
 
 class DecideCommand(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """Record COMMITTED at `at`, if the attempt is still prepared here (rule M5). A single part is resolved too."""
+    """Record that a transaction committed at `at`, provided that it is still prepared in this range (rule M5).
+
+    If its writes here came in a single prepare, they are also made visible.
+    """
 
     term: int
     generation: int
@@ -59,19 +64,25 @@ class AbortCommand(msgspec.Struct, frozen=True, array_like=True, tag=4, gc=False
     attempt: AttemptId
     anchor: bytes
     force: bool = False
-    """Without this, a parallel commit that is prepared at its anchor stays (rule M8). Since cluster version 7."""
+    """Abort even a parallel commit that is prepared in this range. Otherwise it is left alone, because it may already
+    count as committed (rule M8). Since cluster version 7.
+    """
 
 
 class ResolveCommand(msgspec.Struct, frozen=True, array_like=True, tag=5, gc=False):
-    """Make a part of the attempt's prepared writes visible at `at`, or drop them (`at` == 0)."""
+    """Make a transaction's prepared writes visible at `at`, or drop them if `at` is 0.
+
+    A large transaction's writes are stored in several parts, and each command resolves one part.
+    """
 
     term: int
     generation: int
     attempt: AttemptId
     at: Timestamp
     key: bytes = b""
-    """Resolve the part that holds this key, for which a reader waits. By default, the lowest. Since cluster version
-    2."""
+    """A key that a reader is waiting for, so that the part of the writes that contains it is resolved first. By
+    default, the lowest part is resolved. Since cluster version 2.
+    """
 
 
 class ForgetCommand(msgspec.Struct, frozen=True, array_like=True, tag=6, gc=False):
@@ -95,8 +106,10 @@ class SplitCommand(msgspec.Struct, frozen=True, array_like=True, tag=7, gc=False
 
 
 class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
-    """Raise the threshold and collect shadowed versions in [start, end), at most `rows_max` of them, having looked at
-    little more than `examined_max` versions."""
+    """Raise the GC threshold, and delete the versions in [start, end) that no read at or above it can see.
+
+    To bound the work, it deletes at most `rows_max` versions, and stops soon after examining `examined_max`.
+    """
 
     term: int
     generation: int
@@ -108,10 +121,11 @@ class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
 
 
 class OutcomeGcCommand(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):
-    """Raise `outcome_gc_ts` and drop settled outcomes of older attempts anchored in [start, end) (rule M6).
+    """Delete the commit and abort records of finished transactions older than `before` (rule M6).
 
-    One entry looks at `records_max` records at most, whatever their anchors; the next one continues after the record of
-    the attempt `after` at the anchor `start`.
+    It raises `outcome_gc_ts`, and covers the records whose anchor keys lie in [start, end). One command examines at
+    most `records_max` records. The next one resumes after the record with the anchor key `start` and the attempt id
+    `after`.
     """
 
     term: int
@@ -124,8 +138,10 @@ class OutcomeGcCommand(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=F
 
 
 class ClearCommand(msgspec.Struct, frozen=True, array_like=True, tag=20, gc=False):
-    """Raise the threshold and remove all versions in [start, end), a span that no descriptor has named since before the
-    threshold. Since cluster version 7."""
+    """Raise the GC threshold and remove all versions in [start, end), the span of a dropped table or index.
+
+    The drop must precede the threshold, so that no valid read can need the data. Since cluster version 7.
+    """
 
     term: int
     generation: int
@@ -149,7 +165,10 @@ class IngestCommand(msgspec.Struct, frozen=True, array_like=True, tag=10, gc=Fal
 
 
 class FixBoundCommand(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=False):
-    """Fix the bound of an attempt's staged writes (rule M3). Since cluster version 2."""
+    """Set the lowest commit timestamp for writes that were prepared in several parts without one (rule M3).
+
+    Since cluster version 2.
+    """
 
     term: int
     generation: int
@@ -158,8 +177,11 @@ class FixBoundCommand(msgspec.Struct, frozen=True, array_like=True, tag=11, gc=F
 
 
 class FreezeCommand(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=False):
-    """Serve and apply nothing until this generation of the left neighbour has merged the range, or is over (G14).
-    This and all later commands need cluster version 3."""
+    """Freeze the range for a merge into its neighbor `left`, so that it serves and applies nothing (G14).
+
+    The freeze lasts until `left` has merged the range, or has moved to a later descriptor generation without doing so.
+    This and all later commands need cluster version 3.
+    """
 
     term: int
     generation: int
@@ -168,14 +190,14 @@ class FreezeCommand(msgspec.Struct, frozen=True, array_like=True, tag=12, gc=Fal
 
 
 class ThawCommand(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
-    """End the freeze, because the left neighbour has advanced without merging this range."""
+    """Unfreeze the range, because its left neighbor has moved to a later generation without merging it."""
 
     term: int
     generation: int
 
 
 class MergeCommand(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
-    """Merge the right neighbour, which is frozen with this descriptor on every node that holds it (R2)."""
+    """Merge the right neighbor into this range. All its replicas must be frozen, with the descriptor `right` (R2)."""
 
     term: int
     generation: int
@@ -183,7 +205,7 @@ class MergeCommand(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=Fals
 
 
 class SetMergeableCommand(msgspec.Struct, frozen=True, array_like=True, tag=15, gc=False):
-    """Start the next generation, and set whether the range may be merged into its left neighbour."""
+    """Set whether the range may be merged into its left neighbor, and increment its descriptor generation."""
 
     term: int
     generation: int

@@ -23,10 +23,10 @@ def lock_mode(request: api.Get) -> int:
 
 
 def ingest_lacks_locks(request: api.Ingest, locks: LockTable) -> bool:
-    """Whether this is an ingest of cluster version 2 whose keys are not locked exclusively.
+    """Return whether an `Ingest` in the format of cluster version 2 lacks exclusive locks on its keys.
 
-    Such an ingest has no timestamp, so the leaseholder chooses one. A late duplicate would then overwrite newer
-    versions, and is recognized only because its locks are gone.
+    Such a request has no timestamp, so the leaseholder chooses one. A delayed duplicate would then overwrite newer
+    versions, and can be recognized only by its locks being gone.
     """
     if request.at:
         return False

@@ -1,15 +1,16 @@
-"""Decides when a lock request wounds younger holders: in a deadlock, or after its grace period (rule K9).
+"""Deadlock detection, which decides when a waiting transaction wounds (aborts) a younger lock holder (rule K9).
 
-The probes follow Chandy, Misra and Haas, "Distributed Deadlock Detection" (1983).
+An older transaction wounds a younger holder as soon as the two are found to be deadlocked, and otherwise only after a
+grace period.
 
-The oldest transaction of a cycle waits for a younger holder, and wounds it when the waits lead from that holder back to
-itself. Waits within the range are followed at once, whenever a holder begins to wait. Where they lead to a transaction
-that does not wait here, a probe goes to its gateway, and from there to the range where it does
-(`txndb.cluster.probes`). Probes begin after `PROBE_US_MIN`, which most waits do not last, and are renewed at growing
-intervals.
+The search follows Chandy, Misra and Haas, "Distributed Deadlock Detection" (1983). It starts at the younger holder and
+follows who waits for whom. If that leads back to the older transaction, there is a cycle. Waits within this range are
+followed at once, whenever a lock holder begins to wait. If they lead to a transaction that does not wait here, a
+*probe* message goes to its gateway, and from there to the range where it waits (`txndb.cluster.probes`). Probes begin
+after `PROBE_US_MIN`, which is longer than most waits, and are repeated at growing intervals.
 
-Nothing here affects safety. A lost probe costs time, at most the grace, and an outdated one costs a wound that plain
-wound-wait would have dealt too.
+Nothing here affects safety. A lost probe delays the wound until the grace period ends at the latest. An outdated one
+causes a wound that plain wound-wait would have caused too.
 """
 
 from __future__ import annotations
@@ -28,15 +29,19 @@ SEEN_MAX: Final = 256
 
 
 class Deadlocks:
-    """The search for deadlocks in one lock table. After every call, its driver drains the table."""
+    """Finds and breaks deadlocks in one range's lock table.
+
+    A call may wound holders and grant locks, so the caller must process the table's pending results after each one.
+    """
 
     def __init__(self, locks: LockTable, out: Outbox) -> None:
         self._locks = locks
         self._out = out
 
     def on_wait(self, entry: LockEntry, now_us: int) -> int:
-        """Start the grace period of a request that was just queued, and break the cycles that it closes in this
-        range. Return when to call `on_time`, or 0.
+        """Start the grace period of a newly queued lock request, and break any deadlock that it creates in this range.
+
+        Return the time at which to call `on_time`, or 0 if there is no need.
         """
         locks = self._locks
         due_us = 0
@@ -79,7 +84,11 @@ class Deadlocks:
         return due_us and max(due_us, now_us + PROBE_US_MIN)
 
     def on_probe(self, probe: Probe) -> None:
-        """Follow the waits of the probe's target, which its gateway has said to wait here."""
+        """Continue a deadlock search from the probe's target, a transaction that is waiting for a lock in this range.
+
+        If the waits lead back to the probe's origin, wound the holder that blocks the origin. Otherwise forward the
+        probe.
+        """
         locks = self._locks
         target = locks.entries.get(probe.target.attempt)
         origin = locks.entries.get(probe.origin.attempt)
@@ -95,8 +104,11 @@ class Deadlocks:
             self._send(probe.origin, probe.holder, list(reached), probe.seen)
 
     def _examine(self, waiter: Waiter, *, may_probe: bool) -> bool:
-        """Wound the younger holders from which the waits lead back to this waiter, and probe the others. Returns
-        whether there are any others."""
+        """Wound each younger lock holder that is deadlocked with `waiter` within this range.
+
+        Return whether other younger holders still block the waiter. If `may_probe` is set, send probes to find out
+        whether they are deadlocked with it through other ranges.
+        """
         entry = waiter.entry
         waits_for_younger = False
         for holder, key in self._locks.holders(waiter).items():
@@ -118,8 +130,11 @@ class Deadlocks:
             locks.pump()
 
     def _reached_from(self, first: LockEntry) -> dict[LockEntry, None]:
-        """Return the entries that `first` waits for here, directly or not. The queue counts only for a request that no
-        holder blocks: the waits of a hot row would otherwise be a complete graph."""
+        """Return the lock entries of the transactions that `first` waits for in this range, directly or indirectly.
+
+        A request counts as waiting for those ahead of it in the queue only if no lock holder blocks it. Otherwise the
+        waiters on a hot row would form a complete graph.
+        """
         locks = self._locks
         reached: dict[LockEntry, None] = {}
         todo = [first]
@@ -134,8 +149,10 @@ class Deadlocks:
     def _send(
         self, origin: TxnMeta, holder: AttemptId, reached: list[LockEntry], seen: tuple[AttemptId, ...]
     ) -> None:
-        """Send a probe to the transactions that may wait in another range. A transaction that is older than the
-        origin sends its own probes, and a committing one waits for no lock (K2).
+        """Send a deadlock probe to each transaction in `reached` that may be waiting in another range.
+
+        Transactions older than `origin` are skipped because they send their own probes, and committing ones because
+        they never wait for a lock (K2).
         """
         age = (origin.age_ts, origin.age_id)
         waiters_of = self._locks.waiters_of

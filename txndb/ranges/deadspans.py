@@ -1,12 +1,13 @@
-"""A cache of spans in which every row is deleted, so that scans can skip the tombstones.
+"""A cache of *dead spans*, in which every row is deleted, so that scans can skip the tombstones.
 
-Versions are retained for hours, so the head of a queue table lies behind all rows that were ever taken from it. A scan
-that has stepped over deleted rows records where they began and ended, and later scans of current data skip the span. A
-write into such a span removes its key from the span.
+Old versions are retained for hours. In a table that is used as a queue, a scan for the first row would therefore step
+over every row that was deleted in that time. So a scan records where a run of deleted rows began and ended, and later
+scans of current data skip it. A write into a dead span removes its key from the span.
 
 Invariants:
-1. In a span no key has a visible row at its `newest`, the highest timestamp of its versions, nor at any later one.
-2. Spans ascend, and do not overlap.
+
+1. No key in a span has a visible row at or after the span's `newest`, the highest timestamp of its versions.
+2. Spans are sorted, and do not overlap.
 
 The cache is in memory only, per replica. Historical reads do not use it.
 """
@@ -24,7 +25,11 @@ SPANS_MAX: Final = 64
 
 
 class DeadSpan(msgspec.Struct):
-    """[start, end), the highest timestamp of a version in it, and how many pairs it saves the next scan."""
+    """A span [start, end) in which every row is deleted.
+
+    `newest` is the highest timestamp of a version in it, and `saves` estimates how many stored versions a scan avoids
+    reading by skipping it.
+    """
 
     start: bytes
     end: bytes
@@ -33,7 +38,7 @@ class DeadSpan(msgspec.Struct):
 
 
 class DeadSpans:
-    """The dead spans of one range."""
+    """The spans of one range that are known to contain only deleted rows."""
 
     def __init__(self) -> None:
         self.spans: list[DeadSpan] = []

@@ -15,7 +15,9 @@ SEQUENCE_BITS = 20
 SEQUENCE_MAX = (1 << 32 - SEQUENCE_BITS) - 1
 """The Raft log keeps a replica's id in 32 bits."""
 FIRST_NEIGHBOUR = RangeId(-1)
-"""Stands for the range that has started at a boundary ever since that boundary was first created."""
+"""The value of `RangeDescriptor.neighbour` that stands for the original right neighbor: the range that has started at
+this boundary ever since the boundary was first created.
+"""
 
 
 def make_replica_id(node: NodeId, sequence: int) -> ReplicaId:
@@ -29,7 +31,7 @@ def node_of(replica: ReplicaId) -> NodeId:
 
 
 class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
-    """Keys [start, end) and their replicas. Generation grows with every change of either."""
+    """Describes a range: its id, its keys [start, end) and its replicas. `generation` increases with every change."""
 
     range_id: RangeId
     start: bytes
@@ -44,14 +46,17 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
     mergeable: bool = False
     """Whether the range may be merged into its left neighbour, because no user asked for a split at its start."""
     neighbour: RangeId = RangeId(0)
-    """The range that begins at `end`. It is tracked from the first merge on, after which a boundary may be
-    recreated."""
+    """The id of the range that begins at `end`.
+
+    It is tracked only from the first merge on, because only then can a later split create a different range at the same
+    boundary.
+    """
     merged_id_max: RangeId = RangeId(0)
-    """The highest id of any range that began among these keys and was merged away."""
+    """The highest id of any former range that started within this range's keys and was removed by a merge."""
 
     @property
     def config(self) -> Config:
-        """The configuration that Raft starts with. It is stored here and nowhere else (G7)."""
+        """The range's Raft configuration. The descriptor is the only place where it is stored (G7)."""
         return Config(tuple(sorted(self.replicas)), self.outgoing, self.learners)
 
     @property
@@ -60,7 +65,7 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         return bool(self.outgoing or self.learners)
 
     def with_config(self, config: Config) -> RangeDescriptor:
-        """The next generation, with these members."""
+        """Return a copy with the replicas of `config` and the next generation number."""
         return msgspec.structs.replace(
             self,
             replicas=config.voters,
@@ -75,7 +80,11 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         return replica >> SEQUENCE_BITS < self.next_sequence and replica not in self.config.members
 
     def has_merged(self, other: RangeDescriptor) -> bool:
-        """Whether `other` was merged into this range. A range that still exists keeps its start key."""
+        """Whether `other` was merged into this range.
+
+        A range keeps its start key for as long as it exists, so it is gone if a newer, different range contains that
+        key.
+        """
         newer = self.generation > other.generation
         return newer and self.range_id != other.range_id and self.contains(other.start)
 
@@ -84,7 +93,9 @@ class RangeDescriptor(msgspec.Struct, frozen=True, array_like=True):
         return self.end == right.start and self.neighbour in (0, FIRST_NEIGHBOUR, right.range_id)
 
     def may_merge(self, right: RangeDescriptor) -> bool:
-        """Whether every node that holds one of the two neighbours holds both, as a voter (G7)."""
+        """Whether `right` can be merged into this range: they are adjacent, have voters on the same nodes, and neither
+        is changing its replicas (G7).
+        """
         at_rest = not self.is_changing and not right.is_changing
         return at_rest and self.precedes(right) and sorted(self.nodes()) == sorted(right.nodes())
 

@@ -1,11 +1,14 @@
-"""The state that a leader transfers with its lease: `read_ts` and the lock table, as bytes in TimeoutNow (rule L4).
+"""Encodes the state that a leader passes to its successor in a lease transfer (rule L4).
 
-Without it, every transfer would abort the transactions that hold locks in the range, and would push `read_ts` ahead
-of the clock by twice the error bound. The old leader serves nothing after it has made the handover, so the handover
-is a correct start for the next term, and for no later one.
+This *handover* consists of the lock table and `read_ts`, the highest timestamp at which the range was read. It travels
+in Raft's TimeoutNow message. Without it, every transfer would abort the transactions that hold locks in the range, and
+would push `read_ts` ahead of the clock by twice the clock error bound.
 
-A payload that does not decode, or was made for other range boundaries, is ignored. A payload that would be too large
-is not sent, which is safe because locks may always be lost (K1).
+The old leader serves nothing after it has made the handover. The handover is therefore accurate for the next term, but
+not for any later one.
+
+A payload that does not decode, or was made for other range boundaries, is ignored. A payload that would be too large is
+not sent. Both are safe, because a transaction that loses its locks notices it and retries (K1).
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
     writes: list[bytes]
     no_wound: bool = False
     successor: TxnMeta | None = None
-    """Since cluster version 7."""
+    """The attempt that inherits these locks (`api.TransferLocks`). Since cluster version 7."""
 
 
 class HandedTable(msgspec.Struct, frozen=True, array_like=True):

@@ -23,7 +23,7 @@ def settings_key(range_id: RangeId) -> bytes:
 
 
 def applied_key(range_id: RangeId) -> bytes:
-    """The key of the part of the range's state that every batch changes."""
+    """The key of the range state that changes with every batch of applied log entries, such as the applied index."""
     return range_key(range_id, b"a")
 
 
@@ -38,7 +38,9 @@ def marker_key(range_id: RangeId) -> bytes:
 
 
 def state_keys(range_id: RangeId) -> tuple[bytes, ...]:
-    """The keys that an initialized replica has in addition to the spans of its records."""
+    """Return the keys of a replica's settings, applied state and replica id, which `replicated_spans` does
+    not cover.
+    """
     return settings_key(range_id), applied_key(range_id), replica_key(range_id)
 
 
@@ -53,7 +55,9 @@ def prepare_key(range_id: RangeId, attempt: AttemptId, part: int) -> bytes:
 
 
 BOUND_PART = 0xFFFFFFFF
-"""The part number of the record, without writes, that holds the bound that was fixed after all parts."""
+"""The part number of the extra prepare record that holds no writes, only the lowest commit timestamp that `FixBound`
+chose after all other parts were prepared.
+"""
 
 
 def decode_prepare_part(key: bytes) -> int:
@@ -62,27 +66,30 @@ def decode_prepare_part(key: bytes) -> int:
 
 
 def decision_prefix(range_id: RangeId) -> bytes:
-    """The prefix of the records of decisions that participants have yet to resolve."""
+    """The prefix of a range's records of committed transactions that some participants have yet to resolve."""
     return range_key(range_id, b"d")
 
 
 def decision_key(range_id: RangeId, attempt: AttemptId) -> bytes:
-    """The key of the record of an unfinished decision."""
+    """The key of the record of a committed transaction that some participants have yet to resolve."""
     return range_key(range_id, b"d" + attempt)
 
 
 def outcome_key(anchor: bytes, attempt: AttemptId) -> bytes:
-    """The key of an outcome record, which moves with its anchor key (rule R1)."""
+    """The key of the record that says whether a transaction attempt committed.
+
+    It is derived from the transaction's anchor key, so that a split keeps the two in the same range (rule R1).
+    """
     return anchored_key(anchor, attempt)
 
 
 def outcome_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The span of all outcome records anchored in [start, end)."""
+    """The engine span of all transaction outcome records whose anchor keys lie in [start, end)."""
     return anchored_span(start, end)
 
 
 def decode_outcome_key(key: bytes) -> tuple[bytes, bytes]:
-    """(anchor, attempt) of an outcome record's key."""
+    """Return the anchor key and the attempt id that `outcome_key` encoded in `key`."""
     return decode_anchored_key(key)
 
 
@@ -104,7 +111,7 @@ def replicated_spans(descriptor: RangeDescriptor) -> list[tuple[bytes, bytes]]:
 
 
 def range_ids_span() -> tuple[bytes, bytes]:
-    """The engine span of every range-local key, to find the store's ranges at open."""
+    """The engine span of all range-local keys, which is scanned at startup to find the store's ranges."""
     return RANGE_LOCAL, prefix_end(RANGE_LOCAL)
 
 

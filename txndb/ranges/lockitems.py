@@ -1,10 +1,10 @@
-"""The items of a lock request: points and spans in a mode, and the summary by which two requests are compared.
+"""The *items* of a lock request, each a single key (point) or a span with a lock mode, and their conflict checks.
 
-A page of a scan that locks its rows is one span and up to 4096 points. Comparing such requests item by item takes 16
-million steps, more than a lease lasts; so each is summarised once, and two summaries are compared by their bounds, by
-the points they share, and by bisection of each span into the other's sorted points.
+One page of a scan that locks its rows asks for a span and up to 4096 keys. Comparing two such requests item by item
+would take 16 million steps, longer than a lease lasts. So each request is indexed once as an `ItemSet`. Two sets are
+compared by their overall bounds, by their common keys, and by a binary search for each span in the other's sorted keys.
 
-Invariant: `ItemSet.conflicts` is true exactly where `items_conflict` is for some pair of items.
+Invariant: `ItemSet.conflicts` is true exactly if `items_conflict` is true for some pair of items.
 
 Items have no owner. The lock table ensures that a request does not conflict with its own transaction's locks.
 """
@@ -25,7 +25,7 @@ Item = tuple[bytes, bytes | None, int]
 """(key, None, mode) for a point, (start, end, mode) for a span."""
 
 RUN_MIN: Final = 64
-"""Fewer keys are locked one by one: a point is looked up faster than a span."""
+"""The fewest consecutive keys that are locked as one span. Fewer are locked one by one, which is faster to look up."""
 
 
 def existence_key_of(key: bytes) -> bytes:
@@ -38,7 +38,10 @@ def existence_key_of(key: bytes) -> bytes:
 
 
 def group_with_existence_keys(keys: Iterable[bytes]) -> list[list[bytes]]:
-    """Group each key with its existence key where that follows it: such a pair is granted together or not at all."""
+    """Group each key with its existence key (see `existence_key_of`), if that comes next in `keys`.
+
+    The two keys of such a pair must be locked together or not at all.
+    """
     groups: list[list[bytes]] = []
     for key in keys:
         if groups and key == existence_key_of(groups[-1][0]):
@@ -49,7 +52,7 @@ def group_with_existence_keys(keys: Iterable[bytes]) -> list[list[bytes]]:
 
 
 def without_existence_keys(keys: Iterable[bytes]) -> list[bytes]:
-    """Return the first key of each group that `group_with_existence_keys` makes."""
+    """Return `keys` without the existence keys (see `existence_key_of`) that directly follow their row's key."""
     rows: list[bytes] = []
     existence_key = None
     for key in keys:
@@ -60,8 +63,11 @@ def without_existence_keys(keys: Iterable[bytes]) -> list[bytes]:
 
 
 def items_of_keys(keys: Sequence[bytes], mode: int) -> list[Item]:
-    """Return the lock items for these keys: one span if they are consecutive, as those of a bulk load are, because half
-    a million points take a second to release. Each key may be followed by its existence key, as in a bulk DELETE."""
+    """Return the locks to request for these keys: one per key, or a single span for many consecutive keys.
+
+    Bulk loads write consecutive keys, and half a million single-key locks would take a second to release. Keys also
+    count as consecutive if each is followed by its existence key (see `existence_key_of`), as in a bulk DELETE.
+    """
     if len(keys) >= RUN_MIN and (_is_run(keys) or _is_run_with_existence_keys(keys)):
         return [(keys[0], keys[-1] + b"\0", mode)]
     return [(key, None, mode) for key in keys]
@@ -87,7 +93,7 @@ def _is_run_with_existence_keys(keys: Sequence[bytes]) -> bool:
 
 
 def items_conflict(a: Item, b: Item) -> bool:
-    """Whether two items of different entries overlap in conflicting modes."""
+    """Whether two locks, each on a key or a span, overlap while at least one of them is exclusive."""
     if a[2] == SHARED and b[2] == SHARED:
         return False
     a_start, a_end, _ = a
@@ -100,15 +106,17 @@ def items_conflict(a: Item, b: Item) -> bool:
 
 
 class ItemSet:
-    """The items of one request, in the form that comparisons need."""
+    """The keys and spans of one lock request, sorted and indexed so that conflicts between requests are
+    found quickly.
+    """
 
     __slots__ = ("_exclusive", "_keys", "high", "low", "points", "spans")
 
     def __init__(self, items: Iterable[Item]) -> None:
         self.points: dict[bytes, int] = {}
-        """Each point in its strongest mode."""
+        """Each single key, with the strongest mode in which it is requested."""
         self.spans: list[tuple[bytes, bytes, int]] = []
-        """There are few spans: at most `LOCKED_SPANS_MAX`."""
+        """The requested spans as (start, end, mode). There are at most `LOCKED_SPANS_MAX`, so a list suffices."""
         points = self.points
         for start, end, mode in items:
             if end is not None:
@@ -120,9 +128,9 @@ class ItemSet:
         starts = [span_start for span_start, _, _ in self.spans] + self._keys[:1]
         ends = [span_end for _, span_end, _ in self.spans] + [key + b"\0" for key in self._keys[-1:]]
         self.low = min(starts, default=b"")
-        """No item begins below it."""
+        """The lowest key that the request covers."""
         self.high = max(ends, default=b"")
-        """Every item ends at or below it."""
+        """The exclusive upper bound of the keys that the request covers."""
 
     def conflicts(self, other: ItemSet) -> bool:
         """Whether an item of this request and one of the other overlap in conflicting modes."""
@@ -139,15 +147,15 @@ class ItemSet:
         )
 
     def points_against(self, mode: int) -> list[bytes]:
-        """The points that conflict with a lock of `mode` on them, ascending."""
+        """Return, in ascending order, the request's single keys that would conflict with another's lock in `mode`."""
         return self._keys if mode == EXCLUSIVE else self._exclusive
 
     def spans_against(self, mode: int) -> list[tuple[bytes, bytes, int]]:
-        """The spans that conflict with a lock of `mode` in them."""
+        """Return the request's spans that would conflict with an overlapping lock in `mode`."""
         return [span for span in self.spans if mode == EXCLUSIVE or span[2] == EXCLUSIVE]
 
     def _meets(self, start: bytes, end: bytes, mode: int) -> bool:
-        """Whether an item conflicts with the span [start, end)."""
+        """Whether any of the request's keys or spans conflicts with a lock of `mode` on [start, end)."""
         overlaps = any(
             span_start < end and start < span_end for span_start, span_end, _ in self.spans_against(mode)
         )

@@ -60,8 +60,11 @@ class WaitersByKey(Generic[R]):
         )
 
     def not_behind_older(self, exclusive: Mapping[bytes, Aged]) -> list[R]:
-        """Return the requests in order of age, except those for a single key that an older transaction holds
-        exclusively. Such a request can neither be granted nor wound."""
+        """Return the waiting requests that might make progress, oldest transaction first.
+
+        A request for a single key that an older transaction holds exclusively is left out, because it can neither be
+        granted nor wound the holder.
+        """
         candidates: list[R] = []
         for key, requests in self._by_key.items():
             holder = None if key is None else exclusive.get(key)

@@ -1,25 +1,29 @@
-"""The lock table of one range: shared and exclusive point and span locks with wound-wait.
+"""The lock table of one range: shared and exclusive locks on keys (points) and spans, with wound-wait.
 
 Wound-wait follows Rosenkrantz, Stearns and Lewis, "System Level Concurrency Control for Distributed Database Systems"
 (1978), §3. The table exists only in the leaseholder's memory. After a change of leader, `adopt_prepared` rebuilds the
 locks of prepared writes from their records.
 
-There is one `LockEntry` per attempt at this range, named by a token. A request asks for items. A conflicting holder is
-either wounded (younger and not yet proposed) or waited for, in one queue ordered by age. Between two *no-wound* (READ
-COMMITTED) entries age does not count: neither wounds the other or queues behind it, and their gateways look for
-deadlocks.
+Each attempt (try) of a transaction has one `LockEntry` here. Its gateway identifies the entry by a *token*, so an
+unknown token shows that the locks were lost. A request wounds (aborts) a conflicting holder that is younger and has not
+begun to commit. Otherwise it waits, in one queue ordered by age. Between two *no-wound* (READ COMMITTED) entries age
+does not count: neither wounds the other or queues behind it, and their gateways look for deadlocks.
 
-A request with a *grace* waits for younger holders too, until `txndb.ranges.deadlocks` ends the grace or finds a cycle
-(K9). Meanwhile those holders may pass it in the queue, since it cannot be granted before they end anyway.
+A request with a *grace period* waits for younger holders too, until the period ends or `txndb.ranges.deadlocks` finds a
+cycle (K9). Meanwhile those holders may overtake it in the queue, since it cannot be granted before they end anyway.
 
 Invariants (checked by `validate`):
-1. No two entries hold conflicting locks on overlapping keys.
-2. An entry is in `entries` exactly while it holds a token; losing any lock involuntarily kills the whole entry (K1).
-3. No waiter is granted past an older conflicting waiter (K3), unless both are no-wound or K9 allows it.
-4. An entry that is proposed or prepared is never wounded (C3), and never waits (K2).
-5. Every waiter conflicts with some holder that it may not wound yet, or some older waiter.
 
-The table chooses no timestamps and reads no clock. After every call, the leaseholder drains `wounded` and `granted`.
+1. No two entries hold conflicting locks on overlapping keys.
+2. An entry is in `entries` exactly while its token is valid. If any lock is taken from it, the whole entry is removed
+   (K1).
+3. No waiter is granted ahead of an older conflicting waiter (K3), unless both are no-wound or the older one is in its
+   grace period (K9).
+4. An entry that is proposed or prepared is never wounded (C3), and never waits (K2).
+5. Every waiter conflicts with some holder that it may not wound yet, or with some older waiter.
+
+The table chooses no timestamps and reads no clock. After every call, the leaseholder processes and empties the lists
+`wounded` and `granted`.
 """
 
 from __future__ import annotations
@@ -46,18 +50,24 @@ WOUND_CAUSES_MAX = 1024
 MANY_KEYS = 64
 """For more keys than this, first check whether a single span covers them all."""
 WALKED_POINTS_MAX = 1024
-"""If a span has more locked points than this, and a large share of all, the holders are scanned instead of the
-points."""
+"""If a span contains more single-key locks than this, and more than a sixteenth of all, its conflicts are found by
+going through the transactions instead of the locked keys.
+"""
 
 POINTS_MAX = 16_384
-"""An entry with more points than this locks whole pages as spans where no other entry has locks. Each point is an
-object, and a million of them stall the node during Python's garbage collection."""
+"""A transaction with this many single-key locks locks further pages of rows as spans, where no other has locks.
+
+Each single-key lock is an object, and a million of them stall the node during Python's garbage collection.
+"""
 
 LOWEST_BOUND: Final = Timestamp(1)
-"""The bound of an aborted entry until it is released. An abort has no timestamp, and 0 would mean no bound."""
+"""The `LockEntry.bound` of an aborted transaction until its locks are released.
+
+An abort has no timestamp, and 0 cannot be used because it means that the commit has not begun.
+"""
 
 ParkedLockRequest = tuple[Hashable, LockingRequest]
-"""A request with its handle. The table stores the pair for the leaseholder, and does not look into it."""
+"""A waiting request and its reply handle. The table stores the pair for the leaseholder, and does not look into it."""
 
 _pack_token = struct.Struct(">QQQ").pack
 _order_of = attrgetter("order")
@@ -97,7 +107,7 @@ class EntryState(enum.IntEnum):
 
 
 class LockEntry:
-    """One attempt's locks at this range."""
+    """The locks and the commit state of one transaction attempt (one try of a transaction) in this range."""
 
     __slots__ = (
         "age",
@@ -127,9 +137,12 @@ class LockEntry:
         self.token = token
         self.state = EntryState.ACTIVE
         self.bound = Timestamp(0)
-        """The bound of a prepare, or the commit timestamp. Reads at or above it wait. It is 0 while ACTIVE."""
+        """The lowest timestamp at which the transaction may commit, or 0 while it is ACTIVE.
+
+        Snapshot reads of its writes at or above this timestamp must wait.
+        """
         self.commit_ts = Timestamp(0)
-        """The commit timestamp, once it is known here, while some parts are still prepared."""
+        """The commit timestamp of a large transaction that has committed but still has unresolved writes here, or 0."""
         self.points: dict[bytes, int] = {}
         self.spans = HeldSpans()
         self.writes: dict[bytes, None] = {}
@@ -139,16 +152,20 @@ class LockEntry:
         self.asked_us = 0
         """When the gateway was asked whether the attempt is alive (monotonic), or 0 if no answer is outstanding."""
         self.heard_us = 0
-        """When the gateway was last known to hold this attempt (monotonic)."""
+        """When the gateway last showed that the transaction is still running (monotonic)."""
         self.no_wound = False
         self.waited = False
         """Whether one of its requests has been queued."""
         self.waiters: list[Waiter] = []
         """The attempt's requests that are in the queue."""
         self.successor: TxnMeta | None = None
-        """The attempt that gets its locks when it ends."""
+        """The transaction's next attempt, if that is to inherit these locks when this one ends."""
         self.downgrade_number: int | None = None
-        """The number of the last `DowngradeLocks`. It is None in a transferred entry, which ignores such requests."""
+        """The sequence number of the last `DowngradeLocks` request, by which delayed duplicates are recognized.
+
+        It is None in an entry that came from a split, a lease transfer or an earlier attempt. Such an entry ignores
+        these requests.
+        """
 
     def may_wound(self, holder: LockEntry) -> bool:
         """Whether this entry wounds a conflicting holder instead of waiting for it (K3, C3)."""
@@ -165,7 +182,10 @@ class LockEntry:
         return self.spans.covers(start, end, SHARED) or self.spans.covers(start, end, EXCLUSIVE)
 
     def protects(self, read: list[Span], written: list[bytes]) -> bool:
-        """Whether the entry covers everything that was read, and holds every written key exclusively (R3, K2)."""
+        """Whether the entry has a lock on every key and span in `read`, and an exclusive one on every key in `written`.
+
+        A transaction may commit only if this holds (R3, K2).
+        """
         points = self.points
         for start, end in read:
             if not (end is None and start in points) and not self.covers(start, end):
@@ -183,7 +203,9 @@ class LockEntry:
         return len(self.points) >= POINTS_MAX
 
     def holds_all_exclusive(self, keys: list[bytes]) -> bool:
-        """Whether `keys` are locked EXCLUSIVE by this entry. Mostly they ascend, and then lie in few spans."""
+        """Whether this entry holds an exclusive lock on all of `keys`. It is fastest for ascending keys in
+        few spans.
+        """
         if len(keys) > MANY_KEYS and self.spans.end_around(min(keys), EXCLUSIVE) > max(keys):
             return True
         points = self.points
@@ -201,7 +223,7 @@ class LockEntry:
 
 
 class LockRequest:
-    """The items that an entry wants to lock, in the form that the conflict checks take."""
+    """The keys and spans (`items`) that a transaction wants to lock, together with its lock entry and its age."""
 
     __slots__ = ("_wanted", "entry", "items", "order")
 
@@ -213,7 +235,7 @@ class LockRequest:
 
     @property
     def wanted(self) -> ItemSet:
-        """`items`, summarised once: most requests meet neither a span nor a waiter, and need no summary."""
+        """`items` indexed for conflict checks. It is built on first use, since only span locks and waiters need it."""
         if self._wanted is None:
             self._wanted = ItemSet(self.items)
         return self._wanted
@@ -256,7 +278,7 @@ class LockTable:
         self.causes: dict[bytes, tuple[bytes, bytes]] = {}
         """For recently wounded attempts: the contended key and the winner. This is only used in error messages."""
         self.granted: list[Waiter] = []
-        """Waiters granted since last drained."""
+        """The waiting requests that were granted their locks, and that the leaseholder has not resumed yet."""
         self._points: PointLocks[LockEntry] = PointLocks()
         self._span_holders: dict[int, dict[LockEntry, None]] = {SHARED: {}, EXCLUSIVE: {}}
         """For each mode, the entries that hold spans in it."""
@@ -272,7 +294,10 @@ class LockTable:
         return Token(_pack_token(self.range_id, self.term, self._counter))
 
     def open(self, txn: TxnMeta, token: bytes) -> LockEntry | None:
-        """Return the entry that a request names, creating it for a first request. None means wounded (K1)."""
+        """Return a transaction's lock entry, creating it if this is its first request (`token` is empty).
+
+        Return None if the token is unknown, which means that the transaction has lost its locks (K1).
+        """
         entry = self.entries.get(txn.attempt)
         if token:
             if entry is not None and entry.token == token:
@@ -289,15 +314,17 @@ class LockTable:
         return entry
 
     def find(self, attempt: bytes, token: bytes) -> LockEntry | None:
-        """Return the entry with exactly this token. None means that it is unknown, and so wounded (K1)."""
+        """Return the attempt's lock entry if it has this token, or None if the attempt has lost its locks (K1)."""
         entry = self.entries.get(attempt) or self._inherit(attempt)
         if entry is None or entry.token != token:
             return None
         return entry
 
     def _inherit(self, attempt: bytes) -> LockEntry | None:
-        """Transfer the locks of this attempt's predecessor to it, and return its entry, if any. A successor sends
-        requests only after its predecessor has aborted, but the release may have missed one half of a split.
+        """Give `attempt` the locks that an earlier attempt of its transaction left to it, and return its entry, if any.
+
+        Normally this happens when the earlier attempt's locks are released, but that request may have missed one half
+        of a split. It is safe here because an attempt sends requests only after its predecessor has aborted.
         """
         for entry in self.entries.values():
             if entry.successor is not None and entry.successor.attempt == attempt:
@@ -408,8 +435,10 @@ class LockTable:
         return not (a.entry.no_wound and b.entry.no_wound) and a.wanted.conflicts(b.wanted)
 
     def _wound_conflicting(self, request: Waiter) -> bool:
-        """Wound every younger ACTIVE holder that conflicts (K3), unless the request is in its grace (K9). Returns
-        whether any other holder remains."""
+        """Wound every younger ACTIVE holder of a conflicting lock (K3), and return whether any holder still blocks.
+
+        No holder is wounded during the request's grace period (K9).
+        """
         blocked = False
         entry = request.entry
         for holder, key in self._holders(request):
@@ -459,14 +488,13 @@ class LockTable:
 
     @staticmethod
     def _holds_point_in(entry: LockEntry, start: bytes, end: bytes, mode: int) -> bool:
-        """Whether a point of the entry conflicts with a lock of `mode` on [start, end). With many points there, the
-        search ends early."""
+        """Whether one of the entry's single-key locks conflicts with a lock of `mode` on [start, end)."""
         points = entry.points.items()
         return any(start <= key < end and (mode == EXCLUSIVE or held == EXCLUSIVE) for key, held in points)
 
     @staticmethod
     def _missing(entry: LockEntry, items: list[Item]) -> list[Item]:
-        """The items that no lock of the entry covers yet."""
+        """Return the requested keys and spans that the entry has not already locked in a strong enough mode."""
         points = entry.points
         spans = entry.spans
         missing: list[Item] = []
@@ -501,8 +529,11 @@ class LockTable:
     # -- releasing -----------------------------------------------------------------------------------------
 
     def release(self, entry: LockEntry) -> None:
-        """Drop an entry with all its locks, and grant the waiters that can proceed. If it has a successor, that gets
-        the locks and the token instead, so the locks are held without a gap."""
+        """Remove an entry with all its locks, and grant the waiters that can proceed.
+
+        If the entry names a `successor` (the transaction's next attempt), the locks and the token pass to that attempt
+        instead, so that the locks are held without a gap.
+        """
         if self.entries.get(entry.attempt) is not entry:
             return
         successor = None
@@ -546,8 +577,10 @@ class LockTable:
             entry.spans = HeldSpans()
 
     def release_below(self, entry: LockEntry, written: list[bytes], end: bytes) -> None:
-        """Release the entry's locks below `end`, where its writes are visible now, and grant the waiters that can
-        proceed. `written` holds the keys of the part that was resolved last."""
+        """Release a large committed transaction's locks below `end`, up to which its writes have become visible.
+
+        `written` holds the keys that were resolved last. Waiters that can proceed are granted.
+        """
         points = entry.points
         self._points.remove(entry, {key: points.pop(key) for key in written if key in points})
         entry.spans.cut_below(end)
@@ -589,8 +622,11 @@ class LockTable:
         self.pump()
 
     def end_overdue(self, now_us: int) -> tuple[list[Waiter], int]:
-        """Withdraw the waiters that timed out. Returns them, and the next timeout (0 if none). An entry without locks
-        is removed with its last waiter, except for a no-wound entry, which asks again."""
+        """Remove the waiting requests that have timed out, and return them with the next timeout (0 if there is none).
+
+        An entry that is left without locks or waiters is removed too, unless it is a no-wound (READ COMMITTED) entry,
+        whose gateway will repeat the request.
+        """
         overdue = [queued for queued in self.queue if queued.due_us and queued.due_us <= now_us]
         if overdue:
             self._dequeue(overdue)
@@ -604,8 +640,11 @@ class LockTable:
         return overdue, min([queued.due_us for queued in self.queue if queued.due_us], default=0)
 
     def is_taken(self, entry: LockEntry, items: list[Item]) -> bool:
-        """Whether a request would wait for a running transaction, or wound one. A transaction that is committing does
-        not count: its client may already know that it has ended."""
+        """Whether locking `items` would mean waiting for a running transaction or wounding one.
+
+        NOWAIT and SKIP LOCKED use this. A holder that is committing does not count, because its client may already know
+        that it has ended.
+        """
         request = LockRequest(entry, self._missing(entry, items))
         running = any(holder.state is EntryState.ACTIVE for holder in self.holders(request))
         return running or self._older_waits(request)
@@ -661,7 +700,10 @@ class LockTable:
     # -- snapshot reads and recovery - ---------------------------------------------------------------------
 
     def committing(self, start: bytes, end: bytes | None, at: Timestamp) -> list[LockEntry]:
-        """Return the entries that may commit in the point or span at or below `at`. A snapshot waits for them (S1)."""
+        """Return the committing transactions that write in [start, end) and may commit at or below `at`.
+
+        If `end` is None, only the key `start` is checked. A snapshot read at `at` must wait for them (S1).
+        """
         holders: list[LockEntry]
         if end is None:
             holders = self._points.holders(start, SHARED)
@@ -678,7 +720,7 @@ class LockTable:
         ]
 
     def written_among(self, keys: list[bytes]) -> Iterable[bytes]:
-        """Return a subset of the keys that includes all that are locked exclusively."""
+        """Filter `keys` cheaply to those that may be locked exclusively. The result may include keys that are not."""
         return keys if self._span_holders[EXCLUSIVE] else filter(self._points.exclusive.__contains__, keys)
 
     def adopt_prepared(
@@ -688,12 +730,15 @@ class LockTable:
         parts: Iterable[Sequence[bytes]],
         is_awaited: Callable[[bytes, bytes], bool] = lambda start, end: False,
     ) -> LockEntry:
-        """Rebuild the entry of a prepare record (L1). The writes of its parts, each ascending, are locked exclusively,
-        and its reads are not locked.
+        """Rebuild the lock entry of a prepared transaction from its stored record, after a change of leader (L1).
 
-        A large record locks whole pages where no other entry has locks: a million single keys take longer than an
-        election, and then as long again at the next leader. Adopt the small records first. `is_awaited` says whether a
-        record that is adopted later may have writes in a span.
+        `parts` holds its written keys, in ascending groups. They are locked exclusively. Its read locks are not
+        restored.
+
+        For a large transaction, pages of keys are locked as spans where no other entry has locks. Locking a million
+        single keys would take longer than the election timeout, and again at every following leader. So restore small
+        transactions first. `is_awaited(start, end)` says whether a transaction that will be restored later may write in
+        a span, which then cannot be locked as a whole.
         """
         entry = LockEntry(txn, self._new_token())
         entry.state = EntryState.PREPARED
@@ -735,11 +780,13 @@ class LockTable:
     # -- splits --------------------------------------------------------------------------------------------
 
     def split(self, cut: bytes) -> list[LockEntry]:
-        """Clip every entry at `cut`, and return the right parts as entries under the same token (R1).
+        """Remove all locks at or above the split key `cut`, and return them as entries with the same tokens (R1).
 
-        A half of a prepared entry without a write becomes an ACTIVE reader (R4). If the entry has committed, such a
-        half needs no lock, because `max_applied_ts` of both halves is above its reads. Waiters touch only the left half
-        (the caller has answered the others), so they stay. An entry that became a reader may now be wounded.
+        If a prepared transaction has no write in one half, it becomes an ACTIVE reader there, and may be wounded (R4).
+        If it has already committed, it needs no locks in that half, because later writes go above `max_applied_ts`,
+        which in both halves is above its reads.
+
+        Waiting requests stay in the queue. The caller must already have answered those that touch the right half.
         """
         right: list[LockEntry] = []
         waiters = list(self.queue)
@@ -791,7 +838,7 @@ class LockTable:
         return True
 
     def adopt(self, entry: LockEntry) -> None:
-        """Add an entry with its locks and its token, after a split, a lease transfer or a transfer of locks."""
+        """Add an entry with its locks and its token, after a split or a lease transfer, or from an earlier attempt."""
         items: list[Item] = [(key, None, mode) for key, mode in entry.points.items()]
         items += entry.spans
         entry.points = {}

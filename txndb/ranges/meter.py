@@ -62,14 +62,21 @@ class Meter:
         return self.load
 
     def begin_sampling(self, *, divides_batches: bool = False) -> None:
-        """Sample requests until `cut` is called. With `divides_batches`, a batch of independent statements counts as
-        one of its keys. Otherwise it counts as a whole, because smaller batches cost more messages and syncs."""
+        """Start sampling requests to find a split key, until `cut` is called.
+
+        With `divides_batches`, a request for a batch of independent statements is sampled as just one of its keys, so
+        the split may divide such batches. Otherwise all its keys count, because smaller batches cost more messages and
+        syncs.
+        """
         self.samples = []
         self._every = 1
         self._divides_batches = divides_batches
 
     def sample(self, request: api.Request) -> None:
-        """Sample a request. The rate decreases, so that the samples cover the whole period."""
+        """Record the key span of a request, if sampling is on.
+
+        Ever fewer requests are kept as samples accumulate, so that they cover the whole period evenly.
+        """
         if self.samples is None or self.requests % self._every:
             return
         if keys := _keys_of(request):
@@ -82,8 +89,11 @@ class Meter:
             self._every = self._every * 3
 
     def cut(self) -> bytes | None:
-        """Return the key that halves the load, if any. It is chosen from the earlier samples and tested on the later
-        ones, so a load that moves, such as ascending inserts, yields no key."""
+        """Stop sampling, and return a split key that would roughly halve the load, or None if there is none.
+
+        The key is chosen from the earlier samples and tested on the later ones. A load that moves, such as ascending
+        inserts, therefore yields no key.
+        """
         samples = self.samples or []
         self.samples = None
         if len(samples) < SAMPLES_MIN:
@@ -105,8 +115,11 @@ class Meter:
 
 
 def _is_batch(request: api.Request) -> bool:
-    """Return whether a request may serve independent statements. A batch takes its locks with SKIP_LOCKED. So does
-    SELECT … SKIP LOCKED, but its commit still counts as a whole."""
+    """Return whether a request may come from a batch of independent autocommit statements.
+
+    A batch's locking reads are recognized by SKIP_LOCKED. `SELECT ... SKIP LOCKED` looks the same, but its commit is
+    not marked as a batch, so it still counts against a split between its keys.
+    """
     if isinstance(request, api.Get):
         return request.wait_policy == api.WaitPolicy.SKIP_LOCKED or request.mode == FREE_ONLY
     return request.is_batch if isinstance(request, api.OnePhase) else isinstance(request, api.SnapshotGet)

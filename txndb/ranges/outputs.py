@@ -1,7 +1,8 @@
-"""The outputs of a replica and its leaseholder: values that the driver carries out after each step.
+"""The outputs of a replica and its leaseholder: values that describe an action, such as sending a response.
 
-A step changes the state machine and appends to its outbox, and nothing happens outside before the step is over. So a
-step can be read by itself, and no recipient of an output can call back into the middle of it.
+Handling an event only changes the replica's state and appends to its outbox. The node carries out the actions
+afterwards. So each handler can be understood by itself, and no recipient of an output can call back into the middle of
+it.
 """
 
 from __future__ import annotations
@@ -20,8 +21,11 @@ Handle = Hashable
 
 
 class Handover:
-    """Locks and `read_ts` for exactly one term. They come from a split on the same node (R1; `generation` is 0), or
-    from the previous leader, whose descriptor had this generation and end (L4)."""
+    """The locks and the highest read timestamp that a new leaseholder inherits. They are valid only in `term`.
+
+    They come from the previous leader in a lease transfer (L4), and `generation` and `end` are then those of its
+    descriptor. Or they come from the parent range of a split on the same node (R1), and `generation` is then 0.
+    """
 
     __slots__ = ("end", "entries", "generation", "read_ts", "term")
 
@@ -40,7 +44,7 @@ class Handover:
 
 
 class SendResponse(NamedTuple):
-    """Send an answer."""
+    """Send `response` to the sender of the request that `handle` identifies."""
 
     handle: Handle
     response: api.Response
@@ -54,7 +58,7 @@ class NotifyWounded(NamedTuple):
 
 
 class SendProbe(NamedTuple):
-    """Send a probe to its target's gateway."""
+    """Send a deadlock probe to the gateway of the transaction `probe.target`."""
 
     probe: api.Probe
 
@@ -80,7 +84,7 @@ class DescriptorChanged(NamedTuple):
 
 
 class SplitApplied(NamedTuple):
-    """A split applied: the right half's state is in the engine, its replica is to be created (P5)."""
+    """A split was applied. The right half's state is in the engine, and the store must create its replica (P5)."""
 
     right: RangeDescriptor
     handover: Handover | None
@@ -99,11 +103,11 @@ class MergeApplied(NamedTuple):
 
 
 class NeedsSnapshot(NamedTuple):
-    """The state cannot follow the log: a snapshot must take its place."""
+    """The replica cannot apply its next log entry, and needs a Raft snapshot to continue."""
 
 
 class ComputeChecksum(NamedTuple):
-    """Compute the checksum of `effect.pairs`."""
+    """Compute the checksum of the replica's data (`effect.pairs`), so that it can be compared with other replicas."""
 
     effect: Effect
 

@@ -25,7 +25,7 @@ from txndb.limits import PAGE_CACHE_BYTES_MIN
 
 
 class Page(msgspec.Struct, eq=False):
-    """The rows of [start, end), as `txndb.encoding.rows.join_rows` joins them."""
+    """The cached rows of [start, end), packed into one byte string by `txndb.encoding.rows.join_rows`."""
 
     start: bytes
     end: bytes
@@ -60,8 +60,11 @@ class PageLru:
             oldest.home.remove(oldest)
 
     def use(self, page: Page) -> None:
-        """Mark a page as the most recently used. Its newly decoded columns stay only if there is room, because reading
-        an evicted page again costs more than decoding it."""
+        """Mark a page as the most recently used, and account for columns that were decoded from it since its last use.
+
+        If the cache has no room for them, the page's decoded columns are dropped rather than another page evicted,
+        because reading a page again costs more than decoding it.
+        """
         self.pages.move_to_end(page)
         if grown := page.decoded.bytes - page.decoded_bytes:
             if self.bytes + grown > self.bytes_max:
@@ -85,7 +88,9 @@ class PageCache:
         self._pages: dict[bytes, Page] = {}
 
     def at(self, start: bytes, end: bytes, timestamp: int) -> Page | None:
-        """Return the page that begins at `start`, if it suits a scan up to `end` as of this timestamp."""
+        """Return the cached page that begins at `start`, if it ends by `end` and has no version newer than
+        `timestamp`.
+        """
         page = self._pages.get(start)
         return page if page is not None and page.end <= end and timestamp >= page.newest else None
 
@@ -95,7 +100,10 @@ class PageCache:
         return min(self.starts[place], end) if place < len(self.starts) else end
 
     def keep(self, start: bytes, end: bytes, newest: Timestamp, rows: bytes, lru: PageLru) -> Page | None:
-        """Cache the rows that a scan found in [start, end), where no newer version exists."""
+        """Cache the rows that a scan found in [start, end), which must be the newest versions.
+
+        Return the new page, or None if it overlaps a cached page or does not fit in the cache.
+        """
         place = bisect_left(self.starts, start)
         if place < len(self.starts) and self.starts[place] < end:
             return None

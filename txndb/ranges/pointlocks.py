@@ -1,7 +1,8 @@
-"""The holders of the point locks in one range, by key.
+"""The holders of the single-key (point) locks in one range, by key.
 
-Most requests name points, which dictionaries serve without an object per lock. The keys are kept in order only while
-requests for spans need that, or there are so many that sorting them for one would stall the node.
+Most requests lock single keys, and dictionaries serve them without an object per lock. A sorted index of the keys is
+maintained only once a span request needs it, or when there are so many keys that sorting them on demand would stall the
+node.
 
 Invariant: a key has one exclusive holder, or shared ones, or is absent from both dictionaries.
 """
@@ -19,9 +20,11 @@ from txndb.ranges.lockitems import EXCLUSIVE
 Holder = TypeVar("Holder")
 
 UNORDERED_MAX = 64
-"""This many keys are searched without keeping them in order."""
+"""Up to this many locked keys are searched linearly, without a sorted index."""
 REBUILD_POINTS_MIN = 1024
-"""More keys than this are always kept in order, and are removed by sorting the rest anew."""
+"""With more locked keys than this, a sorted index is always kept. Releasing this many keys at once, if they are at
+least half of all, rebuilds the index instead of updating it.
+"""
 
 
 class PointLocks(Generic[Holder]):
@@ -38,7 +41,7 @@ class PointLocks(Generic[Holder]):
         return len(self.exclusive) + len(self.shared)
 
     def add(self, holder: Holder, keys: Collection[bytes], mode: int) -> None:
-        """Lock distinct keys on which the holder has no lock yet, and no other holder a conflicting one."""
+        """Record new locks on `keys`. The keys must be distinct, not yet locked by `holder`, and free of conflicts."""
         shared = self.shared
         if self._order is not None:
             self._order.update([key for key in keys if key not in shared])

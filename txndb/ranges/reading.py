@@ -1,4 +1,7 @@
-"""Reads values, pages and versions from a replica's state. The caller decides whether they may be returned."""
+"""Reads values, pages of rows and old versions from a replica's data.
+
+It checks neither locks nor the lease, so the caller must decide whether a result may be returned.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from txndb.storage.engine import Reader
 from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
 
 DEAD_PAIRS_MIN: Final = 256
-"""A scan that examined this many pairs records where it found only deleted rows."""
+"""A scan that examined at least this many stored versions records a leading run of deleted rows in `DeadSpans`."""
 
 Matcher = Callable[[bytes], bool] | mvcc.ScanReducer
 
@@ -38,8 +41,10 @@ class ReplicaReader:
         self._lru = lru
 
     def gather(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
-        """Return the values as of `at` and the newest version among them, or None as soon as they exceed the size of a
-        response: a thousand rows may be gigabytes."""
+        """Return the values of `keys` as of `at`, and the timestamp of the newest version among them.
+
+        Stop and return None as soon as they are too large for one response, since a thousand rows may be gigabytes.
+        """
         gathered = mvcc.get_all(self.state.engine, keys, at, ANSWER_BYTES_MAX)
         return gathered and (gathered[0], Timestamp(gathered[1]))
 
@@ -60,7 +65,9 @@ class ReplicaReader:
         return [rows.get(key) for key in keys], Timestamp(page.max_version_ts)
 
     def page(self, request: api.Scan | api.SnapshotScan, at: Timestamp) -> api.Rows:
-        """Return a page of the rows that are visible at a timestamp, with pages of further spans if there is room."""
+        """Return one page of a scan as of `at`, plus the first pages of its additional spans (`more`) while
+        they fit.
+        """
         deadline_us = self.clock.source.monotonic_us() + SCAN_PAGE_US_MAX
         first = self._first_page(request, at, deadline_us)
         if not request.more or (first.resume and len(first.rows) != request.limit):
@@ -131,8 +138,11 @@ class ReplicaReader:
         start: bytes,
         end: bytes,
     ) -> mvcc.ScanPage:
-        """Return one pair instead of the rows: an empty key, and the reducer's result. Cached pages are used, and
-        scanned pages are cached if the read is of current data."""
+        """Run a pushed-down computation, such as an aggregate, over a page of [start, end), and return its result.
+
+        The result takes the place of the rows, as a single pair with an empty key. Rows come from the page cache where
+        possible, and are added to it if the read is of current data.
+        """
         state = self.state
         cache = self.state.pages
         monotonic_us = self.clock.source.monotonic_us
@@ -167,7 +177,11 @@ class ReplicaReader:
                 return mvcc.ScanPage([(b"", answer())], newest, start, examined)
 
     def history(self, request: api.SnapshotScan, period: history.Period, end: bytes) -> api.Response:
-        """Return a page of versions. It is refused once a deletion among them may have been collected (S1)."""
+        """Return one page of the row versions that were written in `period`, for keys below `end`.
+
+        The read is refused if the period begins before the GC threshold, because deletions in it may already have been
+        garbage-collected (S1).
+        """
         if period.since < self.state.gc_threshold:
             return api.TOO_OLD
         unchanged = not period.whole and self.state.max_applied_ts <= period.since

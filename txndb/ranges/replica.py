@@ -59,7 +59,10 @@ QUIESCE_TICKS = 40
 """A range may quiesce after this many ticks of its store without a request or an entry."""
 NEAR_US = 10_000
 DISTANT_AWAKE_US = 30_000_000
-"""Waking costs a round trip to a quorum. Where that exceeds `NEAR_US`, a range stays awake this long after a write."""
+"""How long a range stays awake after a write if a round trip to a quorum takes longer than `NEAR_US`.
+
+Waking a quiescent range costs such a round trip.
+"""
 _COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
 RAFT_READY = RaftReady()
 PAUSE_US_MAX = 500_000
@@ -67,8 +70,10 @@ PAUSE_US_MAX = 500_000
 
 
 def brings_data(command: Command) -> bool:
-    """Whether a full disk must refuse a command. It refuses new writes, except for the few bytes of system rows,
-    without which even reads would fail."""
+    """Whether a command adds new data, and must therefore be refused when the disk is full.
+
+    Writes of system rows do not count, because they are tiny and even reads would fail without them.
+    """
     if isinstance(command, IngestCommand):
         return True
     if not isinstance(command, OnePhaseCommand | PrepareCommand):
@@ -83,7 +88,10 @@ def stores_statistics(command: Command) -> bool:
 
 
 class NodeResources:
-    """The node's resources that its replicas share. The store updates them when it checks the disk (P1)."""
+    """The disk status, peer status and page cache that all replicas on a node share.
+
+    The store updates the status when it checks the disk (P1).
+    """
 
     __slots__ = ("absent", "for_entries", "for_proposals", "full_peers", "pages")
 
@@ -94,11 +102,11 @@ class NodeResources:
         """Whether the disk has room for data from other leaders. If not, their messages are dropped as if lost, because
         a node that filled its last byte could not restart."""
         self.full_peers: set[NodeId] = set()
-        """The other members without room for data, by their last answers."""
+        """The other nodes that last reported that their disks are full."""
         self.pages = PageLru(page_cache_bytes)
         """The memory for cached pages of rows."""
         self.absent: set[NodeId] = set()
-        """The unreachable members. No range stays awake for them."""
+        """The nodes that are unreachable. A range may quiesce without waiting for its replicas on them to catch up."""
 
 
 class Replica:
@@ -124,7 +132,7 @@ class Replica:
         self.idle_ticks = 0
         """The number of ticks since the last request."""
         self.out: Outbox = []
-        """The outputs, in order. The driver takes them after each step."""
+        """The actions for the store to carry out, in order. It takes them after each call to the replica."""
         self.proposed_bytes = 0
         self.is_sending_snapshot = False
         self.pace_bytes_per_s = 0
@@ -207,7 +215,7 @@ class Replica:
         return read_closed(ReplicaReader(self.state, self._clock, self._compile, self._room.pages), request)
 
     def step(self, message: AnyMessage) -> None:
-        """Step a Raft message from a peer."""
+        """Pass a message from another replica to Raft. If it transfers the lease, keep the locks that come with it."""
         if isinstance(message, TimeoutNow) and message.payload:
             self.handover = decode_handover(message.payload, message.term + 1)  # valid in that term only
         self.raft.step(message, self._clock.source.monotonic_us())
@@ -260,7 +268,10 @@ class Replica:
     # -- outputs of Raft -----------------------------------------------------------------------------------
 
     def on_soft_state(self, soft: SoftState) -> None:
-        """Handle a change of roles. This must come before the entries of the same `Ready` are applied."""
+        """Create or stop the leaseholder when this replica gains or loses Raft leadership.
+
+        Call this before applying the entries of the same `Ready`.
+        """
         self.leader = soft.leader
         leaseholder = self.leaseholder
         leads = soft.role is Role.LEADER
@@ -280,7 +291,7 @@ class Replica:
             )
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply committed entries and complete what was proposed for them."""
+        """Apply committed log entries to the range's state, and answer the requests that proposed them."""
         state = self.state
         if state is None:
             raise InternalError(
@@ -317,7 +328,7 @@ class Replica:
             self.out.append(StartedServing())
 
     def _handover_of(self, term: int) -> Handover | None:
-        """Return the handover for this term. It is valid in no other (L4)."""
+        """Return the locks and read timestamp inherited from the previous leader, if they are valid for `term` (L4)."""
         handover = self.handover
         return handover if handover is not None and handover.term == term else None
 

@@ -1,7 +1,8 @@
-"""A sketch of where a range's bytes lie, so that a range that is loaded in bulk can be split without scanning it.
+"""An approximate map of how a range's bytes are spread over its keys, for splitting it without a scan.
 
-It is in memory only, and no answer depends on it. A measurement by scan starts it, ingests add to it, and a split
-divides it. Other writes only make it less precise.
+It serves ranges that are being bulk-loaded. It is in memory only, and no query result depends on it. A scan that
+measures the range initializes it, each ingest adds to it, and a split divides it. Other writes only make it less
+precise.
 """
 
 from __future__ import annotations
@@ -10,18 +11,18 @@ from typing import Final
 
 UNKNOWN: Final = 1 << 62
 IMPRECISION: Final = 16
-"""A sketch is used while its unplaced bytes are at most the maximum size of a range divided by this number."""
+"""A sketch is trusted while at most 1/IMPRECISION of the maximum range size is not attributed to any key."""
 
 
 class SizeSketch:
-    """The bytes of a range, in pieces that are each placed at one of their keys."""
+    """The approximate distribution of a range's data. Each of `pieces` is a key and the number of bytes near it."""
 
     __slots__ = ("pieces", "unplaced_bytes")
 
     def __init__(self, unplaced_bytes: int = UNKNOWN) -> None:
         self.pieces: list[tuple[bytes, int]] = []
         self.unplaced_bytes = unplaced_bytes
-        """The bytes that were written, but are in no piece."""
+        """The number of written bytes that are not attributed to any key."""
 
     def place(self, key: bytes, size: int) -> None:
         """Record that `size` of the written bytes lie near `key`."""
@@ -29,7 +30,7 @@ class SizeSketch:
         self.unplaced_bytes -= size
 
     def split(self, cut: bytes) -> SizeSketch:
-        """Remove the pieces from `cut` on, and return their sketch."""
+        """Remove the part of the sketch at or above the split key `cut`, and return it for the new right range."""
         right = SizeSketch(self.unplaced_bytes)
         right.pieces = [piece for piece in self.pieces if piece[0] >= cut]
         self.pieces = [piece for piece in self.pieces if piece[0] < cut]

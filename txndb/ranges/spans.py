@@ -16,13 +16,13 @@ from txndb.ranges.lockitems import ItemSet
 
 
 class HeldSpans:
-    """Spans [start, end) by mode."""
+    """The key spans [start, end) that one transaction has locked, grouped by lock mode."""
 
     __slots__ = ("_by_mode",)
 
     def __init__(self, spans: Iterable[tuple[bytes, bytes, int]] = ()) -> None:
         self._by_mode: dict[int, tuple[list[bytes], list[bytes]]] = {}
-        """The starts and the ends of each mode that is held. Invariant: both ascend, without equals."""
+        """For each lock mode in use, the list of span starts and the list of span ends. Both strictly ascend."""
         for start, end, mode in spans:
             self.add(start, end, mode)
 
@@ -44,7 +44,7 @@ class HeldSpans:
         ends[low:high] = [end]
 
     def remove(self, start: bytes, end: bytes, mode: int) -> None:
-        """Release [start, end) in one mode. What a span has outside of it stays held."""
+        """Release the locks of `mode` on [start, end). The parts of a span that lie outside it stay locked."""
         starts, ends = self._by_mode.get(mode, ([], []))
         low = bisect_right(ends, start)
         high = bisect_left(starts, end)
@@ -103,8 +103,11 @@ class HeldSpans:
         return at > 0 and ends[at - 1] > start
 
     def first_conflict(self, wanted: ItemSet, mode: int) -> bytes | None:
-        """Return the start of a requested item that conflicts with a span of `mode`. The search alternates between the
-        next key and the next span, so it takes at most as many steps as the smaller of the two sets has."""
+        """Return the start of a key or span in `wanted` that conflicts with a held span of `mode`, or None.
+
+        The search skips ahead in the wanted keys and the held spans alternately, so it takes at most as many steps as
+        the smaller of the two has elements.
+        """
         held = self._by_mode.get(mode)
         if held is None:
             return None

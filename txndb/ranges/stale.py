@@ -35,7 +35,10 @@ def read_closed(reader: ReplicaReader, request: api.SnapshotGet | api.SnapshotSc
 
 
 def readable_ts(state: RangeState, start: bytes, end: bytes) -> Timestamp:
-    """The newest timestamp at which this replica knows all of [start, end)."""
+    """Return the newest timestamp at which this replica can serve a follower read of [start, end).
+
+    That is its closed timestamp, or lower if a prepared transaction may still commit in the span at or below it.
+    """
     undecided = (
         prepared.bound - 1 for prepared in state.prepares.values() if prepared.part_of(start, end) is not None
     )

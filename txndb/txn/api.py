@@ -25,10 +25,10 @@ from txndb.versions import Since
 KeyValue = tuple[bytes, bytes]
 Span = tuple[bytes, bytes]
 SpanBatch = tuple[list[int], list[KeyValue]]
-"""Pairs, and for each the number of its span."""
+"""A batch of results from `scan_spans`: the index of each row's span, and the key-value pairs in the same order."""
 Predicate = Callable[[bytes], bool]
 ProgramCompiler = Callable[[bytes], Predicate | ScanReducer]
-"""Compiles a scan's `program` into a predicate over an encoded value, or into a reducer of pages. It has a cache."""
+"""Compiles a scan's `program` into a row filter, or into a reducer such as an aggregate. It caches its results."""
 
 
 class Lock(enum.IntEnum):
@@ -37,12 +37,14 @@ class Lock(enum.IntEnum):
 
     NONE = 0
     KEY_SHARE = 1
-    """The row's existence key is locked shared (`lockitems.existence_key_of`), as by FOR KEY SHARE. A `Txn` reads it as
-    SHARED."""
+    """Protects a row's existence but not its value, as FOR KEY SHARE does (see `lockitems.existence_key_of`).
+
+    `Txn.get` and `Txn.scan` treat it as SHARED.
+    """
     SHARED = 2
     EXCLUSIVE = 3
     UPDATE = 4
-    """The row and its existence key are locked exclusively, as by FOR UPDATE and DELETE."""
+    """Locks both a row's value and its existence exclusively, as FOR UPDATE and DELETE do."""
 
 
 class ScanOptions(NamedTuple):
@@ -63,18 +65,20 @@ class LockMark(NamedTuple):
 
 
 class LockWaits:
-    """How an attempt's lock requests wait, and which of them is waiting now."""
+    """A transaction's settings for lock waits (timeout, wait policy, wounding), and the request that is waiting now."""
 
     grace_us = DEADLOCK_TIMEOUT_US
     """How long a request waits for a younger holder before it wounds it, unless they are deadlocked (rule K9)."""
     no_wound = False
-    """READ COMMITTED sets this before its first request, to wait for other such transactions and not wound them."""
+    """Whether to wait for other READ COMMITTED transactions instead of wounding them. Set it before the
+    first request.
+    """
     policy = WaitPolicy.BLOCK
     request_count = 0
     pending_request = 0
     """The number of the unanswered lock request, or 0 if there is none."""
     pending_key = b""
-    """The key by which that request was routed."""
+    """The key that selects the range to which the unanswered lock request was sent."""
 
     def __init__(self, timeout_us: int) -> None:
         self.timeout_us = timeout_us
@@ -108,19 +112,26 @@ class ReadView(Protocol):
         reverse: bool = False,
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
-        """Pairs in [start, end) that pass `program`, in key order (descending with `reverse`), in batches; at most
-        `limit` pairs in all when it is not 0. In a transaction the whole span read is locked SHARED, and with
-        an exclusive `lock` each returned key is locked in that mode as well (rule K2).
+        """Yield batches of the key-value pairs in [start, end) that pass the filter `program`, in key order.
 
-        A program that reduces rows yields one pair per page, with an empty key. It scans forward, without a `limit`."""
+        `reverse` makes the order descending, and a nonzero `limit` caps the total number of pairs. A read-write
+        transaction locks the whole span that it reads SHARED. With an exclusive `lock`, it also locks each returned key
+        in that mode (rule K2).
+
+        A program that reduces rows, such as an aggregate, yields one pair per page, with an empty key. It scans
+        forward, without a `limit`.
+        """
 
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
         """Like a `scan` of each span in turn, with few requests. The limit applies to each span. A transaction may lock
         spans before their pairs are consumed."""
 
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
-        """Whether a program that reduces rows may run over [start, end). All members must know cluster version `since`,
-        and the transaction's buffered writes, which no leaseholder knows, must lie elsewhere."""
+        """Whether leaseholders may evaluate a reducing program, such as an aggregate, over [start, end).
+
+        The cluster version must be at least `since`. The transaction must also have no buffered writes in the span,
+        because leaseholders cannot see them.
+        """
 
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
         """Return the timestamp as of which the view shows [start, end), or None if reading it takes locks or would show
@@ -131,15 +142,17 @@ class Snapshot(ReadView, Protocol):
     """A read-only transaction at one timestamp: no locks, no commit."""
 
     def fix(self) -> Timestamp:
-        """Return the timestamp, choosing it now if no read has."""
+        """Return the snapshot's timestamp, choosing it now if no read has done so yet."""
 
     @property
     def timestamp(self) -> Timestamp | None:
         """The snapshot's timestamp; None until the first read fixed it."""
 
     def history(self, start: bytes, end: bytes, period: Period) -> AsyncIterator[bytes]:
-        """The versions of [start, end) up to the snapshot, in pages: lists of `Version` as msgpack. From cluster
-        version 3 on."""
+        """Yield the row versions that were written in [start, end) during `period`, up to the snapshot's timestamp.
+
+        Each page is a msgpack-encoded list of `Version`. Needs cluster version 3.
+        """
 
 
 class UnlockedView(Snapshot, Protocol):
@@ -150,7 +163,10 @@ class UnlockedView(Snapshot, Protocol):
 
 
 class Validity(Protocol):
-    """The interval in which a transaction may commit. Its end may move while the transaction runs (rule D3)."""
+    """The interval of timestamps in which a transaction may commit, normally its catalog lease.
+
+    The end moves forward when the lease is renewed (rule D3).
+    """
 
     @property
     def not_before(self) -> Timestamp:
@@ -170,7 +186,7 @@ class Txn(ReadView, Protocol):
     is_retry: bool
     """Whether it has inherited the age of an earlier attempt."""
     newest_locked: Timestamp
-    """The newest version that `get` and `claim` have found since the caller last reset this."""
+    """The timestamp of the newest version that `get` and `claim` have found since the caller last reset this field."""
     writes: dict[bytes, bytes | None]
     """The write buffer, in which None deletes a key. Only `put` and `delete` may change it."""
 
@@ -184,7 +200,10 @@ class Txn(ReadView, Protocol):
 
     @property
     def sealed(self) -> bool:
-        """Whether the 1PC or the decision was sent. From then on, only the recorded outcome counts (rule M7)."""
+        """Whether a request that can commit the transaction has been sent.
+
+        From then on it cannot be wounded, and only the recorded outcome says whether it committed (rule M7).
+        """
 
     @property
     def start(self) -> Timestamp:
@@ -196,24 +215,29 @@ class Txn(ReadView, Protocol):
 
     @property
     def newest(self) -> Timestamp:
-        """The newest version that the attempt has read or overwritten. It will commit above that (rule T5)."""
+        """The timestamp of the newest version that was read or overwritten. The commit will be above it (rule T5)."""
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Buffer a write. The key need not be locked before; `commit` locks what is not (rule K2)."""
+        """Buffer a write. The key need not be locked yet, because `commit` takes any missing locks (rule K2)."""
 
     def delete(self, key: bytes) -> None:
         """Buffer a deletion."""
 
     def unlocked_view(self, *, at_once: bool = False) -> UnlockedView:
-        """Return a view of current data that takes no locks. Its timestamp is fixed by its first read or, with
-        `at_once`, immediately, and then the commit is ordered after it."""
+        """Return a snapshot of current data that takes no locks and includes the transaction's own writes.
+
+        Its first read chooses its timestamp. With `at_once`, the timestamp is chosen immediately, and the transaction
+        will commit above it.
+        """
 
     def follow(self, seen: Timestamp) -> None:
         """Make the attempt commit above `seen`, the timestamp of an unlocked read on which it depends."""
 
     async def claim(self, keys: Sequence[bytes], lock: Lock, since: Timestamp) -> list[Claim]:
-        """Lock the keys on which no running transaction has a conflicting lock, and report for each whether it has
-        changed since an unlocked read at `since`."""
+        """Try to lock `keys` without waiting (SKIP LOCKED), after they were read without locks at timestamp `since`.
+
+        Return for each key whether another transaction holds it, or else whether it has changed since that read.
+        """
 
     async def get_free(self, keys: Sequence[bytes], lock: Lock) -> dict[bytes, bytes | None]:
         """Lock those keys on which no running transaction has a conflicting lock, and return their stored values. This
@@ -239,8 +263,11 @@ class Txn(ReadView, Protocol):
         """Prepare to write in [start, end) with `ingest`. Returns False if some members do not support that."""
 
     async def ingest(self, writes: Sequence[tuple[bytes, bytes | None]], at: Timestamp | None = None) -> None:
-        """Write immediately and permanently, in spans that were prepared for it and that no other transaction reads
-        yet. A rollback leaves the data for garbage collection. The versions get the timestamp `at`, or a new one."""
+        """Write immediately and permanently, bypassing the write buffer and the commit.
+
+        The keys must lie in spans that were passed to `prepare_ingest` and that no other transaction reads yet. A
+        rollback leaves the data for garbage collection. The versions get the timestamp `at`, or a new one.
+        """
 
     def savepoint(self) -> int:
         """Open a savepoint in the write buffer, which keeps overwritten values until it is released."""
@@ -257,12 +284,17 @@ class Txn(ReadView, Protocol):
         """Return the current position in the transaction's sequence of locks, for a later `downgrade_locks`."""
 
     async def downgrade_locks(self, mark: LockMark) -> None:
-        """After `rollback_to`, downgrade keys locked EXCLUSIVE since the mark to SHARED, as they were read (K7). At
-        READ COMMITTED, release every lock taken since the mark (K2)."""
+        """Weaken the locks taken since `mark`, after a rollback to a savepoint.
+
+        Exclusive key locks become shared instead of being released, because the rollback does not undo the reads (K7).
+        At READ COMMITTED, every lock taken since the mark is released (K2).
+        """
 
     def commit_within(self, validity: Validity) -> None:
-        """Require that the commit timestamp lies within these bounds (rule D1). They are checked when it is final, as a
-        commit may last long."""
+        """Require the commit timestamp to lie within `validity`, normally the catalog lease (rule D1).
+
+        The end is read only once the timestamp is final, because the lease may be renewed during a long commit.
+        """
 
     async def check(self) -> None:
         """Raise `RetryError` if any lock was lost. Call this before sending the client any error other than 40001,

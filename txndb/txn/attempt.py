@@ -1,4 +1,4 @@
-"""The data of one attempt of a read-write transaction, which its lock requests, its commit and its node share.
+"""The state of one attempt (try) of a read-write transaction, shared by the code that locks and commits for it.
 
 Invariant: an attempt that has lost a lock stays wounded, and every later error gives the first reason (rule K7).
 """
@@ -43,7 +43,10 @@ class TimestampBounds:
 
 
 class Attempt:
-    """One attempt. If its commit restarts, the same object continues under the id of the successor."""
+    """One try of a read-write transaction: its buffered writes, locks, timestamp limits and commit state.
+
+    If the commit has to restart, the same object continues under a new attempt id.
+    """
 
     def __init__(self, meta: api.TxnMeta, limits: NodeLimits, upgrades: UpgradeTracker) -> None:
         self.meta = meta
@@ -65,7 +68,11 @@ class Attempt:
         return self.wound is None and not self.state.has_ended
 
     def on_wound(self, reason: str, key: bytes = b"", winner: bytes = b"") -> None:
-        """Record a wound notice, so that the next request fails. A sealed attempt ignores it (rule M7)."""
+        """Record that a leaseholder has taken away this attempt's locks, so that its next request fails.
+
+        The notice is ignored once a request that may commit has been sent, since only the recorded outcome counts then
+        (rule M7).
+        """
         if self.can_commit and not self.state.is_sealed:
             self.wound = api.Wounded(reason, key, winner)
 

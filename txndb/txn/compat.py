@@ -57,12 +57,17 @@ def ingest_timestamp(gateway: Gateway) -> Timestamp:
 
 
 def ingest_token(footprint: LockFootprint, descriptor: RangeDescriptor, write_ts: Timestamp) -> Token:
-    """Return the token of an ingest. Only the old form, which has no timestamp, needs one."""
+    """Return the lock token to send with an `Ingest`. Only the old form without a timestamp needs locks,
+    and a token.
+    """
     return NO_TOKEN if write_ts else footprint.token_for(descriptor)
 
 
 async def forget_decision(gateway: Gateway, attempt_id: AttemptId, anchor: bytes, deadline_us: int) -> None:
-    """Have the anchor forget a decision. Old leaseholders need a request for each one."""
+    """Tell the range that recorded a commit that all participants have resolved, so that it can drop their list.
+
+    Such notices are batched, except in old clusters, whose leaseholders need a request for each one.
+    """
     if gateway.version_in_use >= Since.PARALLEL_COMMITS:
         gateway.finisher.forget(attempt_id, anchor)
     else:

@@ -35,7 +35,7 @@ class RangeMoved(Exception):
     """A range no longer contains the keys of a request."""
 
     completed_count = 0
-    """For a part that takes several requests, the number of leading items that need not be sent again."""
+    """If a range's items take several requests, the number of leading items that succeeded and need not be resent."""
 
 
 def expect(response: api.Response, expected: type[ResponseT]) -> ResponseT:
@@ -62,7 +62,7 @@ def unless_moved(response: api.Response) -> api.Response:
 
 
 def always(descriptor: RangeDescriptor) -> bool:
-    """Make `split_and_send` send to all ranges concurrently."""
+    """Return True. Pass this as `concurrent_if` to make `split_and_send` send to all ranges concurrently."""
     return True
 
 
@@ -75,11 +75,11 @@ async def split_and_send(
     deadline_us: int | None = None,
     concurrent_if: Callable[[RangeDescriptor], bool] | None = None,
 ) -> list[Result]:
-    """Divide `items` among ranges with `split`, call `send` for each part, and return the results.
+    """Group `items` by range with `split`, call `send` for each group, and return the results.
 
-    The items of every part for which `send` raises `RangeMoved` are split and sent again in a further round. The parts
-    of a round are sent one at a time, unless `concurrent_if` holds for one of their ranges. `deadline_us` limits the
-    range look-ups; by default each round has a new deadline.
+    If `send` raises `RangeMoved`, that group's items are grouped and sent again in a further round. The groups of a
+    round are sent one at a time, unless `concurrent_if` holds for one of their ranges. `deadline_us` limits the range
+    look-ups; by default each round has a new deadline.
     """
     results: list[Result] = []
     while items:
@@ -106,7 +106,7 @@ async def _send_part(
     part: Sequence[Item],
     results: list[Result],
 ) -> Sequence[Item]:
-    """Send one of several concurrent parts. Add its result to `results`, or return the items to send again."""
+    """Send one range's items and add the result to `results`. Return the items to resend if the range has moved."""
     try:
         results.append(await send(descriptor, part))
     except RangeMoved as moved:
@@ -140,7 +140,10 @@ async def send_to_first_range(
     *,
     reverse: bool = False,
 ) -> Result:
-    """Take one step of a scan: call `send` with the range in which it begins, and the part of `span` in that range."""
+    """Call `send` for the first range that a scan of `span` visits (the last range, with `reverse`).
+
+    `send` gets the range's descriptor, and the start and end of the part of `span` that lies in the range.
+    """
     start, end = span
 
     def send_clipped(descriptor: RangeDescriptor, spans: Sequence[Span]) -> Awaitable[Result]:
@@ -195,7 +198,7 @@ async def split_writes(sender: Sender, writes: Sequence[api.Write], deadline_us:
 
 
 async def split_locks(sender: Sender, spans: Sequence[LockedSpan], deadline_us: int) -> Parts[LockedSpan]:
-    """Cut locked spans at range boundaries, and group them so that each part has one range and one token."""
+    """Cut a transaction's locked spans at range boundaries, and group them by range and lock token."""
     parts: dict[tuple[RangeId, Token], tuple[RangeDescriptor, list[LockedSpan]]] = {}
     descriptor: RangeDescriptor | None = None
     for count, (start, end, token) in enumerate(spans, 1):

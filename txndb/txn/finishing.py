@@ -1,10 +1,13 @@
-"""Finishes the committed attempts of one gateway in bulk: decisions, resolves and forgetting (rules M5, M8).
+"""Finishes a gateway's committed transactions in the background, in batches (rules M5, M8).
 
-The steps of parallel commits queue by range. One `Settle` request, which is one log entry, takes all that have queued
-while the previous one was under way. So a lone client waits for nothing, and many share the cost. An attempt that meets
-anything unusual, such as a split or a missing record, is finished by itself instead.
+A parallel commit is acknowledged as soon as it is prepared. Three steps remain: recording the decision, resolving the
+prepared writes in the other ranges, and *forgetting* the list of participants.
 
-Forgetting is best effort: a leaseholder finishes by itself the decisions that stay.
+Decisions and resolves are queued by range. One `Settle` request, which is one log entry, carries all that were queued
+while the previous request was in flight. So a lone client's steps are sent at once, and many clients share the cost. A
+commit that meets anything unusual, such as a split or a missing record, is finished with separate requests instead.
+
+Forgetting is best effort, because a leaseholder eventually cleans up leftover decisions itself.
 
 Invariant: no resolve of an attempt is queued before its decision is recorded (M8).
 """
@@ -32,34 +35,34 @@ Work = Coroutine[Any, Any, Any]
 
 
 class Unfinished(msgspec.Struct, kw_only=True, eq=False):
-    """A parallel commit whose client has been answered."""
+    """A parallel commit that was acknowledged to its client, but still has to be recorded and resolved."""
 
     attempt: AttemptId
     anchor: bytes
     commit_ts: Timestamp
     spans: list[SpanPair]
     is_urgent: bool
-    """Whether other transactions probably wait for its locks, so that its steps are not queued."""
+    """Whether other transactions probably wait for its locks. If so, it is finished at once instead of in a batch."""
     on_finished: Callable[[], None]
-    """This is called when every participant has resolved, unless the commit is finished alone."""
+    """Called when every participant has resolved, unless `finish_alone` has taken over."""
     finish_alone: Callable[[], Work]
-    """This finishes the commit with requests of its own."""
+    """The fallback that finishes the commit with separate, unbatched requests."""
     is_alone: bool = False
     pending_resolves: int = 0
 
 
 Step = tuple[Unfinished, SpanPair | None]
-"""The resolve of one span, or the decision (None)."""
+"""One queued action for a commit: resolve the writes in a key span, or record the decision if the span is None."""
 
 
 class Finisher:
-    """The committed attempts of one gateway that are not finished yet."""
+    """Records and resolves one gateway's parallel commits in the background, batching the requests to each range."""
 
     def __init__(self, sender: Sender, spawn: Callable[[Work, str], object]) -> None:
         self._sender = sender
         self._spawn = spawn
         self._queues: dict[RangeId, list[Step]] = {}
-        """A range has a queue while a task sends its steps."""
+        """The steps that wait to be sent to each range. A range has an entry exactly while a task is sending to it."""
         self._resolved: list[tuple[AttemptId, bytes]] = []
 
     def finish(self, commit: Unfinished) -> None:
@@ -122,7 +125,9 @@ class Finisher:
             self._spawn(commit.finish_alone(), "resolve")
 
     def forget(self, attempt: AttemptId, anchor: bytes) -> None:
-        """Schedule the removal of a decision's participants, after all of them have resolved."""
+        """Schedule a request that drops the participant list from a commit's record, once all participants have
+        resolved.
+        """
         if not self._resolved:
             self._spawn(self._forget_all(), "forget")
         self._resolved.append((attempt, anchor))

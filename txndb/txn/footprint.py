@@ -44,15 +44,17 @@ class LockFootprint:
         """The shared locks. Only READ COMMITTED records them, because only it releases them at a savepoint."""
         self.optimistic_pages: list[OptimisticPage] = []
         self.stray_keys: dict[bytes, None] = {}
-        """Keys whose range may have a lock table entry that `spans` does not lead to. Such an entry is left by a
-        request that was abandoned, or that locked nothing."""
+        """Keys in ranges where the transaction may have a lock-table entry although `spans` lists no lock there.
+
+        Such an entry is left by a request that was abandoned or locked nothing, and must be released at the end too.
+        """
         self.contended_key = b""
         """The last key for whose lock the attempt had to wait, if any."""
         self._tokens: dict[RangeId, tuple[int, Token]] = {}
         """A cache of each range's generation and token."""
 
     def token_for(self, descriptor: RangeDescriptor) -> Token:
-        """Return the token of any span that is locked in a range, or `NO_TOKEN` if there is none."""
+        """Return the token that identifies the transaction's locks in a range, or `NO_TOKEN` if it has none there."""
         cached = self._tokens.get(descriptor.range_id)
         if cached is not None and cached[0] == descriptor.generation:
             return cached[1]
@@ -74,7 +76,7 @@ class LockFootprint:
         self.stray_keys[key] = None
 
     def forget_empty_entries(self) -> None:
-        """Forget the tokens under which no span is locked."""
+        """Clear the cached lock tokens, so that only those of ranges where something is locked are found again."""
         self._tokens.clear()
 
     def not_exclusive(self, keys: Sequence[bytes]) -> list[bytes]:

@@ -15,7 +15,7 @@ from typing import Final
 RUN_KEYS: Final = 8192
 SAMPLE_EVERY: Final = 64
 PIECE_SAMPLES: Final = 128
-"""A piece has about as many keys as a run."""
+"""The number of sampled keys per list that `KeyOrder.pieces` yields, which makes a list about `RUN_KEYS` long."""
 
 
 class KeyOrder:

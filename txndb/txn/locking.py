@@ -24,8 +24,10 @@ from txndb.txn.dispatch import send_to_first_range, split_and_send, split_keys
 from txndb.txn.gateway import Gateway
 
 MANY_KEYS_WAIT_US: Final = 20_000
-"""How long a READ COMMITTED transaction waits for several keys to be free at once. Then it locks them in halves: other
-transactions do not queue behind it, so that moment may never come."""
+"""How long a READ COMMITTED transaction waits for several keys to be free at once, before it locks them in halves.
+
+Other transactions do not queue behind it, so the keys might never all be free at the same time.
+"""
 
 StoredValues = dict[bytes, bytes | None]
 

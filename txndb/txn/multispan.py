@@ -40,7 +40,9 @@ class Source(Protocol):
     async def first_pages(
         self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
     ) -> list[api.Rows]:
-        """Return the first pages of some leading spans, or raise `RangeMoved`."""
+        """Fetch the first page of each span in one request, for as many spans as fit. Raise `RangeMoved` if the range
+        no longer holds them.
+        """
 
 
 async def one_by_one(
@@ -110,8 +112,9 @@ class MultiSpanScan:
             yield numbers, pairs
 
     async def _request(self, first: int) -> bool:
-        """Request the spans from `first` on. Return False if the program fails, perhaps on a row that the reader
-        cannot see.
+        """Fetch the first pages of the spans from index `first` on.
+
+        Return False if the pushed-down filter raised an error, which may come from a row that the reader cannot see.
         """
         if first:
             await asyncio.sleep(0)  # a local request never suspends
@@ -135,7 +138,9 @@ class MultiSpanScan:
             self._pages.update(zip(numbers, pages, strict=False))
 
     async def _groups(self, first: int) -> list[tuple[RangeDescriptor, list[int]]]:
-        """Group the coming spans by range. A range whose pages still wait is left out, which bounds the memory."""
+        """Group the indexes of the next spans by range. To bound memory, skip ranges that still have
+        unconsumed pages.
+        """
         groups: list[tuple[RangeDescriptor, list[int]]] = []
         waiting: set[int] = set()
         descriptor: RangeDescriptor | None = None

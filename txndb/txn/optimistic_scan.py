@@ -22,7 +22,9 @@ from txndb.txn.footprint import OptimisticPage
 from txndb.txn.routing import Sender
 
 PAGES_MAX: Final = 64
-"""The most such pages per transaction: readers of its rows wait while the pages are read again."""
+"""The most pages that one transaction scans optimistically. Readers of its writes wait while its commit
+rereads them.
+"""
 VALIDATION_TIMEOUT_S: Final = 2.0
 """The timeout of the check. Two prepared transactions may each wait to see what the other one writes."""
 

@@ -91,10 +91,10 @@ async def drop_prepared(sender: Sender, attempt: AttemptId, spans: list[SpanPair
 async def ask_outcome(
     sender: Sender, attempt: AttemptId, anchor: bytes, deadline_us: int, *, force: bool = False
 ) -> api.Outcome:
-    """The attempt's definite outcome: the recorded one, or one that is recorded now (M7). That is ABORTED, except for a
-    parallel commit whose keys are all prepared. With `force` it is ABORTED even then (M8).
+    """Return whether a transaction attempt committed, recording the outcome first if there is none yet (M7).
 
-    Raises `UnavailableError` when no quorum answers before the deadline.
+    A newly recorded outcome is ABORTED, except for a parallel commit whose keys are all prepared. With `force` it is
+    ABORTED even then (M8). Raises `UnavailableError` if no quorum answers before the deadline.
     """
     while True:
         response = await sender.send(anchor, api.Recover(attempt, anchor, force), deadline_us)
@@ -114,8 +114,10 @@ async def ask_outcome(
 
 
 async def fence(sender: Sender, attempt: AttemptId, keys: list[bytes], deadline_us: int) -> Timestamp | None:
-    """Return the commit timestamp of a parallel commit whose ascending `keys` are all prepared. Returns None once a
-    fence holds, so that they never will be (M8)."""
+    """Return the commit timestamp of a parallel commit if all of its ascending `keys` are prepared.
+
+    Otherwise prevent one missing key from ever being prepared, so that it cannot commit, and return None (M8).
+    """
     commit_ts = Timestamp(0)
     while keys:
         count = bisect_left(keys, (await sender.route(keys[0], deadline_us)).end)

@@ -1,7 +1,8 @@
-"""Runs a scan's program at the gateway, after it has failed at a leaseholder.
+"""Runs a scan's pushed-down filter or aggregate at the gateway, after it raised an error at a leaseholder.
 
-That failure need not be the statement's: the row was not locked (rule K2), the transaction may have replaced it, or the
-leaseholder runs an earlier release that does not know a type. At the gateway, the program sees what the reader sees.
+That error need not fail the statement: the row was not locked (rule K2), the transaction may have overwritten it, or
+the leaseholder may run an earlier release that does not know a type. At the gateway, the program sees exactly the rows
+that the reader sees.
 """
 
 from __future__ import annotations

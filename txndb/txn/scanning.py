@@ -121,7 +121,7 @@ class LockingScanner:
     async def first_pages(
         self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
     ) -> list[api.Rows]:
-        """Lock and return the first pages of some leading spans."""
+        """Lock and return the first page of each span in one request, for as many spans as fit."""
         request = self._make_request(descriptor, spans, options)
         response = await self._locker.send(request.start, request, self._gateway.sender.deadline_us())
         first_page = self._attempt.expect(response, api.Rows)

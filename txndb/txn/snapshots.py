@@ -150,7 +150,7 @@ class SnapshotReads:
     async def first_pages(
         self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
     ) -> list[api.Rows]:
-        """Return the first pages of some leading spans."""
+        """Return the first page of each span in one request, for as many spans as fit."""
         start, end = spans[0]
         request = api.SnapshotScan(
             at=self.fix(),

@@ -20,7 +20,7 @@ CREDIT_MAX: Final = 8
 _NO_KEYS: Final[frozenset[bytes]] = frozenset()
 
 LostUpgrades = dict[bytes, frozenset[bytes]]
-"""The keys that each aborted attempt had upgraded, by the id in its age, which its retry shares."""
+"""For each aborted transaction, the keys whose shared locks it had upgraded, keyed by an id that its retry shares."""
 
 
 class UpgradeTracker:

@@ -65,7 +65,7 @@ class Boundaries:
         return api.Moved([]) if cut is not None and end > cut else None
 
     def check_locked_spans(self, locks: list[api.Span]) -> api.Moved | None:
-        """Return `Moved` unless the range serves all spans among `locks`. Points are left to `check_keys`."""
+        """Return `Moved` unless the range serves all spans among `locks`. Single keys are left to `check_keys`."""
         for start, end in locks:
             if end is not None and (moved := self.check_span(start, end)) is not None:
                 return moved

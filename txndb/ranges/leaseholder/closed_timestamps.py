@@ -59,9 +59,10 @@ class ClosedTimestamps:
         return is_needed and len(state.descriptor.replicas) > 1
 
     def advance(self) -> None:
-        """Close the highest timestamp that needs no commit wait any more (T3).
+        """Propose closing the highest timestamp that is certainly in the past, and so needs no commit wait (T3).
 
-        Every bound that was fixed so far precedes this command in the log, and later bounds go above the timestamp.
+        This is safe because every commit or prepare that has chosen its timestamp precedes this command in the log, and
+        later ones will choose a higher timestamp.
         """
         if self._may_change() and self._leadership.clock_trusted():
             at = self._timestamps.highest_past()

@@ -1,7 +1,8 @@
-"""Decides whether a 1PC or a prepare may take the locks that it still lacks, and checks the keys it expects absent.
+"""The checks for a one-phase commit or prepare that writes keys which it has not locked beforehand.
 
-Such a request never waits for a lock and wounds no transaction (rule K2): it is declined, and nothing is changed. A
-late copy may find the locks free, so the gateway records ABORTED before it acts on the refusal (`txndb.txn.commit`).
+Those keys must be free to lock, and the keys listed in `absent` must not exist. Such a request never waits for a lock
+and wounds no transaction (rule K2): it is declined, and nothing is changed. A delayed duplicate might still find the
+locks free, so the gateway records ABORTED before it acts on the refusal (`txndb.txn.commit`).
 """
 
 from __future__ import annotations
@@ -21,8 +22,11 @@ EXISTS: Final = api.Declined(exists=True)
 def decline(
     request: api.CommitRequest, entry: LockEntry, locks: LockTable, state: RangeState
 ) -> api.Declined | None:
-    """Return the refusal, or None if the request may be proposed in this step. Its bound will be above every version
-    here, including the deletion of a key that it found absent (T5)."""
+    """Return `Declined` if the request's `unlocked` keys are not free or an `absent` key exists, and otherwise None.
+
+    After None, the caller must propose the request before handling anything else. It will commit above every version in
+    the range, including the deletion of a key that was found absent (T5).
+    """
     if request.unlocked and not locks.can_take(entry, request.unlocked):
         return BUSY
     if request.absent:
@@ -35,8 +39,10 @@ def decline(
 
 
 def _may_be_resolved(request: api.Prepare, state: RangeState) -> bool:
-    """Whether this may be a late duplicate of a prepare that has committed. Outside the anchor's range, the only
-    evidence is the versions that it wrote, which are at or above its candidate timestamp.
+    """Whether this may be a delayed duplicate of a prepare whose transaction has already committed.
+
+    Only one range records the outcome. In the others, the only evidence is a version of a written key at or above the
+    request's candidate timestamp.
     """
     if state.max_applied_ts < request.candidate:
         return False

@@ -25,7 +25,7 @@ class _WaitingCommit(msgspec.Struct):
 
 
 class CommitWait:
-    """The commits that wait for the clock."""
+    """Holds back the responses and locks of applied commits until their timestamps have passed on every clock."""
 
     def __init__(self, timestamps: Timestamps, locking: Locking, out: Outbox) -> None:
         self.waiting: list[_WaitingCommit] = []
@@ -73,7 +73,7 @@ class CommitWait:
         return any(commit.entry is entry for commit in self.waiting)
 
     def handles(self) -> list[Handle]:
-        """Return the handles of the requests that are in commit wait."""
+        """Return the reply handles of all requests that are in commit wait."""
         return [handle for commit in self.waiting for handle in commit.handles]
 
     def clear(self) -> None:

@@ -34,14 +34,17 @@ _CATALOG_LEASE_ENDED: Final = "its catalog lease ended before its commit timesta
 
 
 class _Admitted(msgspec.Struct):
-    """The entry and the bound of a request that has passed all checks. They are valid only in the current step."""
+    """The lock entry and the lowest commit timestamp of a request that has passed all checks.
+
+    They are valid only until the leaseholder handles another event, so the request must be proposed at once.
+    """
 
     entry: LockEntry
     bound: Timestamp
 
 
 class Commits:
-    """Handles `OnePhase`, `Prepare` and `FixBound`."""
+    """The leaseholder's side of committing: it checks and proposes `OnePhase`, `Prepare` and `FixBound` requests."""
 
     def __init__(
         self,
@@ -126,7 +129,10 @@ class Commits:
         return DEFERRED
 
     def on_fix_bound(self, request: api.FixBound, handle: Handle) -> Reply:
-        """Fix the bound once all parts are staged. From now on, reads at or above it wait for the parts (M3)."""
+        """Choose the lowest commit timestamp for a large transaction whose writes have all been prepared (M3).
+
+        From then on, reads of its keys at or above that timestamp wait for its outcome.
+        """
         attempt = request.txn.attempt
         if (reply := self._outcomes.reply_if_decided(attempt, request.anchor, handle)) is not None:
             return reply
@@ -156,7 +162,10 @@ class Commits:
     # -- the checks before a proposal ------------------------------------------------------------------------
 
     def _admit(self, request: api.CommitRequest, candidate: Timestamp, handle: Handle) -> _Admitted | Reply:
-        """Check a request's keys, its locks and the clock, and choose its bound. Return a reply if a check fails."""
+        """Check a commit request's keys, its locks and the clock, and choose its lowest commit timestamp.
+
+        If it cannot be proposed yet or at all, return the reply to give instead.
+        """
         boundaries = self._boundaries
         written = list(map(api.key_of, request.writes))
         moved = boundaries.check_keys([*written, *map(api.key_of, request.locks)])
@@ -189,7 +198,9 @@ class Commits:
         return _Admitted(entry, bound)
 
     def _find_entry(self, request: api.CommitRequest, handle: Handle) -> LockEntry | Reply:
-        """Return the attempt's lock entry if its state allows the proposal, and otherwise the reply."""
+        """Return the transaction's lock-table entry if its commit request may be proposed, or else the
+        reply to give.
+        """
         attempt = request.txn.attempt
         entry: LockEntry | None
         if request.unlocked and not request.token:
@@ -255,7 +266,7 @@ class Commits:
         self._proposals.respond(proposal, api.BoundFixed(prepared.bound, descriptor.start, descriptor.end))
 
     def undo_proposal(self, entry: LockEntry) -> None:
-        """Return a PROPOSED entry to its earlier state, because its command was rejected (R5)."""
+        """Return a PROPOSED lock entry to its earlier state, because its Raft command was rejected (R5)."""
         if entry.attempt in self._state.prepares:
             entry.state = EntryState.PREPARED
         else:

@@ -49,9 +49,9 @@ from txndb.ranges.reading import Matcher, ReplicaReader
 from txndb.ranges.state import Effect, PreparedAttempt, RangeState, Verdict
 
 REDISPATCH_US_MAX: Final = 20_000
-"""The time that one step may spend on parked requests."""
+"""The longest time spent on resuming waiting requests before other work gets a turn."""
 LONG_US: Final = 3_000_000
-"""A transaction that holds span locks counts as long from this age on."""
+"""The age from which a transaction that holds span locks counts as long-running (`has_long_transaction`)."""
 
 _RequestT = TypeVar("_RequestT", bound=api.Request)
 _Handler = Callable[[api.Request, Handle], Reply]
@@ -69,15 +69,15 @@ class Phase(enum.Enum):
     """Requests are parked until the term's first entry has applied and the clock allows serving (L1)."""
     SERVING = enum.auto()
     FROZEN = enum.auto()
-    """The locks and the lease are handed over. Requests are redirected, but proposals still complete (L4)."""
+    """A lease transfer has begun. New requests are redirected, but proposed commands still complete (L4)."""
     TRANSFERRED = enum.auto()
-    """The term has ended after a handover."""
+    """The term has ended after a lease transfer began."""
     STOPPED = enum.auto()
-    """The term has ended without a handover."""
+    """The term has ended without a lease transfer."""
 
 
 class Leaseholder:
-    """Serves one range during one term of leadership."""
+    """Answers the requests for one range while this replica is its Raft leader, for one term."""
 
     def __init__(
         self,
@@ -255,7 +255,11 @@ class Leaseholder:
         self.frozen = phase in (Phase.FROZEN, Phase.TRANSFERRED)
 
     def maybe_serve(self, handover: Handover | None) -> bool:
-        """Begin to serve and return True, or set a timer for the next call. The term's no-op must have applied (L1)."""
+        """Start serving and return True if the clock allows it. Otherwise set a timer to try again, and return False.
+
+        Call this only after the term's first, empty log entry has applied, so that the state is up to date (L1).
+        `handover` holds the locks and read timestamp of the previous leader, if it passed them on.
+        """
         if self.serving:
             return True
         wait_us = self._serving_delay_us()
@@ -280,7 +284,7 @@ class Leaseholder:
         return self._timestamps.wait_us_until_past(self.state.max_applied_ts)
 
     def freeze(self) -> bytes:
-        """Stop serving, and return the handover for the next leader. Call this when giving up the lease (L4)."""
+        """Stop serving for a lease transfer, and return the encoded locks and `read_ts` for the next leader (L4)."""
         if self.phase is not Phase.SERVING:
             return b""
         self._enter(Phase.FROZEN)
@@ -339,8 +343,11 @@ class Leaseholder:
         return api.NotLeaseholder(self.state.range_id, self._leadership.leader_hint(), unknown=unknown)
 
     def _redispatch(self, parked: Sequence[Parked]) -> None:
-        """Dispatch parked requests again. Hundreds of scans may have waited for the same commit, so those that do not
-        fit into `REDISPATCH_US_MAX` are left to a later step."""
+        """Run waiting requests again from the start, and queue their responses.
+
+        Hundreds of scans may have waited for the same commit, so any that remain after `REDISPATCH_US_MAX` are
+        postponed to a timer.
+        """
         monotonic_us = self.clock.source.monotonic_us
         deadline_us = monotonic_us() + REDISPATCH_US_MAX if len(parked) > 1 else 0
         for count, (handle, request) in enumerate(parked, 1):
@@ -394,7 +401,7 @@ class Leaseholder:
         self._locking.drain()
 
     def on_split_applied(self, right: RangeDescriptor, first_term: int) -> Handover:
-        """Divide the lock table at the split key, and return the handover for this node's right half (R1)."""
+        """Divide the lock table after a split, and return the locks and `read_ts` for the new right range (R1)."""
         entries = self._splits.divide_locks(right)
         return Handover(first_term, self.read_ts, entries)
 
@@ -451,18 +458,22 @@ class Leaseholder:
     # -- the liveness of gateways ----------------------------------------------------------------------------
 
     def gateways_to_ask(self, now_us: int, *, late: bool) -> tuple[list[LockEntry], list[AttemptId]]:
-        """Return the entries that their gateways must confirm, and the attempts whose gateways are silent (K5)."""
+        """Return the lock entries whose gateways should be asked if the transaction is still running, and the ids of
+        the attempts whose gateways have not answered for too long (K5).
+        """
         return liveness.gateways_to_ask(self.locks, now_us, late=late)
 
     def on_alive(self, attempt: AttemptId, now_us: int) -> None:
-        """Record that the gateway has confirmed this attempt."""
+        """Record the gateway's answer that this transaction attempt is still running."""
         entry = self.locks.entries.get(attempt)
         if entry is not None:
             entry.confirm_alive(now_us)
 
     def drop_dead(self, attempt: AttemptId) -> PreparedAttempt | None:
-        """Release the locks of an attempt that has lost its gateway, unless it is committing (K5). Return its prepare
-        record if the caller must recover it (M7)."""
+        """Release the locks of a transaction whose gateway has died or forgotten it, unless it is committing (K5).
+
+        If it is prepared here, return its prepare record instead: the caller must find out whether it committed (M7).
+        """
         entry = self.locks.entries.get(attempt)
         if entry is not None and entry.state is EntryState.ACTIVE:
             self._locking.end(entry)
@@ -509,7 +520,7 @@ class Leaseholder:
         )
 
     def reasons(self) -> dict[Handle, str]:
-        """Describe what each unanswered request waits for."""
+        """Return what each unanswered request is waiting for, such as "lock wait", keyed by its reply handle."""
         return {
             **self._waits.reasons(),
             **dict.fromkeys(self._locking.handles(), "lock wait"),

@@ -22,7 +22,7 @@ from txndb.storage import mvcc
 
 
 class Ingestion:
-    """Handles `Ingest`."""
+    """The leaseholder's side of bulk loading: it checks and proposes `Ingest` requests."""
 
     def __init__(
         self,

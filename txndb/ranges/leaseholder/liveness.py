@@ -1,4 +1,4 @@
-"""Finds the lock entries whose gateways have died or have forgotten them (K5)."""
+"""Finds locks that are held for transactions whose gateways have died or have forgotten them (K5)."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ from txndb.limits import HEARTBEAT_MISSED_US
 from txndb.ranges.locks import EntryState, LockEntry, LockTable
 
 ASK_AFTER_US: Final = 1_000_000
-"""A gateway that confirmed an attempt this recently is not asked again."""
+"""A gateway that confirmed a transaction as running within this time is not asked about it again."""
 
 
 def gateways_to_ask(locks: LockTable, now_us: int, *, late: bool) -> tuple[list[LockEntry], list[AttemptId]]:
-    """Return the entries whose gateways must confirm them, and the attempts whose gateways have been silent too long.
+    """Return the lock entries whose gateways should be asked if the transaction is still running, and the ids of the
+    attempts whose gateways have not answered for too long.
 
-    This is called about once a second. `late` means that the call was delayed. Silence then proves nothing, because a
-    suspended node cannot receive answers.
+    This is called about once a second. `late` means that the call was delayed. A missing answer then proves nothing,
+    because this node may have been suspended and unable to receive it.
 
-    Proposed entries end by themselves and are skipped. A large commit is hundreds of prepares in a row, so it is nearly
-    always proposed when this is called.
+    Entries that are PROPOSED or COMMITTING advance without their gateway, and are skipped. A large commit sends
+    hundreds of prepares in a row, so it is nearly always PROPOSED when this is called.
     """
     ask: list[LockEntry] = []
     silent: list[AttemptId] = []

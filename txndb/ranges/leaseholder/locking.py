@@ -46,7 +46,10 @@ class Locking:
     # -- acquiring -------------------------------------------------------------------------------------------
 
     def open(self, txn: api.TxnMeta, token: bytes, *, no_wound: bool = False) -> LockEntry | None:
-        """Return the attempt's ACTIVE entry, which its first request creates, or None if it has none any more."""
+        """Return a transaction's entry in the lock table, creating it on the first request (with an empty `token`).
+
+        Return None if the transaction has lost its locks or has begun to commit.
+        """
         entry = self._locks.open(txn, token)
         if entry is None or entry.state is not EntryState.ACTIVE:
             return None
@@ -64,7 +67,7 @@ class Locking:
     def acquire(
         self, entry: LockEntry, items: list[Item], handle: Handle, request: api.LockingRequest
     ) -> bool:
-        """Lock the items and return True, or park the request in the lock table and return False."""
+        """Lock the keys and spans in `items` and return True, or queue the request for them and return False."""
         if request.wait_policy == api.WaitPolicy.NOWAIT and self._locks.is_taken(entry, items):
             raise SqlError(SqlState.LOCK_NOT_AVAILABLE, "could not obtain lock")
         now_us = self._time.monotonic_us()
@@ -77,9 +80,9 @@ class Locking:
         return False
 
     def begin_commit(self, entry: LockEntry, bound: Timestamp, request: api.CommitRequest) -> None:
-        """Mark an entry whose writes were just proposed, and give it the locks that its commit takes.
+        """Mark a lock entry as PROPOSED after its writes went to Raft, and lock the request's `unlocked` keys.
 
-        The transaction may commit from now on, so it can no longer be wounded (C3).
+        The transaction may commit from this point on, so it can no longer be wounded (C3).
         """
         entry.state = EntryState.PROPOSED
         entry.bound = entry.bound or bound  # The first part's bound is the lowest.
@@ -91,8 +94,11 @@ class Locking:
             self.cancel_waits(entry, api.Wounded("its commit has begun"))
 
     def explain_loss(self, attempt: bytes, key: bytes, reason: str = "its locks were lost") -> api.Wounded:
-        """Return the response for an attempt that lost its locks. It names the winner and the contended key if they are
-        known, and otherwise `reason` and `key`."""
+        """Return the `Wounded` response for a transaction that has lost its locks.
+
+        If an older transaction is known to have taken them, the response names it and the contended key. Otherwise it
+        carries `reason` and `key`.
+        """
         cause = self._locks.causes.get(attempt)
         if cause is not None:
             return api.Wounded("an older transaction needed its locks", *cause)
@@ -101,9 +107,9 @@ class Locking:
     # -- releasing -------------------------------------------------------------------------------------------
 
     def end(self, entry: LockEntry) -> None:
-        """Release an entry's locks, and dispatch the requests that waited for it.
+        """Release an entry's locks, and run the requests that waited for them.
 
-        Its commit must be visible, have certainly failed, or not have begun (C3).
+        The transaction's commit must already be visible, have certainly failed, or not have begun (C3).
         """
         entry.state = EntryState.ACTIVE
         entry.bound = Timestamp(0)
@@ -126,9 +132,10 @@ class Locking:
         return api.Ok()
 
     def on_downgrade_locks(self, request: api.DowngradeLocks, handle: Handle) -> Reply:
-        """Downgrade or release some locks. Keys that a split has moved stay locked.
+        """Downgrade or release some of a transaction's locks. Keys that a split has moved away stay locked.
 
-        The response is never `Moved`, because the request's number must be recorded here.
+        The response is never `Moved`, because this range must record the request's sequence number in order to ignore
+        delayed duplicates.
         """
         entry = self._locks.find(request.txn.attempt, request.token)
         if entry is not None:
@@ -136,7 +143,11 @@ class Locking:
         return api.Ok()
 
     def on_transfer_locks(self, request: api.TransferLocks, handle: Handle) -> Reply:
-        """Name an attempt's successor. An unknown token is accepted: the successor's own request then fails (K1)."""
+        """Record which later attempt of a transaction inherits its locks when the current attempt ends.
+
+        If the locks are already lost, the answer is still `Ok`. The later attempt finds out from its own next request
+        (K1).
+        """
         if (moved := self._boundaries.check_span(request.start, request.end)) is not None:
             return moved
         entry = self._locks.find(request.attempt, request.token)
@@ -179,7 +190,7 @@ class Locking:
             self._out.append(SendResponse(handle, response))
 
     def handles(self) -> list[Handle]:
-        """Return the handles of the requests that wait for locks."""
+        """Return the reply handles of all requests that wait for locks."""
         return [waiter.parked[0] for waiter in self._locks.queue]
 
     # -- deadlocks and timeouts ------------------------------------------------------------------------------
@@ -190,7 +201,10 @@ class Locking:
         self.drain()
 
     def check_deadlocks(self, now_us: int) -> int:
-        """End grace periods and send probes. Return when to check again, or 0. The caller must call `drain`."""
+        """Send due deadlock probes, and let requests that have waited out their grace period wound younger holders.
+
+        Return when to check again, or 0. The caller must then call `drain`.
+        """
         return self._deadlocks.on_time(now_us)
 
     def fail_overdue(self, now_us: int) -> int:

@@ -27,7 +27,7 @@ from txndb.ranges.state import RangeState
 
 
 class LockingReads:
-    """Handles `Get`, `Scan`, `LockSpan` and `Validate`."""
+    """Serves the reads of read-write transactions (`Get`, `Scan`, `LockSpan`), and checks their locks at commit."""
 
     def __init__(
         self,
@@ -101,9 +101,10 @@ class LockingReads:
         return api.Values(entry.token, [by_key.get(key) for key in request.keys], newest, tuple(skipped))
 
     def on_scan(self, request: api.Scan, handle: Handle) -> Reply:
-        """Read a page, and then lock only the span that it covers.
+        """Read one page of rows, and then lock the part of the span that the page covers.
 
-        The page is still current if the locks are granted in this step. After a wait, it is read again.
+        If the locks are granted at once, the page is still current. If the request has to wait, it is read again
+        afterwards.
         """
         if (moved := self._boundaries.check_span(*api.bounding_span(request))) is not None:
             return moved
@@ -159,7 +160,9 @@ class LockingReads:
 
 
 def _items_of_page(start: bytes, end: bytes, page: api.Rows, mode: int) -> list[Item]:
-    """Return the locks of a scanned page: its span, which prevents phantoms, and any rows to be written (K2)."""
+    """Return the locks that a scanned page needs: a shared lock on its span, which prevents phantoms, and exclusive
+    locks on its rows if they are to be written (K2).
+    """
     items: list[Item] = [(start, end, SHARED)]
     if mode == EXCLUSIVE:
         items += [(key, None, EXCLUSIVE) for key, _ in page.rows]

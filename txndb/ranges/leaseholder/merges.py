@@ -1,7 +1,8 @@
 """The leaseholder's steps in a merge: the right range freezes, and the left range then absorbs it (G14, R2).
 
-Neither range may hold a lock when they are merged, so that no token outlives a merge. The halves of an earlier split
-share their tokens, and a token that is still valid in the left half would hide a loss of locks in the right half (K1).
+Neither range may hold a lock when they are merged. The reason is that a transaction proves that it still holds its
+locks by a token, and both halves of an earlier split use the same tokens. After a merge, a token that was still valid
+in the left half would hide that the right half had lost the locks (K1).
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from txndb.ranges.state import Effect, RangeState
 
 
 class Merges:
-    """Handles `SetMergeable`, `Freeze` and `Merge`."""
+    """The leaseholder's side of a range merge: it handles the `SetMergeable`, `Freeze` and `Merge` requests."""
 
     def __init__(
         self,

@@ -1,9 +1,11 @@
-"""Records and reports whether attempts have committed.
+"""Records and reports whether transactions have committed.
 
-An attempt has at most one outcome, which is stored in the range of its anchor key. A one-phase commit or a decision
-records COMMITTED (M5), and recovery records ABORTED (M7). The first of them in the log wins, and all are answered with
-the recorded outcome. A parallel commit may have succeeded without a record, so recovery must first *fence* one of its
-keys, which prevents that key from being prepared (M8).
+Each attempt (try) of a transaction has at most one outcome. It is stored in the range of the attempt's *anchor*, one of
+its written keys. A one-phase commit or a `Decide` records COMMITTED (M5), and recovery records ABORTED (M7). Whichever
+comes first in the log wins, and all requests are answered with the recorded outcome.
+
+A parallel commit may have succeeded without a record. Before recovery aborts one, it must therefore *fence* one of its
+keys, which prevents that key from ever being prepared (M8).
 """
 
 from __future__ import annotations
@@ -31,7 +33,10 @@ from txndb.ranges.state import Effect, RangeState, Verdict
 
 
 class Outcomes:
-    """Handles `Decide`, `Recover`, `Fence`, `Forget` and `ForgetMany`."""
+    """Handles the requests that record, look up or clean up a transaction's outcome (committed or aborted).
+
+    These are `Decide`, `Recover`, `Fence`, `Forget` and `ForgetMany`.
+    """
 
     def __init__(
         self,
@@ -126,7 +131,7 @@ class Outcomes:
         return DEFERRED
 
     def complete(self, proposal: Proposal, effect: Effect) -> None:
-        """Complete a one-phase commit, a decision or an abort: report the recorded outcome after commit wait (T3)."""
+        """Answer an applied one-phase commit, `Decide` or abort with the recorded outcome, after commit wait (T3)."""
         if effect.verdict is Verdict.PREPARED:
             # The abort met a parallel commit. The sender asks again, and is then answered `Undecided` (M8).
             self._proposals.respond(proposal, api.Moved([]))

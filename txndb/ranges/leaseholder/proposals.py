@@ -43,13 +43,16 @@ class Proposal(msgspec.Struct, eq=False):
     complete: Callable[[Proposal, Effect], None]
     """Called when the command has applied, unless it was rejected because the descriptor had changed."""
     attempts: tuple[AttemptId, ...]
-    """The attempts that may have no other command proposed until this one has applied."""
+    """The transaction attempts that this command concerns. No other command is proposed for them until it applies."""
     entry: LockEntry | None
     """The lock entry that the attempt had when the command was proposed, if the command affects it."""
 
 
 class Proposals:
-    """The proposals in flight. Callers only read `by_index` and `by_attempt`."""
+    """Tracks the commands that are proposed but not yet applied, by log index and by transaction attempt.
+
+    Callers may read `by_index` and `by_attempt`, but must not change them.
+    """
 
     def __init__(self, leadership: Leadership, term: int, out: Outbox) -> None:
         self.term = term
@@ -100,7 +103,7 @@ class Proposals:
         return proposal
 
     def handles(self) -> list[Handle]:
-        """Return the handles of the requests that wait for a proposal."""
+        """Return the reply handles of all requests that wait for a proposed command to apply."""
         return [handle for proposal in self.by_index.values() for handle in proposal.handles]
 
     def clear(self) -> None:

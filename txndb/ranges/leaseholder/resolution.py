@@ -1,6 +1,7 @@
 """Resolves prepared writes once their outcome is known: they become versions at the commit timestamp, or are dropped.
 
-A `Resolve` handles one part of one attempt. A `Settle` decides or resolves many parallel commits in one log entry.
+A large transaction prepares its writes in several parts, and each `Resolve` request handles one of them. A `Settle`
+request decides or resolves many parallel commits in one log entry.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from txndb.ranges.state import Effect, RangeState
 
 
 class Resolution:
-    """Handles `Resolve` and `Settle`."""
+    """The second phase of two-phase commit: handles `Resolve` and `Settle`, which commit or drop prepared writes."""
 
     def __init__(
         self,
@@ -67,7 +68,10 @@ class Resolution:
         return DEFERRED
 
     def resolve_part(self, entry: LockEntry, key: bytes) -> None:
-        """Resolve the part of a committed attempt that holds `key`, unless the attempt has a proposal in flight."""
+        """Propose making visible the part of a large committed transaction's writes that contains `key`.
+
+        Does nothing if another command for the transaction is in flight.
+        """
         attempt = entry.attempt
         if attempt not in self._proposals.by_attempt:
             command = ResolveCommand(
@@ -97,8 +101,11 @@ class Resolution:
         self._commit_wait.finish_when_past(commit_ts, entry, proposal.handles, response)
 
     def _release_part(self, entry: LockEntry, commit_ts: Timestamp, effect: Effect) -> None:
-        """Remove a resolved part from the entry's writes, so that a split divides only the rest (R4). Release its locks
-        too, if commit wait is over (T3)."""
+        """Update a large transaction's lock entry after one part of its writes was resolved.
+
+        The part's keys stop counting as pending writes, so that a later split considers only unresolved ones (R4).
+        Their locks are released too, if commit wait is over (T3).
+        """
         entry.resolved_until = effect.resume
         written = [key for key, _ in effect.part]
         for key in written:
@@ -108,7 +115,10 @@ class Resolution:
             self._locking.drain()
 
     def on_settle(self, request: api.Settle, handle: Handle) -> Reply:
-        """Settle those attempts that are prepared here in one part, and have no other proposal in flight."""
+        """Propose one command that decides or resolves several parallel commits.
+
+        A transaction is skipped unless it has exactly one prepare here and no other command in flight.
+        """
         if self._boundaries.pending_split is not None:
             return self._waits.for_split(handle, request)
         descriptor = self._state.descriptor
@@ -134,7 +144,9 @@ class Resolution:
         return DEFERRED
 
     def _complete_settle(self, proposal: Proposal, effect: Effect) -> None:
-        """Release each attempt's locks after its own commit wait, and respond after the last (T3)."""
+        """Finish an applied `Settle`: release each transaction's locks after its own commit wait, and respond once all
+        of these waits are over (T3).
+        """
         commits = [
             (self._locks.entries.get(settlement.attempt), settlement.at) for settlement in effect.settled
         ]

@@ -1,7 +1,7 @@
 """Reads at a timestamp, which take no locks (S1).
 
-A snapshot read first raises `read_ts`, so that later commits go above it. It then waits for the transactions that are
-already committing on its keys, if their bound allows a commit at or below its timestamp.
+A snapshot read first raises the range's `read_ts`, so that later commits get higher timestamps. It then waits for any
+transaction that is already committing on its keys and might still commit at or below the read's timestamp.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from txndb.ranges.state import RangeState
 
 
 class SnapshotReads:
-    """Handles `SnapshotGet`, `SnapshotScan` and `ReadIndex`."""
+    """Serves lock-free reads at a timestamp: the `SnapshotGet`, `SnapshotScan` and `ReadIndex` requests."""
 
     def __init__(
         self,
@@ -61,7 +61,11 @@ class SnapshotReads:
         return api.Values(b"", values, Timestamp(0))
 
     def on_scan(self, request: api.SnapshotScan, handle: Handle) -> Reply:
-        """Return a page. A forward scan ends its page before a pending write instead of waiting, where it can."""
+        """Return one page of a snapshot scan.
+
+        If a transaction is committing in the span, a forward scan ends the page before its first write. It waits for
+        the transaction only if that write is at the start of the span. A reverse scan always waits.
+        """
         if (moved := self._boundaries.check_span(*api.bounding_span(request))) is not None:
             return moved
         if (reply := self._timestamps.admit_snapshot(request, handle)) is not None:
@@ -84,7 +88,10 @@ class SnapshotReads:
         return page if page.resume else replace(page, resume=readable_end)
 
     def _drop_blocked_spans(self, request: api.SnapshotScan) -> api.SnapshotScan:
-        """Cut `request.more` before the first span that would wait. The gateway asks for that span again."""
+        """Drop the scan's additional spans (`request.more`) from the first one in which a transaction is committing.
+
+        The gateway requests the dropped spans again.
+        """
         for count, (start, end) in enumerate(request.more):
             if self._locks.committing(start, end, request.at):
                 return replace(request, more=request.more[:count])
@@ -101,9 +108,10 @@ class SnapshotReads:
         return api.AppliedIndex(self._state.range_id, self._state.applied_index)
 
     def _first_pending_key(self, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
-        """Return the lowest key in [start, end) at which a committing entry may have an invisible write, if any.
+        """Return the lowest key in [start, end) that a committing transaction may write but has not made visible yet.
 
-        Each part of a large transaction is visible once it is resolved, and its locks may cover more than it writes.
+        Return None if there is none. Its locks alone do not tell: they may cover more than it writes, and a large
+        transaction becomes visible part by part.
         """
         prepared = self._state.prepares.get(entry.attempt)
         if prepared is None or not prepared.is_complete:
@@ -116,7 +124,11 @@ class SnapshotReads:
     def _wait_for_writer(
         self, entry: LockEntry, key: bytes, handle: Handle, request: api.Request
     ) -> Deferred:
-        """Park a read. If the writer is a large transaction that has committed, resolve the part with `key` next."""
+        """Make a snapshot read wait for a committing transaction that writes `key`.
+
+        If that transaction has committed and its writes are being made visible part by part, the part with `key` is
+        resolved next.
+        """
         prepared = self._state.prepares.get(entry.attempt)
         if entry.commit_ts and prepared is not None and prepared.is_complete:
             wait_us = self._timestamps.wait_us_until_past(entry.commit_ts)

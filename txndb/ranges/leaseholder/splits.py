@@ -21,11 +21,14 @@ from txndb.ranges.state import RangeState
 from txndb.sqlstate import SqlState
 
 PARTS_DIVIDED_MAX: Final = 8
-"""The most parts of one transaction that a split divides in one step. A split waits for a larger transaction."""
+"""The most prepare records of one transaction that a split will divide between its halves.
+
+If a transaction has more, the split waits for it.
+"""
 
 
 class Splits:
-    """Handles `SplitAt`."""
+    """The leaseholder's side of a range split: it proposes `SplitAt` requests, and divides the locks afterwards."""
 
     def __init__(
         self,

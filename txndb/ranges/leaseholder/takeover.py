@@ -1,7 +1,7 @@
 """Fills the lock table of a new leaseholder.
 
-The writes of prepared transactions are always locked again, from their replicated records (L1). All other locks survive
-only in a handover, which comes from a lease transfer (L4) or from a split on the same node (R1).
+The writes of prepared transactions are always locked again, from their replicated records (L1). All other locks are
+lost, unless they were handed over in a lease transfer (L4) or by a split on the same node (R1).
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ def _lock_prepared_writes(state: RangeState, locks: LockTable, skip: set[Attempt
 
 
 def _adopt(state: RangeState, locks: LockTable, commit_wait: CommitWait, entry: LockEntry) -> None:
-    """Adopt an entry under its old token. The log may have advanced since the handover, and takes precedence."""
+    """Add a handed-over lock entry to the table under its old token, so that its transaction can continue.
+
+    The log may have advanced since the handover, so the entry's state is corrected from the prepare records.
+    """
     record = state.prepares.get(entry.attempt)
     if record is not None:
         entry.state = EntryState.PREPARED

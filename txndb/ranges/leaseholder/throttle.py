@@ -19,9 +19,9 @@ class WriteThrottle:
         self._waits = waits
 
     def park_if_paused(self, handle: Handle, request: api.CommitRequest | api.Ingest) -> bool:
-        """Park a write during a pause, and return whether it was parked.
+        """Make a write wait if writes are paused, and return whether it has to wait.
 
-        Commits of system rows are exempt, because every read needs a catalog lease.
+        Commits of system rows are exempt. They include catalog lease renewals, without which reads would stall too.
         """
         is_commit = not isinstance(request, api.Ingest)
         if is_commit and all(key.startswith((META, CLUSTER)) for key, _ in request.writes):

@@ -25,7 +25,7 @@ CLOCK_POLL_US: Final = 50_000
 
 
 class Timestamps:
-    """Owns `read_ts`, chooses the timestamps of writes, and tells how long to wait for the clock."""
+    """Tracks the range's highest read timestamp, chooses timestamps for writes, and computes waits for the clock."""
 
     def __init__(self, clock: Clock, state: RangeState, waits: Waits) -> None:
         self.read_ts = Timestamp(0)
@@ -46,8 +46,11 @@ class Timestamps:
             self.read_ts = at
 
     def admit_snapshot(self, request: api.SnapshotRequest, handle: Handle) -> Reply | None:
-        """Record a snapshot read (S1) and return None. If its timestamp is too old or in the future (T2), refuse or
-        park the read instead."""
+        """Check the timestamp of a snapshot read, and return None if the read may proceed.
+
+        In that case `read_ts` is raised, so that later writes commit above the read (S1). A read that is too old or far
+        in the future is refused, and one that is slightly in the future waits for the clock (T2).
+        """
         at = request.at
         wait_us = self._clock.wait_us_until_allowed(at)
         if wait_us > FUTURE_US_MAX:

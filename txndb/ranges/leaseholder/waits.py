@@ -1,15 +1,17 @@
-"""The parked requests of a leaseholder, by what they wait for.
+"""The requests that are *parked* (waiting) at a leaseholder, grouped by what they wait for.
 
-A request is either answered at once, or parked here and dispatched again *from its beginning* when the reason is gone.
-So every check is repeated after every wait (L2), and there is one path to reason about. Requests that wait for locks
-are in the lock table.
+When its wait ends, a parked request is dispatched again *from its beginning*. So every check is repeated after every
+wait (L2), and there is only one code path to reason about. Requests that wait for locks are kept in the lock table
+instead.
 
 Invariants:
-1. A request waits in one place.
-2. Every wait ends. A wait for another attempt's end, or for the lease, times out after `PARKED_US`, and the gateway
-   retries until its own deadline. A pending split ends with the term at the latest, and a delay by the clock.
 
-This module answers and dispatches nothing: the leaseholder handles the requests that it returns.
+1. A request waits in only one place.
+2. Every wait ends. A wait for another transaction or for the lease times out after `PARKED_US`, and the gateway retries
+   until its own deadline. A wait for a split ends with the term at the latest. A timed delay ends when the clock
+   reaches it.
+
+This module neither answers nor dispatches requests. It returns them to the leaseholder, which does.
 """
 
 from __future__ import annotations
@@ -33,13 +35,15 @@ TimedWait = tuple[int, Parked]
 
 
 class Waits:
-    """The parked requests of one term of leadership."""
+    """Holds the requests that wait for the lease, another transaction, a split or the clock, during one Raft term."""
 
     def __init__(self, time: TimeSource, out: Outbox) -> None:
         self._time = time
         self._out = out
         self.awaiting_lease: list[TimedWait] = []
-        """The requests that wait for the lease. Callers only read the public fields."""
+        """The requests that wait for the lease. Callers may read this and the other public fields, but not
+        change them.
+        """
         self._for_split: list[Parked] = []
         self.by_attempt: dict[bytes, list[TimedWait]] = {}
         """For each attempt, the requests that wait for its end."""
@@ -139,7 +143,10 @@ class Waits:
     # -- timing out ----------------------------------------------------------------------------------------
 
     def take_overdue(self, now_us: int, others_us: list[int]) -> list[Handle]:
-        """Remove and return the requests that timed out. `others_us` holds the next deadlines of lock waits, or 0."""
+        """Remove the requests that have timed out, return their reply handles, and recompute `deadline_us`.
+
+        `others_us` holds further deadlines to take into account, those of lock waits, with 0 for none.
+        """
         late: list[Handle] = []
         self.awaiting_lease, due_us = _split_overdue(self.awaiting_lease, now_us, late)
         dues = [*others_us, due_us]
@@ -157,7 +164,7 @@ class Waits:
             self._out.append(WakeIn(self.deadline_us - now_us))
 
     def handles(self) -> list[Handle]:
-        """Return the handles of all parked requests."""
+        """Return the reply handles of all waiting requests."""
         requests = self._for_split + [parked for _, _, parked in self._delayed]
         for waiting in (self.awaiting_lease, *self.by_attempt.values()):
             requests += [parked for _, parked in waiting]
@@ -172,7 +179,10 @@ class Waits:
 
 
 def _split_overdue(waiting: list[TimedWait], now_us: int, late: list[Handle]) -> tuple[list[TimedWait], int]:
-    """Return the requests that may keep waiting, and their first deadline. The others' handles go to `late`."""
+    """Return the requests that have not timed out, and their earliest deadline (0 if there are none).
+
+    The reply handles of the requests that have timed out are appended to `late`.
+    """
     late += [parked[0] for due_us, parked in waiting if due_us <= now_us]
     remaining = [(due_us, parked) for due_us, parked in waiting if due_us > now_us]
     return remaining, min((due_us for due_us, _ in remaining), default=0)

@@ -36,7 +36,7 @@ from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 
 WRITTEN_APART_MAX = 64
-"""A write of more keys than this invalidates the caches for the whole span around them, not key by key."""
+"""A write of more keys than this invalidates the scan caches for the whole span it covers, instead of key by key."""
 
 
 class RangeState:
@@ -65,14 +65,14 @@ class RangeState:
         """The spans in which scans have found only deleted rows."""
         self.pages = PageCache()
         self.measured_bytes = 0
-        """The size of all pairs at the last measurement."""
+        """The size of the range's stored data when it was last measured."""
         self.unmeasured_bytes = 0
-        """The bytes applied since then. It is negative while there is no need to measure again."""
+        """The bytes applied since the last size measurement. It is negative while there is no need to measure again."""
         self.size_bytes = 0
         """The size shown to operators: the measured size plus everything applied since."""
         self.sketch = SizeSketch()
         self.right_sketches: dict[RangeId, SizeSketch] = {}
-        """The sketches of right halves, until the store opens their replicas."""
+        """The size estimates of ranges that were just split off this one, kept until the store opens their replicas."""
         self._fresh_outcomes: dict[bytes, OutcomeRecord] = {}
         """The outcomes in the batch that is being built, by key. The engine does not show them yet."""
         self.decisions: dict[bytes, DecisionRecord] = {}
@@ -128,7 +128,7 @@ class RangeState:
         batch.put(keys.settings_key(self.range_id), encode_record(self._settings()))
 
     def set_descriptor(self, batch: WriteBatch, descriptor: RangeDescriptor) -> None:
-        """Replace the descriptor as of this batch (G7)."""
+        """Replace the descriptor in memory, and add it to `batch` so that both are stored atomically (G7)."""
         self.descriptor = descriptor
         self.put_settings(batch)
 
@@ -145,7 +145,10 @@ class RangeState:
             self.max_applied_ts = at  # replicated, so that every later leader goes above it (T4)
 
     def invalidate_caches(self, lowest: bytes, highest: bytes, written: list[bytes] | None = None) -> None:
-        """Invalidate dead spans and cached pages for the `written` keys, or for all from `lowest` to `highest`."""
+        """Invalidate the scan caches (pages and spans of deleted rows) for the `written` keys.
+
+        If `written` is None, invalidate every key from `lowest` to `highest`.
+        """
         # Rule C1 rejects such a command. A write outside the range would never be seen again.
         if lowest < self.descriptor.start or highest >= self.descriptor.end:
             raise InternalError(f"range {self.range_id}: a write lies outside the range's boundaries")
@@ -161,7 +164,7 @@ class RangeState:
     # -- transaction records -------------------------------------------------------------------------------
 
     def outcome(self, attempt: AttemptId, anchor: bytes) -> OutcomeRecord | None:
-        """The recorded outcome of an attempt anchored here."""
+        """Return the record of whether a transaction attempt committed, stored under its `anchor` key, or None."""
         key = keys.outcome_key(anchor, attempt)
         fresh = self._fresh_outcomes.get(key)
         if fresh is not None:
@@ -203,7 +206,10 @@ class RangeState:
         return [key for key in wanted if key not in held]
 
     def undecided(self, attempt: AttemptId) -> PreparedAttempt | None:
-        """Return the anchor's record of a parallel commit, whose client may already know that it committed (M8)."""
+        """Return the attempt's prepare record if it is a parallel commit whose outcome this range has yet to record.
+
+        It must not simply be aborted, because its client may already have been told that it committed (M8).
+        """
         prepared = self.prepares.get(attempt)
         return prepared if prepared is not None and prepared.listed_keys else None
 
@@ -214,8 +220,10 @@ class RangeState:
         return keys.replicated_spans(self.descriptor)
 
     def pairs(self) -> Iterator[tuple[bytes, bytes]]:
-        """Return a stable view of everything that replicas must agree on. The settings are encoded again, because each
-        release stores the fields that it knows."""
+        """Return a stable iterator over all key-value pairs that replicas must agree on, for a checksum.
+
+        The settings are encoded anew, because their stored bytes depend on which release wrote them.
+        """
         header = encode_record((self._settings(), self.applied_index, self.applied_term, self.max_applied_ts))
         return chain([(b"", header)], *[self.engine.iterate(start, end) for start, end in self.spans()])
 

@@ -24,9 +24,11 @@ class Verdict(enum.IntEnum):
     TOO_OLD = 4
     NO_RECORD = 5
     NO_NEIGHBOUR = 6
-    """A merge found no frozen range here: this replica cannot go on without a snapshot."""
+    """A merge did not find the frozen right range on this node, so this replica needs a Raft snapshot to continue."""
     PREPARED = 7
-    """An abort or a fence did nothing, because a parallel commit is prepared here (rule M8)."""
+    """An abort or a `FenceCommand` did nothing, because the parallel commit that it targets is prepared
+    here (rule M8).
+    """
 
 
 class Effect(msgspec.Struct, frozen=True, gc=False):
@@ -39,14 +41,14 @@ class Effect(msgspec.Struct, frozen=True, gc=False):
     outcome: OutcomeRecord | None = None
     right: RangeDescriptor | None = None
     resume: bytes = b""
-    """Where a batch of GC stopped. It is empty if nothing is left."""
+    """The key at which the next garbage collection or resolve command should continue, or b"" if nothing is left."""
     part: Sequence[Write] = ()
     """The writes that a resolve has made visible, or dropped."""
     resume_after: bytes = b""
-    """For outcome GC: the last attempt examined among those anchored at `resume`."""
+    """For garbage collection of transaction outcomes: the last attempt id examined under the anchor key `resume`."""
     read_ts: Timestamp = Timestamp(0)
     """For a merge: the highest timestamp at which the right range was read."""
     pairs: Iterator[tuple[bytes, bytes]] | None = None
     """For a checksum: the state at this entry."""
     settled: Sequence[Settlement] = ()
-    """The settlements that have made all of their attempt's writes here visible."""
+    """For a `SettleCommand`: the transactions whose prepared writes in this range are now all visible."""

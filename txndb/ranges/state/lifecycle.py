@@ -36,7 +36,7 @@ def bootstrap_batch(
 
 
 def delete_records(batch: WriteBatch, descriptor: RangeDescriptor) -> None:
-    """Delete what a snapshot of the range would carry."""
+    """Add to `batch` the deletion of a range's rows and transaction records."""
     for start, end in keys.replicated_spans(descriptor):
         batch.delete_range(start, end)
 

@@ -79,9 +79,12 @@ def apply_outcome_gc(state: RangeState, batch: WriteBatch, entry: Entry, command
 def _outcomes_from(
     state: RangeState, command: OutcomeGcCommand, before: bytes
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the outcome records that a batch may examine. A key ends in its attempt's 16 bytes, which begin with
-    the start timestamp. Only one or two records that are too young are yielded per anchor: the rest are younger
-    still, and a row that is written constantly has a million of them."""
+    """Yield the transaction outcome records that one garbage collection command should examine.
+
+    A record's key is its anchor key followed by the 16-byte attempt id, which begins with the start timestamp. So each
+    anchor's records are sorted by age. After two that are too young to delete, the scan skips to the next anchor,
+    because a constantly written row may have a million more.
+    """
     start, end = keys.outcome_span(command.start, command.end)
     if command.after:
         start = keys.outcome_key(command.start, AttemptId(command.after)) + b"\0"

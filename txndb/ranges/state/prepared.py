@@ -12,30 +12,41 @@ from txndb.ranges.state.records import ListingPrepareRecord, PrepareRecord
 
 
 class PreparedAttempt:
-    """An attempt's prepare record in memory: the parts it was prepared in, each a record of its own in the engine."""
+    """The prepared, not yet visible writes of one transaction attempt in this range.
+
+    A large transaction prepares them in several *parts*, each of which is a separate record in the engine.
+    """
 
     __slots__ = ("anchor", "bound", "is_complete", "listed_keys", "parts", "txn")
 
     def __init__(self, record: ListingPrepareRecord | PrepareCommand) -> None:
         self.txn = record.txn
         self.bound = record.bound
-        """The bound of the first part. Readers at or above it wait (M3)."""
+        """The lowest timestamp at which the writes may commit. Readers at or above it wait (M3).
+
+        It comes from the first prepare, unless `fix` sets it later.
+        """
         self.anchor = record.anchor
         self.listed_keys = record.listed_keys
-        """At the anchor of a parallel commit, every key that the attempt writes (M8)."""
+        """Every key that a parallel commit writes, in any range. Set only in the range that records its
+        outcome (M8).
+        """
         self.is_complete = False
-        """Whether the bound was fixed after all parts: there is a record of it, and no further part comes."""
+        """Whether `FixBound` has set `bound` after the last part was prepared, so that no further part will come."""
         self.parts: dict[int, Sequence[Write]] = {}
         """The writes of each part. They are tuples, because Python's garbage collector scans lists repeatedly."""
 
     @property
     def writes(self) -> list[Write]:
-        """All writes, by key."""
+        """The writes of all parts, sorted by key."""
         return sorted(chain.from_iterable(self.parts.values()), key=key_of)
 
     def missing(self, writes: list[Write]) -> list[Write]:
-        """Return the `writes` (sorted, as every part is) that are not prepared yet. After a split, parts are cut at
-        other keys than before, so a part may be half prepared (R5)."""
+        """Return the writes in the sorted list `writes` that are not prepared yet.
+
+        After a split, the gateway divides its writes into requests differently, so a request may be partly prepared
+        already (R5).
+        """
         first = writes[0][0]
         last = writes[-1][0]
         held = {
@@ -50,12 +61,12 @@ class PreparedAttempt:
         self.parts[number] = tuple(writes)
 
     def fix(self, bound: Timestamp) -> None:
-        """Fix the bound once all parts are prepared. Readers at or above it wait."""
+        """Set the lowest commit timestamp after all parts are prepared. From then on, readers at or above it wait."""
         self.bound = bound
         self.is_complete = True
 
     def part_of(self, start: bytes, end: bytes) -> int | None:
-        """Return the lowest part whose span of keys overlaps [start, end), if any."""
+        """Return the number of the lowest part of the writes whose key span overlaps [start, end), or None."""
         meeting = [n for n, part in self.parts.items() if part[0][0] < end and start <= part[-1][0]]
         return min(meeting, key=lambda number: self.parts[number][0][0], default=None)
 
@@ -64,13 +75,13 @@ class PreparedAttempt:
         return min(part[0][0] for part in self.parts.values())
 
     def lowest_part(self) -> int:
-        """The part that holds `first_key`."""
+        """Return the number of the part of the writes that contains the lowest unresolved key."""
         if len(self.parts) == 1:
             return next(iter(self.parts))
         return min(self.parts, key=lambda number: self.parts[number][0][0])
 
     def record(self, writes: Sequence[Write]) -> PrepareRecord:
-        """The engine's record of one part."""
+        """Return the record under which `writes`, one part of the prepared writes, is stored in the engine."""
         if self.listed_keys:
             return ListingPrepareRecord(self.txn, self.bound, self.anchor, list(writes), self.listed_keys)
         return PrepareRecord(self.txn, self.bound, self.anchor, list(writes))

@@ -10,12 +10,18 @@ from txndb.ranges.command import FreezeCommand
 from txndb.ranges.descriptor import RangeDescriptor
 
 UNBOUNDED = TIMESTAMP_MAX
-"""The bound of writes that are staged: no reader waits for them. Records from before cluster version 9 have
-2^63 - 1, which means the same until 2041, and afterwards only makes readers wait."""
+"""The lower bound on the commit timestamp of a large transaction that is still preparing its writes.
+
+It is the highest timestamp, so no reader waits for those writes. Records from before cluster version 9 use 2^63 - 1,
+which means the same until 2041, and afterwards only makes readers wait.
+"""
 
 
 class OutcomeRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The outcome of an attempt, in its anchor's range. It lists the participants until all have resolved (rule M5)."""
+    """Records whether a transaction attempt committed, and at which timestamp. It is stored under the anchor key.
+
+    It lists the participants until all of them have resolved their prepared writes (rule M5).
+    """
 
     status: int
     at: Timestamp
@@ -23,7 +29,7 @@ class OutcomeRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PrepareRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A participant's undecided writes. They are not visible, and every leader locks them exclusively (rule L1)."""
+    """A transaction's prepared writes in one range. They are not visible, and every new leader locks them (rule L1)."""
 
     txn: TxnMeta
     bound: Timestamp
@@ -32,14 +38,20 @@ class PrepareRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ListingPrepareRecord(PrepareRecord, frozen=True, array_like=True, gc=False):
-    """The anchor's record of a parallel commit (rule M8). Other records lack the field, so that replicas of different
-    releases store the same bytes."""
+    """A prepare record that also lists all keys of a parallel commit, in the range that records its outcome (rule M8).
+
+    It is a separate class so that other prepare records omit the field, and replicas of different releases store the
+    same bytes.
+    """
 
     listed_keys: list[bytes] = []
 
 
 class DecisionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A decision whose participants have not all resolved; kept beside its outcome until `Forget` (rule M5)."""
+    """Marks a committed transaction whose participants may not all have resolved their prepared writes.
+
+    It is kept in addition to the `OutcomeRecord` until a `Forget` request removes it (rule M5).
+    """
 
     attempt: AttemptId
     anchor: bytes
@@ -48,7 +60,7 @@ class DecisionRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Applied(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The part of a range's state that every engine batch writes."""
+    """The last applied log entry and the highest written timestamp. They are stored with every batch of entries."""
 
     index: int
     term: int
@@ -66,11 +78,11 @@ class RangeSettings(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class UninitializedMarker(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Takes the place of a replica's state in the engine. Since cluster version 3."""
+    """Stored instead of a replica's state to say that the replica is uninitialized. Since cluster version 3."""
 
     replica_id: ReplicaId
     partial: RangeDescriptor | None = None
-    """Chunks of a snapshot may lie in this descriptor's spans (G8)."""
+    """Set while a Raft snapshot is being received: the descriptor in whose spans incomplete data may lie (G8)."""
     merged_away: bool = False
     """The range was merged into its left neighbour, and its tombstone is still to be written (P3)."""
     former: RangeDescriptor | None = None

@@ -61,7 +61,10 @@ def apply_split(state: RangeState, batch: WriteBatch, entry: Entry, command: Spl
 def _put_right_half(
     state: RangeState, batch: WriteBatch, right: RangeDescriptor, replica_id: ReplicaId
 ) -> None:
-    """Write the initial state of the right half, apart from its share of the records (R1, T4)."""
+    """Write the initial state of the new right range of a split, apart from its transaction records (R1).
+
+    It inherits the highest written timestamp, so that its writes go above all existing versions (T4).
+    """
     settings = RangeSettings(right, state.outcome_gc_ts, state.gc_threshold, state.closed_ts)
     batch.put(keys.settings_key(right.range_id), encode_record(settings))
     applied = Applied(RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, state.max_applied_ts)
@@ -72,8 +75,9 @@ def _put_right_half(
 def _divide_prepare(
     state: RangeState, batch: WriteBatch, attempt: AttemptId, prepared: PreparedAttempt, command: SplitCommand
 ) -> None:
-    """Give each half the writes of its keys, with the same bound and anchor (R1). A half without writes gets no
-    record (R4).
+    """Divide a transaction's prepared writes between the two halves of a split, by key (R1).
+
+    Both records keep the anchor key and the lowest commit timestamp. A half without writes gets no record (R4).
     """
     if prepared.is_complete and any(part[-1][0] >= command.cut for part in prepared.parts.values()):
         bound_key = keys.prepare_key(command.right_id, attempt, keys.BOUND_PART)

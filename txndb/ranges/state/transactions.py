@@ -60,7 +60,11 @@ def apply_prepare(state: RangeState, batch: WriteBatch, entry: Entry, command: P
 
 
 def _outcome_against(state: RangeState, command: PrepareCommand) -> OutcomeRecord | None:
-    """Return the outcome at the anchor, or the fence at a written key, that refuses a prepare."""
+    """Return the outcome record that forbids a prepare, or None.
+
+    That is the transaction's own outcome if this range has recorded it. For a parallel commit, it may also be the abort
+    record that `apply_fence` stored under any written key.
+    """
     attempt = command.txn.attempt
     if not command.parallel:
         return state.outcome(attempt, command.anchor) if state.descriptor.contains(command.anchor) else None
@@ -72,8 +76,11 @@ def _outcome_against(state: RangeState, command: PrepareCommand) -> OutcomeRecor
 
 
 def apply_fence(state: RangeState, batch: WriteBatch, entry: Entry, command: FenceCommand) -> Effect:
-    """A fence is stored as an ABORTED outcome under the fenced key. So it follows the key through splits and
-    merges, and is collected only when `outcome_gc_ts` refuses the prepare instead (M8)."""
+    """Prevent a parallel commit from ever preparing `command.key`, unless it already has (M8).
+
+    This *fence* is stored as an ABORTED outcome under that key, so it follows the key through splits and merges. It is
+    garbage-collected only once the attempt is older than `outcome_gc_ts`, when the prepare is refused anyway.
+    """
     attempt = command.attempt
     key = command.key
     if not state.unprepared(attempt, [key]):
@@ -141,7 +148,10 @@ def apply_abort(state: RangeState, batch: WriteBatch, entry: Entry, command: Abo
 
 
 def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: ResolveCommand) -> Effect:
-    """Resolve one part. The effect's `resume` is the lowest key of the remaining parts."""
+    """Commit or drop one part of a transaction's prepared writes.
+
+    The effect's `resume` is the lowest key of the remaining parts, or b"" if there are none.
+    """
     prepared = state.prepares.get(command.attempt)
     if prepared is None:
         return Effect(entry.index, entry.term, command, Verdict.APPLIED)

@@ -1,4 +1,4 @@
-"""Gets an attempt's outcome from the range of its anchor.
+"""Gets a transaction's outcome from the range of its *anchor*, the written key under which the outcome is recorded.
 
 Invariant: once a request that may commit the attempt has left the gateway, the caller learns only the recorded outcome,
 or that the request certainly had no effect. A cancellation is deferred until then (rule M7).
@@ -20,7 +20,10 @@ from txndb.txn.state import CommitProtocol, Phase
 
 
 class AnchorClient:
-    """Sends the deciding request of one attempt, and asks for the outcome if the response leaves it open."""
+    """Sends the request that commits a transaction (`OnePhase` or `Decide`) to the range that records its outcome.
+
+    If the response is lost or inconclusive, it asks that range whether the transaction committed.
+    """
 
     __slots__ = ("_attempt", "_cancel_deferred", "_gateway", "_key", "transmissions")
 
@@ -66,7 +69,9 @@ class AnchorClient:
         return await self._outcome_after(response)
 
     async def _outcome_after(self, response: api.Response) -> api.Outcome:
-        """Return the outcome that follows from the response to a 1PC or a decision."""
+        """Return the outcome that a response to `OnePhase` or `Decide` implies, asking for it if that is
+        inconclusive.
+        """
         if self.transmissions.ambiguous:
             # An earlier copy may have committed the attempt, so a refusal of this one proves nothing.
             return response if isinstance(response, api.Outcome) else await self.ask_outcome()
@@ -84,12 +89,15 @@ class AnchorClient:
         return outcome
 
     def defer_cancellation(self, error: BaseException) -> None:
-        """Remember `error` for after the outcome, if it is a cancellation."""
+        """If `error` is a cancellation, remember it, so that it can be raised once the commit's outcome is known."""
         if isinstance(error, asyncio.CancelledError):
             self._cancel_deferred = True
 
     def raise_deferred_cancellation(self) -> None:
-        """Deliver a deferred cancellation to an aborted attempt. Any other error might make its caller retry."""
+        """Raise `CancelledError` if the caller was canceled while the commit's outcome was unknown.
+
+        Call this once the attempt has aborted. Any other error might make the caller retry the canceled transaction.
+        """
         if self._cancel_deferred:
             raise asyncio.CancelledError
 
@@ -101,7 +109,10 @@ class AnchorClient:
         return outcome.status == api.OutcomeStatus.ABORTED
 
     async def ask_outcome(self) -> api.Outcome:
-        """Return the recorded outcome. The anchor records one if there is none. Only a shutdown cancels the wait."""
+        """Ask the anchor key's range whether the attempt committed. If that is still undecided, the range aborts it.
+
+        A cancellation of the caller is deferred, and only a shutdown of the node interrupts the wait.
+        """
         caller = asyncio.current_task()
         query = self._gateway.spawn(self._query(), "ask outcome")
         while True:

@@ -27,7 +27,9 @@ TIMEOUT_US: Final = 600_000_000
 
 
 class Cleanup:
-    """The work that remains for an ended attempt that has sent prepares."""
+    """Finishes a two-phase commit in the background: it commits or drops the prepared writes, and releases
+    the locks.
+    """
 
     def __init__(
         self, gateway: Gateway, attempt: Attempt, write_set: WriteSet, participants: Participants
@@ -39,11 +41,13 @@ class Cleanup:
         self._participants = participants
 
     def after_recorded_commit(self, outcome: api.Outcome) -> None:
-        """Start to resolve the participants of a commit that the anchor has recorded."""
+        """Start making the prepared writes visible and releasing the locks, after the outcome COMMITTED was
+        recorded.
+        """
         self._attempt.cleanup = self._gateway.spawn(self._resolve_and_release(outcome), "resolve")
 
     def after_implicit_commit(self, commit_ts: Timestamp) -> None:
-        """Start to record and resolve a parallel commit, which so far is committed only by its prepares."""
+        """Start finishing a parallel commit whose prepares have all succeeded: record its outcome, then resolve it."""
         attempt = self._attempt
         unfinished = Unfinished(
             attempt=attempt.meta.attempt,
@@ -57,7 +61,9 @@ class Cleanup:
         self._gateway.finisher.finish(unfinished)
 
     def after_abort(self) -> None:
-        """Start to record the abort and drop the prepared writes. Other locks do not wait for the anchor."""
+        """Start recording the abort and dropping the prepared writes. Other locks are released without waiting for
+        that.
+        """
         self._attempt.cleanup = self._gateway.spawn(self._drop_and_release(), "abort")
 
     @contextmanager
@@ -77,7 +83,11 @@ class Cleanup:
             await gather(steps)
 
     async def _record_and_resolve(self, commit_ts: Timestamp) -> None:
-        """Record a parallel commit first: recovery would abort it if a prepare record were missing (rule M8)."""
+        """Record a parallel commit as COMMITTED, and then make its writes visible.
+
+        The order matters: resolving removes prepare records, and recovery aborts an unrecorded parallel commit if one
+        of them is missing (rule M8).
+        """
         deadline_us = self._sender.deadline_us(TIMEOUT_US)
         with self._unregister_afterwards():
             request = self._participants.decision(commit_ts)

@@ -3,9 +3,10 @@
 See Corbett et al., "Spanner" (OSDI 2012), §4.2.1, Gray and Lamport, "Consensus on Transaction Commit" (2006), and for
 parallel commits Taft et al., "CockroachDB" (SIGMOD 2020), §3.1.1.
 
-A small commit lets its 1PC or its prepares take the missing write locks. If one of them is declined, the attempt is
-recorded as aborted, so that no delayed duplicate can commit it. A successor then takes over the locks, and waits for
-the missing ones with nothing prepared.
+A small commit does not lock its written keys in advance, but lets its one-phase commit (1PC) or its prepares take the
+missing locks. If a lock is not free, the request is declined, and the attempt is recorded as aborted so that no delayed
+duplicate can commit it. A new attempt, the *successor*, then takes over the locks, waits for the missing ones before it
+prepares anything, and commits.
 
 Each request has a deadline. The commit as a whole has none, because a large one takes minutes.
 
@@ -110,7 +111,10 @@ async def _check_absent(locker: Locker, keys: Sequence[bytes]) -> None:
 
 
 def _candidate_timestamp(gateway: Gateway, attempt: Attempt) -> Timestamp:
-    """Propose a timestamp above everything that was read, because each range knows only its own versions (rule T5)."""
+    """Return the lowest commit timestamp to propose: at least the current time, and above every version that was read.
+
+    The gateway must ensure the latter, because each range knows only its own versions (rule T5).
+    """
     clock = gateway.clock
     bounds = attempt.bounds
     return max(clock.latest(), clock.now(), Timestamp(bounds.newest_seen + 1), bounds.not_before)
@@ -134,7 +138,7 @@ class Committer:
         self._begin()
 
     def _begin(self) -> None:
-        """Start the commit of the attempt, or of its successor."""
+        """Set up the state for a commit, at first and again after a restart."""
         self._state.enter(Phase.LOCKING, CommitProtocol.UNCHOSEN)
         self._anchor = AnchorClient(self._gateway, self._attempt, self._write_set.anchor)
         self._participants = Participants(
@@ -177,7 +181,9 @@ class Committer:
         await self._locker.lock_for_write(self._write_set.keys)
 
     async def _defer_locks(self) -> None:
-        """Leave the missing locks on written keys to the 1PC or the prepares."""
+        """Note which written keys are not locked yet, so that the commit requests lock them without an extra round
+        trip.
+        """
         buffer = self._attempt.buffer
         write_set = self._write_set
         if buffer.expected_absent:
@@ -189,7 +195,11 @@ class Committer:
         write_set.unlocked_keys = self._attempt.footprint.not_exclusive(write_set.keys)
 
     async def _restart(self) -> api.Outcome:
-        """Abort the attempt and commit its successor, unless a delayed duplicate has committed the attempt itself."""
+        """Commit again under a new attempt id, after a commit request found a key locked. Return the outcome.
+
+        The old attempt is aborted first, and its locks pass to the new one. If a delayed duplicate has committed the
+        old attempt after all, its outcome is returned instead.
+        """
         gateway = self._gateway
         sender = gateway.sender
         attempt = self._attempt
@@ -288,7 +298,10 @@ class Committer:
         return await self._commit_wait(commit_ts)
 
     async def _commit_wait(self, commit_ts: Timestamp) -> api.Outcome:
-        """Wait until `commit_ts` has passed (rule T3). If this node's clock cannot tell, the anchor waits instead."""
+        """Wait until `commit_ts` has passed on every clock (rule T3), and return the outcome.
+
+        If this node's clock is unreliable or far behind, ask the range that records the outcome, which waits instead.
+        """
         clock = self._gateway.clock
         while clock.within_bound() and (wait_us := clock.wait_us_until_past(commit_ts)) <= FUTURE_US_MAX:
             if wait_us <= 0:

@@ -23,7 +23,7 @@ from txndb.txn.state import CommitProtocol
 
 
 class Participants:
-    """The parts of a write set that have been sent to their ranges, and those that are known to be prepared."""
+    """Sends a transaction's prepares, and tracks which key spans have been sent and which are known to be prepared."""
 
     __slots__ = ("_attempt", "_highest_bound", "_sender", "_transmissions", "_write_set", "prepared", "sent")
 
@@ -44,7 +44,9 @@ class Participants:
         return not all(self._write_set.fits_one_entry(keys) for _, keys in parts)
 
     async def prepare(self, candidate_ts: Timestamp) -> Timestamp:
-        """Prepare at all ranges concurrently, and return the highest bound."""
+        """Prepare the writes at all ranges concurrently, and return the lowest commit timestamp that they
+        all accept.
+        """
         send = partial(self._prepare_in_range, candidate_ts)
         await split_and_send(self._sender, self._write_set.keys, self._split, send, concurrent_if=always)
         if self._attempt.state.protocol is CommitProtocol.STAGED:
@@ -99,7 +101,10 @@ class Participants:
         )
 
     async def _fix_bounds(self, candidate_ts: Timestamp) -> Timestamp:
-        """Fix the bounds of a staged commit wherever its parts now lie, and return the highest."""
+        """Send `FixBound` to every range that holds prepared writes of a large commit, now that all are prepared.
+
+        Return the lowest commit timestamp that all of those ranges accept.
+        """
         sender = self._sender
         bounds: list[Timestamp] = []
 
@@ -127,7 +132,7 @@ class Participants:
         return self._attempt.expect(response, expected)
 
     def decision(self, commit_ts: Timestamp) -> api.Decide:
-        """Return the request that records the commit at the anchor, with all participants (rule M5)."""
+        """Return the `Decide` request that records the commit and lists all prepared key spans (rule M5)."""
         return api.Decide(
             self._attempt.meta, self._write_set.anchor, commit_ts, recovery.flatten(self.prepared)
         )

@@ -22,10 +22,14 @@ class WriteSet:
         self._values = values
         self.keys = sorted_keys
         self.anchor = contended_key if contended_key in values else sorted_keys[0]
-        """The written key whose range stores the outcome (rule M1). That range releases its locks one round before
-        the others, so a contended key is preferred."""
+        """The written key whose range stores the outcome (rule M1).
+
+        That range releases its locks one round trip before the others, so a key that others compete for is preferred.
+        """
         self.is_small = len(sorted_keys) <= SMALL_KEYS_MAX and self.fits_one_entry(sorted_keys)
-        """Whether the commit may be parallel, and may take locks with its own requests."""
+        """Whether the writes are few enough for a parallel commit, and for the commit requests to take the missing
+        locks.
+        """
         self.unlocked_keys: list[bytes] = []
         """The keys that the 1PC or the prepares have to lock."""
         self.absent_keys: list[bytes] = []
