@@ -130,7 +130,7 @@ MESSAGES_MAX = 4096
 CAUGHT_UP_ENTRIES = 64
 """A peer that lags by at most this many entries may become a voter (G4) or the leader."""
 BULK_ENTRIES_MAX = CAUGHT_UP_ENTRIES // 2
-"""The most entries that are withheld from a spare peer, so that it still counts as caught up."""
+"""The most entries withheld from a follower that commits do not need, so that it still counts as caught up."""
 GATHER_BYTES_MAX = 64 * 1024
 """With more uncommitted bytes than this, proposals are sent at once: large entries gain more from pipelining."""
 
@@ -242,7 +242,7 @@ class Raft:
         self._commits_quickly = False
         """Whether the last commit took a round trip shorter than `gather_us`."""
         self._next_bulk_us = 0
-        """The time from which appends are sent to the spare peers too."""
+        """The next time at which entries are also sent to the followers that the last commit did not need."""
         self._bulk_index = 0
         """The last log index when spare peers were last sent entries. A peer that was sent less than this is catching
         up, so its entries are never withheld.
@@ -273,7 +273,9 @@ class Raft:
         self._ready_number = 0
         self._outstanding = False
         self._applies_later = False
-        """Whether the outstanding Ready has entries or a change of roles, which later entries must not overtake."""
+        """Whether the outstanding Ready has entries to apply or a role change, so that `take_committed` must wait for
+        it.
+        """
 
     # -- messages and time -------------------------------------------------------------------------------------------
 
@@ -383,8 +385,11 @@ class Raft:
         return 0 if self._quiesced or self.role is Role.LEADER else now_us - self._heard_us
 
     def excuse(self, replica: ReplicaId, now_us: int, reachable_us: int) -> None:
-        """Postpone elections for a silent replica whose node has been reachable since before the silence, and so is
-        only busy. This only ever delays an election, so safety does not depend on it."""
+        """Postpone the election or step-down that a replica's silence would cause, if its node is only busy.
+
+        The node counts as busy if it has been reachable since before the silence began. This only ever delays an
+        election, so safety does not depend on it.
+        """
         self._advance_now(now_us)
         now_us = self._now_us
         options = self.options
@@ -531,7 +536,9 @@ class Raft:
         self._send(VoteResponse(message.sender, self.id, self.term, granted))
 
     def _is_leader_sticky(self) -> bool:
-        """Whether a vote now could break a lease (L3), or disturb a leader that a majority follows."""
+        """Whether to refuse votes now, because one could break a lease (L3) or disturb a leader that a majority
+        follows.
+        """
         if self.role is Role.LEADER:
             return self._has_active_quorum(self.options.election_min_us)
         return self._now_us < self._sticky_until_us
@@ -1147,7 +1154,9 @@ class Raft:
         return self._append_own(KIND_CONFIG, config.encode())
 
     def is_settled(self) -> bool:
-        """Return whether this leader may change the configuration, because its view of it is final (G2)."""
+        """Whether the leader has committed an entry of its term and applied the last configuration, so that it may
+        propose another (G2).
+        """
         return self.commit >= self._term_start and self._configs[-1][0] <= self.applied
 
     def _must_follow(self, config: Config) -> None:
@@ -1301,7 +1310,9 @@ class Raft:
         )
 
     def _gathers(self) -> bool:
-        """Whether a leader's new proposals wait for the acknowledgement of earlier ones, or for the next heartbeat."""
+        """Whether the leader holds back new proposals to batch them, until earlier ones commit or a
+        heartbeat is due.
+        """
         return self.commit < self._unstable[0].index - 1 and self._uncommitted_bytes <= GATHER_BYTES_MAX
 
     def ready(self) -> Ready:
@@ -1355,8 +1366,11 @@ class Raft:
         return self._handed < self.commit and self._handed < self.stable
 
     def take_committed(self) -> Sequence[Entry]:
-        """Hand out a leader's committed entries that are durable here, even while a Ready is outstanding. The driver
-        applies them at once, and calls `applied_to`. Followers alone may commit an entry, so `stable` may lag (B5)."""
+        """Return a leader's committed, locally durable entries for applying, even while a Ready is outstanding.
+
+        The caller applies them at once, and then calls `applied_to`. An entry can commit through followers alone,
+        before the leader has synced it (B5), and is then not returned yet.
+        """
         last = self.commit if self.commit < self.stable else self.stable
         if last <= self._handed or self.role is not Role.LEADER or self._applies_later:
             return ()
