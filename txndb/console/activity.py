@@ -1,4 +1,4 @@
-"""The pages of sessions and of logs."""
+"""The web console's pages that list SQL sessions and recent log lines from all nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Reads that need a quorum. They run in the background, so that a page can be rendered from their last result."""
+"""Runs the console's database reads in the background, because they block while the cluster has no quorum.
+
+A page waits briefly for such a read, and is otherwise rendered from the last result.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,9 @@ _WAIT_S: Final = 0.5
 
 
 class BackgroundRead:
-    """A background read that stores its result. It never runs twice at once."""
+    """Runs the function `read` as a background task on request, never twice at once. `read` must store its
+    own result.
+    """
 
     def __init__(self, node: Node, read: Callable[[], Awaitable[None]]) -> None:
         self._node = node

@@ -51,7 +51,10 @@ class CatalogReader:
         return self._sizes
 
     async def _measure(self) -> None:
-        """Measure the tables whose sizes are oldest. This reads the first entries of each index."""
+        """Update the cached sizes of up to 100 tables whose sizes are missing or over 30 seconds old, oldest first.
+
+        Measuring reads the first entries of each index.
+        """
         tables = stored_tables(self._catalog)
         now_us = self._node.env.time.monotonic_us
         service = self._node.sql.services.statistics

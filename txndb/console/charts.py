@@ -87,7 +87,10 @@ def _path(line: Line, top: float, *, is_filled: bool) -> Html:
 
 
 def _legend(line: Line, units: Units, axis_unit: str) -> Html:
-    """Name a line with its latest value. A value has its unit only if that is not the one in the heading."""
+    """Build the legend entry of a data series: its color, name and latest value.
+
+    The value's unit is omitted if it is `axis_unit`, which the chart's heading already shows.
+    """
     texts = [
         "–" if one is None else quantity(one, units).removesuffix(f" {axis_unit}") for one in line.values
     ]

@@ -27,7 +27,10 @@ _HEALTH: Final = (("no quorum", "bad"), ("under-replicated", "warning"), ("healt
 
 
 class _Range(NamedTuple):
-    """A range, with the report of its leader if one has answered. `health` is an index into `_HEALTH`."""
+    """A range as the console lists it: its descriptor, its leader's report if a leader answered, and its health.
+
+    `health` is an index into `_HEALTH`: 0 for no quorum, 1 for under-replicated, and 2 for healthy.
+    """
 
     descriptor: RangeDescriptor
     leader: ReplicaReport | None

@@ -1,10 +1,10 @@
-"""The last hour of each node's metrics, in memory.
+"""Keeps the last hour of each node's metrics in memory, for the console's charts.
 
-Every node takes a sample of itself at each multiple of five seconds of its clock, so that the samples of different
-nodes cover the same interval and can be added. It also sends the sample to two other nodes. Its history therefore
-outlasts its process, and the cluster's totals for the past do not shrink when it dies.
+Every node samples its metrics at each multiple of five seconds on its clock, so that the samples of different nodes
+cover the same interval and can be added. It also sends each sample to two other nodes. Its history therefore outlasts
+its process, and the cluster's totals for the past do not shrink when it dies.
 
-A sample has the histogram of statement durations rather than percentiles, because only histograms can be added.
+A sample holds a histogram of statement durations rather than percentiles, because only histograms can be added.
 """
 
 from __future__ import annotations
@@ -28,7 +28,11 @@ from txndb.txn.gather import gather
 Metrics = Callable[[], dict[str, float]]
 SAMPLE_US: Final = 5_000_000
 SAMPLES_MAX: Final = 3_660_000_000 // SAMPLE_US
-"""The number of samples kept per node: one hour, plus a minute because a chart ends at a whole step."""
+"""The number of samples kept per node.
+
+They cover an hour plus a minute, because a one-hour chart ends at the last complete interval, a little before the
+present.
+"""
 COPIES: Final = 2
 _GRACE_US: Final = 1_000_000
 """A chart leaves out an interval that ended less than this long ago, as some nodes may not have sampled it yet."""
@@ -50,7 +54,7 @@ class Sample(msgspec.Struct, frozen=True, array_like=True, gc=False):
     end_us: int
     seconds: float
     durations: list[int]
-    """The number of statements in each bucket of `BOUNDS_US`, up to the last one that has any."""
+    """A histogram of statement durations: the count for each bucket of `BOUNDS_US`, without trailing zeros."""
     failed: float
     elections: float
     cpu_seconds: float
@@ -81,7 +85,10 @@ def add_histograms(histograms: Iterable[Sequence[int]]) -> list[int]:
 
 
 def percentile_us(histogram: Sequence[int], share: float) -> float | None:
-    """Estimate a percentile by interpolation within its bucket. An empty histogram has none."""
+    """Estimate a percentile of a duration histogram, by interpolating within a bucket. Return None if it is empty.
+
+    `share` is a fraction, such as 0.99 for the 99th percentile.
+    """
     sums = list(accumulate(histogram))
     if not sums or not sums[-1]:
         return None
@@ -93,7 +100,10 @@ def percentile_us(histogram: Sequence[int], share: float) -> float | None:
 
 
 def resample(samples: Iterable[Sample], window: Window) -> list[Sample]:
-    """Combine one node's samples into at most one for each step of the window."""
+    """Downsample one node's metrics to at most one sample per chart interval of `window`.
+
+    Counters and histograms are summed, and gauges take their last value.
+    """
     found = []
     ends_us = window.ends_us
     for end_us, group in groupby(samples, lambda one: -(-one.end_us // window.step_us) * window.step_us):
@@ -107,7 +117,9 @@ def resample(samples: Iterable[Sample], window: Window) -> list[Sample]:
 
 
 class History:
-    """The samples that one node keeps: its own, and the copies that other nodes have sent."""
+    """Samples this node's metrics every five seconds, and stores them with the samples that other nodes send as
+    backups.
+    """
 
     def __init__(self, node: Node, metrics: Metrics) -> None:
         self._node = node

@@ -1,4 +1,4 @@
-"""Builds HTML. Any part that is not `Html` is text, and is escaped."""
+"""Helpers that build the console's HTML. They escape every value that is not an instance of `Html`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from importlib.resources import files
 
 
 class Html(str):
-    """Markup that `tag` has made."""
+    """A string that is already HTML markup, and that `tag` therefore inserts without escaping."""
 
     __slots__ = ()
 
@@ -37,7 +37,7 @@ def state(text: str, kind: str) -> Html:
 
 
 def share_bar(share: float, kind: str = "") -> Html:
-    """Draw a bar that fills `share` of its cell."""
+    """Draw a horizontal bar whose length is the fraction `share` (0 to 1) of the table cell's width."""
     bar = tag("rect", width=f"{min(share, 1):.1%}", height="100%", rx=2)
     return tag("svg", bar, class_=f"share {kind}", aria_hidden="true")
 
@@ -55,8 +55,11 @@ def table(
     note: object = "",
     links: Mapping[str, Html] | None = None,
 ) -> Html:
-    """Build a section with a table. A heading that begins with > marks a numeric column, and one with * the column
-    that takes the spare width. `links` replaces headings, and `note` explains the table."""
+    """Build an HTML section with a title and a table, or with the text `nothing` if there are no rows.
+
+    In `heads`, a leading ">" marks a numeric column, and a leading "*" the column that takes the spare width. `links`
+    maps column names to the links that replace their headings, and `note` is an explanation shown above the table.
+    """
     kinds = [{">": "number", "*": "wide"}.get(head[:1]) for head in heads]
     names = [head.lstrip(">*") for head in heads]
     top = [

@@ -35,7 +35,7 @@ _STATES: Final = {
     "decommissioned": "quiet",
 }
 Steps = dict[int, Sample]
-"""This maps the end of each step to a node's sample for it."""
+"""One node's metrics for a chart: maps the end time of each chart interval to the node's sample for that interval."""
 
 
 class NodeReport(msgspec.Struct, frozen=True):
@@ -53,7 +53,10 @@ class NodeReport(msgspec.Struct, frozen=True):
 
 
 class _Figure(NamedTuple):
-    """The definition of a chart. `value` computes a point from the samples that one or more nodes have for a step."""
+    """The definition of a chart on the overview page.
+
+    `value` computes one point from the samples that one or more nodes took in the same interval.
+    """
 
     title: str
     units: Units
@@ -93,7 +96,7 @@ _OTHER_FIGURES: Final = (
 
 
 class Overview:
-    """Renders the overview, and answers the other nodes' requests for it."""
+    """Renders the console's overview page, and reports this node's state and metrics when another node renders it."""
 
     def __init__(self, node: Node, metrics: Metrics) -> None:
         self._node = node
@@ -220,7 +223,11 @@ def _tile(title: str, value: str, detail: object) -> Html:
 
 
 def _merge(reports: Mapping[NodeId, NodeReport]) -> dict[NodeId, Steps]:
-    """Merge the copies of a node's samples. For each step, keep the sample that covers most of it."""
+    """Combine the metric histories that all nodes reported into one history per node.
+
+    Each node's samples are stored on several nodes. For each chart interval, this keeps the copy that covers the most
+    seconds.
+    """
     merged: dict[NodeId, Steps] = {}
     for report in reports.values():
         for node, samples in report.samples.items():

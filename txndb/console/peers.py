@@ -1,7 +1,7 @@
-"""Sends a request to the consoles of all nodes. A page shows the replies, and lists the nodes that did not reply.
+"""Collects data for a console page from all nodes, and keeps track of the nodes that did not reply.
 
-A node that is known to be silent or to run an older version is not asked, so only one that has just stopped can delay
-a page, by the timeout of a member call.
+Nodes that are known to be unresponsive, or whose version has no console, are not asked. So only a node that has just
+stopped can delay a page, and at most by the timeout of one request between nodes.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ def members_of(node: Node) -> list[Member]:
 
 
 def reachable(node: Node) -> list[Member]:
-    """Return the members whose consoles may be asked, this one included."""
+    """Return this node, and the other members that are responsive and run a version that has the console."""
     present = node.health.present()
     return [
         one

@@ -28,7 +28,11 @@ class Query:
         return value if value in choices else next(iter(choices))
 
     def link(self, text: object, name: str, value: object, *, is_current: bool = False) -> Html:
-        """Link to this page with one option changed. The link's id lets it keep the focus over a refresh."""
+        """Build a link to the current page with the URL option `name` set to `value`.
+
+        Changing any other option than "page" returns to the first page of results. The link has a stable id, so that it
+        keeps the keyboard focus when the page refreshes.
+        """
         values = {key: one for key, one in self._values.items() if key != "page"} | {name: str(value)}
         current = "true" if is_current else None
         return tag("a", text, href=f"?{urlencode(values)}", id=f"{name}-{value}", aria_current=current)
@@ -40,7 +44,7 @@ class Query:
         return tag("nav", links, class_="switch", aria_label=title)
 
     def sort_links(self, columns: Collection[str]) -> dict[str, Html]:
-        """Return the headings of the columns by which a table can be sorted."""
+        """Return, by column name, a heading link that sorts the table by that column."""
         chosen = self.choice("sort", columns)
         return {name: self.link(name, "sort", name, is_current=name == chosen) for name in columns}
 

@@ -1,4 +1,4 @@
-"""The pages about statements: their statistics and plans, and their traces. No constant of a statement is shown."""
+"""The console's pages for statement statistics, plans and traces. They never show a statement's literal values."""
 
 from __future__ import annotations
 

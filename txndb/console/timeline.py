@@ -1,6 +1,7 @@
-"""The timeline of a simulated run, as one HTML file that needs nothing else.
+"""Renders the timeline of a simulated run as a self-contained HTML file, with one horizontal lane per node.
 
-This module finds each statement's steps and what may have delayed it. timeline.js draws the result.
+This module matches each statement with its trace spans, and with the faults and elections that may have delayed it.
+timeline.js draws the result.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ _HELP: Final = "Click a statement to see its steps. Drag over the lanes to zoom 
 
 
 class Mark(msgspec.Struct):
-    """A fault, an election or another event on a lane. For an instantaneous event, start and end are equal."""
+    """A fault, an election or another event, drawn in the timeline row (`lane`) of a machine or of the whole cluster.
+
+    For an instantaneous event, start and end are equal.
+    """
 
     lane: int
     kind: str
@@ -68,7 +72,10 @@ class Step(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Statement(msgspec.Struct):
-    """A statement as its client saw it, on the lane of its gateway. `explain` fills the last four fields."""
+    """A SQL statement on the timeline, with the times and outcome that its client saw.
+
+    `lane` is the number of its gateway's machine. `Timeline.explain` fills in the last four fields.
+    """
 
     number: int
     lane: int
@@ -83,7 +90,9 @@ class Statement(msgspec.Struct):
     waited_for: str = ""
     """A description of where the statement spent most of its time."""
     causes: list[int] = []
-    """The indexes of the marks that may have delayed it or made it fail."""
+    """The faults and elections that may have delayed the statement or made it fail, as indexes into
+    `Timeline.marks`.
+    """
 
 
 class Timeline:
@@ -151,8 +160,11 @@ class Timeline:
         )
 
     def _causes(self, statement: Statement, spans: Sequence[Span]) -> list[int]:
-        """Choose the marks that overlap a statement longest. The death of its gateway ranks first. An election counts
-        if it concerns a range that the statement used, and a short fault if it hit a node that worked for it.
+        """Return the indexes in `marks` of up to four faults or elections that probably delayed or failed a statement.
+
+        Downtime of the statement's gateway ranks first, and the other events rank by how long they overlap the
+        statement. An election counts if it concerns a range that the statement used. A fault with a short overlap
+        counts only if it hit a node that worked on the statement.
         """
         lanes = {statement.lane, *(self.lanes[span.node] for span in spans)}
         ranges = {span.range_id for span in spans}

@@ -36,7 +36,7 @@ def duration(us: float) -> str:
 
 
 def age(us: float) -> str:
-    """Format a time to the second or coarser, with at most two units."""
+    """Format a duration in microseconds with at most two units, such as "3 h 20 min" or "45 s"."""
     minutes, seconds = divmod(max(0, int(us // 1e6)), 60)
     hours, minutes = divmod(minutes, 60)
     days, hours = divmod(hours, 24)
@@ -52,5 +52,5 @@ def utc(wall_us: int, pattern: str = "%Y-%m-%d %H:%M:%S") -> str:
 
 
 def counted(number: int, noun: str) -> str:
-    """Format a number with a noun whose plural ends in s."""
+    """Format a count with its noun, adding "s" for the plural: "1 node", "1,200 statements"."""
     return f"{number:,} {noun}{'s' * (number != 1)}"

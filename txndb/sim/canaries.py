@@ -1,11 +1,12 @@
-"""`python -m txndb.sim.canaries`: switch every rule off, one at a time, and count the seeds until a check fails.
+"""Mutation testing for the simulator: `python -m txndb.sim.canaries`.
 
-A checker that never fails proves nothing, and neither does a fault that never hurts. Each rule here was seen to break
-something (in a model, or in this code); the soak's own draw of workloads and faults must notice its absence within
-`SEEDS_MAX` seeds. A canary that is not caught is a bug in the checkers, the workloads or the faults.
+A canary is a deliberate bug that switches off one rule of the protocol. This command injects each canary in turn, and
+counts how many seeds run before a check fails. That proves that the checkers can fail and that the injected faults
+matter. Breaking each of these rules is known to do harm, in a model or in this code, so the randomized runs must detect
+it within `SEEDS_MAX` seeds. A canary that is not caught is a bug in the checkers, the workloads or the faults.
 
-Seeds are those of the soak, in order. A seed that draws nothing relevant to a rule (no DDL, no clock beyond its
-bound, no power loss) is not run, but counts as a seed that detected nothing.
+The seeds run in order, and choose the same workloads and faults as in the soak test. A seed that cannot exercise the
+rule (for example, it has no DDL or no power loss) is not run, but counts as a seed that detected nothing.
 
 Invariant: `CANARIES` lists exactly the rules that can be switched off (a test checks this).
 """
@@ -54,8 +55,12 @@ READING: Final = ("register", "append", "rw", "multi-register", "set-full", "com
 
 
 class Canary(msgspec.Struct, frozen=True):
-    """A rule that can be switched off. A seed is worth running only if it draws one of `faults`, one of `workloads` (as
-    its workload or as an operator action), and with `clocks` clocks that differ. An empty tuple matches any seed."""
+    """A deliberate bug that switches off one protocol rule, and the conditions under which it can show.
+
+    `broken` describes the bug. A seed is worth running only if it enables one of `faults` and one of `workloads` (as
+    its workload or as an operator action), and, if `clocks` is set, gives the nodes differing clocks. An empty tuple
+    matches any seed.
+    """
 
     rule: str
     broken: str
@@ -63,7 +68,7 @@ class Canary(msgspec.Struct, frozen=True):
     workloads: tuple[str, ...] = ()
     clocks: bool = False
     besides: tuple[str, ...] = ()
-    """Other rules that would each prevent the same harm, and so are switched off too."""
+    """Other rules to switch off at the same time, because each of them would hide this bug."""
 
     def may_show(self, options: WorldOptions) -> bool:
         """Return whether a run with these options can exercise the rule."""
@@ -190,7 +195,7 @@ CANARIES: Final = tuple(
 
 
 def must_be_known(rules: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the rules unchanged, or raise `click.BadParameter` if one is not a canary."""
+    """Return the rule ids unchanged, or raise `click.BadParameter` if one is not listed in `CANARIES`."""
     known = [canary.rule for canary in CANARIES]
     unknown = sorted(set(rules).difference(known))
     if unknown:
@@ -199,8 +204,10 @@ def must_be_known(rules: tuple[str, ...]) -> tuple[str, ...]:
 
 
 class CanaryResult(msgspec.Struct, frozen=True):
-    """How one canary was caught. `distances` holds the number of seeds run for each catch, including the one that
-    caught it.
+    """The result of searching many seeds for failures caused by one canary (a deliberately injected bug).
+
+    `caught_by` counts the failures by the check that reported them. `distances` holds, for each failure, the number of
+    seeds since the previous one, including the failing seed.
     """
 
     rule: str
@@ -211,12 +218,12 @@ class CanaryResult(msgspec.Struct, frozen=True):
 
     @property
     def median(self) -> float | None:
-        """The median number of seeds per catch, or None if the canary was never caught."""
+        """The median number of seeds that it took to detect the injected bug, or None if it was never detected."""
         return statistics.median(self.distances) if self.distances else None
 
 
 class SeedResult(msgspec.Struct, frozen=True):
-    """The result of one seed. `by` names the check that caught the canary, or is empty."""
+    """The result of running one seed with an injected bug. `by` names the check that detected it, if any did."""
 
     seed: int
     by: str = ""
@@ -224,8 +231,10 @@ class SeedResult(msgspec.Struct, frozen=True):
 
 
 def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -> Iterator[SeedResult]:
-    """Yield one result per seed until `catches` seeds have caught the canary. A seed that also fails with every rule in
-    place proves nothing, and is skipped."""
+    """Run seeds with the canary's bug injected and yield their results, until `catches` seeds have detected it.
+
+    A seed that also fails without the bug proves nothing, and is skipped.
+    """
     found = 0
     broken = msgspec.structs.replace(request, canaries=(canary.rule, *canary.besides))
     for seed in seeds:
@@ -243,7 +252,7 @@ def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -
 
 
 def catcher(request: Request, report: Report) -> str:
-    """Return what caught the canary: the workload's checker, or the kind of invariant."""
+    """Return a short name for the check that failed in a run: a kind of invariant, or the workload's checker."""
     text = report.violation
     if "stopped itself" in text:
         return "a node stopped: " + text.partition("stopped itself: ")[2].partition(":")[0]
@@ -274,7 +283,7 @@ def catcher(request: Request, report: Report) -> str:
 
 
 def judge(canary: Canary, looks: Iterable[SeedResult]) -> CanaryResult:
-    """Summarize a canary's results, counting the seeds between catches."""
+    """Summarize the per-seed results for an injected bug: which checks detected it, and after how many seeds."""
     caught: Counter[str] = Counter()
     distances = []
     seeds = since = 0
@@ -290,7 +299,7 @@ def judge(canary: Canary, looks: Iterable[SeedResult]) -> CanaryResult:
 
 
 def within(seeds: Iterable[int], wall_s: float) -> Iterator[int]:
-    """Yield seeds for `wall_s` real seconds."""
+    """Yield from `seeds` until `wall_s` seconds of real time have passed."""
     end = time.monotonic() + wall_s
     return itertools.takewhile(lambda _: time.monotonic() < end, seeds)
 

@@ -179,14 +179,18 @@ class ResultPrinter:
         self._save = save
 
     def head(self, title: str, options: WorldOptions | None) -> None:
-        """Print what is about to run."""
+        """Print the title and options of a run before it starts, unless the output is JSON."""
         if not self.as_json:
             click.echo(title)
             if options is not None:
                 click.echo(f"options {msgspec.json.encode(options).decode()}")
 
     def result(self, options: WorldOptions, parts: str, report: Report, story: list[str], again: str) -> int:
-        """Print one result, and return 1 if it is a violation. `again` is the command that repeats it."""
+        """Print the result of a run, and return 1 if it failed a check, or else 0.
+
+        `story` is the run's event log, and `again` is the shell command that repeats the run. A failing run is also
+        shrunk and saved, if that was requested.
+        """
         if report.ok:
             if not self.as_json and self.trace:
                 click.echo("\n".join(story))

@@ -30,25 +30,28 @@ T = TypeVar("T")
 _WIRE_US: Final = 60
 _NOWHERE: Final = Context()
 _RARELY: Final = 0.05
-"""How likely a disconnect is during any other statement, relative to one during COMMIT."""
+"""The probability of a client disconnect during an ordinary statement, relative to that during COMMIT."""
 
 
 class ClientOptions(msgspec.Struct, frozen=True):
-    """How clients behave in one run. Each share is a probability per statement."""
+    """How often simulated clients misbehave or use the extended protocol. Each `float` field is a probability."""
 
     hang_up: float = 0.0
     """Share of COMMITs during which the client hangs up, before or after the node has answered."""
     dawdle: float = 0.0
-    """Share of statements before which the client idles, its locks held."""
+    """The probability that a client pauses before a statement inside a transaction, while holding its locks."""
     dawdle_max_us: int = 50_000
     slow_reader: float = 0.0
-    """Share of result chunks that the client reads slowly, while the rest waits at the node."""
+    """The probability that a client is slow to read a chunk of a result, which delays the following chunks."""
     extended: float = 0.0
     """Share of transactions and autocommit statements that use the extended protocol."""
 
 
 class ClientBehavior:
-    """One client's behavior and its random streams. `options` may change during the run."""
+    """Decides at random when one simulated client disconnects, idles or reads slowly.
+
+    `options` holds the probabilities, and may change during the run.
+    """
 
     def __init__(
         self,
@@ -57,8 +60,10 @@ class ClientBehavior:
         messages: Random | None = None,
         count: Callable[[str], None] = lambda what: None,
     ) -> None:
-        """Create a behavior. `messages` makes the random choices for the extended protocol, and `count` records each
-        behavior.
+        """Set up the random choices for one client.
+
+        `messages` is a separate random generator for the extended protocol. `count` is called with a name, such as
+        "client_hung_up", each time the client misbehaves.
         """
         self.options = options
         self._rng = rng
@@ -86,7 +91,7 @@ class ClientBehavior:
         return self._drawn_us("client_dawdled", self.options.dawdle)
 
     def reading_us(self) -> int:
-        """How long the client takes to read a piece of a result, before it wants the next one."""
+        """Return how long the client spends reading one chunk of a result. This is 0 unless it chooses to be slow."""
         return self._drawn_us("client_read_slowly", self.options.slow_reader)
 
     def _drawn_us(self, what: str, share: float) -> int:
@@ -142,8 +147,9 @@ class SimConnection:
         return await self._remote(lambda: session.execute(sql, params), hang_up_us)
 
     async def run(self, work: Callable[[Session], Awaitable[T]]) -> T:
-        """Run an operation other than a plain statement, such as COPY, on the node's session. This ignores
-        `behavior`.
+        """Run an operation other than a plain statement, such as COPY, on this connection's session at the node.
+
+        Unlike `execute`, this injects no random pauses or disconnects.
         """
         if self.broken:
             raise ConnectionLostError("the connection is closed")
@@ -228,7 +234,10 @@ class SimConnection:
 
 
 class Client(RecordingClient):
-    """One sequential client (`txndb.workloads.api.SqlClient`) of simulated hosts."""
+    """A workload's SQL client (`txndb.workloads.api.SqlClient`) that connects to random simulated nodes.
+
+    It runs one operation at a time.
+    """
 
     def __init__(
         self,

@@ -1,16 +1,19 @@
-"""An extended-protocol client of a session, behind the `execute` interface that workloads use.
+"""Runs a workload's statements through PostgreSQL's extended query protocol, behind a plain `execute` method.
 
-It calls the session as the wire server does for Parse, Bind, Execute, Sync and Query. Each transaction is randomly a
-block or one *batch*: an implicit transaction from its first message to its Sync, or to a Query, which also ends it.
-Each query may fetch its rows in chunks, and may leave a second portal over it half read (a *look*) while the
-transaction continues. A slow reader pauses between chunks, while the transaction, its locks and the rest of the result
-wait at the node.
+`ExtendedSession` calls the server's session as the wire server does for Parse, Bind, Execute, Sync and Query messages.
+Each transaction is randomly either an explicit block or a *batch*: an implicit transaction that lasts from its first
+message to a Sync or a Query.
+
+A query may fetch its rows in chunks. It may also be run a second time in a portal that stays half read while the
+transaction continues, which the code calls a *look*. A slow reader pauses between chunks, while the transaction keeps
+its locks.
 
 Invariants:
-1. The caller of `execute` sees no difference: a failed batch refuses statements until COMMIT or ROLLBACK, as a block
-   does.
-2. If the transaction commits, a look returns the same rows as the query did, whatever the transaction wrote since. An
-   attempt that lost may have seen an inconsistent view (rule K4), so looks are checked only after the commit.
+1. The caller of `execute` cannot tell a batch from a block. Both refuse statements after an error, until COMMIT or
+   ROLLBACK.
+2. If the transaction commits, a half-read portal returns the same rows as the original query, whatever the transaction
+   has written since. A transaction that is aborted may have seen inconsistent data (rule K4), so a difference is
+   reported only after a successful commit.
 """
 
 from __future__ import annotations
@@ -56,16 +59,16 @@ class _OpenPortal:
         self.portal = portal
         self.sql = sql
         self.depth = depth
-        """How many savepoints were open when it was bound."""
+        """The number of savepoints that were open when the portal was bound."""
         self.rows = rows
         self.expected = expected
 
 
 class ExtendedSession:
-    """The client described in the module docstring. `share` is the share of transactions and autocommit statements that
-    use the extended protocol.
+    """Wraps a session so that its statements are sent with the extended query protocol, in randomly varied ways.
 
-    `reading_us` draws how long the client reads a piece of a result before it wants the next one.
+    `share` returns the fraction of transactions and autocommit statements that use that protocol. `reading_us` returns
+    how long the client pauses before it fetches the next chunk of a result.
     """
 
     def __init__(
@@ -83,7 +86,7 @@ class ExtendedSession:
         self._extended = False
         """Whether the open transaction's statements travel as messages of the extended protocol."""
         self._batch = ""
-        """The status of the open batch, as `status` reports it; "" if there is none."""
+        """The status of the implicit transaction that lasts until the next Sync: "T" open, "E" failed, "" none."""
         self._savepoints: list[str] = []
         self._looks: list[_OpenPortal] = []
         self._bound = 0
@@ -91,11 +94,15 @@ class ExtendedSession:
 
     @property
     def status(self) -> str:
-        """The session's transaction status. An open batch counts as a transaction."""
+        """The session's transaction status: "I", "T" or "E". An implicit transaction that awaits its Sync
+        counts too.
+        """
         return self._batch or self._session.status
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
-        """Run one statement, in a randomly chosen way."""
+        """Run one statement. A random choice at the start of each transaction selects the simple or
+        extended protocol.
+        """
         if self.status == "I":
             self._extended = self._rng.random() < self._share()
             self._savepoints = []
@@ -128,7 +135,7 @@ class ExtendedSession:
     # --- messages
 
     def _next(self) -> Session:
-        """Return the session for the next message. As in the wire server, none starts after a disconnect."""
+        """Return the session to send the next protocol message to, or raise if the client has disconnected."""
         if self._gone:
             raise QueryCanceledError("statement canceled because the client disconnected")
         return self._session
@@ -231,7 +238,7 @@ class ExtendedSession:
         return answer
 
     async def _commit_batch(self) -> QueryResult:
-        """Commit a batch with a Sync, with a Query, or with COMMIT and a Sync."""
+        """Commit the implicit transaction, by randomly sending a Sync, a simple Query, or COMMIT and a Sync."""
         self._batch = ""
         way = self._rng.randrange(3)
         if way == 0:
@@ -244,7 +251,7 @@ class ExtendedSession:
         return StatementResult("COMMIT")
 
     async def _end(self, sql: str) -> QueryResult:
-        """Run COMMIT or ROLLBACK. A failed batch was already rolled back, and only needs its Sync."""
+        """Run COMMIT or ROLLBACK. A failed implicit transaction is already rolled back, and needs only a Sync."""
         failed = self._batch == "E"
         self._batch = ""
         if not failed:

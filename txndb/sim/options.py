@@ -1,11 +1,12 @@
-"""The options that a seed draws. Each run has some faults and lacks others (swarm testing).
+"""Derives the options of a simulated run from its seed: the workload, cluster size, faults and settings.
 
-Swarm testing (Groce et al., ISSTA 2012): a run that lacks some faults finds bugs that a run with all of them hides.
-The categories named on the command line limit the draw; the seed decides which of them, and how hard.
+Each run enables only some kinds of faults. This is swarm testing (Groce et al., ISSTA 2012): a run that lacks some
+faults finds bugs that a run with all of them hides. The command line limits the categories of faults, and the seed
+decides which of those are used, and how often.
 
-A run is a function of its options. When and what the nemesis and the operator do is drawn while the run goes on, and
-recorded; with an explicit `schedule` they do that and nothing else, which is how a failing run is made smaller
-(`txndb.sim.shrink`) and saved (`txndb.sim.replay`).
+The options determine a run completely. Normally, the times of faults and operator actions are chosen at random during
+the run, and recorded. With an explicit `schedule`, exactly the listed ones happen, which is how a failing run is
+minimized (`txndb.sim.shrink`) and saved (`txndb.sim.replay`).
 """
 
 from __future__ import annotations
@@ -29,12 +30,14 @@ CATEGORIES: Final = ("crash", "net", "disk", "clock")
 DATABASE: Final = "database"
 """The category of operator actions: splits, lease transfers, graceful restarts, DDL and historical reads."""
 CLIENT: Final = "client"
-"""The category of client behavior: disconnects during COMMIT, idle transactions, slow reads and message batches."""
+"""The fault category for awkward clients, which disconnect, idle in transactions, read slowly or pipeline messages."""
 EXTENDED_SHARES: Final = (0.0, 0.0, 0.5, 1.0)
-"""The possible shares of transactions that use the extended protocol. They apply only to the real SQL database."""
+"""The values from which a seed picks the share of transactions that use the extended query protocol."""
 CHURN: Final = "churn"
-"""The category in which nodes join, leave and are lost, replicas move and ranges merge. It applies to every run if it
-is named, and otherwise to some."""
+"""The fault category in which nodes join, leave and are lost, replicas move and ranges merge.
+
+If `--faults` names it explicitly, every run has it. With `--faults all`, half of the runs do.
+"""
 CHURN_KINDS: Final = {"move": 4, "merge": 4, "join": 1, "decommission": 1, "zone": 1}
 """The churn actions and their weights."""
 FAULTS: Final = (*CATEGORIES, DATABASE, CLIENT, CHURN)
@@ -56,10 +59,13 @@ _FIRST_SQL_WORKLOADS: Final = (
     "unique-ids",
 )
 LOCK_WORKLOADS: Final = ("locks", "queue", "restarts", "skew")
-"""Workloads of explicit locks and of sequences. They are drawn from their own random stream."""
+"""The workloads that test explicit locks and sequences.
+
+A separate random generator chooses among them, so that they do not affect a seed's other options.
+"""
 LOCK_WORKLOADS_SHARE: Final = 0.2
 PATHS: Final = "paths"
-"""The workload of access paths and join methods. It is drawn from its own random stream."""
+"""The name of the workload that tests the planner's access paths and join methods."""
 PATHS_SHARE: Final = 0.06
 BATCHES: Final = "batches"
 BATCHES_SHARE: Final = 0.12
@@ -86,21 +92,30 @@ EVENT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
 SCHEMA_RACE: Final = "schema_race"
 LATE_WRITE: Final = "late_write"
 SHARD: Final = "shard"
-"""A run with this action has hash-sharded indexes from its start."""
+"""The operator action that tests hash-sharded indexes. A run that has it shards some indexes during setup."""
 SHARD_SHARE: Final = 0.12
 JOB: Final = "job"
-"""The action of `txndb.sim.operators.jobs`."""
+"""The operator action that starts a background job and disrupts its node (`txndb.sim.operators.jobs`)."""
 JOB_SHARE: Final = 0.1
 FEED_KINDS: Final = ("copy", "copy", "stale_read")
-"""The actions of `txndb.sim.operators.feed`."""
+"""The operator actions that test COPY, NOTIFY and bounded-staleness reads (`txndb.sim.operators.feed`)."""
 OUTCOME_TTLS_US: Final = (4_000_000, 60_000_000, 60_000_000)
-"""The possible TTLs of outcome records. With the short one, an idle transaction outlives its outcome records (rule
-M6). With a shorter one, DDL that has to wait for leases would never be young enough to commit.
+"""The values from which a seed picks how long the record of a transaction's commit or abort is kept.
+
+The short one is less than a client may idle, which tests the handling of expired records (rule M6). It cannot be
+shorter still, or DDL that has to wait for catalog leases would always be too old to commit.
 """
 PAGES_ROWS: Final = (0, 0, 0, 2, 20)
-"""The rows per scan page, or 0 for the default. Small pages leave a query half read even on a short table."""
+"""The values from which a seed picks the most rows per page of a scan. 0 means the default.
+
+Small pages make even scans of short tables take several requests.
+"""
 LONG_TABLES: Final = "unique-ids"
-"""The workload whose tables have thousands of rows. With small pages, a scan would outlast the versions it reads."""
+"""The workload whose tables have thousands of rows.
+
+It always uses the default page size, because with small pages a scan would take so long that the versions it reads are
+garbage-collected.
+"""
 RACE_LEASE_US: Final = 2_000_000
 """The catalog lease duration in runs with DDL races. A race lasts as long as a catalog lease, so longer leases would
 allow only one race per run.
@@ -111,21 +126,30 @@ LATER_FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "disk": ("read_error", "engine_error", "long_stall", "rot", "misdirect"),
     "clock": ("clock_unsure",),
 }
-"""Further faults, which are drawn from their own random stream."""
+"""More faults by category, in addition to `EVENT_FAULTS`.
+
+A separate random generator enables them, so that they do not affect a seed's other options.
+"""
 QUICK_ELECTIONS: Final = {"heartbeat_us": 40_000, "election_min_us": 150_000, "election_max_us": 300_000}
-"""With these timeouts, a new leader starts within the clocks' error bounds (rule L1), and a run has many leaders."""
+"""Short Raft timeouts, which give a run many leader changes.
+
+An election can then take less time than the clock error bound, so a new leader has to wait before it serves (rule L1).
+"""
 WIDE_ELECTIONS: Final = {"heartbeat_us": 40_000, "election_min_us": 150_000, "election_max_us": 1_500_000}
-"""With these timeouts, a partitioned leader long overlaps its successor, and only its lease stops it (rule L2)."""
+"""Raft timeouts that vary widely, so that a partitioned leader may step down long after its successor is elected.
+
+Only the expiry of its lease then stops it from serving stale reads (rule L2).
+"""
 RAFT_FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "crash": ("power_torn", "voters_restart"),
     "net": ("short_reigns", "lost_handover"),
 }
-"""Faults aimed at elections and at the log's last flush. They also have their own random stream."""
+"""Faults, by category, that target Raft elections and the last write to the Raft log."""
 RARE_FAULTS: Final[dict[str, dict[str, int]]] = {
     "crash": {"power_in_install": 3},
     "net": {"first_commit": 12},
 }
-"""Faults aimed at moments that the others hardly ever hit, by category and with their weights."""
+"""Faults that are timed to hit rare events, such as the installation of a snapshot: category -> fault -> weight."""
 SHORT_LOGS: Final = {
     "compact_every_us": 300_000,
     "truncate_entries_min": 1,
@@ -133,26 +157,38 @@ SHORT_LOGS: Final = {
     "keep_bytes": 200,
     "append_bytes_max": 1,
 }
-"""With these limits, a node that was cut off for a second needs a snapshot, and entries are committed one by one."""
+"""Raft options that truncate logs aggressively and send one entry per message.
+
+A node that was cut off for a second then needs a snapshot, and entries are committed one by one.
+"""
 UNDISTURBED_EVERY_US: Final = 2_000_000
 """The interval between faults in runs with `first_commit`, which needs three undisturbed elections in a row."""
 RAFT_WEIGHT: Final = 3
-"""The weight of a drawn Raft fault. It is high because it takes several of them to do harm."""
+"""How many times more often each enabled fault of `RAFT_FAULTS` is picked than an ordinary fault.
+
+It is high because it takes several of these faults to expose a bug.
+"""
 CLOCK_BEYOND: Final = "clock_jump"
-"""The fault of a clock that is silently off by more than the error bound. Few runs draw it, as it breaks real-time
-order (rule T5).
+"""The fault that silently puts a clock off by more than the error bound.
+
+Few runs enable it, because their histories cannot be checked for real-time order (rule T5).
 """
 
 
 CLOCK_BEYOND_WEIGHT: Final = 5
-"""The weight of `clock_jump`. It is high because the node fences itself within a second of each jump."""
+"""How many times more often `clock_jump` is picked than an ordinary fault, in runs that enable it.
+
+It is high because each jump has little time to do harm: the node notices it and stops serving within a second.
+"""
 
 
 NEEDS_VICTIM: Final = frozenset({"lose", "half_lost", "rot", "misdirect"})
 """Faults that destroy a machine's synced data. At most one machine per run suffers them."""
 MOVED: Final = "moved"
-"""The fault that moves a data directory to another host. That raises the clock error bound, which needs every member
-(rule T1), so no run with it loses a machine. It is drawn from its own stream, and only for real nodes.
+"""The fault that moves a node's data directory to another host, with a different clock.
+
+The cluster must then raise its clock error bound, which needs every member to be up (rule T1). A run with this fault
+therefore never loses a machine. Only runs of the real database enable it.
 """
 ELSEWHERE_US: Final = 40_000
 REGIONS_SHARE: Final = 0.1
@@ -162,9 +198,10 @@ REGION_FAULT_WEIGHT: Final = 3
 
 
 class Fault(msgspec.Struct, frozen=True, array_like=True):
-    """One scheduled fault or action: its time (virtual microseconds into the safety phase), kind and number.
+    """One scheduled fault or operator action.
 
-    `number` names the random stream that decides the rest, so leaving other faults out does not change this one.
+    `at_us` is its time, in virtual microseconds since fault injection began. `number` seeds the random generator for
+    its details, such as its target and duration, so removing other faults from a schedule does not change them.
     """
 
     at_us: int
@@ -173,7 +210,7 @@ class Fault(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WorldOptions(msgspec.Struct, frozen=True):
-    """Every drawn and given option of one run."""
+    """All options of one simulated run, whether derived from the seed or given on the command line."""
 
     seed: int
     workload: str
@@ -203,13 +240,17 @@ class WorldOptions(msgspec.Struct, frozen=True):
     churn_every_us: int = 500_000
     settings: ClusterSettings = ClusterSettings()
     first_version: int = BINARY_VERSION
-    """The cluster version that all nodes run at first. The operator's `upgrade` replaces their programs."""
+    """The cluster version that all nodes run at first. The `upgrade` action restarts them with the current version."""
     shares_machines: bool = False
-    """Whether the first nodes are placed as processes of three machines (rule G16)."""
+    """Whether the initial nodes claim to share three machines, to test that a range has one vote per machine (rule
+    G16).
+    """
 
     @property
     def real_time_holds(self) -> bool:
-        """Whether clocks keep the bound, so that the history must respect real time (rule T5)."""
+        """Whether all clocks stay within the error bound, so that the history must respect real-time order
+        (rule T5).
+        """
         return CLOCK_BEYOND not in self.fault_kinds
 
 
@@ -224,10 +265,11 @@ def draw_options(
     sql: bool = False,
     rare: bool = True,
 ) -> WorldOptions:
-    """Draw the options of one seed. Given options (not empty or zero) override the draw without shifting it.
+    """Return the options of a run, chosen at random from `seed`.
 
-    `sql` means that the world runs the real SQL database, and `rare` allows `RARE_FAULTS`. Optional features use
-    their own random streams, so that adding one does not change the other options of a seed.
+    An argument that is not empty or zero overrides the random choice, without shifting the other random choices. `sql`
+    means that the run uses the real SQL database, and `rare` allows `RARE_FAULTS`. Optional features use separate
+    random generators, so that adding one does not change the other options of a seed.
     """
     rng = derive(seed, "options")
     drawn_nodes = rng.choice((3, 3, 4, 5, 5, 6, 7))
@@ -297,12 +339,15 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
 
 
 def _with_later_actions(options: WorldOptions) -> WorldOptions:
-    """Add the operator actions that are drawn from their own random streams."""
+    """Randomly enable the optional features of a run, such as background jobs, hash sharding and rolling upgrades."""
     return _with_jobs(_with_sharding(_with_versions(_with_machines(_with_late_write(_with_feed(options))))))
 
 
 def _with_jobs(options: WorldOptions) -> WorldOptions:
-    """Add jobs whose nodes fail to some runs, if their cluster version has jobs and their clocks keep their bound."""
+    """In some runs, enable the operator action that starts background jobs and disrupts their nodes.
+
+    The run's cluster version must support jobs, and its clocks must stay within the error bound.
+    """
     is_drawn = derive(options.seed, JOB).random() < JOB_SHARE and LATE_WRITE not in options.database_kinds
     if not is_drawn or options.first_version < Since.JOBS or not options.real_time_holds:
         return options
@@ -338,8 +383,11 @@ def _with_feed(options: WorldOptions) -> WorldOptions:
 
 
 def _with_late_write(options: WorldOptions) -> WorldOptions:
-    """Add writes that race with DDL to some runs. A race lasts for seconds, and needs a quorum without its gateway, so
-    it starts early and other faults are rare."""
+    """In some runs, enable the operator action that races a delayed write against a new constraint.
+
+    A race takes seconds, and needs a quorum while the writer's gateway is cut off. These runs therefore start their
+    actions early, and inject other faults rarely.
+    """
     if derive(options.seed, LATE_WRITE).random() >= 0.1 or SCHEMA_RACE in options.database_kinds:
         return options
     return msgspec.structs.replace(
@@ -446,8 +494,9 @@ def _draw_kinds(rng: Random, seed: int, used: tuple[str, ...], *, sql: bool) -> 
 
 
 def _keep(rng: Random, category: str, used: tuple[str, ...]) -> bool:
-    """Decide whether to enable one fault of a category. This always draws a number, so that --faults does not change
-    later draws.
+    """Randomly decide whether to enable one fault, which is possible only if its category is in `used`.
+
+    This always consumes a random number, so that `--faults` does not change later random choices.
     """
     return rng.random() < 0.6 and category in used
 
@@ -536,8 +585,11 @@ def _draw_io(rng: Random, *, faulty: bool) -> IoOptions:
 
 
 def _draw_raft(rng: Random) -> RaftOptions:
-    """Draw Raft options. Small values bring log truncation, snapshots, sealed segments, one-entry appends and many
-    elections into a ten-second run. The default values give runs like those in production."""
+    """Choose random Raft options, each either a production default or a small value.
+
+    Small values make log truncation, snapshots, log segment rollover, one-entry appends and many elections happen
+    within a ten-second run.
+    """
     usual = RaftOptions()
     drawn = RaftOptions(
         compact_every_us=rng.choice((300_000, 1_000_000, usual.compact_every_us)),
@@ -566,6 +618,6 @@ def _draw_client(seed: int, *, sql: bool) -> ClientOptions:
 
 
 def calm(options: WorldOptions) -> NetworkOptions:
-    """The network after healing: the seed's delays, without losses."""
+    """Return the network options to use once the faults have ended: modest delays, and no loss or corruption."""
     network = options.network
     return NetworkOptions(latency_mean_us=min(network.latency_mean_us, 1_000), regions_us=network.regions_us)

@@ -1,7 +1,9 @@
-"""Overloaded nodes: steps take virtual time, and sessions belong to tenants with short queues and small limits.
+"""Simulates overloaded nodes, to test admission control.
 
-Code runs in no virtual time, so otherwise no statement would ever wait long for admission, or be refused. The
-replacements here also check rules Q1, Q4 and Q5 as the scheduler runs.
+Code normally runs in zero virtual time, so no statement would ever wait long for admission or be refused. The patches
+here make each scheduler step take virtual time, and assign sessions to tenants with short queues and small limits. They
+also assert that a turn of the event loop is bounded (rule Q1), that only a transaction's first statement is refused
+(rule Q4), and that tenants are served fairly (rule Q5).
 """
 
 from __future__ import annotations
@@ -53,7 +55,7 @@ def slow_processor(step_us: int) -> tuple[Variant, ...]:
 
 
 def overloaded(seed: int) -> tuple[Variant, ...]:
-    """Return the patches that overload a seed's nodes. Most seeds have none."""
+    """Return the monkey patches that simulate overload for this seed. For most seeds the result is empty."""
     rng = derive(seed, "overload")
     if rng.random() >= OVERLOADED_SHARE:
         return ()

@@ -37,7 +37,7 @@ _FAULT: Final = ContextVar("fault", default="")
 _SQL: Final[ContextVar[tuple[str, str] | None]] = ContextVar("sql", default=None)
 """The text and the parameters of the statement that a client's task is sending."""
 _LASTING_FAULTS: Final = ("slow", "corrupt", "full", "clock_unsure", "clock_jump")
-"""Faults whose timeline mark lasts from one trace line until their next trace line or their end."""
+"""The faults that the timeline draws as an interval, from a trace line to the fault's next line or its end."""
 _DRAWN_FROM_STATE: Final = re.compile(r"(blocked|paused|resumed|right again| clogged for .*)$")
 _DURATION: Final = re.compile(r" for (\d+) us$")
 _MACHINE: Final = re.compile(r"\bn(\d+)\b")
@@ -52,17 +52,17 @@ def _listed(machines: Iterable[int]) -> str:
 
 
 class _Observer:
-    """Fills a timeline. Each method named `on_` is called after the simulator's method of that name."""
+    """Builds a run's timeline. Its `on_…` methods are hooks that run after events in the simulator."""
 
     def __init__(self) -> None:
         self.timeline = Timeline()
         self._world: World | None = None
         self._open: dict[object, Mark] = {}
-        """The marks that have not ended, by what they describe."""
+        """The timeline intervals that have not ended yet, keyed by their subject, such as ("pause", machine)."""
         self._leaders: dict[int, int] = {}
         """The machine that was last elected for each range."""
         self._leaderless_us: dict[int, int] = {}
-        """When each range lost that leader, if it has."""
+        """By range id, the time at which the range lost its leader, until a new one is elected."""
         self._campaigns_us: dict[tuple[int, int], int] = {}
         """The time when each machine began campaigning for each range."""
 
@@ -75,7 +75,10 @@ class _Observer:
         return self.timeline.marks[-1]
 
     def change(self, subject: object, lane: int = CLUSTER, kind: str = "", text: str = "") -> None:
-        """End the mark of a subject, and begin a new one if there is a text. The same text continues the mark."""
+        """Record a change in the state of `subject`: end its open timeline interval, and begin one labeled `text`.
+
+        An empty `text` begins no interval. If `text` equals the current label, the open interval continues.
+        """
         if subject in self._open and self._open[subject].text == text:
             return
         if subject in self._open:
@@ -120,8 +123,11 @@ class _Observer:
         self.change(("process", host.machine), host.machine, "down", "stopped" if host.stopping else how)
 
     def on_role(self, replica: Replica, soft: SoftState, *, led: bool, is_elected: bool) -> None:
-        """Mark an election. It lasts from the loss of the previous leader or, if that one is only cut off or paused,
-        from the winner's first campaign."""
+        """Track a replica's change of Raft role, and add an election to the timeline when the replica wins one.
+
+        The election is drawn from the loss of the previous leader or, if that leader is only cut off or paused, from
+        the winner's first campaign.
+        """
         machine = _machine_of(INCARNATION.get())
         range_id = replica.range_id
         now_us = self.now_us
@@ -162,7 +168,7 @@ class _Observer:
             self.mark(one, "network", f"messages to {targets} are held back", duration_us)
 
     def on_fault_note(self, scene: Scene, text: str) -> None:
-        """Mark a fault that the states of processes and links do not show."""
+        """Add a fault's trace line to the timeline, unless the hooks for pauses and links already draw that fault."""
         self.change(scene)
         if _DRAWN_FROM_STATE.search(text):
             return
@@ -234,7 +240,10 @@ def _event_variants(observer: _Observer) -> list[Variant]:
 
 
 def _statement_variants(observer: _Observer) -> list[Variant]:
-    """Time each statement as its client sees it, which includes waiting for a node that is paused or dead."""
+    """Return monkey patches that record each statement on the timeline.
+
+    A statement is timed as its client sees it, which includes waiting for a node that is paused or dead.
+    """
     execute = SimConnection.execute
     remote = SimConnection._remote
     statements = observer.timeline.statements
@@ -284,7 +293,7 @@ def _record_failure(statement: Statement, error: BaseException, now_us: int, han
 
 @contextmanager
 def recorded() -> Iterator[Timeline]:
-    """Record the one run that is made in the block. The timeline is complete when the block ends."""
+    """Record the timeline of a single simulation that runs inside the `with` block. It is complete after the block."""
     observer = _Observer()
     undo = [variant.put() for variant in (*_event_variants(observer), *_statement_variants(observer))]
     try:

@@ -1,8 +1,8 @@
-"""Replay files: everything that makes one failing run, in one JSON file.
+"""Replay files: JSON files that hold everything needed to repeat one failing run.
 
-A seed means something only with the code that drew its options; a replay file holds the drawn options themselves and
-the explicit schedule of faults, so it keeps its meaning while drawing changes, and may have been made smaller
-(`txndb.sim.shrink`) or be edited by hand: remove a line of the schedule and see whether the run still fails.
+A seed reproduces a run only as long as the code that derives options from it is unchanged. A replay file holds the
+options themselves and the explicit schedule of faults, so it survives such changes. It can also hold a minimized run
+(`txndb.sim.shrink`), or be edited by hand: remove a fault from the schedule and see whether the run still fails.
 """
 
 from __future__ import annotations

@@ -27,7 +27,10 @@ from txndb.sim.world import Report, ViolationError, World
 
 WALL_SECONDS_MAX: Final = 120
 SEEDS_PER_PROCESS: Final = 500
-"""The seeds that a worker runs before it is replaced. Starting one costs half a seed, and workers do not degrade."""
+"""How many seeds a worker process runs before it is replaced.
+
+It is high because starting a worker costs as much as half a run, and workers do not slow down with age.
+"""
 NODE_PARTS: Final = "txndb.sim.machine.process:node_parts"
 
 
@@ -74,7 +77,7 @@ def load_parts(name: str) -> Parts:
 
 
 class HangError(Exception):
-    """One callback ran for longer than a whole run may take: an endless loop in the node's core."""
+    """Raised when a run exceeds `WALL_SECONDS_MAX` of real time, which suggests an endless loop in the node's code."""
 
 
 def _hang(number: int, frame: object) -> None:
@@ -89,9 +92,11 @@ def run_seed(request: Request, seed: int, echo: bool = False) -> tuple[Report, l
 def run_options(
     options: WorldOptions, parts: str, *, echo: bool = False, debug: bool = False
 ) -> tuple[Report, list[str]]:
-    """Run the given options. With `debug`, stop in the debugger at a violation.
+    """Run one simulation, and return its report and trace lines. The lines are omitted on success, unless `echo` is
+    set.
 
-    A real-time alarm ends an endless loop without awaits, and reports its stack as the violation.
+    With `debug`, a violation enters the debugger. Otherwise a real-time alarm interrupts a run that hangs, and its
+    stack is reported as the violation.
     """
     world = World(options, load_parts(parts), echo=echo, on_violation=stop_in_debugger if debug else None)
     watched = threading.current_thread() is threading.main_thread() and not debug
@@ -127,7 +132,7 @@ def stop_in_debugger(world: World, error: Exception) -> None:
 
 
 def _preload(parts: str) -> None:
-    """Load what all runs need in a new process, and exclude it from garbage collection."""
+    """Import the database's modules in a new worker process, and exempt them from Python's garbage collection."""
     load_parts(parts)
     gc.collect()
     gc.freeze()

@@ -1,13 +1,14 @@
-"""The safety properties of Raft and its leases, checked across the cluster while it runs.
+"""Checks the safety properties of Raft and its leases across all nodes, while the simulated cluster runs.
 
-- *Election safety* (Raft paper §5.2): a term of a range has at most one leader.
-- *State machine safety* (§5.4.3): all replicas apply the same entry at an index. By
-  the log matching property, which is checked at the end of a run, an entry's term stands for its content.
-- *Leases exclude each other* (dissertation §6.4.1, rule L3): at no instant do two nodes hold the lease of a range, each
-  by its own clock. A paused process holds what it held: it will look at its clock before it answers (rule L2).
+- *Election safety* (Raft paper §5.2): each term of a range has at most one leader.
+- *State machine safety* (§5.4.3): all replicas apply the same entry at each index. Comparing the entries' terms is
+  enough, given the log matching property, which is checked at the end of a run.
+- *Leases never overlap* (dissertation §6.4.1, rule L3): at no instant do two nodes hold the lease of a range, each by
+  its own clock. A paused process counts only until its lease expires, because it checks its clock before it answers
+  (rule L2).
 
-`look` is called ten times a second, and before a process ends. It reads what replicas have in memory: it costs a
-simulated disk nothing, and triggers none of its scheduled errors.
+`look` is called ten times a second, and before a process ends. It reads only the replicas' memory, so it triggers no
+scheduled disk errors.
 
 Invariant: observations are remembered for the whole run, across restarts and changes of replicas.
 """
@@ -18,7 +19,7 @@ from txndb.sim.machine.host import SimHost
 
 
 class RaftWatch:
-    """The observed history of one world's Raft groups."""
+    """Remembers the Raft leaders and applied entries seen during a run, and reports any that contradict each other."""
 
     def __init__(self) -> None:
         self._leaders: dict[tuple[int, int], int] = {}
@@ -26,10 +27,12 @@ class RaftWatch:
         self._terms: dict[tuple[int, int], tuple[int, int]] = {}
         """(range, index) -> (term of the applied entry, the machine that was first seen to have applied it)."""
         self._seen: dict[int, dict[int, int]] = {}
-        """Machine -> range -> the index up to which its process was checked."""
+        """Machine -> range id -> the highest applied log index that has been checked for the machine's
+        current process.
+        """
 
     def look(self, host: SimHost) -> str:
-        """Compare one machine with all earlier observations. Return a violation, or an empty string."""
+        """Check a machine's Raft leaders and applied entries against all seen so far. Return a violation, or ""."""
         core = host.core
         if core is None:
             return ""
@@ -63,5 +66,5 @@ class RaftWatch:
         return ""
 
     def forget(self, machine: int) -> None:
-        """Forget the position of an ended process, so that the next one is checked from the beginning."""
+        """Forget how far a machine's log was checked, so that its next process is checked from the beginning."""
         self._seen.pop(machine, None)

@@ -1,8 +1,8 @@
-"""The schedule of faults and actions: either drawn during the run and recorded, or given and followed exactly.
+"""Decides when faults and operator actions happen: either at random, or by following a recorded schedule.
 
-One actor (the nemesis, the operator) asks for its next fault and waits for its time. Recorded faults, given back as the
-options' `schedule`, happen again at the same virtual times with the same random streams, so the run is the same; any of
-them may be left out.
+The fault injector and the operator each have a `Schedule`, and wait on it for their next fault or action. If the
+recorded faults are passed back as the `schedule` option, they happen at the same virtual times with the same random
+choices, so the run repeats exactly. Any of them may also be left out.
 """
 
 from __future__ import annotations
@@ -16,7 +16,9 @@ from txndb.sim.seeds import derive
 
 
 class Schedule:
-    """One actor's faults. `taken` holds those that have begun."""
+    """The timed sequence of faults or actions for one `actor`, such as the nemesis. `taken` lists those
+    begun so far.
+    """
 
     def __init__(
         self, loop: VirtualLoop, options: WorldOptions, actor: str, kinds: tuple[str, ...], every_us: int
@@ -34,7 +36,7 @@ class Schedule:
             self._given = [fault for fault in options.schedule if fault.kind in kinds]
 
     async def next(self) -> Fault:
-        """Wait until the next fault is due; for ever when there are no more."""
+        """Wait until the next fault is due, and return it. If there are no more, wait forever."""
         if self._begin_us < 0:
             self._begin_us = self._loop.now_us
         if not self._kinds or (self._given is not None and len(self.taken) == len(self._given)):

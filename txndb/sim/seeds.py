@@ -11,6 +11,9 @@ from random import Random
 
 
 def derive(seed: int, *names: str | int) -> Random:
-    """The generator for one purpose of one seed; the same in every process."""
+    """Return a random generator determined by the seed and a name, as in `derive(seed, "clock", 2)`.
+
+    The same arguments give the same numbers in every process.
+    """
     text = "/".join(str(part) for part in (seed, *names))
     return Random(int.from_bytes(hashlib.blake2b(text.encode(), digest_size=16).digest(), "big"))

@@ -37,7 +37,10 @@ def signature(violation: str) -> str:
 
 
 class Shrinker:
-    """One shrinking search. `run` runs a world, `say` reports each reduction, and `wall_s` limits the time."""
+    """Minimizes a failing run, by rerunning it with fewer faults and milder options.
+
+    `run` runs one simulation, `say` reports each successful reduction, and `wall_s` limits the real time spent.
+    """
 
     def __init__(self, run: Runner, wall_s: float, say: Callable[[str], None]) -> None:
         self.runs = 0
@@ -80,7 +83,10 @@ class Shrinker:
         return report if not report.ok and signature(report.violation) == self._wanted else None
 
     def _fewer_faults(self, options: WorldOptions) -> tuple[WorldOptions, Report] | None:
-        """Delta debugging over the schedule: leave out ever smaller pieces of it."""
+        """Remove ever smaller groups of faults from the schedule, keeping each removal after which the run still fails.
+
+        Return the reduced options and their report, or None if no fault could be removed.
+        """
         best: tuple[WorldOptions, Report] | None = None
         faults = list(options.schedule or ())
         size = len(faults)

@@ -1,7 +1,7 @@
-"""Nodes that learn late of their catalog leases, so that DDL revokes leases that are still being acquired (rule D5).
+"""Delays the acquisition of catalog leases, so that DDL revokes leases that are still being acquired (rule D5).
 
-A lost response or a large catalog has the same effect, but in a run a lease is nearly always installed before the next
-DDL can ask for it.
+In production, a lost response or a large catalog causes such a delay. In a simulated run without this patch, a lease is
+nearly always installed before the next DDL can revoke it.
 """
 
 from __future__ import annotations

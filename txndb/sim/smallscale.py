@@ -1,8 +1,10 @@
-"""Small limits that let a short run reach the code for large transactions.
+"""Lowers internal size limits for some seeds, so that short runs reach the code meant for large transactions and
+tables.
 
-They cause writes to be prepared in parts and bounded last, parts to be resolved early for their readers, and pages to
-be locked as spans. They also trigger direct index backfills and range deletions. Advisory lock leases are short
-enough to expire, and columnar copies are built in steps and often compacted.
+With these limits, a transaction's writes are prepared in several Raft entries and resolved piecemeal for waiting
+readers, and locks on single keys are combined into span locks. Index backfills write directly, and dropped data is
+removed with range deletions. Advisory lock leases are short enough to expire, and columnar copies are built in steps
+and often compacted.
 """
 
 from __future__ import annotations
@@ -46,8 +48,9 @@ PAGES: Final = (
     Variant(write_set, "ENTRY_WRITES_MAX", 2),
     Variant(locks, "POINTS_MAX", 0),
 )
-"""Extra patches for every second small-scale seed: writes are prepared two at a time, and a new leader locks them as
-pages.
+"""Extra patches for half of the seeds that run with small limits.
+
+Writes are prepared two per Raft entry, and a new leader rebuilds their locks per group of writes instead of per key.
 """
 PIECES: Final = (
     Variant(snapshots, "CHUNK_BYTES", 1_000),
@@ -56,18 +59,21 @@ PIECES: Final = (
 )
 """Patches for odd seeds: snapshots have many chunks, are written in place, and resume after an interruption."""
 ONE_IN: Final = 3
-"""One in this many seeds runs at the small scale."""
+"""One in this many seeds runs with the lowered limits in `SMALL`."""
 FEW_PROBES: Final = (Variant(failure_detector, "PROBES", 1),)
-"""Applied to half of the seeds, so that a small cluster depends on gossip as a large one does."""
+"""A patch for half of the seeds: each node probes only one peer per round of failure detection.
+
+A small cluster then depends on gossip as a large one does.
+"""
 SUSPICIOUS_ONE_IN: Final = 5
-"""In one of this many seeds, leaseholders do not wait for a missed heartbeat (`txndb.sim.suspicion`)."""
+"""In one of this many seeds, leaseholders start recovering commits of live gateways (`txndb.sim.suspicion`)."""
 SLOW_LEASES_ONE_IN: Final = 7
 """In one of this many seeds, some catalog leases are installed late (`txndb.sim.slowleases`)."""
 
 
 @contextmanager
 def scaled(seed: int) -> Iterator[None]:
-    """Run the `with` block at the scale that the seed selects."""
+    """Apply the lowered limits and other stress patches that `seed` selects, for the duration of a `with` block."""
     small = SMALL if seed % ONE_IN == 0 else ()
     pages = PAGES if seed % (2 * ONE_IN) == 0 else ()
     suspicious = SUSPICIOUS if seed % SUSPICIOUS_ONE_IN == 2 else ()

@@ -1,7 +1,7 @@
-"""Leaseholders that suspect gateways at once, so that recovery races with the commits of live gateways (rule M8).
+"""Makes leaseholders treat live gateways as dead, so that transaction recovery races with their commits (rule M8).
 
-A gateway that misses its heartbeats for seconds has the same effect, but a run has few commits between their prepares
-and their decision at such a moment.
+Normally recovery starts only after a gateway has missed its heartbeats for seconds. Few commits are between their
+prepares and their decision at such a moment, so without this patch the race would rarely be tested.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ _tick = BackgroundTasks._tick
 
 
 def _tick_and_suspect(self: BackgroundTasks) -> None:
-    """Recover every second parallel commit that is found prepared at its anchor."""
+    """Run the normal background tick, and then start recovery for half of the parallel commits in progress.
+
+    Only a commit's anchor range, which stores its outcome, starts the recovery.
+    """
     _tick(self)
     for slot in list(self._node.store.flush_loop.awake):
         state = slot.replica.state

@@ -19,7 +19,10 @@ _STORY_LINES_MAX: Final = 400
 
 
 class Trace:
-    """The trace of one run. With `echo`, it keeps every line for printing."""
+    """The event log, event counts and running hash of one simulated run.
+
+    `story` keeps the last 400 lines of the log, or all of them with `echo`.
+    """
 
     def __init__(self, *, echo: bool = False) -> None:
         self.counts: Counter[str] = Counter()

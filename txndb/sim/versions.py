@@ -9,7 +9,7 @@ from txndb.sim.machine.process import NodeCore
 
 
 def version_ahead(hosts: Sequence[SimHost]) -> str:
-    """Describe a violation, or return "" if there is none."""
+    """Describe a node that uses a cluster version which another member's binary does not support, or return ""."""
     nodes = [host.core.node for host in hosts if host.ready and isinstance(host.core, NodeCore)]
     newest = max(nodes, key=lambda node: node.version_in_use, default=None)
     if newest is None:

@@ -1,19 +1,21 @@
-"""A world: some machines, a network, clients and a nemesis, all drawn from one seed, run to a verdict.
+"""`World`, one complete simulation: machines, a network, clients and faults, all derived from one seed.
 
-The course of a run (TigerBeetle's VOPR and FoundationDB's simulator do the same):
+A run has five phases, as in TigerBeetle's VOPR and FoundationDB's simulator:
+1. *boot*: the nodes start and join, without faults, and the workload creates its tables.
+2. *safety*: clients work while the nemesis injects faults. No invariant may be violated.
+3. *heal*: the faults end, and within `PROGRESS_US` every client must complete an operation.
+4. *rest*: clients stop. Within `QUIESCE_US`, all locks and transactions must be gone, and replicas must be identical.
+5. *verdict*: all data is read once more, the Raft logs are checked for the log matching property (Ongaro §3.5), and the
+   workload's checker examines the whole history.
 
-1. *boot*: the nodes start and join, on a calm network; the workload makes its tables.
-2. *safety*: clients work while the nemesis breaks things. No invariant may be violated.
-3. *heal*: everything works again; within `PROGRESS_US` every client must complete an operation.
-4. *rest*: clients stop; within `QUIESCE_US` locks and transactions are gone, replicas are equal byte by byte, and
-   their Raft logs match (Raft's log matching property, Ongaro §3.5).
-5. *verdict*: everything is read once more, and the checker judges the whole history.
+The first violation ends the run. A violation is any of:
+- a finding of a checker;
+- an unhandled exception in a callback or task;
+- a failed `validate()`, which runs ten times a second, and in some small runs after every event;
+- a node that stops itself without cause, or serves although its data is damaged;
+- a phase that exceeds its time limit.
 
-A violation is: a checker's finding, an exception that leaves a callback or a task unseen, a failed `validate()`
-(checked ten times a second, and in some small runs after every event), a node that stops itself without cause or serves
-although its data is damaged, or a phase that does not end within its time limit. The first one ends the run.
-
-Invariant: the run depends on its options only. Its trace hash is the proof.
+Invariant: a run depends only on its options. Equal trace hashes verify this.
 """
 
 from __future__ import annotations
@@ -63,7 +65,7 @@ PROGRESS_US: Final = 60_000_000
 STOP_US: Final = 90_000_000
 QUIESCE_US: Final = 60_000_000
 PROOFS: Final = 5
-"""After this many operations on the healed cluster, a client has shown progress and waits for the slowest client."""
+"""How many operations a client completes after the faults end before it slows down to wait for the other clients."""
 PROVEN_PAUSE_S: Final = 0.5
 PROGRESS_TIMEOUT_US: Final = 30_000_000
 VALIDATE_US: Final = 100_000
@@ -94,7 +96,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 class World:
-    """One run of one seed."""
+    """One simulation of a cluster with its clients and faults. `run` executes it and checks the result."""
 
     def __init__(
         self,
@@ -104,7 +106,9 @@ class World:
         echo: bool = False,
         on_violation: Callable[[World, Exception], None] | None = None,
     ) -> None:
-        """`on_violation` is called while the world is still in its state at the violation."""
+        """Build the simulation. `on_violation` is called at the first violation, while all state can still be
+        inspected.
+        """
         self.options = options
         self._on_violation = on_violation
         self.loop = VirtualLoop()
@@ -410,7 +414,10 @@ class World:
         return ""
 
     def _compare_logs(self) -> None:
-        """Log matching: where two logs have an entry of one index and term, it and all before it are the same."""
+        """Check Raft's log matching property across all nodes, and raise `ViolationError` if it is broken.
+
+        If two logs have an entry with the same index and term, that entry and all earlier ones must be identical.
+        """
         seen: dict[int, list[tuple[int, dict[int, tuple[int, bytes]]]]] = {}
         for host in self.hosts:
             if host.core is None or not host.ready:
@@ -510,8 +517,10 @@ class World:
             self.loop.problems.append(f"n{host.machine} serves {host.damage}")
 
     def _on_fatal(self, host: SimHost, error: BaseException) -> None:
-        """Handle a node that stopped itself. The allowed causes are no quorum at start, an injected disk error,
-        injected corruption, and an unbounded clock error of its own or, when joining, of a member.
+        """Restart or replace a node that stopped itself with a fatal error, or report a violation if it had no cause.
+
+        The accepted causes are decommissioning, no quorum at its start, an injected disk error, injected corruption,
+        and a clock error beyond the bound. The faulty clock may be the node's own or, while it joins, another member's.
         """
         if isinstance(error, StoreError) and error.message.endswith("is decommissioned"):
             host.lost = True
@@ -545,7 +554,7 @@ class World:
 
 
 def first_mismatch(log: dict[int, tuple[int, bytes]], other: dict[int, tuple[int, bytes]]) -> int:
-    """The index at which two logs break the log matching property; 0 if they keep it."""
+    """Return the first index at which two logs break Raft's log matching property, or 0 if they do not."""
     common = sorted(log.keys() & other.keys())
     agreed = max((index for index in common if log[index][0] == other[index][0]), default=0)
     return next((index for index in common if index <= agreed and log[index] != other[index]), 0)

@@ -1,5 +1,5 @@
-"""Testing against txndb: clusters on demand, real and simulated, with faults – for txndb itself and for applications.
+"""Real and simulated clusters with fault injection, for the tests of txndb and of applications that use it.
 
-`world` is a simulated cluster behind the ordinary driver, `cluster` a real one of processes, `plugin` gives both to
-pytest. Nothing in a database node knows of this package.
+`world` provides a simulated cluster that is accessed through the ordinary driver. `cluster` provides a cluster of real
+processes, and `plugin` offers both as pytest fixtures. Database nodes do not depend on this package.
 """

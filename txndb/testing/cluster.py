@@ -30,7 +30,10 @@ LIBRARIES: Final = ("/usr/lib/x86_64-linux-gnu", "/usr/lib/aarch64-linux-gnu", "
 
 
 class RealCluster:
-    """A cluster of real node processes. `seed` is only for the program's own use: real runs are not reproducible."""
+    """A cluster of real node processes on this machine, with methods to inject faults.
+
+    `seed` is only stored for the caller's use, because runs on real processes are not reproducible.
+    """
 
     def __init__(
         self,

@@ -1,14 +1,14 @@
-"""A connection from this program to a node of a simulated cluster: the real driver and pgwire server, in virtual time.
+"""A simulated socket that connects the real driver to a simulated node's real pgwire server, in virtual time.
 
     driver --send--> Link --60 us--> PgConnection (in the node's process) --write--> NodeTransport --60 us--> Link
 
-The driver's connection (`txndb.client.wire.Wire`) blocks in `recv`; here that lets virtual time pass until an answer
-is there. Between two calls of the driver the world stands still.
+Where the driver's connection (`txndb.client.wire.Wire`) would block in `recv`, the link runs the simulation until an
+answer arrives. Between calls of the driver, the simulation does not advance.
 
-Invariants
-1. What happens depends on the world's seed and on what the program does, never on the real clock.
-2. A node that dies resets its connections; one that is paused or cut off from its peers is waited for, at most
-   `answer_timeout_us` of virtual time.
+Invariants:
+1. The course of events depends only on the seed and on the calling program, never on the real clock.
+2. A node that dies resets its connections. If a node is paused or cut off from its peers, the link waits for it for at
+   most `answer_timeout_us` of virtual time.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _NOWHERE: Final = Context()
 
 
 class NodeTransport(asyncio.Transport):
-    """The node's end of a link. Its writes arrive at the program's end after a short delay."""
+    """The asyncio transport of a simulated node's client connection. Writes reach the client's `Link` after a delay."""
 
     def __init__(self, link: Link) -> None:
         super().__init__()
@@ -61,7 +61,7 @@ class NodeTransport(asyncio.Transport):
         """Do nothing, because a program that waits for a response sends nothing."""
 
     def resume_reading(self) -> None:
-        """See `pause_reading`."""
+        """Do nothing, because `pause_reading` never pauses anything."""
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         """Do nothing, because the link accepts all data at once."""
@@ -71,7 +71,7 @@ class NodeTransport(asyncio.Transport):
 
 
 class Link:
-    """The program's end of a link, with the few socket methods that the driver uses."""
+    """The client's end of a connection to a simulated node. It imitates the few socket methods that the driver uses."""
 
     def __init__(
         self,
@@ -150,7 +150,7 @@ class Link:
 
 
 class SimulatedWire(Wire):
-    """The driver's `Wire` over a simulated link."""
+    """The driver's protocol connection (`Wire`), running over a simulated `Link` instead of a socket."""
 
     def __init__(self, link: Link, dial: Callable[[], Link]) -> None:
         super().__init__(cast(Any, link), cast(Any, dial))
@@ -164,7 +164,7 @@ class SimulatedWire(Wire):
         return self.closed or timeout_s is None or self._link.has_input(round(timeout_s * 1_000_000))
 
     async def cancel(self) -> None:
-        """Cancel the running statement with 57014."""
+        """Send a CancelRequest over a new connection, so that the running statement fails with SQLSTATE 57014."""
         link = self._dial_link()
         link.sendall(frontend.cancel_request(*self._key))
         link.recv(1)

@@ -5,13 +5,15 @@
         ...
         txndb_world.crash(1)
 
-`txndb_world` is a simulated cluster (`world`), `txndb_cluster` a real one of processes (`cluster`); both have three
-nodes, or as many as the marker `@pytest.mark.txndb(nodes=5)` says; with `clocks=True` a real one has clocks that `skew`
-can move. A run draws one base seed, prints it in its header and takes another with `--txndb-seed`; each test's own seed
-follows from it and from the test's name, so a test that failed in a suite fails alone as well. A failure's report ends
-with the line that repeats it and the end of the story.
+`txndb_world` is a simulated cluster (`txndb.testing.world`), and `txndb_cluster` a cluster of real processes
+(`txndb.testing.cluster`). Both have three nodes, unless a marker such as `@pytest.mark.txndb(nodes=5)` says otherwise.
+With `clocks=True` in the marker, `skew` can offset the clocks of a real cluster.
 
-Loaded by pytest through the entry point `txndb`; it imports the database only when a fixture is used.
+Each pytest run has a base seed, which is printed in its header, and is random unless `--txndb-seed` sets it. A test's
+seed is derived from the base seed and the test's name, so a test that failed in a suite also fails alone. The report of
+a failure ends with the command that repeats it and the cluster's last events.
+
+pytest loads the plugin through the entry point `txndb`. It imports the database only when a fixture is used.
 """
 
 from __future__ import annotations

@@ -6,18 +6,18 @@
         world.crash(1)
         ...
 
-The nodes are the real ones; their clocks, disks, network and processes are the simulator's (`txndb.sim`). Time passes
-only while the program waits for an answer or in `wait`, so seconds of fail-over cost milliseconds, and the same program
-with the same seed sees the same course of events.
+The nodes run the real database code, but their clocks, disks, network and processes are simulated (`txndb.sim`). Time
+passes only while the program waits for the cluster or calls `wait`. Seconds of failover therefore cost milliseconds,
+and the same program with the same seed sees the same course of events.
 
-Invariants
+Invariants:
 1. Nodes are numbered from 1. A node that was crashed stays down until `restart` or `heal`.
 2. `heal` ends every fault and returns when all nodes serve again.
-3. The world belongs to one thread.
-4. The story has a line for every fault: from the node that it ends or starts, else from the method that makes it.
+3. Only one thread may use a cluster.
+4. Every injected fault adds a line to the event log, `story`.
 
-Only the database's environment is simulated. An application's own clock, threads and sleeps are real and unknown
-to it. Used by `plugin` as the fixture `txndb_world`.
+Only the database's environment is simulated. An application's own clock, threads and sleeps are real, and the
+simulation does not see them. The pytest plugin offers this class as the fixture `txndb_world`.
 """
 
 from __future__ import annotations
@@ -58,7 +58,10 @@ class WorldError(AssertionError):
 
 
 class SimulatedCluster:
-    """A simulated cluster, as the module's docstring describes. `error_bound_us` is the clock error bound."""
+    """An in-process cluster for tests, which runs in virtual time and has methods to inject faults.
+
+    `connect` returns an ordinary driver connection. `error_bound_us` is the cluster's clock error bound.
+    """
 
     def __init__(self, nodes: int = 3, seed: int = 1, *, error_bound_us: int = ERROR_BOUND_US) -> None:
         if nodes < 1:
@@ -78,7 +81,9 @@ class SimulatedCluster:
             clock=ClockOptions(error_bound_us=error_bound_us),
         ).hosts()
         self._servers: dict[int, tuple[int, PgServer]] = {}
-        """Each node's pgwire server, with the number of the boot that it belongs to."""
+        """By node number, the node's boot count and the pgwire server created for that boot. A restart needs a new
+        server.
+        """
         for host in self._hosts:
             host.start()
             self._until_ready(host)
@@ -99,7 +104,7 @@ class SimulatedCluster:
 
     @property
     def now_s(self) -> float:
-        """Virtual seconds since the world began."""
+        """The virtual time in seconds since the cluster was created."""
         return self._loop.now_us / 1e6
 
     @property

@@ -1,12 +1,13 @@
-"""Mutations that switch rules off: broken variants that replace the real code while a test runs.
+"""Deliberate bugs that a test can patch into the database, to prove that the simulator's checks detect them.
 
-The product knows nothing of this package. Each rule's code is in its own function or attribute. Its broken variant is
-here, in the module named after the part that it breaks, and `without` installs it:
+Each bug switches off one rule of the protocol (see docs/architecture/rules.md). The product knows nothing of this
+package: the code that enforces a rule is a function or attribute of its own, so it can be replaced. The broken
+replacement is here, in the module named after the component that it breaks, and `without` installs it:
 
     with without(("K1", "R3")):
         world.run()
 
-`txndb.sim.canaries` describes the effect of breaking each rule, and searches for it.
+`txndb.sim.canaries` describes the effect of breaking each rule, and searches for seeds that show the effect.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _PARTS: Final = (
     jobs,
 )
 BROKEN: Final[dict[str, list[Variant]]] = {}
-"""For each rule, the replacements that switch it off."""
+"""Maps the id of a protocol rule, such as "K1", to the patches that switch that rule off."""
 
 for _part in _PARTS:
     for _rule, _variants in _part.VARIANTS.items():
@@ -57,7 +58,10 @@ for _part in _PARTS:
 
 @contextmanager
 def without(rules: Iterable[str]) -> Iterator[None]:
-    """Run the `with` block without these rules. This affects every node of the process, so only one run at a time."""
+    """Switch off the given protocol rules during a `with` block, by patching in deliberately broken code.
+
+    The patches affect every simulated node in the process, so only one simulation may run at a time.
+    """
     undo: list[Variant] = []
     try:
         for rule in rules:

@@ -16,7 +16,7 @@ _run = Scheduler.run
 
 
 async def _run_in_slot(self: Scheduler, job: Job, work: Awaitable[Any], *, waits: bool) -> Any:
-    """Break rule Q2: a job keeps its node's only slot until it ends, even while it waits for a lock."""
+    """Break rule Q2: a node runs one job at a time, so a job that waits for a lock blocks all the others."""
     try:
         async with vars(self).setdefault("slot", asyncio.Lock()):
             return await _run(self, job, work, waits=waits)
@@ -35,7 +35,7 @@ async def _refuse_afterwards(self: Guard, work: Awaitable[Any], since_s: float =
 
 
 def _first_tenant(self: Scheduler, now_us: int) -> Tenant | None:
-    """Break rule Q5: a tenant is served until its queue is empty."""
+    """Break rule Q5: keep serving the same tenant (role or database) until its queue is empty, starving the others."""
     self._waiting = {one: None for one in self._waiting if one.others or one.lock_holders}
     return next(iter(self._waiting), None)
 

@@ -17,7 +17,10 @@ _advance = WriteBatch._advance
 
 
 async def _read_at_earlier_timestamp(self: ReadBatch) -> None:
-    """Break rule B1: queries that arrive within a tenth of a second after a batch read at its timestamp."""
+    """Break rule B1: a batch of queries reuses the snapshot of an earlier batch that is under 0.1 seconds old.
+
+    The queries can then miss writes that committed before they arrived.
+    """
     block = self._block
     now_s = asyncio.get_running_loop().time()
     since_s, snapshot = vars(block.services).get("last_batch", (0.0, None))

@@ -28,14 +28,14 @@ async def _skip_read_set_check(self: Revoker, ddl: Transaction, lease: CatalogLe
 async def _end_only_own_lease(
     self: Revoker, revocation: Revocation, holder: NodeId, row: LeaseRow
 ) -> Timestamp:
-    """Break rule D4: DDL does not wait for a lease that has not been returned."""
+    """Break rule D4: DDL ends only its own node's catalog lease, and does not wait for any other lease to end."""
     if is_own_lease(self._node, holder, row):
         return await revocation.end_own_lease(row)
     return Timestamp(0)
 
 
 async def _ignore_older_users(self: ObjectRevocation, holder: NodeId, row: LeaseRow, since_us: int) -> bool:
-    """D2, D4: DDL does not wait for older transactions that use the lease."""
+    """Break rules D2 and D4: DDL does not wait for older transactions that still use the old catalog version."""
     return False
 
 
@@ -48,7 +48,7 @@ def _carry_all_over(self: LeaseTable, before: HeldLease, after: HeldLease) -> No
 
 
 def _extend_any_version(self: Installer, row: LeaseRow, version: int) -> bool:
-    """Break rule D3: a renewal prolongs a lease of another version too."""
+    """Break rule D3: renewing a catalog lease extends the node's current lease even if the catalog version changed."""
     held = self._table.current
     if held is not None and not held.ended:
         version = held.catalog.version
@@ -56,7 +56,7 @@ def _extend_any_version(self: Installer, row: LeaseRow, version: int) -> bool:
 
 
 def _end_nothing(self: LeaseTable, lease: HeldLease) -> None:
-    """Break rule D5: a lease that was being acquired is not ended for the objects that a DDL changes."""
+    """Break rule D5: a catalog lease stays valid for objects that DDL changed while the lease was being acquired."""
     lease.ended = {}
 
 

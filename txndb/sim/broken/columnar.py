@@ -24,7 +24,7 @@ def _record_once_built(self: Copy, op: Op) -> None:
 
 
 def _read_index_at_once(self: SnapshotReads, request: api.ReadIndex, handle: Handle) -> api.Response:
-    """Break rule V3: the leaseholder names its applied index without waiting for transactions that are committing."""
+    """Break rule V3: the leaseholder answers a read index request without waiting for committing transactions."""
     moved = self._boundaries.check_span(request.start, request.end)
     return moved or api.AppliedIndex(self._state.range_id, self._state.applied_index)
 

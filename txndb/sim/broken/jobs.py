@@ -17,17 +17,17 @@ _new_writer = BackupWriter.__init__
 
 
 def _always_holds(self: Claim, record: JobRecord | None) -> JobRecord:
-    """Break rule J1: keep executing a job without checking that this node still holds its claim on the job."""
+    """Break rule J1: keep executing a background job without checking that this node still owns it."""
     return record or replace(self.record)
 
 
 def _writer_of_first_run(self: BackupWriter, archive: Any, backup: Any, _run: int, random_bytes: Any) -> None:
-    """Break rule J3: every attempt of a backup job uses the same file names."""
+    """Break rule J3: a restarted backup job writes to the same file names as its first run."""
     _new_writer(self, archive, backup, 1, random_bytes)
 
 
 async def _any_timestamp(self: Claim) -> Timestamp:
-    """Break rule J4: a job writes rows at the current time, without checking that its claim is valid then."""
+    """Break rule J4: a job writes rows at the current time, without checking that its node still owns it then."""
     return self._kv.snapshot().fix()
 
 

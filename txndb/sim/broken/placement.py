@@ -33,7 +33,7 @@ def _incoming_only(config: Config, values: Mapping[ReplicaId, int]) -> int:
 
 
 async def _silence_is_proof(self: ReplicaGC, slot: Any, known: Any) -> bool:
-    """Break rule G5: a replica assumes that it was removed, without asking."""
+    """Break rule G5: a replica assumes that it was removed from its range, without asking for proof."""
     return True
 
 
@@ -57,7 +57,7 @@ class _Resumed:
 
 
 def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to: ReplicaId) -> None:
-    """Break rule G8: a snapshot's chunks come from different applied indexes."""
+    """Break rule G8: build a Raft snapshot from a mix of old and current data, instead of one consistent view."""
     resumed: Any = _Resumed(engine)
     _view(self, resumed, replica, to)
 
@@ -81,7 +81,7 @@ _next_round = FailureDetector.next_round
 
 
 def _never_answer(self: StorePool, sender: NodeId, report: Report) -> bool:
-    """Break rule F1: a node reports only to the members that it probes itself."""
+    """Break rule F1: a node does not answer liveness probes, so only the nodes that it probes itself hear from it."""
     return _on_report(self, sender, replace(report, is_probe=False))
 
 

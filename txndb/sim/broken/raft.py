@@ -14,7 +14,7 @@ _durable_indexes: Final = Raft._durable_indexes
 
 
 def _ready_without_fsync(raft: Raft) -> Ready:
-    """Send messages before their state is durable."""
+    """Let a Raft replica send its messages before the log entries and votes behind them are synced to disk."""
     ready = _ready(raft)
     ready.must_persist = False
     return ready
@@ -30,7 +30,10 @@ def _ready_as_if_durable(raft: Raft) -> Ready:
 
 
 def _forget_the_vote(raft: Raft) -> HardState:
-    """Forget the vote and also the term, because the term alone would refuse a candidate that asks again."""
+    """Persist neither the replica's vote nor its current term, so that it can vote twice after a restart.
+
+    The term must be forgotten too, because the term alone would make the replica refuse a candidate that asks again.
+    """
     raft._persisted = (raft.term, raft.vote)
     return HardState(raft._last_term, NO_REPLICA, raft.commit)
 

@@ -52,13 +52,19 @@ def _snapshot_leaves_no_trace(self: Timestamps, request: api.SnapshotRequest, ha
 
 
 def _shows_at_once(self: SnapshotReads, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
-    """Break rule M3: readers do not wait for a transaction that is prepared in parts, with or without a bound."""
+    """Break rule M3: snapshot reads stop waiting for a transaction as soon as its prepare record is complete.
+
+    They can then miss writes that the transaction has committed but not yet resolved.
+    """
     prepared = self._state.prepares.get(entry.attempt)
     return start if prepared is None or not prepared.is_complete else None
 
 
 def _validate_without_looking(self: LockingReads, request: api.Validate, handle: Handle) -> Reply:
-    """Break rule M4: lost read locks are ignored, and `read_ts` stays where it was."""
+    """Break rule M4: commit-time validation succeeds even if the transaction has lost its read locks.
+
+    It also does not advance the range's read timestamp, so later writers can commit below the validated transaction.
+    """
     before = self._timestamps.read_ts
     answer = _on_validate(self, request, handle)
     self._timestamps.read_ts = before
@@ -66,7 +72,7 @@ def _validate_without_looking(self: LockingReads, request: api.Validate, handle:
 
 
 def _prepare_at_any_time(self: Commits, request: api.Prepare, handle: Handle) -> Reply:
-    """Break rule M8: the prepare of a parallel commit may fix its bound after the end of the catalog lease."""
+    """Break rule M8: prepare a parallel commit even at a timestamp after the end of its catalog lease."""
     return _on_prepare(self, msgspec.structs.replace(request, not_after=TIMESTAMP_MAX), handle)
 
 
@@ -82,19 +88,22 @@ def _outcomes_hidden(state: RangeState) -> Iterator[None]:
 def _reply_ignoring_outcome(
     self: Outcomes, attempt: AttemptId, anchor: bytes, handle: Handle
 ) -> Reply | None:
-    """Break rule C2: the leaseholder does not find a recorded outcome."""
+    """Break rule C2: the leaseholder treats a repeated commit request as new, ignoring the recorded outcome."""
     with _outcomes_hidden(self._state):
         return _reply_if_decided(self, attempt, anchor, handle)
 
 
 def _apply_ignoring_outcome(state: RangeState, batch: WriteBatch, entry: Entry, command: Command) -> Effect:
-    """Break rule C2: a command applies although its attempt has a recorded outcome."""
+    """Break rule C2: apply a Raft command even if its transaction is already recorded as committed or aborted."""
     with _outcomes_hidden(state):
         return _apply_command(state, batch, entry, command)
 
 
 def _still_wounded(self: Locking, entry: LockEntry, bound: Timestamp, request: api.CommitRequest) -> None:
-    """Break rule C3: proposing a command for a lock entry does not mark it as prepared."""
+    """Break rule C3: a transaction whose commit has been proposed to Raft does not count as prepared.
+
+    An older transaction that wants its locks can therefore still abort (wound) it.
+    """
     state = entry.state
     before = entry.bound
     _begin_commit(self, entry, bound, request)
@@ -110,7 +119,10 @@ def _open_ignoring_token(self: LockTable, txn: api.TxnMeta, token: bytes) -> Loc
 
 
 def _wound_at_first_only(self: LockTable, request: Waiter) -> bool:
-    """Break rule K3: a transaction that is already waiting does not wound one that got the lock meanwhile."""
+    """Break rule K3: a lock request aborts (wounds) younger lock holders only when it first arrives.
+
+    If a younger transaction gets the lock while the request is queued, the request just keeps waiting.
+    """
     if not any(waiter is request for waiter in self.waiters()):
         return _wound_conflicting(self, request)
     return any(holder is not request.entry for holder, _ in self._holders(request))
@@ -124,7 +136,7 @@ def _apply_anything(state: RangeState, batch: WriteBatch, entry: Entry, command:
 def _right_half_knows_nothing(
     state: RangeState, batch: WriteBatch, right: RangeDescriptor, replica_id: ReplicaId
 ) -> None:
-    """Break rule T4: the right half of a split begins without `max_applied_ts`."""
+    """Break rule T4: the right half of a split does not inherit the highest timestamp that the range has applied."""
     known = state.max_applied_ts
     state.max_applied_ts = Timestamp(0)
     _put_right_half(state, batch, right, replica_id)

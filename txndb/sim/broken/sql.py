@@ -35,8 +35,9 @@ _choose = LockRows._choose
 async def _run_in_any_attempt(
     session: Session, source: Source, params: Sequence[object], block: Block | None
 ) -> Result:
-    """Continue an aborted transaction block in a new attempt, although the client has already seen rows from the
-    aborted attempt.
+    """Break rule K6: silently continue an aborted transaction block in a new key-value transaction.
+
+    This is wrong because the client has already seen rows from the aborted transaction.
     """
     while True:
         try:
@@ -56,13 +57,13 @@ async def _run_in_any_attempt(
 async def _each_row_unlocked(
     c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], Awaitable[None]]
 ) -> None:
-    """CREATE INDEX reads the rows at a snapshot."""
+    """Break rule D7: CREATE INDEX reads the table at a snapshot, without locks, and can miss concurrent writes."""
     async for batch in c.kv.snapshot().scan(codec.primary.start, codec.primary.end):
         await fn([codec.decode(value) for _, value in batch])
 
 
 async def _counter_unlocked(self: SequenceCache, txn: Txn, sequence: SequenceDesc, lock: Lock) -> Counter:
-    """A counter is read at a snapshot before it is written."""
+    """Read a sequence's counter without locking it, so that two nodes can hand out the same numbers."""
     return self._counter(sequence, *await self._kv.snapshot().get([sequence_key(sequence.id)]))
 
 
@@ -72,7 +73,7 @@ def _reading_all_unlocked(self: LockRows, x: ExecContext, txn: Txn, *rest: Any) 
 
 
 async def _absent_unlocked(places: list[bytes], txn: Txn) -> list[bytes | None]:
-    """Break rule K8: the key of a missing parent is not locked."""
+    """Break rule K8: a foreign key check that finds no parent row does not lock the missing key."""
     return [None] * len(places)
 
 
@@ -92,7 +93,10 @@ _lock_and_recheck = LockAndRecheck.collect
 
 
 async def _restarting_alone(self: LockAndRecheck, x: ExecContext) -> list[Row]:
-    """K11: one part of a statement moves to a new snapshot, and the parts that have already run keep their results."""
+    """Break rule K11: when a READ COMMITTED statement must restart, restart only its row-locking step.
+
+    That step moves to a new snapshot, while the steps that have already run keep their results from the old one.
+    """
     while True:
         try:
             return await _lock_and_recheck(self, x)

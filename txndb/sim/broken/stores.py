@@ -20,7 +20,7 @@ async def _skip_sync(*arguments: object) -> None:
 
 
 def _write_over(self: SnapshotInstaller, replica: Replica, incoming: IncomingSnapshot) -> WriteBatch:
-    """A snapshot is written over what the replica held before."""
+    """Install a Raft snapshot without first deleting the replica's old data, so that deleted keys survive."""
     batch = _snapshot_batch(self, replica, incoming)
     batch.ops = [op for op in batch.ops if op[0] != DELETE_RANGE]
     return batch

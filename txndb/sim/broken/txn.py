@@ -1,4 +1,4 @@
-"""Transactions' gateways: deliberately broken variants that tests must detect."""
+"""Transaction coordination at the gateway: deliberately broken variants that tests must detect."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _rollback_to = Transaction.rollback_to
 
 
 def _fix_every_read(self: SnapshotReads) -> Timestamp:
-    """Every read takes a timestamp of its own."""
+    """Choose a new timestamp for every read of a snapshot, so that its reads see different states of the data."""
     given_ts = self.timestamp
     read_ts = _fix(self)
     self.timestamp = given_ts
@@ -38,7 +38,7 @@ def _fix_every_read(self: SnapshotReads) -> Timestamp:
 def _accept_any_token(
     self: Locker, descriptor: RangeDescriptor, token: bytes, spans: Iterable[api.Span]
 ) -> None:
-    """Break rule K1: a token that differs from the previous one goes unnoticed."""
+    """Break rule K1: ignore that a range's id for the transaction's locks has changed, which means they were lost."""
     self.attempt.footprint.add(descriptor, Token(token), spans)
 
 
@@ -59,19 +59,22 @@ async def _lock_shared(self: Locker, keys: Sequence[bytes]) -> None:
 
 
 def _candidate_by_clock(gateway: Gateway, attempt: Attempt) -> Timestamp:
-    """T4, T5: also disable the gateway's part, which alone would keep the transaction's reads below its commit."""
+    """Break rules T4 and T5: propose a commit timestamp from the clock, ignoring the versions that were read.
+
+    The gateway normally proposes a timestamp above those versions, which would hide the same bug in the leaseholder.
+    """
     return max(gateway.clock.latest(), attempt.bounds.not_before)
 
 
 async def _drop_prepared(
     sender: Sender, attempt: AttemptId, anchor: bytes, own: recovery.SpanPair, deadline_us: int
 ) -> None:
-    """Break rule M7: the prepared writes of a dead gateway are dropped without asking the anchor."""
+    """Break rule M7: drop the prepared writes of a dead gateway's transaction without checking whether it committed."""
     await recovery.drop_prepared(sender, attempt, [own], deadline_us)
 
 
 def _resolve_at_once(self: Finisher, commit: Unfinished) -> None:
-    """Break rule M8: the participants of a parallel commit resolve while its decision is being recorded."""
+    """Break rule M8: resolve a parallel commit's prepared writes without waiting until its decision is recorded."""
     self._enqueue(commit, None)
     for span in commit.spans:
         if not span[0] <= commit.anchor <= span[1]:

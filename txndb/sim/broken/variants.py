@@ -1,4 +1,4 @@
-"""The replacement that one broken variant makes."""
+"""`Variant`, a reversible monkey patch that replaces one function or attribute with a deliberately broken one."""
 
 from __future__ import annotations
 
@@ -6,8 +6,10 @@ from typing import Any, NamedTuple
 
 
 class Variant(NamedTuple):
-    """`owner.name` becomes `value`. The owner is the class that defines a method, or the module that looks a name
-    up."""
+    """A monkey patch that sets the attribute `name` of `owner` to `value`.
+
+    For a method, `owner` is the class that defines it. For a function, it is the module in which callers look it up.
+    """
 
     owner: Any
     name: str

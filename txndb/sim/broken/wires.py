@@ -1,4 +1,4 @@
-"""Nodes that do not verify checksums."""
+"""Network checksums: deliberately broken variants, which accept corrupted data and which tests must detect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""A backup location that loses nothing. All machines share it, unless its address begins with /local/."""
+"""Simulated storage for backups, which never loses data.
+
+All machines see the same files at an address, unless the address begins with /local/.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ _CALL_S: Final = 0.01
 
 
 class Bucket:
-    """An in-memory `Location`."""
+    """A backup `Location` that keeps its files in memory. Each call takes 10 ms of virtual time."""
 
     def __init__(self, address: str) -> None:
         self.address = address

@@ -1,13 +1,13 @@
-"""A simulated node's clocks: off by a bounded, wandering error, and running at its own rate.
+"""A simulated node's wall clock and monotonic clock, with their errors and faults.
 
-The wall clock's error is a triangle wave between -`amplitude_us` and +`amplitude_us` with slope `drift_ppm`, plus
-steps that a fault may add; it stays within the node's stated error as long as amplitude and step together do (rule
-T1). The monotonic clock runs at a slightly wrong rate (leases must allow for it: `LEASE_DRIFT_PERCENT`).
+The wall clock's error is a triangle wave between -`amplitude_us` and +`amplitude_us` with slope `drift_ppm`. A fault
+may add a step to it, but wave and step together stay within the cluster's clock error bound (rule T1). The monotonic
+clock runs at a slightly wrong rate, which leases must allow for (`LEASE_DRIFT_PERCENT`).
 
-There are two faults beyond the bound. With `lose_bound`, the source reports that it may be off by more than the error
-bound before it is, like a kernel that has lost its time servers; the node must then stop serving. With `jump`, the
-clock is off by far more than the bound without reporting it; real-time order may then be lost, but never data (rule
-T5).
+Two faults exceed the error bound. With `lose_bound`, the clock is still right but reports that it may be off by more
+than the bound, like a kernel that has lost its time servers. The node must then stop serving. With `jump`, the clock is
+off by far more than the bound without reporting it. Transactions may then lose their real-time order, but no data may
+be lost (rule T5).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import msgspec
 from txndb.sim.machine.loop import VirtualLoop
 
 EPOCH_US: Final = 1_700_000_000_000_000
-"""Virtual time zero on a perfect wall clock."""
+"""The Unix time, in microseconds, that a perfect wall clock shows when the simulation starts."""
 
 
 class ClockOptions(msgspec.Struct, frozen=True):
@@ -32,7 +32,7 @@ class ClockOptions(msgspec.Struct, frozen=True):
     rate_ppm_max: int = 0
     """The largest rate error of a monotonic clock, in parts per million."""
     elsewhere_us: int = 0
-    """The additional error of another host's clock."""
+    """How much the clock of another host may differ, on top of `error_bound_us`. See `SimClock.move`."""
 
 
 class SimClock:
@@ -73,8 +73,9 @@ class SimClock:
         return max(self._options.error_bound_us + elsewhere_us, self._stated_us)
 
     def move(self, rng: Random) -> None:
-        """Switch to another host's clock after the data directory has moved. The error bound may not cover its error
-        yet.
+        """Simulate moving the node's data directory to another host, by adding a random offset to the clock.
+
+        The offset is at most `elsewhere_us`, and the error bound that the node uses may not cover it yet.
         """
         room_us = self._options.elsewhere_us
         self._moved_us = rng.randrange(-room_us, room_us + 1)
@@ -85,7 +86,7 @@ class SimClock:
         return bool(self._jump_us or self._stated_us)
 
     def lose_bound(self, stated_us: int) -> None:
-        """Inject a fault: the source reports at least this error from now on. Zero ends the fault."""
+        """Inject a fault: make the clock report a possible error of at least `stated_us`. Zero ends the fault."""
         self._stated_us = stated_us
 
     def jump(self, jump_us: int) -> None:

@@ -1,8 +1,8 @@
-"""Adversarial split points: keys that running transactions hold, as seen from inside a node.
+"""Choose range split points that interfere with running transactions, by looking at a node's lock tables.
 
-Splits at random keys hardly ever meet a transaction in the milliseconds that matter: between its prepare and its end
-(rules R3 and R4), or just before it commits, so that its command and the split's are in the log one after the other
-(rules C1 and R1).
+A split at a random key hardly ever hits a transaction in the few milliseconds that matter. One such window is between
+the transaction's prepare and its end (rules R3 and R4). The other is just before it commits, so that its commit and the
+split are adjacent in the Raft log (rules C1 and R1).
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from txndb.ranges.locks import EntryState, LockEntry
 
 
 def of_prepared(store: Store) -> bytes:
-    """Return a key that separates all writes of a prepared transaction from another of its locks, or an empty key."""
+    """Return a split key that puts a prepared transaction's writes in one half, and one of its locks in the other.
+
+    Return b"" if no range that this node leads has such a transaction.
+    """
     for _, entry in _entries(store):
         if entry.state is EntryState.PREPARED and entry.writes:
             first = min(entry.writes)
@@ -32,7 +35,7 @@ def of_prepared(store: Store) -> bytes:
 
 
 def of_writing(store: Store) -> bytes:
-    """Return the first key that a transaction is about to write, if its range can be split there, or an empty key."""
+    """Return a split key that a running transaction has locked for writing, or b"" if there is none to split at."""
     for range_id, entry in _entries(store):
         if entry.state is EntryState.ACTIVE:
             cut = min((key for key, mode in entry.points.items() if mode == EXCLUSIVE), default=b"")
@@ -53,4 +56,4 @@ CUTS: Final[dict[str, Callable[[Store], bytes]]] = {
     "split_prepared": of_prepared,
     "split_writing": of_writing,
 }
-"""The function that finds the split key, by operator action."""
+"""For each kind of targeted split, the function that finds a key to split at."""

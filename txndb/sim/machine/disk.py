@@ -1,20 +1,22 @@
-"""A faulty disk in memory, deterministic from its random source: an implementation of `txndb.storage.disk.Disk`.
+"""A simulated disk with injectable faults: an in-memory implementation of `txndb.storage.disk.Disk`.
 
-It has a page cache and a medium. Writes change the cache; `fdatasync` copies a file's dirty pages to the medium,
-`sync_dir` the directory. Faults are random (`fault_rate`) or scheduled (`fail_next`, `crash_at_operation`, `rot`).
+It models a volatile page cache and durable storage, called the medium. Writes change the cache. `fdatasync` copies a
+file's dirty pages to the medium, and `sync_dir` does the same for the directory. Faults are either random
+(`fault_rate`) or scheduled (`fail_next`, `crash_at_operation`, `rot`), and the same random seed gives the same faults.
 
-    kill()   the process dies: handles are stale, the cache stays
-    crash()  power is lost: of each file's dirty pages any may be kept, lost or torn in 512-byte sectors, its size is
-             the old or the new one; of the directory's unsynced changes any may be kept or lost
+`kill()` simulates the death of the process: open files become invalid, but the cache survives. `crash()` simulates a
+power loss: each dirty page is kept, lost or torn at 512-byte sectors, a file may have its old or its new size, and each
+unsynced directory change is kept or lost.
 
-Invariants
-1. Data covered by a successful `fdatasync` and `sync_dir` survives any crash, unless `rot` changed it.
-2. After a failed `fdatasync` the dirty pages look clean: a second sync succeeds and writes nothing (so does Linux after
-   EIO); reads see them until the crash, which loses each or not.
+Invariants:
+1. Data covered by a successful `fdatasync` and `sync_dir` survives any crash, unless `rot` corrupted it.
+2. After a failed `fdatasync` the dirty pages look clean, so a second sync succeeds and writes nothing, as on Linux
+   after EIO. Reads see those pages until a crash, which may lose any of them.
 3. A failed or short write leaves a prefix of its bytes in the cache.
-4. A misdirected write reports success; its bytes are elsewhere, and its place holds what it held before, or zeros.
+4. A misdirected write reports success, but its bytes land elsewhere. The intended location keeps its old content, or
+   zeros.
 
-Driven by the simulator's machines and by tests.
+The simulator's machines use this disk, and so do tests.
 """
 
 from __future__ import annotations
@@ -31,7 +33,10 @@ FAULTS: Final = ("write", "short_write", "sync", "read", "misdirect")
 
 
 class PowerLostError(Exception):
-    """The scheduled crash hit this operation. Every later operation raises this too, until `crash()`."""
+    """Raised by a disk operation during which the simulated machine loses power.
+
+    Every later operation raises it too, until `SimDisk.crash()` restores power.
+    """
 
 
 class _Inode:
@@ -40,7 +45,7 @@ class _Inode:
     def __init__(self, content: bytes | bytearray = b"") -> None:
         self.cache = bytearray(content)
         self.medium_bytes = len(content)
-        """The file's size on the medium."""
+        """The file's durable size, as of the last sync."""
         self.dirty: dict[int, None] = {}
         """Pages to write at the next sync, in the order they were written."""
         self.lost: dict[int, None] = {}
@@ -48,7 +53,7 @@ class _Inode:
         self.unsynced_bytes = 0
         """The bytes written since the last sync."""
         self._before: dict[int, bytes] = {}
-        """The durable content of dirty and lost pages. Missing bytes are zeros."""
+        """By page number, the durable content of each page in `dirty` or `lost`. Missing bytes are zeros."""
 
     def write(self, data: bytes, offset: int) -> None:
         end = offset + len(data)
@@ -86,7 +91,7 @@ class _Inode:
         self.dirty.clear()
 
     def flip(self, offset: int, bits: int) -> None:
-        """Change a byte in the cache and, if it is there, on the medium."""
+        """Corrupt a byte by XORing it with `bits`, both in the page cache and in the durable copy, if there is one."""
         self.cache[offset] ^= bits
         page, at = divmod(offset, PAGE_BYTES)
         if offset < self.medium_bytes and (page in self.dirty or page in self.lost):
@@ -193,7 +198,10 @@ class SimFile:
 
 
 class SimDisk:
-    """One machine's directory. `fault_rate` is the probability of each kind of fault in each operation."""
+    """A simulated disk that holds one machine's files in a single directory.
+
+    `fault_rate` is the probability of each kind of I/O error in each operation.
+    """
 
     def __init__(self, rng: Random, *, capacity_bytes: int = FREE_BYTES, fault_rate: float = 0.0) -> None:
         self.rng = rng
@@ -202,7 +210,7 @@ class SimDisk:
         self.generation = 0
         self.operations = 0
         self.crash_at_operation = 0
-        """The operation (counted in `operations`) in which power is lost; 0 = none."""
+        """Power is lost during the operation that brings the `operations` counter to this value. 0 means never."""
         self.crash_in_long_sync = False
         """Whether to lose power at the next sync of more than one sector, before any of it is durable."""
         self.faults: dict[str, int] = {}
@@ -266,7 +274,7 @@ class SimDisk:
         self.faults[sort] = self.faults.get(sort, 0) + count
 
     def rot(self, name: str, offset: int, size: int = 1) -> None:
-        """Change bytes of a file, on the medium and in the cache."""
+        """Simulate bit rot: corrupt `size` bytes of a file, both in the page cache and in durable storage."""
         inode = self._entries[name]
         for at in range(offset, offset + size):
             inode.flip(at, self.rng.randrange(1, 256))
@@ -280,7 +288,10 @@ class SimDisk:
         return {name: len(inode.cache) for name, inode in self._entries.items()}
 
     def misdirect(self, target: _Inode, data: bytes, offset: int) -> None:
-        """Write `data` to a random sector of a random file. The intended file is only extended."""
+        """Simulate a misdirected write: put `data` at a random sector of a random file, instead of in `target`.
+
+        If the write would have extended `target`, that file is extended with zeros.
+        """
         names = sorted(self._entries)
         end = offset + len(data)
         self.misdirected = (next(name for name in names if self._entries[name] is target), offset, end)
@@ -349,7 +360,7 @@ class SimDisk:
         return self.fault_rate > 0 and self.rng.random() < self.fault_rate
 
     def take_ordered(self, sort: str) -> bool:
-        """Whether this operation was scheduled to fail."""
+        """Return whether `fail_next` has scheduled a fault of this kind, and if so, use up one such fault."""
         ordered = self.faults.get(sort, 0)
         if ordered:
             self.faults[sort] = ordered - 1

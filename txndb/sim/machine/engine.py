@@ -1,11 +1,12 @@
-"""A memory engine that crashes as RocksDB does: a prefix of its unsynced batches survives (rule P3).
+"""An in-memory storage engine that loses data in a crash as RocksDB does.
 
-The store outlives processes; each process opens a `CrashEngine` on it. The durable state is brought up to date lazily:
-batches are kept in a list with a mark at the last sync, and only a crash replays them into the durable engine.
+Only a prefix of the unsynced write batches survives (rule P3). An `EngineStore` stands for the data on disk and
+outlives processes, and each process opens a `CrashEngine` on it. The store keeps written batches in a list, remembers
+how many were synced, and applies them to its durable state only at a crash.
 
 Invariants:
-1. After a crash the engine holds exactly the first k batches written, synced <= k <= written; k is drawn.
-2. `flush_memtables` comes right after a sync, with no write between (rule P3); else the driver has a bug and it raises.
+1. After a crash the engine holds exactly the first k batches written, for a random k with synced <= k <= written.
+2. The caller must call `flush_memtables` right after a sync, with no write in between (rule P3). Otherwise it raises.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ class EngineStore:
         self._synced = 0
         self._open: CrashEngine | None = None
         self.after_next_sync: Callable[[], None] | None = None
-        """This is called once, when the engine has next become durable."""
+        """A callback to run once, right after the next successful sync."""
         self.fail_next_sync = False
         """Whether the next sync fails, which leaves the durability of its writes unknown (rule P1)."""
 
@@ -100,7 +101,11 @@ class EngineStore:
 
 
 class CrashEngine:
-    """An open `EngineStore` (`txndb.storage.engine.Engine`)."""
+    """One process's view of an `EngineStore`. It implements `txndb.storage.engine.Engine`.
+
+    Reads go to an ordinary engine. Writes and syncs are also recorded in the store, so that a crash can lose unsynced
+    writes.
+    """
 
     def __init__(self, store: EngineStore, engine: Engine, flush_bytes: int) -> None:
         self._store = store

@@ -1,15 +1,16 @@
-"""A simulated machine: a disk, an engine and a clock that outlive processes, and the process that runs on it.
+"""A simulated machine: a disk, a storage engine and a clock, and the node process that runs on them.
 
-`SimHost.start` boots a node as a new incarnation; `kill` ends it (the page cache survives), `power_off` ends it and
-loses unsynced writes. `SimEnvironment` implements `txndb.cluster.environment.Environment`. The node's core comes
-through a factory, so tests can put something simple in its place.
+`SimHost.start` boots a new process (an `Incarnation`). `kill` ends the process but keeps the page cache, and
+`power_off` also loses unsynced writes. `SimEnvironment` gives the process its time, disk and network, by implementing
+`txndb.cluster.environment.Environment`. The node itself (the `Core`) comes from a factory, so that tests can run
+something simpler in its place.
 
 Invariants:
-1. At most one incarnation of a host is alive.
-2. A new incarnation sees of its predecessor only what disk and engine kept.
-3. `fatal` ends the process at once; whether that was allowed is judged by `on_fatal`.
-4. A machine that lost synced data never restarts normally on what is left. Either its `damage` is set and the process
-   must refuse to start, or it is wiped.
+1. At most one process is alive on a machine.
+2. A new process inherits from the previous one only the data on the disk and in the engine.
+3. `fatal` ends the process at once. The `on_fatal` callback decides whether the error was acceptable.
+4. A machine that lost synced data never restarts normally on the remaining data. Either its `damage` is set and the
+   process must refuse to start, or the machine is wiped.
 """
 
 from __future__ import annotations
@@ -93,11 +94,15 @@ class Core(Protocol):
         """Raise if an invariant is violated in any state machine that may have changed since the last check."""
 
     async def split_at_work(self, kind: str) -> None:
-        """Split a range led here at a running transaction's key, if one appears soon. `kind` is a key of
-        `txndb.sim.machine.cuts.CUTS`."""
+        """Split a range that this node leads at a key locked by a running transaction, if one appears soon.
+
+        `kind` selects how the key is chosen, from `txndb.sim.machine.cuts.CUTS`.
+        """
 
     def handed(self) -> dict[int, int]:
-        """Return the term of each range that was handed over to this node and that it does not serve yet."""
+        """Return, by range id, the Raft term of each lease transfer that this node has received but not yet
+        taken up.
+        """
 
     def commits(self) -> dict[int, int]:
         """Return the Raft commit index of each range held here."""
@@ -118,17 +123,20 @@ class Core(Protocol):
         """The ranges whose lease this node holds at this instant, by its own clock."""
 
     def applied(self, after: dict[int, int]) -> dict[int, list[tuple[int, int]]]:
-        """Return, for each range held here, (index, term) of the entries applied above `after`. Reads no disk."""
+        """Return the (index, term) of the applied Raft entries of each range on this node, without reading the disk.
+
+        `after` maps range ids to a log index, and only entries above that index are returned.
+        """
 
     def replica_checksums(self) -> dict[int, tuple[int, bytes]]:
         """Return (applied index, hash of the whole state) for each range with a replica here."""
 
     def pending(self) -> list[str]:
-        """Locks, transactions and waiters still held; empty when the cluster is at rest."""
+        """Describe the locks, transactions and waiting requests that remain on this node. An idle node has none."""
 
 
 class Parts(msgspec.Struct, frozen=True):
-    """The parts of simulated machines: the core under test, and their disks and storage engines."""
+    """The factories from which a simulated machine builds its node, its disk and its storage engine."""
 
     open_core: Callable[[SimEnvironment], Awaitable[Core]]
     new_disk: Callable[[Random], SimDisk] = SimDisk
@@ -136,7 +144,9 @@ class Parts(msgspec.Struct, frozen=True):
 
 
 class Machinery(msgspec.Struct, frozen=True):
-    """The state that all hosts of one world share. The defaults are ordinary settings without faults."""
+    """The network, settings and other state that all machines of one simulation share. The defaults inject
+    no faults.
+    """
 
     network: Network
     parts: Parts
@@ -153,7 +163,7 @@ class Machinery(msgspec.Struct, frozen=True):
     page_rows: int = 0
     """The most rows in a scan's page, or 0 for the default."""
     promises: Promises | None = None
-    """The watcher that checks the leaseholders' guarantees."""
+    """If set, the checker that observes every leaseholder's responses and verifies the guarantees that they give."""
     moments: Moments = msgspec.field(default_factory=Moments)
     buckets: dict[str, Bucket] = msgspec.field(default_factory=dict)
     added: list[int] = msgspec.field(default_factory=list)
@@ -168,7 +178,7 @@ class Machinery(msgspec.Struct, frozen=True):
         return self.network.trace
 
     def hosts(self) -> list[SimHost]:
-        """Create the world's machines without starting them. The first bootstraps the cluster, and the others join
+        """Create the simulated machines without starting them. The first bootstraps the cluster, and the others join
         it.
         """
         first = [address_of(1)]
@@ -189,7 +199,7 @@ WORKER_TIMES = IoOptions(latency_min_us=200, latency_mean_us=2000, slow=0.02)
 
 
 class SimEnvironment:
-    """The environment of one incarnation of a node."""
+    """The simulated clock, network, disk and randomness that one node process runs on."""
 
     def __init__(self, host: SimHost, incarnation: Incarnation, boot: int) -> None:
         shared = host.shared
@@ -265,7 +275,7 @@ class SimHost:
         self.suspect = False
         """Whether the disk holds corrupt data, which may make the node stop."""
         self.damage = ""
-        """The damage that the node must detect at its next start, which must then fail."""
+        """Describes damage to the machine's data that must make the node's next start fail. Empty if there is none."""
         self.copies = 0
         self.moves = 0
         """The number of times that the data directory was moved to another host."""
@@ -319,7 +329,7 @@ class SimHost:
         self.name_all_seeds()
 
     def name_all_seeds(self) -> None:
-        """Use all other machines as seeds, because the one that this node first joined through may be gone."""
+        """Make the node join through any other machine, because the one that it first joined through may be gone."""
         machines = [*range(1, self.shared.machines + 1), *self.shared.added]
         self.seeds = [address_of(machine) for machine in machines if machine != self.machine]
 
@@ -340,9 +350,11 @@ class SimHost:
         return copy
 
     def _judge_misdirected(self) -> None:
-        """Handle a log write that went to the wrong disk location. If the log's headers mark the intended location as
-        synced, recovery must detect the corruption. Otherwise it may be indistinguishable from a torn write, the one
-        undetectable kind of corruption (rule P6), so the machine is wiped.
+        """Decide how the machine restarts after a write to its Raft log landed at the wrong place on disk.
+
+        If the log's headers record the intended location as synced, recovery must detect the corruption, so `damage` is
+        set. Otherwise the corruption may look just like a torn write, which recovery cannot be expected to detect (rule
+        P6), so the machine is wiped.
         """
         if is_found_at_open(self.disk):
             self.damage = "with a misdirected write in its log"
@@ -440,7 +452,7 @@ class SimHost:
 
 
 async def _forwarded(incarnation: Incarnation, work: Callable[[], Awaitable[None]]) -> None:
-    """Run something as a task of a process and wait for it from outside, or for the process to die."""
+    """Run `work` as a task of a simulated process, and wait until it finishes or the process dies."""
     over = asyncio.get_running_loop().create_future()
 
     async def run() -> None:

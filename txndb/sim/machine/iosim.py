@@ -1,9 +1,10 @@
-"""A simulated I/O worker: blocking calls that take virtual time, one after the other, off the loop.
+"""A simulated I/O thread, which runs blocking calls one at a time and makes each take some virtual time.
 
-A call has its effect at a drawn instant between its start and the moment its result arrives, so a crash in between
-finds it done or not done. A stall makes the worker late; power that is lost in the middle of a call ends the process.
-Failing calls (`OSError`, `TxndbError`) fail their future; any other exception is a bug of the caller's and leaves the
-loop.
+A call takes effect at a random instant between its start and the delivery of its result, so a crash in that interval
+may or may not find it done. A stall delays the following calls. A power loss in the middle of a call ends the process.
+
+An `OSError` or `TxndbError` from a call is set on its future. Any other exception is a bug in the caller, and
+propagates out of the event loop.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class IoOptions(msgspec.Struct, frozen=True):
 
 
 class SimIo:
-    """One worker of one process (`txndb.cluster.environment.IoExecutor`)."""
+    """A simulated I/O thread of one node process. It implements `txndb.cluster.environment.IoExecutor`."""
 
     def __init__(
         self,

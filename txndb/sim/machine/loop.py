@@ -1,23 +1,23 @@
 """A deterministic asyncio event loop over virtual time, with processes that can be killed and paused.
 
-This is an `asyncio` loop without a selector. Callbacks run first in, first out; when none is ready the clock jumps
-to the next timer; timers of one instant run in the order they were made. Time is whole microseconds. Nothing here
-depends on hashes, addresses or the real clock, so one program with one seed runs the same way every time. (The
-approach is FoundationDB's simulator: Zhou et al., SIGMOD 2021, §4.)
+This is an `asyncio` loop without a selector. Callbacks run first in, first out. When none is ready, the clock jumps to
+the next timer, and timers of the same instant run in the order of their creation. Time is in whole microseconds.
+Nothing here depends on hashes, addresses or the real clock, so one program with one seed runs the same way every time.
+(The approach is that of FoundationDB's simulator: Zhou et al., SIGMOD 2021, §4.)
 
-A simulated process is an `Incarnation`. Its code runs in `contextvars` contexts that carry it, and asyncio hands the
-context on to every task, timer and future callback made there, so the loop can tell which process owns a callback.
+A simulated process is an `Incarnation`. A context variable identifies the running process, and asyncio passes the
+context on to every task, timer and future callback, so the loop can tell which process owns a callback.
 
 Invariants:
 1. Virtual time never goes back, and never moves while a callback is ready.
-2. After `Incarnation.kill` no callback, timer or task step of that incarnation runs, `finally` blocks included: its
-   tasks are kept, unfinished, in the loop's graveyard until `dispose`.
-3. Callbacks of a paused incarnation run after `resume`, in the order in which they became due.
-4. An exception that leaves a callback leaves `run_until_us` too: in a simulation it is a violation.
-5. At one instant no more than `callbacks_at_once_max` callbacks run; beyond that it is a livelock, and reported.
+2. After `Incarnation.kill`, no callback, timer or task step of that process runs, not even a `finally` block. To ensure
+   this, its unfinished tasks are kept in the loop's `graveyard` list until `dispose`.
+3. Callbacks of a paused process run after `resume`, in the order in which they became due.
+4. An exception from a callback propagates out of `run_until_us`, and so fails the simulation.
+5. At most `callbacks_at_once_max` callbacks run at one instant. More are reported as a livelock.
 
-The loop has no sockets, signals, subprocesses or threads (`call_soon_threadsafe` is `call_soon`, an executor is
-refused). Driven by `txndb.sim.world` and by tests.
+The loop has no sockets, signals, subprocesses or threads (`call_soon_threadsafe` is `call_soon`, and `run_in_executor`
+raises). `txndb.sim.world` and tests run it.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class DeadlockError(AssertionError):
 
 
 class ProcessEnded(BaseException):
-    """Unwinds the callback in which a process ended itself."""
+    """Raised when a simulated process ends itself, to unwind the running callback. The event loop catches it."""
 
 
 class Incarnation:
@@ -165,7 +165,7 @@ class VirtualLoop(base_events.BaseEventLoop):
         self._timers: list[tuple[int, int, _Handle]] = []
         self._timer_seq = 0
         self._timers_max = _TIMERS_PRUNE_MIN
-        """With more timers than this, the cancelled ones are thrown out."""
+        """When the timer heap grows beyond this size, cancelled timers are removed from it."""
         self._buried = False
         self._stop = False
 
@@ -301,7 +301,10 @@ class VirtualLoop(base_events.BaseEventLoop):
         self._closed = True
 
     def _drive(self, until_us: int | None) -> bool:
-        """Run callbacks and timers; True when stopped, False when out of work up to `until_us`."""
+        """Install this as the running event loop, and run the callbacks and timers that are due up to `until_us`.
+
+        Return True if `stop()` ended the run, or False if nothing was left to run.
+        """
         self._check_running()  # type: ignore[attr-defined]
         old_hooks = sys.get_asyncgen_hooks()
         sys.set_asyncgen_hooks(firstiter=None, finalizer=self._asyncgen_finalizer_hook)

@@ -1,24 +1,23 @@
-"""The simulated network: a `Transport` per process over virtual time, with injected faults.
+"""The simulated network, which gives each node process a `Transport` with virtual delays and injected faults.
 
-Machines are numbered; a link is an ordered pair of machines. Between two running members that know of each
-other there is one connection. Two kinds of connections, drawn per seed:
+Machines are numbered, and a link is an ordered pair of machines. Two running nodes that know of each other have one
+connection, over which they send frames (lists of messages). The seed chooses one of two kinds of connection:
 
-- *stream*: frames arrive in order, as over TCP. A frame that is lost loses all that follow it in its direction, and the
-  connection breaks, which each side notices on its own after a while; then members dial again.
+- *stream*: frames arrive in order, as over TCP. When a frame is lost, so are all later ones in its direction, and the
+  connection breaks. Each side notices that on its own after a while, and then reconnects.
 - *datagram*: each frame is lost, duplicated or reordered independently and silently. Real connections are more
   reliable, but the protocol must not depend on that.
 
 Invariants:
-1. A frame arrives at most once on a stream, in order, and never over a connection its receiver knows to be broken.
-2. Nothing crosses a link while it is blocked, in that direction.
-3. What a process sent may arrive after its death; nothing is delivered to a dead process.
+1. On a stream, frames arrive at most once and in order, and never after the receiver has noticed a break.
+2. Nothing crosses a link while it is blocked in that direction.
+3. A process's messages may arrive after its death, but nothing is delivered to a dead process.
+4. A corrupted frame ends the connection, because it fails the real packet checksum (`txndb.cluster.wire.packets`).
+5. RPC calls and their replies use the real encoding (`txndb.cluster.wire.envelopes`), whose checksum rejects corrupted
+   ones. A Raft snapshot's header and chunks are delivered even if corrupted, and the receiver must detect that itself.
 
-4. A frame damaged on the wire ends the connection, by the checksum of the real packets (`txndb.cluster.wire.packets`).
-5. Calls and their answers travel in the real envelopes (`txndb.cluster.wire.envelopes`), whose checksum refuses damaged
-   ones; a snapshot's header and chunks reach the receiver damaged, which must detect that itself.
-
-Bandwidth is not limited (slow links multiply the delay, clogged ones hold everything back until they are
-free). Faults are applied by `txndb.sim.nemesis`; the node's core sees only `txndb.cluster.environment.Transport`.
+Bandwidth is not limited. A slow link multiplies the delay, and a clogged link holds everything back for a time.
+`txndb.sim.nemesis` injects the faults, and the node sees only `txndb.cluster.environment.Transport`.
 """
 
 from __future__ import annotations
@@ -44,13 +43,15 @@ REGIONS: Final = 3
 _CHUNK_WINDOW: Final = 4
 _SNAPSHOT_TIMEOUT_US: Final = 60_000_000
 _CALL_FAULT_FACTOR: Final = 20
-"""Calls are lost or damaged, and snapshot chunks damaged, this many times as often as frames, because frames are that
-much more frequent."""
+"""The factor by which fault rates are higher for RPC calls and snapshot chunks than for ordinary frames.
+
+Frames are far more frequent, so at the same rate calls and snapshots would hardly ever be hit.
+"""
 _CALLS_LOST_MAX: Final = 0.1
 """The highest share of lost calls. A joining node needs several calls in a row to succeed."""
 _GARBAGE_BYTES_MAX: Final = 64
 _LATE_US: Final = 500_000
-"""A delay that no frame reaches on a healed network."""
+"""A message in flight that is due later than this must have been delayed by a fault. See `Network.heal`."""
 
 
 class NetworkOptions(msgspec.Struct, frozen=True):
@@ -68,7 +69,9 @@ class NetworkOptions(msgspec.Struct, frozen=True):
     """How long a side takes to notice a connection that died silently."""
     redial_us: int = 200_000
     corrupt: float = 0.0
-    """Share of frames that the wire damages; calls and snapshots have a larger one (`_CALL_FAULT_FACTOR`)."""
+    """The share of frames corrupted in transit. For RPC calls and snapshots, it is multiplied by
+    `_CALL_FAULT_FACTOR`.
+    """
     regions_us: tuple[tuple[int, ...], ...] = ()
     """The extra one-way delay between each pair of regions (`region_of`). It is empty in a world without regions."""
 
@@ -83,7 +86,7 @@ def region_of(machine: int) -> int:
 
 
 class _Connection:
-    """One connection between two incarnations' transports. `lost` holds the directions that lost a frame."""
+    """A connection between two node processes. `lost` records, for each direction, whether a frame was lost."""
 
     __slots__ = ("broken", "ends", "last_us", "lost", "since_us")
 
@@ -99,7 +102,10 @@ class _Connection:
 
 
 class Network:
-    """The links and listeners of one simulation. `canaries` names the rules that are switched off."""
+    """The simulated network between all machines, with methods that block, slow down and repair its links.
+
+    `canaries` names the deliberately injected bugs. With "frames-unchecked", corrupted frames may pass their checksum.
+    """
 
     def __init__(
         self,
@@ -182,7 +188,7 @@ class Network:
     # --- wires ----------------------------------------------------------------------------------------------------
 
     def delay_us(self, source: int, target: int) -> int:
-        """Draw one frame's time on the wire."""
+        """Return a random transit time for one message from machine `source` to machine `target`."""
         options = self.options
         rng = self.rng
         mean = options.latency_mean_us
@@ -220,7 +226,7 @@ class Network:
             self.loop.call_at_us(when, end.notice_broken, connection, context=end.incarnation.context)
 
     def carry(self, connection: _Connection, sender: SimTransport, payload: bytes) -> None:
-        """Put one frame on the wire."""
+        """Send one frame over a connection, subject to random delay, loss, duplication and corruption."""
         if connection.broken:
             return
         options = self.options
@@ -275,7 +281,10 @@ class Network:
         self.later(delay, lambda: self.break_connection(connection, abrupt=True))
 
     def wire(self, message: bytes, what: str) -> bytes:
-        """Return a message of a call or a snapshot as it arrives, possibly corrupted."""
+        """Return the bytes of an RPC call, a reply or a snapshot chunk, sometimes corrupted as if in transit.
+
+        `what` names the kind of message, for the fault counters.
+        """
         share = min(1.0, self.options.corrupt * _CALL_FAULT_FACTOR)
         if not share or self.rng.random() >= share:
             return message
@@ -448,7 +457,7 @@ class SimTransport:
             self.network.loop.call_at_us(when, self._dial, peer, context=self.incarnation.context)
 
     def _dial(self, peer: NodeId) -> None:
-        """Try to connect, and retry for as long as this process lives (runs as this process)."""
+        """Connect to `peer`, and schedule another try if it is unreachable. This runs in this process's context."""
         network = self.network
         if peer in self.peers or peer not in self.addresses:
             return
@@ -552,7 +561,7 @@ class SimTransport:
     def accept_snapshot(
         self, sender: SimTransport, header: bytes, stream: SnapshotStream, answer: asyncio.Future[bytes]
     ) -> None:
-        """Begin to receive a snapshot (called from the sender's side, runs as this process from then on)."""
+        """Start this process's handler for an incoming Raft snapshot. The sender's transport calls this."""
         assert self.receiver is not None
         self.serve(sender, self.receiver.on_snapshot(sender.node, header, stream), answer, "snapshot")
 

@@ -1,4 +1,4 @@
-"""The real node as the core of a simulated machine."""
+"""Runs the real database node on a simulated machine, and lets the simulator inspect and control it."""
 
 from __future__ import annotations
 
@@ -175,8 +175,11 @@ class NodeCore:
 
 
 async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
-    """Recover the machine's node with the world's options. Unless `real_periods` is set, garbage is collected early and
-    often, so that this races with everything."""
+    """Open the node on a simulated machine, recovering its data, with the simulation's options.
+
+    Unless `real_periods` is set, garbage collection runs every second and retention times are only a few seconds, so
+    that garbage collection races with the workload.
+    """
     shared = env.host.shared
     new_replica: Callable[..., Replica] = Replica
     if shared.promises is not None:

@@ -1,10 +1,11 @@
-"""Corruption of Raft log files that opening must detect, and how to predict that (rule P6).
+"""Corrupts simulated Raft log files, and predicts whether recovery must detect the corruption (rule P6).
 
-Everything before the highest position attested on a disk is known to be synced. If any byte of it above the floor has
-changed, the node must stop at open and modify nothing. Later corruption may be mistaken for a torn write, which is a
-documented limit, so a machine with only that damage is replaced instead of restarted.
+Each flush header records a position up to which the log is known to be synced (attested). If any byte between the
+oldest needed segment and the highest attested position has changed, the node must refuse to start and modify nothing.
+Corruption after that position may be mistaken for a torn write, which is a documented limit, so the simulator replaces
+such a machine instead of restarting it.
 
-This module reads the files with the functions of `txndb.storage.raftlog.format`, and makes no checks itself.
+This module parses the files with the functions of `txndb.storage.raftlog.format`, and makes no checks itself.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Attested(msgspec.Struct, frozen=True):
     floor: int
     end: Position
     spans: tuple[tuple[str, int, int], ...]
-    """(file, start, end) of the bytes that opening must verify."""
+    """The byte ranges, as (file name, start, end), in which recovery must detect any corruption."""
 
 
 def attested(disk: SimDisk) -> Attested | None:
@@ -72,7 +73,10 @@ def holds_records(disk: SimDisk) -> bool:
 
 
 def damage(disk: SimDisk, rng: Random) -> str:
-    """Corrupt a few bytes that opening must verify. Return their location, or "" if there are no such bytes."""
+    """Corrupt a few bytes in the part of the Raft log that is recorded as synced, where recovery must notice it.
+
+    Return a description of their location, or "" if the log has no such part yet.
+    """
     known = attested(disk)
     if known is None:
         return ""
@@ -84,8 +88,9 @@ def damage(disk: SimDisk, rng: Random) -> str:
 
 
 def is_found_at_open(disk: SimDisk) -> bool:
-    """Return whether recovery must detect the misdirected write, because it is missing from a part of the log that
-    the headers record as synced.
+    """Return whether recovery must detect the disk's misdirected write (one that landed at the wrong place), if any.
+
+    It must if the write was meant for a part of the Raft log that the log's headers record as synced.
     """
     if disk.misdirected is None:
         return False

@@ -1,11 +1,11 @@
-"""The nemesis: applies the seed's faults to the world, and later undoes them.
+"""The nemesis, which injects the faults that the seed chooses into the simulated cluster, and later undoes them.
 
-Every fault is a function that does its damage, waits, and repairs it. Faults overlap, since each runs as a task of
-its own, and each has a random stream of its own, so that leaving one out changes no other. Afterwards `heal` repairs
-everything except permanently lost machines.
+Each fault is a function that does its damage, waits, and repairs it. Each runs as a separate task, so faults overlap.
+Each also has its own random generator, so leaving one fault out does not change the choices of the others. At the end,
+`heal` repairs everything except permanently lost machines.
 
-`scene` gives faults access to the world; `processes`, `links`, `elections`, `disks` and `clocks` hold the faults, by
-subject.
+A fault reaches the machines and the network through a `Scene`. The faults are grouped by subject in the modules
+`processes`, `links`, `elections`, `disks` and `clocks`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ FAULTS: Final[dict[str, Callable[[Scene], Awaitable[None]]]] = {
 
 
 class Nemesis:
-    """Drives faults until stopped."""
+    """Injects the faults of a schedule into the simulated cluster, and repairs them at the end of the run."""
 
     def __init__(self, scene: Scene, schedule: Schedule) -> None:
         self._scene = scene

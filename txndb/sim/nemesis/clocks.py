@@ -10,9 +10,7 @@ from txndb.sim.nemesis.scene import Scene
 
 _JUMP_MAX_US: Final = 5_000_000
 _LASTS_MIN_US: Final = 2_000_000
-"""The minimum mean duration of a clock fault, so that clients run into it. A slow clock does more harm than a fast
-one.
-"""
+"""The minimum mean duration of a clock fault, which is long enough for clients to be affected by it."""
 
 
 async def clock_step(scene: Scene) -> None:
@@ -23,7 +21,10 @@ async def clock_step(scene: Scene) -> None:
 
 
 async def clock_unsure(scene: Scene) -> None:
-    """Make a clock report an error above the bound, and then really go wrong. The node must stop serving (rule T1)."""
+    """Make a clock report that its error may exceed the cluster's bound, and then give it such an error.
+
+    The node must stop serving (rule T1).
+    """
     host = scene.busiest() if scene.rng.random() < 0.5 else scene.any_host()
     if host.clock.beyond or not host.ready:
         return  # the cluster would raise its error bound for a joining node

@@ -1,7 +1,8 @@
 """Disk faults: stalls, I/O errors, full disks and corruption.
 
-Torn and lost writes come with every power loss (`txndb.sim.machine.disk`). Damage to synced bytes is done to one
-machine of a run only (`Scene.victim`): its node must find it and stop; the machine is then replaced or lost.
+Torn and lost writes need no fault of their own, since every power loss can cause them (`txndb.sim.machine.disk`).
+Synced data is corrupted on only one machine per run (`Scene.victim`). Its node must detect the corruption and stop, and
+the machine is then replaced or lost for good.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ async def write_error(scene: Scene) -> None:
 
 
 async def read_error(scene: Scene) -> None:
-    """Make the next read fail, at a restart or when an old entry is needed."""
+    """Make a disk's next read fail. Half of the time, also restart the node, so that recovery hits the error."""
     host = scene.any_host()
     scene.note(f"n{host.machine} next read fails")
     host.disk.fail_next("read")

@@ -1,5 +1,8 @@
-"""Faults aimed at elections: leaders that fall silent once elected, voters that restart right after voting, and failed
-handovers. Random faults hardly ever hit the few hundred microseconds in which these matter."""
+"""Faults that are timed to hit Raft elections and lease transfers.
+
+They drop the messages of newly elected leaders, restart voters right after they vote, and interrupt lease transfers.
+Randomly timed faults hardly ever hit the few hundred microseconds in which these events matter.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ _LOOKS_US: Final = 3_000_000
 _TRANSFER_US: Final = 200_000
 _REIGNS_MAX: Final = 8
 _CATCH_UP_S: Final = 0.5
-"""The time allowed for a silenced node to reconnect and catch up, and for the leader to serve some reads."""
+"""The time that a node gets to catch up once its messages are unblocked, and the leader to serve some reads."""
 _COMMIT_LOOKS_MAX: Final = 2_000
 
 
@@ -42,8 +45,10 @@ async def short_reigns(scene: Scene) -> None:
 
 
 async def first_commit(scene: Scene) -> None:
-    """Reproduce the Raft paper's Figure 8: silence two leaders of a range at their elections, and a third at its
-    first commit. The next leader must have the third leader's committed entries.
+    """Reproduce Figure 8 of the Raft paper, by dropping all messages from three successive leaders of a range.
+
+    The first two are cut off as soon as they are elected, and the third at its first commit. The next leader must have
+    the third leader's committed entries.
     """
     range_id = _any_range(scene)
     silent: list[Link] = []
@@ -65,8 +70,10 @@ async def first_commit(scene: Scene) -> None:
 
 
 async def voters_restart(scene: Scene) -> None:
-    """Silence a leader, and then its successor as soon as it is elected. Kill and at once restart every node that may
-    have voted for the successor.
+    """Restart nodes right after an election, to test that they remember their votes.
+
+    This drops all messages from a range's leader, and then from its successor as soon as that is elected. All nodes but
+    the successor are then killed and restarted at once.
     """
     range_id = _any_range(scene)
     first = await _next_leader(scene, range_id, 0)
@@ -96,8 +103,12 @@ async def voters_restart(scene: Scene) -> None:
 
 
 async def lost_handover(scene: Scene) -> None:
-    """Silence the target of a handover, so that another replica leads first. Then let the target catch up, and silence
-    one leader after another until it is elected. It then has a stale handover, which it must ignore (rule L4)."""
+    """Interrupt a lease transfer, and make its target the leader only in a later term.
+
+    The target's messages are dropped, so that another replica is elected first. Then the target catches up, and one
+    leader after another is cut off until the target is elected. It still has the lock table that came with the
+    transfer, which is stale by then, and which it must ignore (rule L4).
+    """
     found = await _next_transferee(scene)
     if found is None:
         return
@@ -128,7 +139,10 @@ def _looks(scene: Scene) -> PollSchedule:
 
 
 async def _next_transferee(scene: Scene) -> tuple[SimHost, int, int] | None:
-    """Trigger lease transfers, and return (machine, range, term) of a replica that was just told to lead."""
+    """Trigger lease transfers until a replica has just received one, and return its (machine, range id, term).
+
+    Return None on timeout.
+    """
     looks = _looks(scene)
     transfer_us = 0
     while not looks.are_over():
@@ -146,7 +160,7 @@ async def _next_transferee(scene: Scene) -> tuple[SimHost, int, int] | None:
 
 
 def _silence(scene: Scene, host: SimHost, range_id: int, term: int, before: list[Link]) -> list[Link]:
-    """Drop a leader's messages and unblock the node that was silenced before. Return the links that are now blocked."""
+    """Block all messages from the leader `host`, and unblock the links in `before`. Return the newly blocked links."""
     scene.note(f"n{host.machine}, leader of range {range_id} in term {term}, is silenced")
     silent = _from(scene, host)
     scene.network.block(silent)

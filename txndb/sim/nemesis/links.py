@@ -1,4 +1,4 @@
-"""Faults of the network: partitions of every shape, slow and clogged links, damage, broken connections."""
+"""Network faults: various partitions, slow and stalled links, corrupted messages and broken connections."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from txndb.sim.nemesis.scene import Scene
 from txndb.sim.options import NODES_MIN
 
 _DAMAGED: Final = 0.01
-"""The share of frames corrupted during this fault. The share of calls and snapshots is many times higher."""
+"""The share of frames that the `corrupt` fault damages. For RPC calls and snapshots it is many times higher."""
 
 
 async def _block(scene: Scene, what: str, links: list[Link]) -> None:

@@ -14,7 +14,7 @@ from txndb.sim.nemesis.scene import Scene
 _LOOK_S: Final = 0.005
 _LOOKS_MAX: Final = 600
 _INSTALL_US: Final = 10_000_000
-"""How long to wait for a snapshot."""
+"""How long the `power_in_install` fault waits for some node to receive a Raft snapshot."""
 _INSTALL_OPERATIONS: Final = 4
 """The approximate number of log disk operations between a snapshot's arrival and its installation."""
 
@@ -36,7 +36,10 @@ async def _killed(scene: Scene, host: SimHost) -> None:
 
 
 async def moved(scene: Scene) -> None:
-    """Restart a node on another host. It must not use the new clock until the error bound covers it (rule T1)."""
+    """Kill a node and restart it on another host, which has a different clock.
+
+    The node must not use the new clock until the cluster's clock error bound covers it (rule T1).
+    """
     host = scene.any_host()
     host.kill()
     await scene.lasts()
@@ -107,8 +110,10 @@ async def region_down(scene: Scene) -> None:
 
 
 async def power_in_io(scene: Scene) -> None:
-    """Cut the power during one of the next disk operations, or during a leader's slow flush of entries that its
-    followers already have (B5).
+    """Cut a machine's power in the middle of one of its next disk operations, and restart it later.
+
+    Half of the time, this first stalls a leader's disk, so that the leader loses log entries that it has already sent
+    to its followers (rule B5).
     """
     host = scene.busiest()
     if host.env is not None and scene.rng.random() < 0.5:
@@ -121,8 +126,10 @@ async def power_in_io(scene: Scene) -> None:
 async def _power_lost_within(
     scene: Scene, host: SimHost, operations: int, *, after_sync: bool = False
 ) -> None:
-    """Lose power during one of the next `operations` operations of the log's disk. With `after_sync`, they are counted
-    from the engine's next sync."""
+    """Cut the power during one of the next `operations` operations on the Raft log's disk, and restart later.
+
+    With `after_sync`, the count starts at the storage engine's next sync.
+    """
     count = 1 + scene.rng.randrange(operations)
 
     def arm() -> None:
@@ -179,7 +186,7 @@ async def _power_lost_at_next_install(scene: Scene) -> None:
 
 
 async def lose(scene: Scene) -> None:
-    """Destroy a machine. It never returns, or comes back empty, and then only under a new node id (rule P7)."""
+    """Destroy a machine's data. The machine stays gone, or returns empty and must join with a new node id (rule P7)."""
     host = scene.victim()
     host.power_off()
     scene.note(f"n{host.machine} is lost with all its data")
@@ -210,10 +217,10 @@ async def half_lost(scene: Scene) -> None:
 
 
 async def clone(scene: Scene) -> None:
-    """An old copy of a data directory is started beside the node it was taken from: it must be refused (rule P7).
+    """Copy a node's data directory, and later start the copy while the original runs. It must be refused (rule P7).
 
-    The original may have been restarted in between. While the original is down or paused the copy cannot be detected,
-    so the copy is then removed.
+    The original may be restarted in between. The cluster can detect the copy only while the original responds, so the
+    copy is killed if the original goes down or is paused.
     """
     host = scene.any_host()
     if not host.ready or host.may_lose_data or host.copies:

@@ -1,7 +1,7 @@
-"""The context of a fault: the machines, the network, the options, the trace, and the fault's own random stream.
+"""`Scene`, the context that each fault receives: the machines, network, options, trace and a random generator.
 
-Invariant: at most one machine of a run loses synced data, because a second one could take the quorum of a range that
-is not repaired yet. `victim` hands that machine out, once.
+Invariant: at most one machine per run loses synced data, because a second loss could destroy the quorum of a range that
+is not repaired yet. `Scene.victim` chooses that machine, and may be called only once.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from txndb.sim.trace import Trace
 
 
 class Scene:
-    """One fault's view of the world."""
+    """Gives one fault access to the simulated machines and network, with helpers to pick targets and to wait."""
 
     def __init__(
         self, loop: VirtualLoop, hosts: list[SimHost], network: Network, options: WorldOptions, rng: Random
@@ -30,7 +30,7 @@ class Scene:
         self.rng = rng
 
     def with_rng(self, rng: Random) -> Scene:
-        """Return a scene on the same world for another fault."""
+        """Return a copy of this context that uses `rng`, so that each fault has its own random generator."""
         return Scene(self.loop, self.hosts, self.network, self.options, rng)
 
     def note(self, text: str) -> None:
@@ -42,7 +42,7 @@ class Scene:
         await asyncio.sleep((0.1 + 1.8 * self.rng.random()) * mean_us / 1e6)
 
     async def lasts(self) -> None:
-        """Wait for the duration of a fault in this run."""
+        """Sleep for as long as a fault should last: a random time around the run's `fault_lasts_us`."""
         await self.wait(self.options.fault_lasts_us)
 
     def any_host(self) -> SimHost:

@@ -22,7 +22,10 @@ _GATEWAYS_TRIED: Final = 10
 
 
 class BackupActor:
-    """Each action takes one backup chain and restores one copy of the database, through random gateways."""
+    """Tests backup and restore: each `act` backs up the database, restores it under a new name, and compares.
+
+    It takes a full backup and some incremental ones, and sends each statement through a random gateway.
+    """
 
     def __init__(self, hosts: list[SimHost], trace: Trace, problem: Callable[[str], None]) -> None:
         self._hosts = hosts
@@ -30,7 +33,11 @@ class BackupActor:
         self._problem = problem
         self._acts = 0
         self._taken: tuple[str, str, dict[str, list[Any]]] | None = None
-        """The last backup chain not yet compared: its location, a timestamp that it covers, and the tables then."""
+        """The latest backup whose restore has not been checked yet, if any.
+
+        It holds the backup's location, an AS OF SYSTEM TIME clause that the backup covers, and each table's rows at
+        that time.
+        """
 
     async def act(self, rng: Random) -> None:
         self._acts += 1
@@ -58,7 +65,7 @@ class BackupActor:
         self._taken = None
 
     async def check(self) -> None:
-        """Restore and compare, on the idle cluster, a backup whose restore the faults prevented."""
+        """Restore and verify the last backup once the cluster is healed, if faults prevented that during the run."""
         try:
             if self._taken is not None:
                 await self._compare(Random(0), "copy_at_rest", *self._taken)

@@ -29,7 +29,7 @@ PIN_S: Final = 2.0
 
 
 class Churn:
-    """Runs churn actions until cancelled. `add_host` adds a machine to the world."""
+    """Makes random changes to the cluster's nodes and ranges until cancelled. `add_host` adds a simulated machine."""
 
     def __init__(
         self, hosts: list[SimHost], schedule: Schedule, trace: Trace, add_host: Callable[[], None]
@@ -75,7 +75,7 @@ async def move(node: Node, rng: Random) -> None:
 
 
 async def merge(node: Node, rng: Random) -> None:
-    """Make an existing range boundary mergeable, or split at a new mergeable one."""
+    """Provoke a range merge: allow an existing range boundary to be merged away, or split at a new one that may be."""
     ranges = node.cache.descriptors()
     fixed = [one.start for one in ranges if one.start and not one.mergeable]
     if fixed and rng.random() < 0.5:

@@ -1,12 +1,14 @@
-"""Loads batches of rows with COPY, announces them with NOTIFY, and reads them with bounded staleness.
+"""Tests COPY, NOTIFY and bounded-staleness reads, alongside any workload and in a separate schema.
 
-This runs beside any workload, in a schema of its own. A load may be refused for a bad line, or rolled back.
+It loads numbered batches of rows with COPY, announces them with NOTIFY, and reads them back. Some loads contain a bad
+line and are refused, and some are rolled back.
 
 Invariants:
-1. Every read shows a batch whole or not at all. An acknowledged batch is there in the end, and a refused one never.
-2. A read with bounded staleness shows every batch that was acknowledged longer ago than its bound allows.
-3. A listener is notified of a batch at most once, and only if it was committed. It is notified of an acknowledged
-   batch if neither its process nor the sender's has died, and the sender's node existed when it began to listen.
+1. Every read shows a batch whole or not at all. An acknowledged batch exists at the end, and a refused one never does.
+2. A read with bounded staleness shows every batch that was acknowledged longer ago than the staleness bound.
+3. A listener is notified of a batch at most once, and only if it was committed. The notification of an acknowledged
+   batch must arrive if neither the listener's nor the sender's process has died, and the sender's node was already in
+   the cluster when the listener ran LISTEN.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ class _Acknowledged(NamedTuple):
 
 
 class Feed:
-    """The operator actions `copy` and `stale_read`."""
+    """Loads batches of rows with COPY and NOTIFY, reads them with bounded staleness, and checks the results."""
 
     def __init__(
         self, hosts: list[SimHost], options: WorldOptions, trace: Trace, problem: Callable[[str], None]
@@ -63,7 +65,7 @@ class Feed:
         self._listeners: list[tuple[SimConnection, list[Any]]] = []
 
     async def set_up(self, client: Client) -> None:
-        """Create the table, and listen at every node."""
+        """Create the table, and open a connection to every node that runs LISTEN."""
         await client.single("CREATE SCHEMA feed")
         await client.single("CREATE TABLE feed.rows (part INT, batch INT, PRIMARY KEY (part, batch))")
         await client.single(f"ALTER TABLE feed.rows SPLIT AT VALUES ({ROWS // 2})")
@@ -74,7 +76,7 @@ class Feed:
             self._listeners.append((connection, await connection.run(_listen)))
 
     async def copy(self, rng: Random) -> None:
-        """Load one batch."""
+        """Load one batch of rows with COPY through a random node, and record whether it was committed or refused."""
         self._batches += 1
         batch = self._batches
         host = rng.choice(self._hosts)

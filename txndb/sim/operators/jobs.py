@@ -1,7 +1,8 @@
-"""Jobs whose node fails in the middle: backups, restores and index builds must still end, with the right result.
+"""Tests that background jobs (backups, restores, index builds) end correctly when their node fails midway.
 
-The jobs work on a database of their own. In its table `live` every update adds 1 to all rows, so a backup is consistent
-if all its rows agree. Restores read a chain of three backups in which every row changes, so a late write shows.
+The jobs work on a separate database. Every update of its table `live` adds 1 to all rows, so a backup is consistent if
+all its rows have the same value. Restores read a chain of three backups between which every row changed, so a stalled
+node that writes rows from an older backup too late leaves a wrong value.
 """
 
 from __future__ import annotations
@@ -37,7 +38,10 @@ _EXCUSED: Final = (SqlState.DISK_FULL, SqlState.LOCK_NOT_AVAILABLE)
 
 
 class _Job(msgspec.Struct):
-    """A statement that starts a job. `name` is in the job's description."""
+    """A backup, restore or index build that the test starts, and what is known about its outcome.
+
+    `name` appears in the job's description, by which the test finds the job.
+    """
 
     kind: str
     name: str
@@ -45,7 +49,10 @@ class _Job(msgspec.Struct):
     updates_before: int
     may_be_canceled: bool = False
     is_protected: bool = False
-    """Whether the job was stored soon enough for its protected timestamp: simulated nodes keep versions for 3 s."""
+    """Whether the job started quickly enough to protect its read timestamp from garbage collection.
+
+    Simulated nodes keep old versions for only 3 seconds, so a slower job may fail with "snapshot too old".
+    """
     told: str = ""
     """The final status that a client was told, if any."""
 
@@ -59,7 +66,7 @@ class _Job(msgspec.Struct):
 
 
 class JobActor:
-    """Each action starts one job, and disturbs the node that runs it."""
+    """Starts background jobs, kills or pauses the node that runs each one, and later checks their results."""
 
     def __init__(self, hosts: list[SimHost], trace: Trace, problem: Callable[[str], None]) -> None:
         self._hosts = hosts

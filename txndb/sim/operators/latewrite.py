@@ -1,9 +1,10 @@
-"""A write whose gateway is cut off, while another node adds a constraint that forbids the written value.
+"""Tests that a delayed write cannot violate a constraint that was added while its gateway was cut off.
 
-The write is bound under a valid catalog lease, and its commit is sent again and again. The DDL waits until that lease
-has expired. When the commit arrives at last, it finds its locks free, so only the end of the lease can stop it: in the
-one-phase commit (rule D1), or in the prepares if it writes to two ranges (rule M8). Whichever of the two statements
-commits first must make the other fail.
+The isolated gateway plans an INSERT under a valid catalog lease, and keeps resending its commit. Meanwhile another node
+adds a CHECK constraint that forbids the inserted value, after waiting for that lease to expire. When the commit finally
+arrives, no lock conflicts with it, so only the lease's expiry can stop it. That check is in the one-phase commit (rule
+D1), or in the prepares if the INSERT writes to two ranges (rule M8). Whichever of the two statements commits first must
+make the other fail.
 """
 
 from __future__ import annotations
@@ -23,11 +24,14 @@ _INSERT_ONE: Final = "INSERT INTO late.rows VALUES ($1, $2)"
 _INSERT_TWO: Final = "INSERT INTO late.rows VALUES ($1, $2), (-$1::int, $2)"
 _TIMEOUT_US: Final = 30_000_000
 _AWAY_MAX_S: Final = 8.0
-"""The gateway stays away until the DDL has ended, which takes an election and a lease, but for at most this long."""
+"""The longest time for which the writer's gateway is cut off.
+
+Normally it is reconnected when the DDL ends, which takes an election and the expiry of a catalog lease.
+"""
 
 
 class LateWrite:
-    """Each action races one write with one new constraint."""
+    """Races an INSERT on an isolated gateway against a new CHECK constraint that forbids it. At most one may commit."""
 
     def __init__(self, hosts: list[SimHost], trace: Trace, problem: Callable[[str], None]) -> None:
         self._hosts = hosts
@@ -42,7 +46,7 @@ class LateWrite:
         await client.single("ALTER TABLE late.rows SPLIT AT VALUES (0)")
 
     async def act(self, rng: Random) -> None:
-        """Run one race."""
+        """Isolate a gateway while it inserts a value and another node forbids that value. Report it if both succeed."""
         ready = [host for host in self._hosts if host.ready and not host.lost]
         if len(ready) < HOSTS_MIN:
             return

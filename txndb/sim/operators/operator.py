@@ -1,14 +1,16 @@
-"""The operator: random administrative actions on a running database, concurrent with the nemesis.
+"""The simulated operator, which performs random administrative actions while faults are being injected.
 
-It splits ranges at random keys, transfers leases, and restarts nodes gracefully, sometimes with a power loss right
-after the close, which must lose nothing. It adds and drops indexes and columns on any workload's tables
-(`txndb.sim.operators.schemaactor`), races two changes of one table while one gateway is away
-(`txndb.sim.operators.schemarace`) or a change with a write (`txndb.sim.operators.latewrite`), and repeats historical
-reads during garbage collection (`txndb.sim.operators.pastreader`). It loads and announces rows and reads them with
-bounded staleness (`txndb.sim.operators.feed`), and upgrades nodes of an earlier cluster version one by one. It
-hash-shards indexes (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail (`txndb.sim.operators.jobs`).
+- It splits ranges at random keys, transfers leases, and upgrades nodes of an earlier cluster version one by one.
+- It restarts nodes gracefully, sometimes with a power loss right after the shutdown, which must lose nothing.
+- It adds and drops indexes and columns on the workload's tables (`txndb.sim.operators.schemaactor`).
+- It races DDL against other DDL (`txndb.sim.operators.schemarace`) or a write (`txndb.sim.operators.latewrite`) on a
+  paused or isolated gateway.
+- It repeats historical reads during garbage collection (`txndb.sim.operators.pastreader`).
+- It exercises COPY, NOTIFY and bounded-staleness reads (`txndb.sim.operators.feed`).
+- It hash-shards indexes (`txndb.sim.operators.sharding`), and starts jobs whose nodes fail
+  (`txndb.sim.operators.jobs`).
 
-It has its own schedule, so that the nemesis draws the same faults with or without it.
+It has its own schedule, so that a seed injects the same faults with or without it.
 """
 
 from __future__ import annotations
@@ -158,7 +160,9 @@ class Operator:
             client.close()
 
     async def _split_at_work(self, kind: str, rng: Random) -> None:
-        """Split at a key that a random split would hardly hit (`txndb.sim.machine.cuts`)."""
+        """Have a random node split a range at a key that a running transaction has locked
+        (`txndb.sim.machine.cuts`).
+        """
         host = rng.choice(self._hosts)
         if (
             self._splits < SPLITS_MAX

@@ -26,7 +26,7 @@ _REPEATS: Final = 6
 
 
 class PastReader:
-    """Each action reads at one timestamp several times."""
+    """Reads a table repeatedly AS OF one past timestamp, and checks that the result never changes."""
 
     def __init__(
         self, client: Callable[[int], Client], number: int, trace: Trace, problem: Callable[[str], None]

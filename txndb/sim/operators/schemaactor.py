@@ -1,8 +1,9 @@
-"""DDL racing DML: the tables of any workload get and lose indexes, columns, triggers and views while it runs.
+"""Runs DDL concurrently with any workload: it adds and drops indexes, columns, triggers and views on its tables.
 
-Its objects have their own names (`extra_…`), apart from the workload's. Its columns come last, have defaults, and are
-invisible to queries that name their columns. The results of its statements do not matter: the test is that the history
-stays valid while plans and rows change. On the idle cluster, `check` compares the remaining indexes with their tables.
+The added objects are named `extra_…`, so they cannot clash with the workload's. Added columns come last and have
+defaults, so statements that name their columns are unaffected. The DDL may succeed or fail: the test is that the
+workload's history stays valid while plans and row formats change. At the end of the run, `check` compares the remaining
+indexes with their tables.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _OBJECTS: Final = (
     "CREATE STATISTICS extra_{n} ON ({column} IS NULL) FROM {table}",
     "DROP SCHEMA extra CASCADE",
 )
-"""DDL for other kinds of objects. It changes nothing that a workload can see."""
+"""Templates of DDL for triggers, types, views and other objects. None of it changes the workload's results."""
 _OBJECTS_SHARE: Final = 0.4
 
 

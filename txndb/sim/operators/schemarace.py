@@ -1,12 +1,12 @@
-"""Two concurrent changes of one table from two gateways, one paused or isolated. Neither change may be lost.
+"""Tests that neither of two concurrent ALTER TABLE statements is lost when one's gateway is paused or isolated.
 
-While all nodes are connected, a committing DDL wounds younger transactions and waits for older ones (rule D2). It stops
-waiting only for a node that is paused or partitioned past the end of its catalog lease. That node's own DDL, bound
-against the old catalog, then continues and must notice the change (rule D2). So must its lease, which is reacquired for
-a version other than the one that its users have (rule D3).
+While all nodes are connected, a committing DDL statement aborts younger transactions that use the old catalog, and
+waits for older ones (rule D2). It stops waiting only for a node that is unreachable past the end of its catalog lease.
+When that node returns, its own DDL is still based on the old catalog, and must notice the change (rule D2). Nor may the
+node extend its old lease, since the catalog version has changed (rule D3).
 
-It adds its own columns (`raced_…`) and never drops them. On the idle cluster, `check` requires each acknowledged column
-to exist, and no refused one.
+Each race adds two columns named `raced_…`, which are never dropped. At the end of the run, `check` requires each
+acknowledged column to exist, and no refused one.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ HOSTS_MIN: Final = 3
 _TIMEOUT_US: Final = 30_000_000
 _RETRY_S: Final = 0.02
 LEASES: Final = 2.0
-"""A gateway stays away until the other change commits, but for at most this many lease durations."""
+"""The longest time for which a gateway is paused or isolated, in catalog lease durations.
+
+It returns earlier if the competing DDL commits.
+"""
 
 
 @contextmanager
@@ -61,7 +64,7 @@ def away(host: SimHost, hosts: list[SimHost], trace: Trace, *, cut_off: bool) ->
 
 
 class SchemaRace:
-    """Each action races one pair of schema changes."""
+    """Races two ADD COLUMN statements on one table from two gateways, and checks that neither change is lost."""
 
     def __init__(self, hosts: list[SimHost], trace: Trace, problem: Callable[[str], None]) -> None:
         self._hosts = hosts
@@ -72,7 +75,9 @@ class SchemaRace:
         """Whether each (table, column) was added, or None if the outcome is unknown."""
 
     async def act(self, rng: Random) -> None:
-        """Run one race."""
+        """Begin adding a column on one gateway, and pause or isolate it while another adds one. Then commit
+        the first.
+        """
         ready = [host for host in self._hosts if host.ready and not host.lost]
         if len(ready) < HOSTS_MIN:
             return
@@ -110,7 +115,7 @@ class SchemaRace:
         return f"ALTER TABLE {table} ADD COLUMN {self._column(who)} BIGINT DEFAULT {self._acts}"
 
     async def _first(self, table: str, early: SimConnection, away_s: float) -> None:
-        """The schema change of the node that stays reachable."""
+        """Add a column through the gateway that stays reachable, giving up after `away_s` seconds."""
         try:
             async with asyncio.timeout(away_s):
                 await self._commit((table, self._column("early")), early, self._add(table, "early"))

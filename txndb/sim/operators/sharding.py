@@ -1,6 +1,7 @@
-"""Hash-sharded keys for any workload: most of its indexes get buckets, and change their number while it runs.
+"""Tests hash-sharded indexes: it shards some of any workload's indexes, and changes bucket counts during the run.
 
-A table of its own holds the numbers from 1 up, in buckets. Every ordered read of it must be without a gap (rule H2).
+It also keeps a hash-sharded table of the numbers 1, 2, 3 and so on. An ordered read of that table has to merge the
+buckets, and must return consecutive numbers (rule H2).
 """
 
 from __future__ import annotations

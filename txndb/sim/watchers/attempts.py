@@ -1,4 +1,7 @@
-"""Validates the commit state of every attempt, including those that begin and end between two checks of the node."""
+"""Checks the invariants of each transaction attempt (one try of a transaction) when it ends.
+
+The simulator's periodic checks of a node would miss attempts that begin and end between two of them.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from txndb.txn.attempt import Attempt
 
 
 class WatchedNode(Node):
-    """A node that validates each attempt when it unregisters it."""
+    """A node that checks each finished transaction attempt's invariants, and reports a violation in `validate`."""
 
     _violation: InternalError | None = None
 

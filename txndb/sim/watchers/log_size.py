@@ -1,7 +1,8 @@
-"""Checks the size of a node's Raft log against the files on its disk (rule P8).
+"""Checks that compaction keeps a node's Raft log within its size limit (rule P8).
 
-The watcher notes which segments are sealed. After the node's next compaction, those that still exist must fit into the
-limit. It counts compactions instead of seconds, because disks stall and processes are paused.
+The watcher notes all segment files except the one being written. After the node's next compaction, those that still
+exist must fit within the limit. It waits for a compaction rather than for a fixed time, because disks stall and
+processes are paused.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from txndb.errors import InternalError
 
 
 class LogSizeWatch:
-    """Watches the log of one process."""
+    """Checks that the Raft log of one node process is within its size limit after each compaction."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max

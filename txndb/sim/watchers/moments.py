@@ -1,4 +1,7 @@
-"""Events that faults wait for. Polling for them every few microseconds would cost more than the rest of a run."""
+"""Signals for events inside nodes, such as elections, that precisely timed faults wait for.
+
+Polling for these events every few microseconds would cost more than the rest of a run.
+"""
 
 from __future__ import annotations
 
@@ -37,8 +40,12 @@ class Moment:
 
 
 class PollSchedule:
-    """A polling schedule for a lasting condition. It polls at fixed intervals, but skips those in which the triggering
-    event has not occurred. A condition with another cause, such as a node's start, is seen a little later."""
+    """Paces a loop that polls for a condition, such as "the range has a new leader", for at most `longest_us`.
+
+    Polls fall on multiples of `every_us`, but are skipped until `moment` signals an event that may have made the
+    condition true. In case something else makes it true, such as a node's start, there is also a poll about every 50
+    ms.
+    """
 
     def __init__(self, moment: Moment, every_us: int, longest_us: int) -> None:
         self._moment = moment
@@ -66,14 +73,14 @@ def _now_us() -> int:
 
 
 class Moments(msgspec.Struct, frozen=True):
-    """The events of one world."""
+    """The signals by which the nodes of one simulation announce events that faults wait for."""
 
     elected: Moment = msgspec.field(default_factory=Moment)
-    """A replica has been elected, or told to take over."""
+    """Signaled when a replica is elected leader, or receives a lease transfer."""
     locked: defaultdict[str, Moment] = msgspec.field(default_factory=lambda: defaultdict(Moment))
     """By node name, the event that a leaseholder's locks or prepared transactions may have changed."""
     snapshot: Moment = msgspec.field(default_factory=Moment)
-    """All of a snapshot has arrived at a replica."""
+    """Signaled when a replica has received a complete Raft snapshot."""
 
 
 def _end(future: asyncio.Future[None]) -> None:

@@ -1,14 +1,17 @@
-"""Watches parallel commits across all machines of a running world (rule M8).
+"""Checks the parallel commit protocol (rule M8) across all machines, while the simulation runs.
 
-A client sees a broken sub-rule only if its gateway dies within one round of consensus. An observer of what every
-replica applies sees it in any commit, or in any recovery:
+In a parallel commit, a transaction is committed as soon as all its written keys are prepared, and the decision is
+recorded afterwards, in the range of one of those keys (the anchor). A client would notice a protocol bug only if its
+gateway died within one round of consensus. Watching what every replica applies reveals it in any commit or recovery.
+The checks are:
 
-1. The decision is recorded only when every listed key has been prepared, and at the highest of their bounds.
-2. No participant resolves before the decision is recorded.
-3. Unless its own gateway asked for that, an attempt is not aborted at its prepared anchor if all its keys are ever
-   prepared, whether earlier or later.
-4. A gateway settles an attempt only when true time has passed its timestamp. It answers its client at that moment, and
-   the anchor does not repeat the commit wait.
+1. The decision is recorded only when all the transaction's keys are prepared. Its timestamp is the highest of the lower
+   bounds that the prepares chose.
+2. No range resolves its prepared writes before the decision is recorded.
+3. If all of a transaction's keys are prepared at any time, even later, the anchor's range must not abort it after
+   preparing it, unless the transaction's own gateway asked for the abort.
+4. A gateway asks for the decision to be recorded ("settles" it) only after true time has passed the commit timestamp.
+   The gateway answers its client at that moment, and the anchor's range does not repeat the commit wait.
 """
 
 from __future__ import annotations
@@ -28,7 +31,7 @@ class Observed:
         self.gateway = gateway
         self.listed_keys: list[bytes] = []
         self.bounds: dict[bytes, Timestamp] = {}
-        """The prepared keys, each with the timestamp bound of its first prepare."""
+        """For each prepared key, the lower bound on the commit timestamp that its first prepare chose."""
         self.decided = self.aborted = False
 
     def is_prepared(self) -> bool:
@@ -36,15 +39,20 @@ class Observed:
 
 
 class ParallelCommits:
-    """Checks all parallel commits of one world."""
+    """Observes the requests and Raft commands of all replicas, and reports violations of the parallel
+    commit protocol.
+    """
 
     def __init__(self, problem: Callable[[str], None], is_early: Callable[[Timestamp], bool]) -> None:
-        """`is_early` tells whether a timestamp is known not to be past yet."""
+        """Report violations to `problem`. `is_early` returns whether true time has not yet passed a timestamp."""
         self._problem = problem
         self._is_early = is_early
         self._attempts: dict[bytes, Observed] = {}
         self._forced: set[tuple[bytes, int]] = set()
-        """The (attempt, node) pairs for which the node requested an abort. A request may precede the first prepare."""
+        """The (transaction attempt id, node) pairs for which the node has demanded an abort.
+
+        They are kept separately because such a request may arrive before the transaction's first prepare.
+        """
 
     def on_request(self, sender: int, request: api.Request) -> None:
         """Record a request from node `sender` if it forces an abort."""
@@ -52,8 +60,10 @@ class ParallelCommits:
             self._forced.add((request.attempt, sender))
 
     def on_proposal(self, name: str, command: Command) -> None:
-        """Check that a proposed command neither resolves an undecided commit nor settles one before its timestamp has
-        passed.
+        """Check a command that a replica on node `name` proposes to Raft.
+
+        It must not resolve the writes of a parallel commit whose decision is unrecorded, nor record a decision whose
+        timestamp is still in the future.
         """
         if isinstance(command, PrepareCommand) and command.parallel:
             self._attempts.setdefault(command.txn.attempt, Observed(command.txn.gateway))

@@ -17,7 +17,11 @@ from txndb.ranges.replica import Replica
 
 
 def judge_change(raft: Raft, before: Config) -> Iterator[str]:
-    """Check the configuration that a leader has just proposed (G4, G10)."""
+    """Yield the problems with the Raft configuration that a leader has just proposed in place of `before`.
+
+    A new voter must already have log entries (rule G4), and the change must not take the number of voters below the
+    replication factor (rule G10).
+    """
     voters = raft.config.voters
     for peer in raft.status().peers if raft.config.outgoing else ():
         if peer.replica in voters and peer.replica not in before.voters and not peer.match:
@@ -27,7 +31,7 @@ def judge_change(raft: Raft, before: Config) -> Iterator[str]:
 
 
 def judge_commit(raft: Raft, entries: Sequence[Entry]) -> Iterator[str]:
-    """Check that a joint configuration that its leader applies has reached a majority of the old voters (rule G1)."""
+    """Yield a problem if a leader applies a joint configuration that a majority of the old voters lacks (rule G1)."""
     for entry in entries if raft.config.outgoing and raft.role is Role.LEADER else ():
         if entry.kind == KIND_CONFIG and entry.term == raft.term and Config.decode(entry.data) == raft.config:
             holders = {raft.id, *(peer.replica for peer in raft.status().peers if peer.match >= entry.index)}
@@ -36,13 +40,19 @@ def judge_commit(raft: Raft, entries: Sequence[Entry]) -> Iterator[str]:
 
 
 class ClosedReads:
-    """Checks that reads at a replica's closed timestamp never change, on keys with prepared transactions (G15)."""
+    """Checks that the result of a follower read at a replica's closed timestamp never changes (rule G15).
+
+    It samples the keys of prepared transactions, since those may still commit at or below the closed timestamp.
+    """
 
     def __init__(self) -> None:
         self._answers: list[tuple[api.SnapshotGet, api.Response]] = []
 
     def judge(self, replica: Replica) -> Iterator[str]:
-        """Check the earlier answers after entries were applied, and record new ones."""
+        """Repeat the previous call's reads and yield a problem for each changed result. Then take new samples.
+
+        Call this after the replica has applied entries.
+        """
         for request, answer in self._answers:
             if replica.read_closed(request) not in (None, answer):
                 yield f"applied a write at or below its closed timestamp {request.at}"
@@ -55,7 +65,11 @@ class ClosedReads:
 
 
 def misplaced(nodes: list[Node], *, repairs: bool) -> str:
-    """Describe any replica placement work left. With `repairs`, lost replicas must have been replaced."""
+    """Describe a way in which replica placement has not settled, or return "" if it has.
+
+    The ranges must cover each key once, and be held by exactly the nodes that their descriptors list. With `repairs`,
+    lost replicas must also have been replaced, and decommissioning must have finished.
+    """
     ranges = sorted({one for node in nodes for one in node.store.descriptors()}, key=lambda one: one.start)
     if not cover_all(ranges):
         return f"the ranges held do not cover each key once: {[(one.range_id, one.generation) for one in ranges]}"
@@ -95,7 +109,7 @@ def false_suspicion(nodes: list[Node]) -> str:
 
 
 def shared_machine(node: Node) -> str:
-    """Describe a range that this node leads and that has two voters on one machine (G16)."""
+    """Describe a range that this node leads and that has two voters on one machine, or return "" (rule G16)."""
     for replica in node.store.leaders():
         voters = [node.membership.members.get(node_of(voter)) for voter in replica.raft.config.voters]
         known = [member for member in voters if member is not None]

@@ -1,23 +1,24 @@
-"""The guarantees ("promises") of leaseholders, checked across all machines of a running world.
+"""Checks the guarantees ("promises") that leaseholders give, across all machines of a running simulation.
 
-Clients see a stale read or a rewritten past only when three or four things coincide. An observer of every leaseholder's
-answers sees the cause at once: an answer from a deposed leader, a new leader that may write below what an old one has
-returned, or a bound below a read. So each replica of a simulated node is a `WatchedReplica`, which reports its
-leaseholder's actions to the world's `Promises`.
+A client notices a stale read or a changed past only when three or four events coincide. Watching every leaseholder's
+answers reveals the cause at once, such as an answer from a deposed leader, or a write below an earlier read. So each
+simulated replica is a `WatchedReplica`, which reports its leaseholder's actions to one shared `Promises`.
 
-The promises for each range:
+Below, `read_ts` is the highest timestamp at which a range has been read, and `earliest` and `latest` are a node's clock
+minus and plus the error bound. The promises for each range are:
 
-1. Answers to reads come in order of terms: none is fixed in a term after one of a later term (rules L2, L3, L4).
-2. `read_ts` never falls, across leader changes and splits: no read or commit is below an earlier read (rules L1, L4,
-   R1). This is the promise that clocks beyond the error bound break (rule T5).
-3. A bound that is proposed lies above all that was read (promise 2) and above all that has applied here (rules M3, T5).
-4. No timestamp is used that lies above the leaseholder's own `latest` (rule T2).
+1. No read is answered in a Raft term after a read was answered in a later term (rules L2, L3, L4).
+2. `read_ts` never decreases, even across leader changes and splits, so nothing commits below an earlier read (rules L1,
+   L4, R1). Clocks that exceed the error bound can break this promise (rule T5).
+3. A proposed commit timestamp, or a prepare's lower bound on it, is above all reads of the range (promise 2) and all
+   writes that it has applied (rules M3, T5).
+4. A leaseholder uses no timestamp above its own `latest` (rule T2).
 5. A read or validation raises `read_ts` to at least its timestamp (rules S1, M4).
-6. The right half of a split knows of every version it has: its `max_applied_ts` is that of the left (rule T4).
+6. The right half of a split inherits `max_applied_ts`, the highest timestamp applied in the original range (rule T4).
 7. A read is answered only while true time lies between the leaseholder's `earliest` and `latest` (rule T1).
 8. A commit is reported only when true time has passed its timestamp (rules T1, T3).
 
-The watcher has no effect on a run.
+These checks only observe, and have no effect on a run.
 """
 
 from __future__ import annotations
@@ -48,7 +49,10 @@ from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
 
 
 class Promises:
-    """Checks the leaseholders' guarantees in one world, across restarts and leader changes."""
+    """Checks that leaseholders order their reads and commits correctly, across restarts and leader changes.
+
+    The module docstring lists the guarantees that are checked.
+    """
 
     def __init__(
         self, problem: Callable[[str], None], true_us: Callable[[], int], *, clocks_hold: bool
@@ -87,8 +91,9 @@ class Promises:
             self._read_ts[range_id] = read
 
     def on_serving(self, name: str, holder: Leaseholder) -> None:
-        """Check that a serving leaseholder's `read_ts` covers all earlier reads. A leader that is deposed but does
-        not know it yet commits nothing, because its successor was elected without it.
+        """Check that a serving leaseholder's `read_ts` is at least the timestamp of every earlier read of the range.
+
+        A leader from an older term is exempt. It has been deposed without knowing it, and cannot commit anything.
         """
         if holder.term >= self._terms.get(holder.state.range_id, (0, ""))[0]:
             self._keeps_read_ts(name, holder)
@@ -102,7 +107,9 @@ class Promises:
         return self._clocks_hold and make_timestamp(self._true_us()) <= at
 
     def on_bound(self, name: str, holder: Leaseholder, bound: Timestamp) -> None:
-        """Check that a proposed timestamp bound is above all reads and applied writes of the range."""
+        """Check that a proposed commit timestamp, or lower bound on one, is above the range's reads and
+        applied writes.
+        """
         self.on_serving(name, holder)
         highest = max(holder.read_ts, holder.state.max_applied_ts)
         if bound <= highest:
@@ -112,7 +119,7 @@ class Promises:
             )
 
     def on_use(self, name: str, holder: Leaseholder, at: Timestamp) -> None:
-        """Check that a leaseholder uses no timestamp above its clock's `latest`."""
+        """Check that a leaseholder uses no timestamp above its clock's reading plus the error bound (rule T2)."""
         if at > holder.clock.latest():
             self._problem(
                 f"promises: {name} uses timestamp {at} in range {holder.state.range_id}, above its clock's latest "
@@ -131,8 +138,9 @@ class Promises:
     def on_split(
         self, name: str, left: RangeId, right: RangeId, known: Timestamp, applied: Timestamp
     ) -> None:
-        """Check that the new right-hand range's `max_applied_ts` (`applied`) is at least the value that the original
-        range had before the split (`known`). This is promise 6.
+        """Check that the right half of a split inherits the highest timestamp applied in the original range (rule T4).
+
+        `known` is the original range's `max_applied_ts` before the split, and `applied` is the new range's.
         """
         if applied < known:
             self._problem(
@@ -174,10 +182,11 @@ class WatchedOutbox(list[Output]):
 
 
 class WatchedReplica(Replica):
-    """A replica that reports its leaseholder's promises and signals the events that faults wait for.
+    """A replica that reports its leaseholder's actions to `Promises`, and signals the events that faults wait for.
 
-    It validates itself only if it may have changed: any change first accesses its Raft machine or its leaseholder.
-    Validating all replicas after every event would take a sixth of a run.
+    `validate` skips the invariant checks unless the replica may have changed, because checking all replicas after every
+    event would take a sixth of a run. Any change first accesses the `raft` or `leaseholder` property, which sets
+    `touched`.
     """
 
     touched = True
@@ -193,7 +202,7 @@ class WatchedReplica(Replica):
         self._name = name
         self._closed_reads = ClosedReads()
         self._known = Timestamp(0)
-        """`max_applied_ts` before the entries that are being applied."""
+        """The range's `max_applied_ts` before the current call of `apply`, for checking splits."""
         self._sound: tuple[RangeState | None, int] = (None, 0)
         """The state that was last validated, and its applied index then. Only applying entries changes it."""
 

@@ -1,6 +1,6 @@
-"""The driver interface of a Jepsen client, and its implementation over txndb's driver.
+"""`Channel`, the minimal database driver interface that Jepsen clients use, and its implementation on txndb's driver.
 
-A channel neither reconnects nor interprets a lost connection.
+A channel only runs statements. Reconnecting, and deciding what a lost connection means, are left to the caller.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class StatementResult(msgspec.Struct, frozen=True):
 
 
 class Channel(Protocol):
-    """One connection. A failure is an `Error` of txndb's driver."""
+    """A database connection that runs one statement at a time with `ask`. Failures raise the txndb driver's `Error`."""
 
     @property
     def broken(self) -> bool: ...
@@ -46,8 +46,11 @@ class Channel(Protocol):
 
 
 class DriverChannel:
-    """A `Channel` over txndb's driver. Values are sent as text; statements are prepared never or at their second
-    use."""
+    """A `Channel` that uses txndb's own driver.
+
+    With `prepares`, a statement becomes a named prepared statement at its second use. Otherwise it is parsed every
+    time.
+    """
 
     def __init__(self, wire: Wire, prepares: bool) -> None:
         self._wire = wire

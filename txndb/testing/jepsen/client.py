@@ -1,15 +1,16 @@
-"""A client of real nodes over pgwire, with the records that `txndb.workloads.recording` keeps.
+"""The Jepsen test's SQL client, which talks to real nodes over pgwire and records its operations in a history.
 
-It uses psycopg if that is installed, or else txndb's driver. When a statement times out, the client shuts the socket
-down, and then knows as little as after a reset.
+It uses psycopg if that is installed, or else txndb's driver. `txndb.workloads.recording` does the recording. When a
+statement times out, the client shuts the socket down, and treats that like a connection reset.
 
 Invariants:
-1. An error that ended the connection is a `ConnectionLostError`, whatever its SQLSTATE: it says nothing about the
-   statement in flight.
-2. 08007 and 40003 are the gateway's own "outcome unknown".
+1. An error that ended the connection is a `ConnectionLostError`, whatever its SQLSTATE, because it says nothing about
+   the statement in flight.
+2. SQLSTATEs 08007 and 40003 mean that the gateway itself does not know the outcome.
 3. A COMMIT or an autocommit statement that got neither success nor a definite error (the outcome was unknown, it timed
-   out or the connection broke) is recorded as an `UnknownOutcome`. That is the database's fault if the gateway was
-   alive throughout, which is known only after the run: a process's exit is detected later than its connections break.
+   out or the connection broke) is recorded as an `UnknownOutcome`. That counts as a database bug if the gateway was
+   alive throughout. This is decided only after the run, because a process's exit is detected later than its connections
+   break.
 """
 
 from __future__ import annotations
@@ -34,8 +35,11 @@ _UNKNOWN: Final = (SqlState.TRANSACTION_RESOLUTION_UNKNOWN, SqlState.STATEMENT_C
 
 
 class UnknownOutcome(msgspec.Struct, frozen=True):
-    """An outcome that a client did not learn. It is the database's fault if the gateway, `node`, was alive from
-    `from_s` to `to_s` (seconds since the run began). `index` is the operation's line in the history."""
+    """A commit for which the client never learned whether it succeeded.
+
+    That counts as a database bug if the gateway, `node`, was alive from `from_s` to `to_s` (seconds since the run
+    began). `index` is the operation's position in the history.
+    """
 
     index: int
     node: int

@@ -1,9 +1,9 @@
-"""A small disk for one node: a tmpfs over its data directory, which a ballast file fills to the last byte.
+"""Disk-full faults for real nodes: a small tmpfs is mounted on a node's data directory, and filled with a ballast file.
 
-Invariants
-1. The mount's source is named after the process that made it, as namespaces are. `remove_leftovers` unmounts those
-   whose process is gone.
-2. `release` deletes only the ballast. The ballast is in `lost+found`, where a node tolerates foreign files.
+Invariants:
+1. Each mount's source name identifies the process that created it, so that `remove_leftovers` can unmount the disks of
+   processes that are gone.
+2. `release` deletes only the ballast file. It is kept in `lost+found`, where a node tolerates foreign files.
 """
 
 from __future__ import annotations

@@ -54,7 +54,11 @@ class NodeState(enum.Enum):
 
 @dataclass
 class FleetNode:
-    """One node of the fleet. `disturbances` are (from, to) in monotonic seconds; `to` is 0 for an ongoing one."""
+    """One node process of a Jepsen run, and its state.
+
+    `disturbances` lists the periods in which it was down or paused, as (from, to) in monotonic seconds. `to` is 0 for
+    an ongoing period.
+    """
 
     number: int
     process: LocalNode
@@ -117,8 +121,11 @@ class Fleet:
         return number
 
     def restart(self, numbers: Sequence[int]) -> bool:
-        """Start nodes that are down, all at once, because alone each may find no quorum. Return whether all of them
-        serve. A node that exits during its start is only noted."""
+        """Start those of the given nodes that are down, and return whether all the given nodes are then serving.
+
+        They are started together, because one alone may find no quorum. A node that fails to start is logged and stays
+        down, which is not a violation.
+        """
         down = [self._members[n] for n in numbers if self._members[n].state is NodeState.DOWN]
         for member in down:
             self._spawn(member)
@@ -164,7 +171,7 @@ class Fleet:
         write_offset(clock, offset_us)
 
     def fill_disk(self, number: int) -> None:
-        """Fill a node's small disk. The node may exit by itself until it has been started with free space."""
+        """Fill a node's small disk, and mark the node as allowed to exit by itself until `excuse` clears that."""
         member = self._members[number]
         assert member.disk is not None
         member.excuse = "disk full"
@@ -183,7 +190,9 @@ class Fleet:
         self._members[number].excuse = why
 
     def restart_down_nodes(self) -> bool:
-        """Start every node that is down or has exited, and return whether all that should serve do so."""
+        """Start every node that is down or has exited. Return whether all nodes serve, apart from paused and removed
+        ones.
+        """
         self.detect_exits()
         return self.restart([n for n in self.numbers() if self.state(n) is not NodeState.PAUSED])
 
@@ -315,7 +324,10 @@ class Fleet:
         self._end_disturbance(member, NodeState.UP)
 
     def _disturb(self, member: FleetNode, state: NodeState) -> None:
-        """Begin a disturbance. If the process exited at an unknown time, count from the end of the last one."""
+        """Put a node into `state`, and record the start of a period in which it is down or paused.
+
+        If the process has already exited at an unknown time, the period starts at the end of the previous one.
+        """
         member.state = state
         ends = [to_s for _, to_s in member.disturbances]
         if all(ends):
@@ -367,7 +379,10 @@ def tracebacks(paths: Sequence[tuple[int, Path]]) -> list[str]:
 
 
 def _fault(lines: list[str], at: int) -> str:
-    """Return the exception of the traceback at line `at` with the preceding line, or "" for a deliberate exit."""
+    """Summarize the traceback that starts at `lines[at]`, as the log line before it and its exception.
+
+    Return "" if the exception is one with which a node exits deliberately.
+    """
     block = list(itertools.takewhile(lambda line: not _STAMP.match(line), lines[at:]))
     raised = [line for line in block if _RAISED.match(line) and not line.startswith(_TRACE)]
     last = raised[-1] if raised else block[-1]

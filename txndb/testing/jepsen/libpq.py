@@ -1,4 +1,4 @@
-"""A `Channel` through psycopg (the extra of that name), which shares no code with the nodes.
+"""A connection for Jepsen clients that uses psycopg, an optional dependency that shares no code with the nodes.
 
 To cover the whole extended protocol, each connection chooses at random when it prepares statements (never, at once or
 after a few uses) and whether values are text or binary.

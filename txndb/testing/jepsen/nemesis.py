@@ -1,12 +1,12 @@
-"""Injects faults of every kind, chosen one after another in two lanes, and records their times.
+"""Injects random faults into a real cluster, and records when each begins and ends.
 
-One lane disturbs processes (kill, pause, term, disk-full, membership), and the other the network and clocks (partition,
-delay, loss, clock). So faults of the two lanes overlap, and no two threads touch the same process. There are pauses
-between faults, because many bugs show during recovery.
+Two threads, called lanes, each run one fault after another. One disturbs processes (kill, pause, term, disk-full,
+membership), and the other the network and clocks (partition, delay, loss, clock). So faults of the two lanes overlap,
+and no two threads touch the same process. There are pauses between faults, because many bugs show during recovery.
 
-Invariants
-1. A fault that began is ended by its lane, or by `Fleet.heal`.
-2. At most one node per run is stopped permanently, and only if it is a minority.
+Invariants:
+1. Every fault that began is ended by its lane, or by `Fleet.heal`.
+2. At most one node per run is stopped permanently, and only if at least four nodes are up.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class Journal:
 
 
 class FaultContext:
-    """The context in which one lane chooses and applies faults. `wait` returns early when the run stops."""
+    """The state and helpers with which one fault-injecting thread picks target nodes, waits and records its faults."""
 
     def __init__(self, fleet: Fleet, rng: Random, stop: threading.Event, journal: Journal) -> None:
         self.fleet = fleet
@@ -194,7 +194,7 @@ def disk_full(context: FaultContext) -> None:
 
 
 def membership(context: FaultContext) -> None:
-    """Add a node the first time; later, stop one node permanently, once."""
+    """Change the cluster's membership: the first call adds a node, and one later call stops a node permanently."""
     if not context.added:
         context.added = True
         with context.fault("membership", "a node joins"):
@@ -343,11 +343,15 @@ NEMESES: Final = (*PROCESS_FAULTS, *OUTER_FAULTS)
 
 
 class Nemesis:
-    """Runs both lanes, each in its own thread, from `start` to `stop`."""
+    """Injects faults from `start` to `stop`, with one thread for process faults and one for network and
+    clock faults.
+    """
 
     def __init__(self, fleet: Fleet, kinds: Sequence[str], seed: int, journal: Journal) -> None:
         self.failure: BaseException | None = None
-        """The exception that ended a lane early. It is a failure of the test harness, not of the database."""
+        """The exception that ended a fault-injecting thread early. It is a failure of the harness, not of
+        the database.
+        """
         self._stop = threading.Event()
         self._threads = []
         for lane, faults in (("processes", PROCESS_FAULTS), ("surroundings", OUTER_FAULTS)):

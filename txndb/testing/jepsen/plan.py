@@ -1,8 +1,11 @@
-"""Plans the rounds of a run: one workload after another, each with nemeses that are compatible.
+"""Divides a Jepsen run into rounds, each with one workload and a set of faults (nemeses) that can be combined.
 
-Packet loss needs network namespaces, and delay needs the proxy if the kernel has no netem. Real-time order cannot be
-required when a clock exceeds its bound, so the strict rounds omit that nemesis. This gives three kinds of round. With
-enough workloads each gets one kind in turn (another with the next seed); with fewer, each gets all.
+Not all faults fit into one round. Packet loss needs network namespaces, while delay needs the TCP proxy if the kernel
+has no netem. Real-time order cannot be checked when a clock exceeds its error bound, so that fault gets separate
+rounds. This gives up to three kinds of round.
+
+If there are at least as many workloads as kinds, each workload gets one kind, in a rotation that depends on the seed.
+Otherwise each workload runs in every kind.
 """
 
 from __future__ import annotations
@@ -39,7 +42,10 @@ def unavailable(nemeses: Sequence[str]) -> dict[str, str]:
 
 
 def kinds_of(nemeses: Sequence[str], has_namespaces: bool, has_netem: bool) -> list[RoundKind]:
-    """Return the kinds of round that cover these nemeses. Without nemeses, return one kind without faults."""
+    """Divide the requested faults into the kinds of round needed to inject them all on this machine.
+
+    If no faults are requested, return one kind without faults.
+    """
     inside = tuple(n for n in nemeses if n != "delay" or has_netem)
     through = tuple(n for n in nemeses if n != "loss")
     strict_inside = tuple(n for n in inside if n != "clock-beyond")
@@ -67,7 +73,10 @@ def plan_rounds(
     clients: int,
     seed: int,
 ) -> list[Round]:
-    """Return the rounds, with the seconds divided among them."""
+    """Pair the workloads with sets of faults, and return the resulting rounds, which share `seconds` equally.
+
+    `missing` maps the faults that are unavailable on this machine to the reason.
+    """
     wanted = tuple(n for n in nemeses if n not in missing)
     has_namespaces = not namespaces.why_not()
     kinds = kinds_of(wanted, has_namespaces, has_namespaces and not namespaces.why_no_netem())

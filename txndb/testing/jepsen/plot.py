@@ -1,8 +1,8 @@
-"""Latency and throughput of a run as one SVG, with bands where faults were: it needs no plotting library.
+"""Plots the latency and throughput of a Jepsen round as an SVG image, without a plotting library.
 
-Above: every operation as a point, when it was invoked and how long it took (logarithmic, 1 ms to 100 s), coloured by
-its outcome. Below: operations completed per second, by outcome. Bands: one colour per kind of fault, named in the
-legend.
+The upper panel shows each operation as a point, by its start time and its latency (logarithmic, 1 ms to 100 s), colored
+by outcome. The lower panel shows the operations completed per second, by outcome. Shaded bands mark the faults, with
+one color per kind.
 """
 
 from __future__ import annotations

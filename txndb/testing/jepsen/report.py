@@ -1,7 +1,8 @@
-"""The results of a run: one `RoundReport` per workload, and one `RunReport` for all.
+"""The results of a Jepsen run: a `RoundReport` for each round, and a `RunReport` that sums them up.
 
-`lost_writes` counts acknowledged writes that the last read does not show, found without any checker where the
-workload only ever adds (append, set, set-full); other workloads rely on their checker.
+`lost_writes` counts the acknowledged writes that the final read does not show. It is computed, independently of the
+checkers, for the workloads that only ever add data (append, set, set-full). For other workloads it is 0, and finding
+lost writes is left to their checker.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ def by_f(ops: Sequence[Op]) -> dict[str, dict[str, int]]:
 
 
 def longest_gap_ms(ops: Sequence[Op], from_s: float, to_s: float) -> int:
-    """The longest time between two acknowledgements, from the start to the end of the faults."""
+    """Return the longest stretch between `from_s` and `to_s` in which no operation succeeded, in milliseconds."""
     moments = [op.time_us / 1e6 for op in ops if op.type == "ok" and from_s <= op.time_us / 1e6 <= to_s]
     marks = [from_s, *moments, to_s]
     return int(1000 * max((b - a for a, b in itertools.pairwise(marks)), default=0.0))

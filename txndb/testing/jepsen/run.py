@@ -1,20 +1,19 @@
-"""Runs one round: one workload on its own cluster under some nemeses, from the first node to the verdict.
+"""Runs one round of a Jepsen test: one workload on a fresh cluster of real processes, under a set of faults.
 
-1. *start*: nodes come up and join; the workload makes its tables.
+1. *start*: nodes come up and join, and the workload creates its tables.
 2. *safety*: clients work while the nemesis injects faults. No anomaly may be observed.
-3. *heal*: everything works again; within `PROGRESS_S` every client must complete an operation.
-4. *rest*: clients stop; replicas must become equal byte by byte.
-5. *verdict*: everything is read once more, nodes are stopped, and the checker judges the whole history.
+3. *heal*: the faults end, and within `PROGRESS_S` every client must complete an operation.
+4. *rest*: clients stop, and replicas must become identical.
+5. *verdict*: all data is read once more, nodes are stopped, and the checker examines the whole history.
 
 The round's directory holds `history.jsonl` (for `txndb check`), `nemesis.jsonl`, `plot.svg`, `report.json` and each
 node's log.
 
-A violation is what the checker finds, an acknowledged write that is gone, an outcome that a client did not learn from
-a gateway that was alive, no progress after healing, replicas that differ, a node that ended itself without cause, a
-traceback in a node's log. That the cluster cannot be started at all, or the harness fails, is a failure, not a
-violation.
+A *violation* is a database bug: a finding of the checker, a lost acknowledged write, a live gateway that did not report
+a commit's outcome, no progress after healing, replicas that differ, a node that exited without cause, or a traceback in
+a node's log. If the cluster cannot be started or the harness breaks, that is reported as a *failure* instead.
 
-Invariant: whatever happens, Ctrl-C included, no process, mount or namespace of the round is left.
+Invariant: whatever happens, Ctrl-C included, no process, mount or namespace of the round is left behind.
 """
 
 from __future__ import annotations
@@ -53,16 +52,24 @@ from txndb.workloads.api import ConnectionLostError, GaveUpError
 from txndb.workloads.verdicts import judge
 
 CLIENT_TIMEOUT_S: Final = STATEMENT_TIMEOUT_US / 1e6 + 15
-"""A client's timeout. It is longer than a live gateway may leave an outcome open, and than any fault lasts."""
+"""How long a client waits for a response.
+
+It exceeds both the statement timeout and the duration of any fault, so a live gateway always has time to report a
+commit's outcome.
+"""
 PROGRESS_S: Final = 90.0
 REST_S: Final = 90.0
-"""`PROGRESS_S` and `REST_S` exceed the client's timeout, so that a lost response is reported as such."""
+"""How long to wait for clients to finish once the workload has ended.
+
+Like `PROGRESS_S`, it exceeds the client's timeout, so that a lost response is reported as such and not as a stuck
+client.
+"""
 AGREE_S: Final = 60.0
 THINK_S: Final = 0.1
 ERROR_US: Final = 20_000
 """The error bound given to `--clock` in rounds that move clocks."""
 _SHARED_CLOCK_ERROR_US: Final = 2_000
-"""The error bound in other rounds, where all nodes read the same clock."""
+"""The clock error bound in rounds without clock faults, where all nodes read the same clock."""
 _SETUP_ERRORS: Final = (StoreError, namespaces.ToolError, OSError)
 
 
@@ -153,7 +160,11 @@ class Runner:
     # --- phases
 
     async def _run_phases(self, fleet: Fleet) -> str:
-        """Run all phases that need nodes. Return a failure that is not a violation, or ""."""
+        """Start the cluster, run the workload under faults, heal, and compare the replicas.
+
+        Return an error message if the workload's setup or the fault injector failed, or else "". Database bugs are
+        added to `violations` instead.
+        """
         await asyncio.to_thread(fleet.start, self.plan.nodes)
         self._say(f"{self.plan.nodes} nodes serve ({fleet.links.kind}); setting up")
         client = self._client(fleet, -1)
