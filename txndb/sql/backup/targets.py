@@ -11,6 +11,7 @@ from txndb.sql.catalog.descriptors import DatabaseDesc, TableDesc, decode_descri
 from txndb.sql.catalog.inheritance import hierarchy_of
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.store import BACKED_UP, is_descriptor_key, load_catalog
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sqlstate import SqlState
 from txndb.storage.history import Period
 from txndb.txn.api import KV
@@ -29,7 +30,7 @@ class TargetName(msgspec.Struct, frozen=True):
 class TargetNames(msgspec.Struct, frozen=True):
     """The names, with the session's database and search path. `kind` is CLUSTER, DATABASE or TABLE."""
 
-    kind: str
+    kind: ObjectKind
     names: tuple[TargetName, ...]
     database: str
     search_path: tuple[str, ...]
@@ -54,13 +55,17 @@ class TargetNames(msgspec.Struct, frozen=True):
         databases = set(before.databases)
         tables = set(before.tables)
         for name in self.names:
-            if self.kind == "DATABASE" and (database := catalog.database(str(name))):
+            if self.kind == ObjectKind.DATABASE and (database := catalog.database(str(name))):
                 databases.add(database.id)
-            elif self.kind == "TABLE" and (table := self.find_table(catalog, name)):
+            elif self.kind == ObjectKind.TABLE and (table := self.find_table(catalog, name)):
                 databases.add(table.database_id)
                 tables.update(one.id for one in hierarchy_of(catalog, table))
             elif base is None:
-                code = SqlState.INVALID_CATALOG_NAME if self.kind == "DATABASE" else SqlState.UNDEFINED_TABLE
+                code = (
+                    SqlState.INVALID_CATALOG_NAME
+                    if self.kind == ObjectKind.DATABASE
+                    else SqlState.UNDEFINED_TABLE
+                )
                 raise sql_error(code, f'{self.kind.lower()} "{name}" does not exist', position=name.position)
         return BackupTarget(self.text, tuple(sorted(databases)), tuple(sorted(tables)))
 

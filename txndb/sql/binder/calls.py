@@ -10,9 +10,6 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
-import msgspec
-
-from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError, sql_error
 from txndb.sql.binder.coerce import coerce, retype, type_display
 from txndb.sql.binder.collations import input_collation, under_collation, with_derived_collation
@@ -30,30 +27,13 @@ from txndb.sql.functions.json_records import populated, populated_rows
 from txndb.sql.functions.lookup import missing
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, CheckElements, Expr, MakeArray, Operand, SetCall, walk
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.casts import Coercion, can_coerce, find_cast
 from txndb.sql.types.collations import DEFAULT, INDETERMINATE, Collation
-from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import JSON, JSONB, RECORD, UNKNOWN, SqlType, row_type, type_by_oid
 from txndb.sql.types.nested.records import class_of
 from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
-
-
-class RoutineCall(msgspec.Struct, frozen=True):
-    """A routine with the concrete types of one call. Compiled expressions call it with the input values."""
-
-    function_id: int
-    types: tuple[SqlType, ...]
-    """The types of all parameters."""
-    result: SqlType
-    written: tuple[int, ...] = ()
-    """For each output of a procedure, the position of its argument in the call, or -1 if it has none."""
-    collation: Collation | None = None
-    """The collation of the arguments, which the parameters and the local variables take."""
-
-    def __call__(self, ctx: EvalContext, *values: Datum) -> Datum:
-        assert ctx.routines is not None
-        return ctx.routines.call(self, values)
 
 
 def result_type(function: FunctionDesc, concrete: Callable[[int], SqlType] = type_by_oid) -> SqlType:

@@ -11,7 +11,6 @@ from functools import partial
 
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.expressions import BindsQueries, ExprBinder, no_rows
 from txndb.sql.binder.inheritance import (
     TABLEOID,
@@ -63,6 +62,7 @@ from txndb.sql.plan.logical import (
     outer_params,
     walk_plan,
 )
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import BOOL, INT8, OID, XID, type_by_oid
 from txndb.sqlstate import SqlState
 

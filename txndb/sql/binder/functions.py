@@ -24,7 +24,7 @@ from txndb.sql.binder.collations import (
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.acl.checker import role_name
 from txndb.sql.catalog.extensions import extension_schema
-from txndb.sql.catalog.virtual import untracked
+from txndb.sql.catalog.virtual import session_of, untracked
 from txndb.sql.functions.comparison import WORDS
 from txndb.sql.functions.definition import Builtin, CatalogFunction, Generic, Operator
 from txndb.sql.functions.extensions import EXTENSIONS
@@ -261,7 +261,7 @@ def _catalog_call(st: BindContext, name: str, args: list[Expr], found: CatalogFu
     fn = found.fn(given) if isinstance(found.fn, Generic) else found.fn
 
     def with_session(context: EvalContext, *values: Datum) -> Datum:
-        return fn(context.session, *values)
+        return fn(session_of(context), *values)
 
     coerced = []
     for arg, target in zip(args, found.arg_types, strict=True):

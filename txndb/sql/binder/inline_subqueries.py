@@ -11,11 +11,10 @@ they are taken.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 
 from txndb.datum import Datum
 from txndb.sql.binder.scope import BindContext, Subquery
-from txndb.sql.catalog.snapshot import CacheInputs
 from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, transform
 from txndb.sql.plan.logical import ApplyKind, Logical
 from txndb.sql.types.context import EvalContext
@@ -31,9 +30,6 @@ class InlineQuery:
         self.outer = outer
         """The parameters through which the plan reads the outer columns."""
         self.param_types = st.param_types
-        self.operator: Any = None
-        """The executor builds this at the first run, and again when its `inputs` have changed."""
-        self.inputs: CacheInputs | None = None
 
     def __call__(self, ctx: EvalContext, params: Sequence[Datum], *values: Datum) -> Datum:
         assert ctx.routines is not None

@@ -12,12 +12,12 @@ from operator import itemgetter
 from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder import functions as fns
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.coerce import unify
 from txndb.sql.binder.scope import BindContext, BindsExprs
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Col, Expr, MakeArray, MemberSet, Not
 from txndb.sql.plan.logical import ApplyKind, Project
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import BOOL, row_type
 from txndb.sql.types.ordering import group_key
 from txndb.sqlstate import SqlState

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from txndb.errors import SqlError, TxndbError, sql_error
 from txndb.sql.binder import functions as fns
-from txndb.sql.binder.calls import RoutineCall, bind_routine
+from txndb.sql.binder.calls import bind_routine
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.domains import find_domain
 from txndb.sql.binder.expressions import ExprBinder
@@ -25,6 +25,7 @@ from txndb.sql.functions.json_records import ROW_FUNCTIONS
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Call, Expr, SetCall
 from txndb.sql.plan.logical import FunctionScan, Logical, Project, ValuesRows
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import INT8, RECORD, TEXT, SqlType, row_type
 from txndb.sql.types.nested.records import Record, field_types
 from txndb.sqlstate import SqlState

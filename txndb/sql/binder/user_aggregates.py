@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.collations import input_collation, under_collation
 from txndb.sql.binder.functions import GATHER
 from txndb.sql.binder.overloads import concrete_types
@@ -24,6 +23,7 @@ from txndb.sql.catalog.descriptors import AggregateDesc, Callee, FunctionDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Call, Col, Const, Expr, WindowCall, columns_of, walk
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types import EvalContext, parse_text
 from txndb.sql.types.core import SqlType
 

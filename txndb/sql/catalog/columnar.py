@@ -43,7 +43,7 @@ class CopiedColumn(msgspec.Struct, frozen=True, array_like=True):
     """
 
     position: int
-    kind: str
+    kind: ValueKind
     duckdb_type: str
     missing: Datum
     """The stored form of its value in rows that were written before it was added."""
@@ -101,7 +101,7 @@ class ColumnSummary(msgspec.Struct, frozen=True, array_like=True):
     scales: tuple[int, ...] = ()
     """The lowest and highest scale of numerics. For floats these count binary digits."""
 
-    def merged(self, other: ColumnSummary, kind: str) -> ColumnSummary:
+    def merged(self, other: ColumnSummary, kind: ValueKind) -> ColumnSummary:
         both = (*self.scales, *other.scales)
         if kind != "decimal" or not both:
             return ColumnSummary(max(self.bits, other.bits), both and (min(both), max(both)))

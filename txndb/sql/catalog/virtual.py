@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Final, Literal, NamedTuple, Protocol, cast
+from dataclasses import dataclass
+from typing import Any, Final, Literal, NamedTuple, Protocol
 
 import msgspec
 
@@ -339,9 +340,18 @@ class CatalogContext(msgspec.Struct, eq=False):
             raise denied(found)
 
 
+@dataclass(slots=True, eq=False, kw_only=True)
+class SessionEvalContext(EvalContext):
+    """The evaluation context of a session, through which functions can also read the catalog."""
+
+    session: CatalogContext
+
+
 def session_of(env: EvalContext) -> CatalogContext:
     """Return the catalog context of the session that `env` belongs to."""
-    return cast(CatalogContext, env.session)
+    if not isinstance(env, SessionEvalContext):
+        raise _no_session()
+    return env.session
 
 
 def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:

@@ -8,13 +8,13 @@ from typing import Any
 
 from txndb.datum import Datum
 from txndb.errors import ColumnarError
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.columnar import duckdb_type
 from txndb.sql.columnar import values as v
 from txndb.sql.columnar.calls import CALLS, cast, comparable, refuse
 from txndb.sql.columnar.values import Value
 from txndb.sql.plan import expr as ex
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import SqlType, element_of
 from txndb.sql.types.numeric.decimals import scale_of
 from txndb.sql.types.representations import ValueKind

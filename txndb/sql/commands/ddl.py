@@ -19,6 +19,7 @@ from txndb.sql.ddl.spans import span_of, split_keys
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.jobs.records import JobType
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.routines.ddl import before_truncate, run_with_functions
 from txndb.sql.session.api import Result
 from txndb.sql.session.audit import audit_line
@@ -147,4 +148,4 @@ async def alter(
     else:
         for key in keys:
             await admin.split(key)
-    return Result("ALTER TABLE" if node.kind == "TABLE" else "ALTER INDEX")
+    return Result("ALTER TABLE" if node.kind == ObjectKind.TABLE else "ALTER INDEX")

@@ -23,6 +23,7 @@ from txndb.sql.ddl.recursion.indexes import attach_index
 from txndb.sql.ddl.triggers import enable_trigger
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import RowSecurity
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import EnableTrigger
 from txndb.sql.parse.walk import nodes_in
 from txndb.sqlstate import SqlState
@@ -32,7 +33,7 @@ Action = Callable[[DdlContext, TableDesc, Any], Awaitable[TableDesc]]
 
 async def alter_table(c: DdlContext, node: ast.AlterTable) -> str:
     """Run the actions of an ALTER TABLE one after the other."""
-    if node.kind == "INDEX" and isinstance(node.actions[0], ast.Attach):
+    if node.kind == ObjectKind.INDEX and isinstance(node.actions[0], ast.Attach):
         attach_index(c, node.table, node.actions[0])
         return "ALTER INDEX"
     for action in node.actions:
@@ -107,8 +108,8 @@ async def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
     name = node.table
     found = c.index(node.table)
     if found is None:
-        if node.kind == "TABLE" or isinstance(c.relation(name), TableDesc):
-            if node.kind == "INDEX" and not isinstance(node.actions[0], ast.RenameTable):
+        if node.kind == ObjectKind.TABLE or isinstance(c.relation(name), TableDesc):
+            if node.kind == ObjectKind.INDEX and not isinstance(node.actions[0], ast.RenameTable):
                 raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name.name}" is not an index')
             return False
         if not node.if_exists:

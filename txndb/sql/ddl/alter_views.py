@@ -15,6 +15,7 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.schemas import find_object, rename
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import AlterView
 from txndb.sqlstate import SqlState
 
@@ -76,9 +77,9 @@ async def alter_relation(c: DdlContext, node: ast.AlterTable) -> str:
     """Run ALTER TABLE, which may also name a view. Tools rely on its RENAME TO for sequences too."""
     match c.relation(node.table), node.actions:
         case ViewDesc() | SequenceDesc(), (ast.RenameTable(new=new), *_):
-            await rename(c, ast.Rename("TABLE", node.table, new))
+            await rename(c, ast.Rename(ObjectKind.TABLE, node.table, new))
         case ViewDesc(), (ast.SetDefault() | ast.RenameColumn() | ast.SetOptions(column=None) as action,):
-            await alter_view(c, AlterView("VIEW", node.table, action))
+            await alter_view(c, AlterView(ObjectKind.VIEW, node.table, action))
         case _:
             return await alter_table(c, node)
     return "ALTER TABLE"

@@ -51,6 +51,7 @@ from txndb.sql.parse.ast.acl import (
     GrantRole,
     Policy,
 )
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
 from txndb.sql.parse.ast.routines import (
     AlterComposite,
@@ -88,33 +89,35 @@ def _by_syntax(*statements: DdlStatement[Any]) -> dict[type, DdlStatement[Any]]:
     return {statement.syntax: statement for statement in statements}
 
 
-def _owner_of(kind: str, field: str = "name") -> Callable[[DdlContext, Any], None]:
+def _owner_of(kind: ObjectKind, field: str = "name") -> Callable[[DdlContext, Any], None]:
     """Return the check that the user owns the object that a field of the statement names."""
     return lambda c, node: must_own(c, kind, getattr(node, field))
 
 
 def _may_reindex(c: DdlContext, node: ast.Reindex) -> None:
-    must_own(c, node.kind if node.is_for_many_tables else "TABLE", node.name)
+    must_own(c, node.kind if node.is_for_many_tables else ObjectKind.TABLE, node.name)
 
 
 STATEMENTS: Final = _by_syntax(
     DdlStatement(ast.CreateTable, create_table_with_exclusions, "CREATE TABLE"),
     DdlStatement(CreateAggregate, create_aggregate),
-    DdlStatement(CreateStatistics, create_statistics, check=_owner_of("TABLE", "table")),
+    DdlStatement(CreateStatistics, create_statistics, check=_owner_of(ObjectKind.TABLE, "table")),
     DdlStatement(ChangeStatistics, change_statistics),
     DdlStatement(CreateCollation, collations.create_collation),
-    DdlStatement(RefreshCollation, collations.refresh_collation, check=_owner_of("COLLATION")),
+    DdlStatement(RefreshCollation, collations.refresh_collation, check=_owner_of(ObjectKind.COLLATION)),
     DdlStatement(ast.Reindex, indexes.reindex, check=_may_reindex),
-    DdlStatement(ast.CreateIndex, indexes.create_index, "CREATE INDEX", check=_owner_of("TABLE", "table")),
+    DdlStatement(
+        ast.CreateIndex, indexes.create_index, "CREATE INDEX", check=_owner_of(ObjectKind.TABLE, "table")
+    ),
     DdlStatement(
         ast.CreateDatabase, databases.create_database, "CREATE DATABASE", check=privileges.check_createdb
     ),
     DdlStatement(ast.AlterDatabase, databases.alter_database, "ALTER DATABASE"),
     DdlStatement(ast.Drop, drop.drop, "DROP"),
     DdlStatement(ast.Truncate, drop.truncate, "TRUNCATE TABLE"),
-    DdlStatement(ast.AlterTable, alter_relation, "ALTER TABLE", check=_owner_of("TABLE", "table")),
-    DdlStatement(AlterView, alter_view, check=_owner_of("TABLE")),
-    DdlStatement(AlterDomain, domains.alter_domain, check=_owner_of("TYPE")),
+    DdlStatement(ast.AlterTable, alter_relation, "ALTER TABLE", check=_owner_of(ObjectKind.TABLE, "table")),
+    DdlStatement(AlterView, alter_view, check=_owner_of(ObjectKind.TABLE)),
+    DdlStatement(AlterDomain, domains.alter_domain, check=_owner_of(ObjectKind.TYPE)),
     DdlStatement(CreateComposite, create_composite),
     DdlStatement(AlterComposite, alter_composite),
     DdlStatement(CreateRoutine, create_routine),
@@ -127,20 +130,25 @@ STATEMENTS: Final = _by_syntax(
         ast.CreateExtension, extensions.create_extension, "CREATE EXTENSION", check=privileges.check_create
     ),
     DdlStatement(
-        ast.UpdateExtension, extensions.update_extension, "ALTER EXTENSION", check=_owner_of("EXTENSION")
+        ast.UpdateExtension,
+        extensions.update_extension,
+        "ALTER EXTENSION",
+        check=_owner_of(ObjectKind.EXTENSION),
     ),
     DdlStatement(ast.CreateSchema, schemas.create_schema, "CREATE SCHEMA", check=privileges.check_create),
     DdlStatement(ast.Rename, schemas.rename, check=lambda c, node: must_own(c, node.kind, node.name)),
     DdlStatement(ast.Owner, schemas.alter_owner),
     DdlStatement(ast.Comment, schemas.comment, "COMMENT", check=privileges.check_comment),
     DdlStatement(ast.CreateSequence, sequences.create_sequence, "CREATE SEQUENCE"),
-    DdlStatement(ast.AlterSequence, sequences.alter_sequence, "ALTER SEQUENCE", check=_owner_of("TABLE")),
+    DdlStatement(
+        ast.AlterSequence, sequences.alter_sequence, "ALTER SEQUENCE", check=_owner_of(ObjectKind.TABLE)
+    ),
     DdlStatement(ast.CreateView, views.create_view, "CREATE VIEW"),
     DdlStatement(ast.CreateTableAs, views.create_table_as, "CREATE TABLE AS"),
-    DdlStatement(ast.Refresh, views.refresh, "REFRESH MATERIALIZED VIEW", check=_owner_of("TABLE")),
+    DdlStatement(ast.Refresh, views.refresh, "REFRESH MATERIALIZED VIEW", check=_owner_of(ObjectKind.TABLE)),
     DdlStatement(ast.CreateEnum, types.create_enum, "CREATE TYPE"),
     DdlStatement(ast.CreateDomain, domains.create_domain, "CREATE DOMAIN"),
-    DdlStatement(ast.AlterEnum, types.alter_enum, "ALTER TYPE", check=_owner_of("TYPE")),
+    DdlStatement(ast.AlterEnum, types.alter_enum, "ALTER TYPE", check=_owner_of(ObjectKind.TYPE)),
     DdlStatement(CreateRole, roles.create_role),
     DdlStatement(AlterRole, roles.alter_role),
     DdlStatement(DropRole, roles.drop_role),
@@ -148,7 +156,7 @@ STATEMENTS: Final = _by_syntax(
     DdlStatement(Grant, grants.grant),
     DdlStatement(DefaultPrivileges, grants.default_privileges),
     DdlStatement(ChangeOwned, owned.change_owned),
-    DdlStatement(Policy, policies.change_policy, check=_owner_of("TABLE", "table")),
+    DdlStatement(Policy, policies.change_policy, check=_owner_of(ObjectKind.TABLE, "table")),
 )
 
 

@@ -21,6 +21,7 @@ from txndb.sql.ddl.sequences import renew_sequence
 from txndb.sql.ddl.types import find_type_named, maybe_type
 from txndb.sql.functions.extensions import PLPGSQL
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
@@ -63,7 +64,7 @@ async def drop(c: DdlContext, node: ast.Drop) -> str:
     addresses = []
     for name in node.names:
         must_own(c, node.kind, name, or_its_schema=True)
-        if node.kind == "DATABASE":
+        if node.kind == ObjectKind.DATABASE:
             await _drop_database(c, name, node)
         elif (address := _address(c, node, name)) is not None:
             addresses.append(address)
@@ -74,20 +75,20 @@ async def drop(c: DdlContext, node: ast.Drop) -> str:
 def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
     found: Descriptor | None
     match node.kind:
-        case "INDEX":
+        case ObjectKind.INDEX:
             return _index(c, name, node.if_exists)
-        case "TYPE" | "DOMAIN":
+        case ObjectKind.TYPE | ObjectKind.DOMAIN:
             must_be_here(c.info, name)
             found = maybe_type(c, name) if node.if_exists else find_type_named(c, name)
             if found is None:
                 c.note(f'type "{name}" does not exist, skipping')
-            if found is not None and node.kind == "DOMAIN" and not found.base_oid:
+            if found is not None and node.kind == ObjectKind.DOMAIN and not found.base_oid:
                 raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{found.name}" is not a domain')
-        case "COLLATION":
+        case ObjectKind.COLLATION:
             found = user_collation(c.statement(), name) if node.if_exists else own_collation(c, name)
             if found is None:
                 c.note(f'collation "{name}" does not exist, skipping')
-        case "EXTENSION":
+        case ObjectKind.EXTENSION:
             found = find_extension(c, name, if_exists=node.if_exists)
             if name.name == PLPGSQL.name:
                 message = "the extension plpgsql cannot be dropped"
@@ -95,7 +96,7 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
                     raise FeatureNotSupportedError(message, position=name.pos)
                 c.warn(f"{message}, skipping")
                 return None
-        case "SCHEMA":
+        case ObjectKind.SCHEMA:
             if (found := c.catalog.schema(name.name, c.info.database_id)) is None:
                 c.missing(SqlState.INVALID_SCHEMA_NAME, f'schema "{name.name}"', node.if_exists)
             elif found.id == PUBLIC_SCHEMA_ID:
@@ -108,7 +109,7 @@ def _address(c: DdlContext, node: ast.Drop, name: ast.Name) -> Address | None:
 def _relation(c: DdlContext, node: ast.Drop, name: ast.Name) -> Descriptor | None:
     found = c.relation(name)
     kind = node.kind.lower()
-    if node.kind == "TABLE" and found is None:
+    if node.kind == ObjectKind.TABLE and found is None:
         found = maybe_table(c.catalog, c.info, name)  # This raises an error if the name is an index.
     if found is None:
         _missing_schema(c, name, node.if_exists)

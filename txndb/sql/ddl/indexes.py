@@ -29,6 +29,7 @@ from txndb.sql.ddl.options import with_key_options, with_storage
 from txndb.sql.ddl.privileges import must_own
 from txndb.sql.executor.vector_index import DIMENSIONS_MAX
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.column_names import output_name
 from txndb.sql.types.core import UNKNOWN, SqlType, type_by_oid
 from txndb.sql.types.operator_classes import CLASSES, VECTOR_METHODS, OperatorClass, default_class
@@ -205,7 +206,7 @@ def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[Tabl
 def tables_to_reindex(c: DdlContext, node: ast.Reindex) -> list[int]:
     """Return the ids of the tables that REINDEX SCHEMA or DATABASE covers. The user need not own each of them."""
     tables = c.catalog.tables(c.info.database_id)
-    if node.kind == "SCHEMA":
+    if node.kind == ObjectKind.SCHEMA:
         schema_id = c.find_schema(node.name.name).id
         tables = [table for table in tables if table.schema_id == schema_id]
     elif node.name.name != c.info.database:
@@ -229,7 +230,7 @@ async def reindex(c: DdlContext, node: ast.Reindex) -> str:
             return "REINDEX"
         table = listed
         chosen = tuple(index for index in table.indexes if index.valid or has_outdated_keys(table, index))
-    elif node.kind == "TABLE":
+    elif node.kind == ObjectKind.TABLE:
         table = find_table(c.catalog, c.info, node.name)
         chosen = table.indexes
     else:
@@ -248,7 +249,10 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         wholes = {index.stable_id for index in chosen}
         for child in children_of(c.catalog, table):
             await _reindex(
-                c, child, [i for i in child.indexes if node.kind == "TABLE" or i.parent_id in wholes], node
+                c,
+                child,
+                [i for i in child.indexes if node.kind == ObjectKind.TABLE or i.parent_id in wholes],
+                node,
             )
         return
     if node.concurrently:

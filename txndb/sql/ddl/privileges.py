@@ -15,12 +15,13 @@ from txndb.sql.ddl.context import DdlContext
 from txndb.sql.ddl.lookup import must_own_named, schema_id_of
 from txndb.sql.ddl.types import maybe_type
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import USER_TYPES, type_owner
 from txndb.sqlstate import SqlState
 
 
 def check_comment(c: DdlContext, node: ast.Comment) -> None:
-    if node.kind != "COLUMN":  # a column's relation or type is checked when it is looked up
+    if node.kind != ObjectKind.COLUMN:  # a column's relation or type is checked when it is looked up
         must_own(c, node.kind, node.on or node.name)
 
 
@@ -33,25 +34,32 @@ def check_createdb(c: DdlContext, node: ast.Statement) -> None:
         raise sql_error(SqlState.INSUFFICIENT_PRIVILEGE, "permission denied to create database")
 
 
-def _no_relation(c: DdlContext, kind: str, name: ast.Name) -> Owned | None:
+def _no_relation(c: DdlContext, kind: ObjectKind, name: ast.Name) -> Owned | None:
     here = c.info.database_id
     match kind:
-        case "SCHEMA":
+        case ObjectKind.SCHEMA:
             return c.catalog.schema(name.name, here)
-        case "DATABASE":
+        case ObjectKind.DATABASE:
             return c.catalog.database(name.name)
-        case "EXTENSION":
+        case ObjectKind.EXTENSION:
             return c.catalog.extension(here, name.name)
-        case "COLLATION":
+        case ObjectKind.COLLATION:
             return user_collation(c.statement(), name)
     return maybe_type(c, name)
 
 
-def must_own(c: DdlContext, kind: str, name: ast.Name, *, or_its_schema: bool = False) -> None:
+def must_own(c: DdlContext, kind: ObjectKind, name: ast.Name, *, or_its_schema: bool = False) -> None:
     """Raise 42501 unless the user owns the named object or, with `or_its_schema`, its schema."""
     if c.acl_checker.superuser:
         return
-    if kind in ("SCHEMA", "DATABASE", "EXTENSION", "TYPE", "DOMAIN", "COLLATION"):
+    if kind in (
+        ObjectKind.SCHEMA,
+        ObjectKind.DATABASE,
+        ObjectKind.EXTENSION,
+        ObjectKind.TYPE,
+        ObjectKind.DOMAIN,
+        ObjectKind.COLLATION,
+    ):
         found = _no_relation(c, kind, name)
         if found is not None and not (or_its_schema and owns_schema(c, getattr(found, "schema_id", 0))):
             c.acl_checker.must_own(found)

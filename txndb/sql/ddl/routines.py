@@ -33,6 +33,7 @@ from txndb.sql.optimizer.routine_bodies import (
     plan_sql_body,
 )
 from txndb.sql.parse import ast, parse
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import (
     AlterRoutine,
     Body,
@@ -72,7 +73,7 @@ async def create_routine(c: DdlContext, node: CreateRoutine) -> str:
         arguments,
         _result(c, node, arguments),
         node.returns_set,
-        node.kind == "PROCEDURE",
+        node.kind == ObjectKind.PROCEDURE,
     )
     made = _with_options(c, made, node.options)
     body = next((option.value for option in node.options if option.name == "body"), None)
@@ -127,7 +128,7 @@ def argument_of(c: DdlContext, formal: Formal) -> ArgumentDesc:
 
 def _result(c: DdlContext, node: CreateRoutine, arguments: Sequence[ArgumentDesc]) -> ArgumentDesc:
     outputs = [ArgumentDesc("", a.type_oid, a.domain_id) for a in arguments if a.mode in "obt"]
-    if node.kind == "PROCEDURE":
+    if node.kind == ObjectKind.PROCEDURE:
         return ArgumentDesc("", RECORD.oid if outputs else VOID.oid)
     implied = ArgumentDesc("", RECORD.oid) if len(outputs) > 1 else next(iter(outputs), None)
     said = implied if node.returns is None else _typed(c, node.returns)
@@ -276,12 +277,16 @@ def _check_body(c: DdlContext, function: FunctionDesc) -> None:
         gives_whole_result(c.catalog, types, result_type(function))
 
 
-def find_routine(c: DdlContext, kind: str, which: Signature, *, or_aggregate: bool = False) -> FunctionDesc:
+def find_routine(
+    c: DdlContext, kind: ObjectKind, which: Signature, *, or_aggregate: bool = False
+) -> FunctionDesc:
     """Return the routine that ALTER or DROP names."""
-    kinds: tuple[str, ...] = ("function", "procedure", "aggregate") if kind == "ROUTINE" else (kind.lower(),)
-    if or_aggregate and kind == "FUNCTION":
+    kinds: tuple[str, ...] = (
+        ("function", "procedure", "aggregate") if kind == ObjectKind.ROUTINE else (kind.lower(),)
+    )
+    if or_aggregate and kind == ObjectKind.FUNCTION:
         kinds += ("aggregate",)
-    word = "function" if kind == "ROUTINE" else kind.lower()
+    word = "function" if kind == ObjectKind.ROUTINE else kind.lower()
     st = c.statement()
     if which.name.schema is not None and not st.has_schema(which.name.schema):
         c.find_schema(which.name.schema)

@@ -26,9 +26,15 @@ from txndb.sql.ddl.owners import hand_over
 from txndb.sql.ddl.roles import find_role
 from txndb.sql.ddl.types import find_type_named
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sqlstate import SqlState
 
-_KINDS = {"TABLE": TableDesc, "VIEW": ViewDesc, "SEQUENCE": SequenceDesc, "MATERIALIZED VIEW": TableDesc}
+_KINDS = {
+    ObjectKind.TABLE: TableDesc,
+    ObjectKind.VIEW: ViewDesc,
+    ObjectKind.SEQUENCE: SequenceDesc,
+    ObjectKind.MATERIALIZED_VIEW: TableDesc,
+}
 
 
 async def create_schema(c: DdlContext, node: ast.CreateSchema) -> str:
@@ -56,7 +62,9 @@ def _must_not_be_reserved(name: str) -> None:
         raise sql_error(SqlState.RESERVED_NAME, f'unacceptable schema name "{name}"', detail=detail)
 
 
-def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = False) -> Relation | None:
+def find_object(
+    c: DdlContext, kind: ObjectKind, name: ast.Name, *, if_exists: bool = False
+) -> Relation | None:
     """Return the named relation. Raise 42P01 if it is missing, or 42809 if it is of another kind."""
     found = c.relation(name)
     if found is None:
@@ -65,7 +73,7 @@ def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = F
         c.missing(SqlState.UNDEFINED_TABLE, f'relation "{name}"', if_exists)
         return None
     is_filled = isinstance(found, TableDesc) and bool(found.query)
-    if not isinstance(found, _KINDS[kind]) or is_filled != (kind == "MATERIALIZED VIEW"):
+    if not isinstance(found, _KINDS[kind]) or is_filled != (kind == ObjectKind.MATERIALIZED_VIEW):
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{found.name}" is not a {kind.lower()}')
     return found
 
@@ -73,11 +81,11 @@ def find_object(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = F
 async def rename(c: DdlContext, node: ast.Rename) -> str:
     """Run ALTER … RENAME TO or SET SCHEMA."""
     renames = {
-        "SCHEMA": _rename_schema,
-        "EXTENSION": move_extension,
-        "COLLATION": rename_collation,
-        "TYPE": _rename_type,
-        "DOMAIN": _rename_type,
+        ObjectKind.SCHEMA: _rename_schema,
+        ObjectKind.EXTENSION: move_extension,
+        ObjectKind.COLLATION: rename_collation,
+        ObjectKind.TYPE: _rename_type,
+        ObjectKind.DOMAIN: _rename_type,
     }
     renames.get(node.kind, _rename_relation)(c, node)
     return f"ALTER {node.kind}"
@@ -89,7 +97,7 @@ def _new_place(c: DdlContext, found: Relation | TypeDesc, node: ast.Rename) -> t
 
 def _rename_relation(c: DdlContext, node: ast.Rename) -> None:
     found = c.relation(node.name)
-    if found is None or node.kind != "TABLE":
+    if found is None or node.kind != ObjectKind.TABLE:
         found = find_object(c, node.kind, node.name, if_exists=node.if_exists)
     if found is None:
         return
@@ -127,25 +135,25 @@ def _rename_schema(c: DdlContext, node: ast.Rename) -> None:
     c.apply([replace(found, name=node.new)])
 
 
-def find_owned(c: DdlContext, kind: str, name: ast.Name, *, if_exists: bool = False) -> Owned | None:
+def find_owned(c: DdlContext, kind: ObjectKind, name: ast.Name, *, if_exists: bool = False) -> Owned | None:
     """Find an object that has an owner, other than a routine. The kind TABLE matches every relation."""
-    if kind == "DATABASE":
+    if kind == ObjectKind.DATABASE:
         return c.find_database(name.name)
-    if kind == "SCHEMA":
+    if kind == ObjectKind.SCHEMA:
         return c.find_schema(name.name)
-    if kind == "COLLATION":
+    if kind == ObjectKind.COLLATION:
         return own_collation(c, name)
-    if kind in ("TYPE", "DOMAIN"):
+    if kind in (ObjectKind.TYPE, ObjectKind.DOMAIN):
         return find_type_named(c, name)
     if c.index(name) is not None:
         raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{name.name}" is an index')
-    return (kind == "TABLE" and c.relation(name)) or find_object(c, kind, name, if_exists=if_exists)
+    return (kind == ObjectKind.TABLE and c.relation(name)) or find_object(c, kind, name, if_exists=if_exists)
 
 
 async def alter_owner(c: DdlContext, node: ast.Owner) -> str:
     """Run ALTER … OWNER TO."""
     name = node.name
-    index = node.kind == "TABLE" and c.index(name)
+    index = node.kind == ObjectKind.TABLE and c.index(name)
     if index:
         c.acl_checker.must_own(index[0])
         if find_role(c, node.role).id != index[0].owner_id:
@@ -161,13 +169,13 @@ async def alter_owner(c: DdlContext, node: ast.Owner) -> str:
 async def comment(c: DdlContext, node: ast.Comment) -> str:
     text = node.text or ""
     match node.kind:
-        case "EXTENSION":
+        case ObjectKind.EXTENSION:
             await comment_extension(c, node.name, text)
-        case "CONSTRAINT":
+        case ObjectKind.CONSTRAINT:
             c.apply([_comment_constraint(c, node, text)])
-        case "COLUMN":
+        case ObjectKind.COLUMN:
             c.apply([_comment_column(c, node.name, text)])
-        case "INDEX":
+        case ObjectKind.INDEX:
             if (index := c.index(node.name)) is None:
                 raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{node.name}" does not exist')
             c.apply([index[0].with_index(replace(index[1], comment=text))])
@@ -206,7 +214,7 @@ def _with_column(found: TableDesc | ViewDesc | TypeDesc, name: str, text: str) -
 
 def _comment_constraint(c: DdlContext, node: ast.Comment, text: str) -> Descriptor:
     assert node.on is not None
-    table = find_object(c, "TABLE", node.on)
+    table = find_object(c, ObjectKind.TABLE, node.on)
     assert isinstance(table, TableDesc)
     for index in table.all_indexes:
         if index.name == node.name.name and index.constraint:

@@ -18,6 +18,7 @@ from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import format_type
 from txndb.sqlstate import SqlState
 from txndb.versions import Since
@@ -40,7 +41,7 @@ async def create_sequence(c: DdlContext, node: ast.CreateSequence) -> str:
 
 
 async def alter_sequence(c: DdlContext, node: ast.AlterSequence) -> str:
-    found = find_object(c, "SEQUENCE", node.name, if_exists=node.if_exists)
+    found = find_object(c, ObjectKind.SEQUENCE, node.name, if_exists=node.if_exists)
     if found is not None:
         await alter_owned(c, found.id, node.options)
     return "ALTER SEQUENCE"
@@ -200,7 +201,7 @@ def _owned(c: DdlContext, made: SequenceDesc, options: ast.SequenceOptions) -> S
             "invalid OWNED BY option",
             hint="Specify OWNED BY table.column or OWNED BY NONE.",
         )
-    table = find_object(c, "TABLE", ast.Name(owner[:-1]))
+    table = find_object(c, ObjectKind.TABLE, ast.Name(owner[:-1]))
     assert isinstance(table, TableDesc)
     if table.owner_id != made.owner_id:
         raise sql_error(

@@ -24,14 +24,17 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.index_values import ENTRIES
 from txndb.sql.executor.table import table_codec
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import BPCHAR
 from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
 
 
-def span_of(catalog: Catalog, info: SessionInfo, name: ast.Name, kind: str) -> tuple[TableDesc, bytes, bytes]:
+def span_of(
+    catalog: Catalog, info: SessionInfo, name: ast.Name, kind: ObjectKind
+) -> tuple[TableDesc, bytes, bytes]:
     """Return the table and the key span of the named table or index."""
-    if kind == "INDEX":
+    if kind == ObjectKind.INDEX:
         found = catalog.index(*place_of(catalog, info, name))
         if found is None:
             raise sql_error(SqlState.UNDEFINED_OBJECT, f'index "{name}" does not exist', position=name.pos)

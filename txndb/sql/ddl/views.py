@@ -22,6 +22,7 @@ from txndb.sql.ddl.schemas import find_object
 from txndb.sql.ddl.temporary import schema_for
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.types.core import TEXT, UNKNOWN, SqlType, element_of
 from txndb.sqlstate import SqlState
 
@@ -193,7 +194,7 @@ async def _create_materialized(c: DdlContext, node: ast.CreateView) -> str:
 
 async def refresh(c: DdlContext, node: ast.Refresh) -> str:
     """Run REFRESH MATERIALIZED VIEW, which rebuilds the rows under new index ids."""
-    found = find_object(c, "MATERIALIZED VIEW", node.name)
+    found = find_object(c, ObjectKind.MATERIALIZED_VIEW, node.name)
     assert isinstance(found, TableDesc)
     if node.concurrently:
         _check_concurrent_refresh(found, node)

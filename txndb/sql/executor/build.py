@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
@@ -52,7 +52,6 @@ from txndb.sql.executor.read_committed import KeysOf
 from txndb.sql.executor.sizes import short_key
 from txndb.sql.executor.table import table_codec
 from txndb.sql.optimizer.nearest import is_distance
-from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
 from txndb.sql.plan.logical import JoinKind
@@ -131,7 +130,7 @@ class Builder:
         before = self._locking
         children = dict(zip(node.table_ids, map(self.build, node.child_plans), strict=True))
         self._locking = min(self._locking, before + 1)  # All children together count as one locking scan.
-        pruning = cast(Pruning | None, node.pruning)
+        pruning = node.pruning
         return Append(children, pruning, row_tuple(self.gen(), pruning.values if pruning else ()))
 
     def _virtual(self, node: ph.VirtualRows) -> ops.Operator:

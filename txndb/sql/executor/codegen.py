@@ -28,7 +28,6 @@ from txndb.datum import Datum
 from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray
 from txndb.errors import InternalError, sql_error
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.functions import source_namespace
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.sizes import BATCH_BYTES, value_bytes
@@ -58,6 +57,7 @@ from txndb.sql.plan.expr import (
     Subscript,
     walk,
 )
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import (
     BOOL,

@@ -28,7 +28,6 @@ from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.modifying_cte import run_with_ctes
 from txndb.sql.executor.operators.base import Limit, Operator, Rows
 from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
-from txndb.sql.optimizer.custom_plans import PlanChoices, Signature
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import (
@@ -44,6 +43,9 @@ from txndb.sql.plan.physical import (
     Physical,
     Plan,
     ProjectRows,
+    Replanner,
+    Root,
+    Signature,
     SortRows,
 )
 
@@ -85,7 +87,7 @@ class Executable:
         self.calls = plan.calls
         self.may_be_long = self.read_only and _may_be_long(plan.root)
         """Whether a query may return too many rows to hold in memory."""
-        self._variants = PlanVariants(self, plan.choices) if isinstance(plan.choices, PlanChoices) else None
+        self._variants = PlanVariants(self, plan.choices) if plan.choices is not None else None
         builder = builder or Builder(catalog, len(plan.param_types))
         builder.effects = Effects(plan)
         steps_before = steps_taken()
@@ -225,7 +227,7 @@ class Executable:
 class PlanVariants:
     """The plans of one statement, by the signature of the executions that each serves (`optimizer.custom_plans`)."""
 
-    def __init__(self, generic: Executable, choices: PlanChoices) -> None:
+    def __init__(self, generic: Executable, choices: Replanner) -> None:
         self._choices = choices
         self._plans: dict[Signature, Executable] = {}
         if choices.generic_signature is not None:
@@ -269,7 +271,7 @@ async def _releasing_shared(x: ExecContext, batches: AsyncIterator[Rows]) -> Asy
         x.release_shared()
 
 
-def _may_be_long(node: Any) -> bool:
+def _may_be_long(node: Root) -> bool:
     """Whether a plan may return many rows. Point lookups, ungrouped aggregates, VALUES and small limits do not."""
     match node:
         case ProjectRows() | FilterRows() | SortRows() | DistinctRows():

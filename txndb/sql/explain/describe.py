@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import count
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from txndb.datum import Datum
 from txndb.sql.bridge import yield_point
@@ -17,7 +17,6 @@ from txndb.sql.explain.columnar import describe_columnar
 from txndb.sql.explain.expressions import ColumnText, ExprPrinter, conjunction
 from txndb.sql.explain.nodes import Node, Properties
 from txndb.sql.explain.scans import ScanDescriber
-from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Col, Const, Expr, columns_of, is_volatile
 from txndb.sql.plan.logical import ApplyKind, JoinKind
@@ -234,7 +233,7 @@ class PlanDescriber:
 
     def _unpruned(self, operator: ph.AppendRows) -> Sequence[int]:
         """Return the tables that may be read, as far as the values of the parameters tell."""
-        if (pruning := cast(Pruning | None, operator.pruning)) is not None:
+        if (pruning := operator.pruning) is not None:
             values = [
                 one.value for one in map(self._printer.with_values, pruning.values) if isinstance(one, Const)
             ]

@@ -27,7 +27,7 @@ from txndb.sql.executor.operators.locking_scan import LockingScan
 from txndb.sql.executor.operators.lookup_join import LookupJoin
 from txndb.sql.executor.operators.pairing import Candidates, Marks, Pairing
 from txndb.sql.executor.operators.scan import Fetcher
-from txndb.sql.explain.nodes import Actual, Node
+from txndb.sql.explain.nodes import Actual, Node, PlanPart
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Aggregate
 from txndb.txn.tracing import RANGES_READ
@@ -117,7 +117,7 @@ class Instrumentation(Builder):
         changes = tuple((number, _copied(change, ctes)) for number, change in plan.changes)
         self.plan = replace(plan, root=_copied(plan.root, ctes), changes=changes, choices=None)
         self._now_us = now_us
-        self._meters: dict[int, tuple[object, Meter]] = {}
+        self._meters: dict[int, tuple[PlanPart, Meter]] = {}
         """Each part of the plan and its meter, by the identity of the part."""
         self._derivations: list[Callable[[], None]] = []
         """Callbacks that compute, after the run, the figures of scans that are fused into other operators."""
@@ -163,7 +163,7 @@ class Instrumentation(Builder):
         if node.scan is not None:
             node.details["Ranges Touched"] = len(self._meter(node.scan).actual.ranges)
 
-    def _meter(self, part: object) -> Meter:
+    def _meter(self, part: PlanPart) -> Meter:
         if id(part) not in self._meters:
             self._meters[id(part)] = part, Meter(self._now_us)
         return self._meters[id(part)][1]
@@ -219,6 +219,7 @@ class Instrumentation(Builder):
                 combination.members[at] = self._meter(member).operator(built)
 
     def _measure_search(self, node: ph.IndexScan, scan: InvertedScan) -> None:
+        assert node.search is not None
         search = self._meter(node.search)
         whole = self._meter(node).actual
         fetches = Meter(self._now_us)

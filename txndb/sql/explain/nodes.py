@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from txndb.sql.plan.physical import Physical
+from txndb.sql.plan.physical import IndexCombination, IndexRange, InvertedSearch, Physical, Root
 
 Properties = dict[str, Any]
 
@@ -20,6 +20,10 @@ class Actual(msgspec.Struct):
     total_us: int = 0
     ranges: set[int] = set()
     """The ranges that the node itself has read from."""
+
+
+PlanPart = Root | InvertedSearch | IndexRange | IndexCombination
+"""A part of a physical plan that EXPLAIN ANALYZE can measure."""
 
 
 class Node(msgspec.Struct, eq=False):
@@ -41,11 +45,11 @@ class Node(msgspec.Struct, eq=False):
     cost: float = 0.0
     rows: float = 0.0
     width: float = 0.0
-    operator: object = None
+    operator: PlanPart | None = None
     """The part of the plan that emits the node's rows, or None if the node only combines its children."""
     unfiltered: Physical | None = None
     """The operator whose rows are filtered, if that is a step of its own."""
-    scan: object = None
+    scan: PlanPart | None = None
     """The part of the plan that reads from ranges."""
     actual: Actual | None = None
 

@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, TypeVar
 
 from txndb.sql import functions
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.optimizer.leakproof import is_harmless
 from txndb.sql.plan.expr import (
     And,
@@ -26,6 +25,7 @@ from txndb.sql.plan.expr import (
     is_volatile,
     transform,
 )
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import BOOL, INTEGER_OIDS, NAME, TEXT, TEXT_OIDS, VARCHAR, SqlType
 from txndb.sql.types.representations import ValueKind
 

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from math import log2
 from typing import Final
 
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.plan.expr import Call, Expr, Quantified, walk
+from txndb.sql.plan.routine_call import RoutineCall
 
 REQUEST: Final = 150.0
 """A round trip to a range. This lies between the cost of a local and of a remote one."""

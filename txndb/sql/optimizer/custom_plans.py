@@ -14,11 +14,10 @@ from txndb.datum import Datum
 from txndb.sql.catalog.virtual import SessionInfo
 from txndb.sql.optimizer.context import PlanContext
 from txndb.sql.optimizer.values import Probe
-from txndb.sql.plan.physical import Plan
+from txndb.sql.plan.physical import Plan, Signature
 from txndb.sql.types import EvalContext
 
 PROBES_MAX: Final = 64
-Signature = tuple[int, ...]
 
 
 class PlanChoices:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.plan.expr import (
     And,
     Call,
@@ -22,6 +21,7 @@ from txndb.sql.plan.expr import (
     is_volatile,
     walk,
 )
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.representations import ValueKind
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")

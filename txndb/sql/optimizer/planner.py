@@ -55,6 +55,7 @@ from txndb.sql.plan.physical import (
     Root,
     UpdatePlan,
 )
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.core import TEXT
 from txndb.sqlstate import SqlState
 
@@ -69,7 +70,7 @@ class Rewritten(msgspec.Struct, frozen=True):
     kind: StatementKind
     locks: bool = False
     as_of: ast.Expr | None = None
-    procedure: object = None
+    procedure: RoutineCall | None = None
     query: Logical | None = None
     """The logical plan if the statement is a query, and otherwise None."""
 
@@ -200,7 +201,7 @@ def _bind_call(bind_context: BindContext, node: CallProcedure) -> Rewritten:
     call = bind_routine(
         ExprBinder(bind_context, Scope(), no_rows, clause="CALL arguments"), node.call, procedure=True
     )
-    assert isinstance(call, Call)
+    assert isinstance(call, Call) and isinstance(call.fn, RoutineCall)
     root = ConstantRows(layout={}, width=len(call.args), exprs=(call.args,))
     output = tuple(OutputColumn(*field) for field in call.type.fields)
     return Rewritten(lambda _: root, output or None, StatementKind.CALL, procedure=call.fn)

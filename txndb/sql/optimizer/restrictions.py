@@ -9,7 +9,6 @@ import msgspec
 
 from txndb.datum import Datum
 from txndb.kinds import Kind
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.optimizer.conditions import COMMUTED, sorts_alike, strip_widening
 from txndb.sql.optimizer.leakproof import is_leakproof
 from txndb.sql.optimizer.time_bounds import TIME_OIDS, time_bound
@@ -30,6 +29,7 @@ from txndb.sql.plan.expr import (
     is_volatile,
 )
 from txndb.sql.plan.physical import OPEN_BOUND
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL, TEXT, TEXT_OIDS, element_of
 from txndb.sql.types.representations import ValueKind

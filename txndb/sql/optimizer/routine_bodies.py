@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
-from txndb.sql.binder.calls import RoutineCall, result_type
+from txndb.sql.binder.calls import result_type
 from txndb.sql.binder.coerce import resolve_type_name
 from txndb.sql.binder.collations import find_collation, under_collation
 from txndb.sql.binder.domains import find_domain
@@ -30,6 +30,7 @@ from txndb.sql.parse.deparse import deparse
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.parse.plpgsql.statements import Returns, parse_body
 from txndb.sql.plan.expr import Col, Expr
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import (
     BOOL,

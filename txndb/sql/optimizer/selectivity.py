@@ -263,7 +263,7 @@ class Estimator:
             return self.values.estimate(
                 bounds, partial(distribution.between, **inclusive), default, distribution.rows
             )
-        if high is not None and not high.exact and high.column.type.kind == "str":
+        if high is not None and not high.exact and high.column.type.kind == ValueKind.STR:
             # A LIKE pattern without a fixed prefix has no upper bound.
             return self.values.estimate(
                 bounds[1:],

@@ -13,8 +13,8 @@ import msgspec
 
 from txndb.datum import Datum
 from txndb.errors import TxndbError
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Const, Expr, MakeArray, Param, walk
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.types import EvalContext
 from txndb.sql.types.representations import ValueKind
 

@@ -6,15 +6,16 @@ they are, so that most operators copy nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final, Literal
+from collections.abc import Iterator, Sequence
+from typing import Final, Literal, Protocol
 
 import msgspec
 
+from txndb.datum import Datum
 from txndb.kinds import Kind
 from txndb.sql.catalog.columnar import CopiedTable
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
-from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sql.catalog.virtual import SessionInfo, VirtualTable
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall
 from txndb.sql.plan.logical import (
@@ -27,6 +28,8 @@ from txndb.sql.plan.logical import (
     SortItem,
     StatementKind,
 )
+from txndb.sql.plan.routine_call import RoutineCall
+from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import SqlType
 from txndb.txn.api import Lock
 
@@ -203,6 +206,16 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
         return self.orders_buckets and not self.point
 
 
+class PartitionPruning(Protocol):
+    """Selects the partitions that a scan must read, once the parameters of an execution are known."""
+
+    values: list[Expr]
+    """The expressions that the scan's conditions compare with partition keys."""
+
+    def partitions(self, values: Sequence[Datum]) -> list[int]:
+        """Return the ids of the leaf partitions to read, given the results of the expressions in `self.values`."""
+
+
 class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
     """The rows of the tables of a hierarchy, one after the other. `pruning`, if set, selects the tables to read."""
 
@@ -210,7 +223,7 @@ class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
     alias: str
     child_plans: tuple[Physical, ...]
     table_ids: tuple[int, ...]
-    pruning: object = None
+    pruning: PartitionPruning | None = None
 
     def inputs(self) -> tuple[Physical, ...]:
         return self.child_plans
@@ -543,14 +556,39 @@ def rows_of(root: Root) -> Physical:
     return root if isinstance(root, Physical) else root.source if isinstance(root, InsertPlan) else root.input
 
 
+Signature = tuple[int, ...]
+"""Summarizes an execution: whether it locks its reads, and roughly how many rows its parameter values select."""
+
+
+class Replanner(Protocol):
+    """Plans a statement again for other parameter values or statistics. `optimizer.custom_plans` implements it."""
+
+    plans_each_time: bool
+    """Whether `plan_cache_mode` demands a new plan for every execution."""
+    generic_signature: Signature | None
+    """The signature of the executions that the generic plan serves, if there are any."""
+
+    def is_current(self, info: SessionInfo) -> bool:
+        """Whether the statistics and settings are still those of the generic plan."""
+
+    def refreshed(self, info: SessionInfo, env: EvalContext) -> Replanner:
+        """Return a replanner for the current statistics and settings."""
+
+    def signature(self, params: Sequence[Datum], env: EvalContext, locking: bool) -> Signature:
+        """Return a value that is equal for executions that can share a plan."""
+
+    def custom(self, info: SessionInfo, env: EvalContext, params: Sequence[Datum], locking: bool) -> Plan:
+        """Plan the statement for the values of one execution."""
+
+
 class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """A planned statement. The rows of a query's root hold exactly its output columns."""
 
     root: Root
     output: tuple[OutputColumn, ...] | None
     """The result columns, or None if no rows are returned."""
-    choices: object = None
-    """The means to plan again (`custom_plans.PlanChoices`), if other values or statistics might change the plan."""
+    choices: Replanner | None = None
+    """Plans the statement again. It is None unless other parameter values or statistics might change the plan."""
     param_types: tuple[SqlType, ...] = ()
     outer_count: int = 0
     kind: StatementKind = StatementKind.SELECT
@@ -569,8 +607,8 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """Whether it locks rows that it has read, and so may have to restart at READ COMMITTED (rule K11)."""
     skips_locked: bool = False
     """Whether it has SKIP LOCKED, with which it may restart at any isolation level."""
-    procedure: object = None
-    """The procedure of a CALL (`calls.RoutineCall`). The root computes its arguments."""
+    procedure: RoutineCall | None = None
+    """The procedure of a CALL. The root computes its arguments."""
     changes_read: int = 0
     """How many of the first `changes` the statement itself reads."""
     wants_constants: bool = False

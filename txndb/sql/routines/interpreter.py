@@ -13,7 +13,6 @@ from typing import Any, Final, Protocol, cast
 
 from txndb.datum import Datum
 from txndb.errors import LimitError, TxndbError, sql_error
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.catalog.signatures import signature_of
 from txndb.sql.executor.context import ROWS_HELD_MAX
 from txndb.sql.executor.executable import Executable
@@ -271,9 +270,9 @@ class Interpreter:
     def _call(self, sql: pl.Sql, call: ast.FunctionCall) -> None:
         frame = self.frame
         found = frame.planned(sql).found
+        assert found.plan.procedure is not None
         places = [
-            self._written(sql, call.args[at] if at >= 0 else None)
-            for at in cast(RoutineCall, found.plan.procedure).written
+            self._written(sql, call.args[at] if at >= 0 else None) for at in found.plan.procedure.written
         ]
         row = cast(_Procedures, frame.env.routines).call_procedure(
             found, frame.values, may_commit=self._may_commit()

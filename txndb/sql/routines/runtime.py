@@ -7,12 +7,9 @@ from contextlib import nullcontext
 from functools import partial
 from typing import Any, Final, TypeVar, cast
 
-from msgspec.structs import replace
-
 from txndb.datum import Datum
 from txndb.encoding.values import with_bounds
 from txndb.errors import FeatureNotSupportedError, TxndbError, sql_error
-from txndb.sql.binder.calls import RoutineCall
 from txndb.sql.binder.inline_subqueries import InlineQuery
 from txndb.sql.binder.restorer import restore
 from txndb.sql.binder.scope import BindContext
@@ -20,26 +17,21 @@ from txndb.sql.bridge import bridged, is_bridged, on_new_stack, wait
 from txndb.sql.catalog.acl.lists import EXECUTE
 from txndb.sql.catalog.descriptors import ArgumentDesc, FunctionDesc, TableDesc, TriggerDesc
 from txndb.sql.catalog.rowtypes import row_type_of, use_type
-from txndb.sql.catalog.snapshot import CacheInputs
-from txndb.sql.catalog.virtual import session_of
-from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Codegen, Row, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
-from txndb.sql.executor.operators.apply import Apply
 from txndb.sql.executor.statement_snapshot import StatementSnapshot
 from txndb.sql.executor.trigger_events import TriggerEvent
-from txndb.sql.optimizer.context import PlanContext
-from txndb.sql.optimizer.physical_planner import PhysicalPlanner
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
-from txndb.sql.optimizer.rules import rewrite
 from txndb.sql.parse.ast.routines import Do
-from txndb.sql.plan.expr import OUTER_PARAM, columns_of
+from txndb.sql.plan.expr import columns_of
+from txndb.sql.plan.routine_call import RoutineCall
 from txndb.sql.routines.built_in_triggers import update_search_column
 from txndb.sql.routines.call_stack import STEPS_OF_SQL, CallStack, RunningStatement
 from txndb.sql.routines.compiled import CompiledRoutine
 from txndb.sql.routines.frame import Activation, run_sql_function
 from txndb.sql.routines.interpreter import Interpreter
+from txndb.sql.routines.subqueries import BuiltSubqueries, build_subquery
 from txndb.sql.session.block import Block
 from txndb.sql.session.session import Session
 from txndb.sql.types import EvalContext
@@ -63,6 +55,7 @@ class Routines:
         """The watchers that must be notified of written rows."""
         self._session = session
         self._context = session.context
+        self._subqueries = session.context.services.shared(BuiltSubqueries)
         self.trigger_depth = 0
 
     # --- statements
@@ -99,20 +92,13 @@ class Routines:
         """Run a subquery that is inlined in an expression, and return its value."""
         x, _, known = self._running()
         count = len(query.param_types)
-        if query.inputs is None or not query.inputs.unchanged_in(x.catalog):
-            context = PlanContext(session_of(x.env).info, x.env, locking=x.locks_reads)
-            context.settings = replace(context.settings, plan_cache_mode="force_generic_plan")
-            context.outer_count = len(params) - count
-            plan = PhysicalPlanner(context).plan(rewrite(query.plan, context.settings.disabled_rules))
-            recording = x.catalog.recording(set())
-            rows = Builder(recording, count).root(plan)
-            slots = [count + at - OUTER_PARAM for at in query.outer]
-            query.operator = Apply(rows, rows, query.kind, None, slots, plan.width, forms=False, reruns=False)
-            query.inputs = CacheInputs(recording)
+        built = self._subqueries.get(query)
+        if built is None or not built.inputs.unchanged_in(x.catalog):
+            built = self._subqueries[query] = build_subquery(query, x, outer_count=len(params) - count)
         key = (query, repr(params[count:]))
         if outer or key not in known:
             self.call_stack.step(STEPS_OF_SQL)
-            known[key] = wait(query.operator.run_once(x.with_params(params), outer))
+            known[key] = wait(built.operator.run_once(x.with_params(params), outer))
         return known[key]
 
     def _running(self) -> RunningStatement:
@@ -212,7 +198,8 @@ class Routines:
     def call_procedure(self, found: Executable, params: Sequence[Datum], *, may_commit: bool) -> Datum:
         """Run CALL with the arguments that its plan computes, and return the row of output parameters."""
         _, (arguments,) = self.call_stack.run(found, params)
-        return self.call(cast(RoutineCall, found.plan.procedure), arguments, may_commit=may_commit)
+        assert found.plan.procedure is not None
+        return self.call(found.plan.procedure, arguments, may_commit=may_commit)
 
     def do(self, node: Do, *, may_commit: bool) -> None:
         """Run the anonymous code block of a DO statement."""

@@ -12,7 +12,6 @@ from typing import Protocol, cast
 from txndb.datum import Datum
 from txndb.ids import physical_us
 from txndb.scheduler import Job
-from txndb.sql import types
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.expressions import ExprBinder, no_rows
 from txndb.sql.binder.scope import BindContext, Scope
@@ -21,7 +20,7 @@ from txndb.sql.catalog.descriptors import RoleDesc
 from txndb.sql.catalog.names import CatalogNames
 from txndb.sql.catalog.planner_settings import planner_settings
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.catalog.virtual import Backend, CatalogContext, SessionInfo
+from txndb.sql.catalog.virtual import Backend, CatalogContext, SessionEvalContext, SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import NOTHING_DEFERRED, ExecContext, SessionTransaction
 from txndb.sql.executor.routine_runtime import routines_of
@@ -66,7 +65,7 @@ class SessionContext:
         """The context of functions that read the catalog. The planner or runner installs each statement's catalog."""
         self.identity = Identity(role, self.functions, settings)
         settings.permit = self.identity.permit
-        self.env = types.EvalContext(
+        self.env = SessionEvalContext(
             clock_us=lambda: services.wall_us() - UNIX_EPOCH_US,
             random=services.random,
             random_bytes=services.random_bytes,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Final, Generic, Protocol, TypeVar
 
 from txndb.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
@@ -78,6 +78,7 @@ class Admin(Protocol):
 
 
 Entry = TypeVar("Entry")
+T = TypeVar("T")
 
 
 class Cache(Generic[Entry]):
@@ -178,11 +179,20 @@ class SqlServices:
         self.host = host
         self.locks = AdvisoryLockTable(kv, self.host, wall_us, self._wake_lock_waiters)
         self.jobs = JobRegistry(kv, self.host, wall_us)
-        self.batch_queues: dict[Hashable, Any] = {}
-        """The `batching.queues.BatchQueue`s that are in use, by name."""
+        self._shared: dict[type, object] = {}
         self.swept: set[int] = set()
         """The databases that have no temporary tables left from this node's earlier processes."""
         self._sessions_begun = 0
+
+    def shared(self, kind: type[T]) -> T:
+        """Return the node's only instance of a class, and create it at the first call.
+
+        Modules that this one cannot import keep the state that all sessions share in such an instance.
+        """
+        instance = self._shared.get(kind)
+        if not isinstance(instance, kind):
+            instance = self._shared[kind] = kind()
+        return instance
 
     def _wake_lock_waiters(self, lock: bytes) -> None:
         """Wake the sessions that wait for an advisory lock, because it was released."""

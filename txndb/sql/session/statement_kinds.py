@@ -7,6 +7,7 @@ from typing import Final
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.parse.ast.jobs import ControlJob, ControlSchedule, CreateSchedule
+from txndb.sql.parse.ast.kinds import ObjectKind
 
 PLANNED: Final = (ast.Query, ast.Insert, ast.Update, ast.Delete, ast.Merge)
 """Queries and DML. All others are utility statements."""
@@ -22,7 +23,7 @@ def runs_alone(node: ast.Statement) -> str:
             return "VACUUM"
         case ast.CreateDatabase():
             return "CREATE DATABASE"
-        case ast.Drop(kind="DATABASE"):
+        case ast.Drop(kind=ObjectKind.DATABASE):
             return "DROP DATABASE"
         case ast.CreateIndex(concurrently=True):
             return "CREATE INDEX CONCURRENTLY"

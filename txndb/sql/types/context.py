@@ -94,7 +94,6 @@ class EvalContext:
     user: str = ""
     database: str = ""
     schema: str = "public"
-    session: object = None
     ctids: Ctids = field(default_factory=Ctids)
     routines: RoutineCalls | None = None
 

@@ -79,14 +79,15 @@ class Ctids:
 
     def __init__(self) -> None:
         self._rows: dict[int, tuple[int, Key]] = {}
-        self._transaction: object = None
+        self._txn_time_us: int | None = None
+        """The start time of the transaction that last used a hashed ctid, which identifies that transaction."""
 
-    def of_row(self, transaction: object, space: KeySpace, key: Key) -> int:
+    def of_row(self, txn_time_us: int | None, space: KeySpace, key: Key) -> int:
         """Return the ctid of the row with this key. It stays the same at least until the transaction ends."""
         tid = usual_ctid(space, key)
         if _is_numbered(space, key):
             return tid
-        self._enter(transaction)
+        self._enter(txn_time_us)
         row = space.table_id, key
         # The keys are also compared by repr, because a NaN does not equal itself.
         while (known := self._rows.setdefault(tid, row)) != row and repr(known) != repr(row):
@@ -98,7 +99,7 @@ class Ctids:
             )
         return tid
 
-    def key_of(self, transaction: object, table_id: int, tid: int) -> Key | None:
+    def key_of(self, txn_time_us: int | None, table_id: int, tid: int) -> Key | None:
         """Return the key that a ctid stands for, or None if it is not of this table."""
         number = tid - (tid >> 16)
         if not tid & _OFFSETS or number > 2 * _HALF:
@@ -112,11 +113,11 @@ class Ctids:
                 message,
                 hint="Use the primary key to name a row across transactions.",
             )
-        self._transaction = transaction
+        self._txn_time_us = txn_time_us
         owner, key = self._rows[tid]
         return key if owner == table_id else None
 
-    def _enter(self, transaction: object) -> None:
-        if transaction != self._transaction and len(self._rows) > HASHED_CTIDS_KEPT:
+    def _enter(self, txn_time_us: int | None) -> None:
+        if txn_time_us != self._txn_time_us and len(self._rows) > HASHED_CTIDS_KEPT:
             self._rows.clear()
-        self._transaction = transaction
+        self._txn_time_us = txn_time_us

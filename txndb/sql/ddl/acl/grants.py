@@ -42,11 +42,12 @@ from txndb.sql.ddl.routines import find_routine
 from txndb.sql.ddl.schemas import find_owned
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.acl import DefaultPrivileges, Grant, Privilege
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sqlstate import SqlState
 
 
 def _kind(node: Grant) -> str:
-    return {"PROCEDURE": "function", "ROUTINE": "function", "DOMAIN": "type"}.get(
+    return {ObjectKind.PROCEDURE: "function", ObjectKind.ROUTINE: "function", ObjectKind.DOMAIN: "type"}.get(
         node.kind, node.kind.lower()
     )
 
@@ -76,22 +77,24 @@ def _objects(c: DdlContext, node: Grant) -> Iterator[Owned]:
             yield from _all_in(c, node, name.name)
         else:
             found = cast(Owned, find_owned(c, node.kind, name))
-            if node.kind == "DOMAIN" and not cast(TypeDesc, found).base_oid:
+            if node.kind == ObjectKind.DOMAIN and not cast(TypeDesc, found).base_oid:
                 raise sql_error(SqlState.WRONG_OBJECT_TYPE, f'"{found.name}" is not a domain')
             yield as_in(c.catalog, c.info.database_id, found)
 
 
 def _is_of_system(c: DdlContext, node: Grant, name: ast.Name) -> bool:
-    if node.in_schemas or node.kind == "SCHEMA":
+    if node.in_schemas or node.kind == ObjectKind.SCHEMA:
         return name.name in ("pg_catalog", "information_schema")
-    return node.kind == "TABLE" and c.virtual.find(name.schema or "pg_catalog", name.name) is not None
+    return (
+        node.kind == ObjectKind.TABLE and c.virtual.find(name.schema or "pg_catalog", name.name) is not None
+    )
 
 
 def _all_in(c: DdlContext, node: Grant, name: str) -> Iterator[Owned]:
     schema = c.find_schema(*c.info.schemas_to_search(c.catalog, name))
     for found in cast(list[Owned], c.catalog.in_schema(c.info.database_id, schema.id)):
         other = isinstance(found, FunctionDesc) and node.kind == (
-            "FUNCTION" if found.procedure else "PROCEDURE"
+            ObjectKind.FUNCTION if found.procedure else ObjectKind.PROCEDURE
         )
         if kind_of(found) == _kind(node) and not other:
             yield found

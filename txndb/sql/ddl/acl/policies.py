@@ -11,6 +11,7 @@ from txndb.sql.ddl.definitions import define_policy, unlocated
 from txndb.sql.ddl.roles import grantee_id
 from txndb.sql.ddl.schemas import find_object
 from txndb.sql.parse.ast.acl import Policy
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sqlstate import SqlState
 
 
@@ -18,7 +19,7 @@ async def change_policy(c: DdlContext, node: Policy) -> str:
     c.needs("policies", node.pos)
     tag = {"RENAME": "ALTER POLICY", "COMMENT": "COMMENT"}.get(node.verb, f"{node.verb} POLICY")
     c.refuse_system_relation(node.table)
-    table = find_object(c, "TABLE", node.table, if_exists=node.if_exists)
+    table = find_object(c, ObjectKind.TABLE, node.table, if_exists=node.if_exists)
     if not isinstance(table, TableDesc):
         return tag
     kept = {policy.name: policy for policy in table.policies}

@@ -7,14 +7,14 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.optimizer.partition_pruning import Pruning
+from txndb.sql.plan.physical import PartitionPruning
 
 
 class Append(Operator):
     """Emits the rows of the children that are not pruned. `values` computes the values that `pruning` depends on."""
 
     children: Mapping[int, Operator]
-    pruning: Pruning | None
+    pruning: PartitionPruning | None
     values: Callable[..., Row]
 
     async def _chosen(self, x: ExecContext) -> Iterable[Operator]:

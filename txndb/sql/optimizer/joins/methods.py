@@ -13,7 +13,6 @@ from txndb.sql.optimizer.access_paths import AccessPaths
 from txndb.sql.optimizer.conditions import Pair, as_column, equality
 from txndb.sql.optimizer.context import ALL_ROWS, Chooser, PlanContext, Wanted, above
 from txndb.sql.optimizer.joins.graph import JoinGraph, Relation, Step, equalities
-from txndb.sql.optimizer.partition_pruning import Pruning
 from txndb.sql.optimizer.rules.push_filters import push
 from txndb.sql.optimizer.sorting import sort_costs, sort_rows
 from txndb.sql.plan import logical as lo
@@ -348,7 +347,7 @@ def seeks(node: ph.Physical, params: set[int]) -> bool:
     exprs: Sequence[Expr] = ()
     if isinstance(node, ph.IndexScan):
         exprs = node.bounds.exprs()
-    elif isinstance(node, ph.AppendRows) and isinstance(node.pruning, Pruning):
+    elif isinstance(node, ph.AppendRows) and node.pruning is not None:
         exprs = node.pruning.values
     uses_param = any(
         isinstance(part, Param) and part.index in params for expr in exprs for part in walk(expr)

@@ -24,12 +24,13 @@ from txndb.sql.parse.ast.acl import (
     RoleOption,
     RowSecurity,
 )
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import Signature
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 
 _FLAGS: Final = ("superuser", "login", "inherit", "createrole", "createdb", "replication", "bypassrls")
-_Objects = tuple[str, tuple[ast.Name | Signature, ...], bool]
+_Objects = tuple[ObjectKind, tuple[ast.Name | Signature, ...], bool]
 _Parts = tuple[tuple[str, ...], ast.Check | None, ast.Check | None]
 
 
@@ -41,10 +42,10 @@ def _once_each(options: list[RoleOption] | None) -> tuple[RoleOption, ...]:
     return tuple(found.values())
 
 
-def _singular(ctx: ParseContext, word: Token, *others: str) -> str:
+def _singular(ctx: ParseContext, word: Token, *others: str) -> ObjectKind:
     if word.value not in ("tables", "sequences", "functions", "routines", *others):
         raise ctx.fail(word.start + 1)
-    return word.value[:-1].upper()
+    return ObjectKind(word.value[:-1].upper())
 
 
 def _role_names(granted: list[Privilege]) -> tuple[str, ...]:
@@ -146,14 +147,14 @@ all_privileges = NodeBuilder(Privilege, "columns", word="all")
 
 
 def grant_tables(ctx: ParseContext, pos: int, names: list[ast.Name]) -> _Objects:
-    return "TABLE", tuple(names), False
+    return ObjectKind.TABLE, tuple(names), False
 
 
 def grant_others(ctx: ParseContext, pos: int, kind: Token, names: list[ast.Name]) -> _Objects:
-    return kind.kind, tuple(names), False
+    return ObjectKind(kind.kind), tuple(names), False
 
 
-def grant_routines(ctx: ParseContext, pos: int, kind: str, which: list[Signature]) -> _Objects:
+def grant_routines(ctx: ParseContext, pos: int, kind: ObjectKind, which: list[Signature]) -> _Objects:
     return kind, tuple(which), False
 
 

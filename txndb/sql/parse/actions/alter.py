@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
@@ -11,6 +11,7 @@ from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of,
 from txndb.sql.parse.actions.objects import sequence_definition
 from txndb.sql.parse.actions.queries import Row
 from txndb.sql.parse.actions.tables import Attribute, deferral_of
+from txndb.sql.parse.ast.kinds import ObjectKind, ReplicaIdentityKind
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 
@@ -39,13 +40,13 @@ def alter_table(
     table: ast.Name,
     actions: list[ast.AlterAction],
 ) -> ast.AlterTable:
-    kind: Final = "TABLE" if word.kind == "TABLE" else "INDEX"
+    kind = ObjectKind(word.kind)
     for action in actions:
         renames = isinstance(action, ast.RenameTable | ast.RenameColumn | ast.RenameConstraint)
-        if isinstance(action, ast.Attach) and (action.bound is None) != (kind == "INDEX"):
+        if isinstance(action, ast.Attach) and (action.bound is None) != (kind == ObjectKind.INDEX):
             raise ctx.fail(None)
         if ((renames or isinstance(action, ast.Attach | ast.Detach)) and len(actions) > 1) or (
-            kind == "INDEX" and not isinstance(action, ast.RenameTable | ast.SetOptions | ast.Attach)
+            kind == ObjectKind.INDEX and not isinstance(action, ast.RenameTable | ast.SetOptions | ast.Attach)
         ):
             raise ctx.fail(action.pos)
     return ast.AlterTable(table, tuple(actions), bool(if_exists), kind, pos=pos)
@@ -61,7 +62,7 @@ def split(
     rows: Sequence[Row] = (),
 ) -> ast.AlterTable:
     action = ast.SplitAt(tuple(map(tuple, rows)), verb.kind == "UNSPLIT", pos=pos)
-    return ast.AlterTable(table, (action,), bool(if_exists), word.kind, pos=pos)
+    return ast.AlterTable(table, (action,), bool(if_exists), ObjectKind(word.kind), pos=pos)
 
 
 def add_constraint(ctx: ParseContext, pos: int, constraints: list[ast.Constraint]) -> ast.AlterAction:
@@ -117,7 +118,7 @@ def set_persistence(ctx: ParseContext, pos: int, word: Token) -> ast.AlterAction
 
 
 def replica_identity(ctx: ParseContext, pos: int, word: Token, index: str | None = None) -> ast.AlterAction:
-    return ast.ReplicaIdentity(word.kind, index, pos=pos)
+    return ast.ReplicaIdentity(ReplicaIdentityKind(word.kind), index, pos=pos)
 
 
 def unsupported_able(ctx: ParseContext, pos: int, *_: object) -> NoReturn:

@@ -9,6 +9,7 @@ import msgspec
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.objects import ChangeStatistics, CreateStatistics
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
@@ -21,14 +22,14 @@ refresh = NodeBuilder(ast.Refresh, "concurrently name with_data")
 rename_object = NodeBuilder(ast.Rename, "kind if_exists name new")
 move_object = NodeBuilder(ast.Rename, "kind if_exists name new", schema=True)
 own_object = NodeBuilder(ast.Owner, "kind if_exists name role")
-rename_sequence = NodeBuilder(ast.Rename, "if_exists name new", kind="SEQUENCE")
-move_sequence = NodeBuilder(ast.Rename, "if_exists name new", kind="SEQUENCE", schema=True)
-own_sequence = NodeBuilder(ast.Owner, "if_exists name role", kind="SEQUENCE")
-rename_type = NodeBuilder(ast.Rename, "name new", kind="TYPE")
-move_type = NodeBuilder(ast.Rename, "name new", kind="TYPE", schema=True)
-own_type = NodeBuilder(ast.Owner, "name role", kind="TYPE")
-move_table = NodeBuilder(ast.Rename, "if_exists name new", kind="TABLE", schema=True)
-own_table = NodeBuilder(ast.Owner, "if_exists name role", kind="TABLE")
+rename_sequence = NodeBuilder(ast.Rename, "if_exists name new", kind=ObjectKind.SEQUENCE)
+move_sequence = NodeBuilder(ast.Rename, "if_exists name new", kind=ObjectKind.SEQUENCE, schema=True)
+own_sequence = NodeBuilder(ast.Owner, "if_exists name role", kind=ObjectKind.SEQUENCE)
+rename_type = NodeBuilder(ast.Rename, "name new", kind=ObjectKind.TYPE)
+move_type = NodeBuilder(ast.Rename, "name new", kind=ObjectKind.TYPE, schema=True)
+own_type = NodeBuilder(ast.Owner, "name role", kind=ObjectKind.TYPE)
+move_table = NodeBuilder(ast.Rename, "if_exists name new", kind=ObjectKind.TABLE, schema=True)
+own_table = NodeBuilder(ast.Owner, "if_exists name role", kind=ObjectKind.TABLE)
 comment = NodeBuilder(ast.Comment, "kind name text")
 truncate = NodeBuilder(ast.Truncate, "tables restart_identity cascade")
 create_statistics = NodeBuilder(CreateStatistics, "if_not_exists name kinds exprs table", kinds=())
@@ -73,7 +74,7 @@ def create_extension(
 
 
 def move_extension(ctx: ParseContext, pos: int, name: Token, schema: Token) -> ast.Rename:
-    return ast.Rename("EXTENSION", ast.Name((name.value,)), schema.value, True, pos=pos)
+    return ast.Rename(ObjectKind.EXTENSION, ast.Name((name.value,)), schema.value, True, pos=pos)
 
 
 def update_extension(ctx: ParseContext, pos: int, name: Token, version: str | None) -> ast.UpdateExtension:
@@ -152,31 +153,31 @@ def sequence_restart(ctx: ParseContext, pos: int, value: int | None) -> dict[str
 
 
 def own_database(ctx: ParseContext, pos: int, name: str, role: str) -> ast.Owner:
-    return own_object(ctx, pos, "DATABASE", None, ast.Name((name,), pos=pos), role)
+    return own_object(ctx, pos, ObjectKind.DATABASE, None, ast.Name((name,), pos=pos), role)
 
 
 def comment_constraint(
     ctx: ParseContext, pos: int, name: Token, table: ast.Name, text: str | None
 ) -> ast.Comment:
     constraint = ast.Name((name.value,), pos=name.start + 1)
-    return ast.Comment("CONSTRAINT", constraint, text, table, pos=pos)
+    return ast.Comment(ObjectKind.CONSTRAINT, constraint, text, table, pos=pos)
 
 
 def drop(
     ctx: ParseContext,
     pos: int,
-    kind: Any,
+    kind: ObjectKind,
     concurrently: bool | None,
     if_exists: bool | None,
     names: list[ast.Name],
     cascade: bool | None,
     force: bool | None,
 ) -> ast.Drop:
-    if force and kind != "DATABASE":
+    if force and kind != ObjectKind.DATABASE:
         raise ctx.fail(None)
-    if kind == "DATABASE" and (len(names) > 1 or len(names[0].parts) > 1 or cascade is not None):
+    if kind == ObjectKind.DATABASE and (len(names) > 1 or len(names[0].parts) > 1 or cascade is not None):
         raise ctx.fail(None)
-    if concurrently and kind != "INDEX":
+    if concurrently and kind != ObjectKind.INDEX:
         raise ctx.fail(names[0].pos)
     if concurrently and (cascade or len(names) > 1):
         raise sql_error(

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import (
     AlterRoutine,
     Body,
@@ -53,14 +54,14 @@ def create_routine(
     ctx: ParseContext,
     pos: int,
     or_replace: bool | None,
-    kind: str,
+    kind: ObjectKind,
     name: ast.Name,
     formals: tuple[Formal, ...],
     returns: _Returns | None,
     options: list[RoutineOption],
     body: Body | None,
 ) -> CreateRoutine:
-    if kind == "ROUTINE" or (kind == "PROCEDURE" and returns is not None):
+    if kind == ObjectKind.ROUTINE or (kind == ObjectKind.PROCEDURE and returns is not None):
         raise ctx.fail(None)
     if body is not None:
         if any(option.name == "body" for option in options):
@@ -146,7 +147,7 @@ def routine_reset(ctx: ParseContext, pos: int, name: str = "") -> RoutineOption:
 
 
 def alter_routine(
-    ctx: ParseContext, pos: int, kind: str, which: Signature, options: list[RoutineOption]
+    ctx: ParseContext, pos: int, kind: ObjectKind, which: Signature, options: list[RoutineOption]
 ) -> AlterRoutine:
     for option in options:
         if option.name in ("body", "language"):
@@ -156,20 +157,22 @@ def alter_routine(
     return AlterRoutine(kind, which, tuple(options), pos=pos)
 
 
-def rename_routine(ctx: ParseContext, pos: int, kind: str, which: Signature, new: str) -> AlterRoutine:
+def rename_routine(ctx: ParseContext, pos: int, kind: ObjectKind, which: Signature, new: str) -> AlterRoutine:
     return alter_routine(ctx, pos, kind, which, [RoutineOption("name", new)])
 
 
-def move_routine(ctx: ParseContext, pos: int, kind: str, which: Signature, schema: str) -> AlterRoutine:
+def move_routine(
+    ctx: ParseContext, pos: int, kind: ObjectKind, which: Signature, schema: str
+) -> AlterRoutine:
     return alter_routine(ctx, pos, kind, which, [RoutineOption("schema", schema)])
 
 
-def own_routine(ctx: ParseContext, pos: int, kind: str, which: Signature, role: str) -> AlterRoutine:
+def own_routine(ctx: ParseContext, pos: int, kind: ObjectKind, which: Signature, role: str) -> AlterRoutine:
     return alter_routine(ctx, pos, kind, which, [RoutineOption("owner", role)])
 
 
 def comment_routine(
-    ctx: ParseContext, pos: int, kind: str, which: Signature, text: str | None
+    ctx: ParseContext, pos: int, kind: ObjectKind, which: Signature, text: str | None
 ) -> AlterRoutine:
     return alter_routine(ctx, pos, kind, which, [RoutineOption("comment", text or "")])
 

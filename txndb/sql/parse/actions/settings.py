@@ -8,6 +8,7 @@ from txndb.errors import sql_error
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, unsupported
 from txndb.sql.parse.ast.backups import BackupStatement
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.tokens import Token
 from txndb.sql.types.datetime.interval import fields_typmod, parse_interval
 from txndb.sqlstate import SqlState
@@ -90,7 +91,7 @@ def restore(
 
 
 def backup_target(ctx: ParseContext, pos: int, kind: Token, names: list[ast.Name]) -> dict[str, Any]:
-    return {"kind": kind.kind, "names": tuple(names)}
+    return {"kind": ObjectKind(kind.kind), "names": tuple(names)}
 
 
 def backup_option(ctx: ParseContext, pos: int, name: Token, value: str | None) -> tuple[str, str | None]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import (
     AlterComposite,
     AlterDomain,
@@ -22,14 +23,14 @@ alter_domain = NodeBuilder(AlterDomain, "name action")
 domain_default = NodeBuilder(ast.SetDefault, "expr", column="")
 create_collation = NodeBuilder(CreateCollation, "if_not_exists name options")
 copy_collation = NodeBuilder(CreateCollation, "if_not_exists name source")
-rename_collation = NodeBuilder(ast.Rename, "name new", kind="COLLATION")
-move_collation = NodeBuilder(ast.Rename, "name new", kind="COLLATION", schema=True)
-own_collation = NodeBuilder(ast.Owner, "name role", kind="COLLATION")
+rename_collation = NodeBuilder(ast.Rename, "name new", kind=ObjectKind.COLLATION)
+move_collation = NodeBuilder(ast.Rename, "name new", kind=ObjectKind.COLLATION, schema=True)
+own_collation = NodeBuilder(ast.Owner, "name role", kind=ObjectKind.COLLATION)
 refresh_collation = NodeBuilder(RefreshCollation, "name")
-rename_domain = NodeBuilder(ast.Rename, "name new", kind="DOMAIN")
-move_domain = NodeBuilder(ast.Rename, "name new", kind="DOMAIN", schema=True)
-own_domain = NodeBuilder(ast.Owner, "name role", kind="DOMAIN")
-comment_domain = NodeBuilder(ast.Comment, "name text", kind="TYPE")
+rename_domain = NodeBuilder(ast.Rename, "name new", kind=ObjectKind.DOMAIN)
+move_domain = NodeBuilder(ast.Rename, "name new", kind=ObjectKind.DOMAIN, schema=True)
+own_domain = NodeBuilder(ast.Owner, "name role", kind=ObjectKind.DOMAIN)
+comment_domain = NodeBuilder(ast.Comment, "name text", kind=ObjectKind.TYPE)
 
 
 def domain_not_null(ctx: ParseContext, pos: int, word: Token) -> ast.AlterAction:

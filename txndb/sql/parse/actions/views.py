@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from txndb.sql.parse import ast
 from txndb.sql.parse.actions.context import NodeBuilder, ParseContext, pairs_of
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import AlterView
 from txndb.sql.parse.tokens import Token
 
@@ -49,8 +50,13 @@ def create_view(
 
 
 def alter_view(
-    ctx: ParseContext, pos: int, kind: str, if_exists: bool | None, name: ast.Name, action: ast.AlterAction
+    ctx: ParseContext,
+    pos: int,
+    kind: ObjectKind,
+    if_exists: bool | None,
+    name: ast.Name,
+    action: ast.AlterAction,
 ) -> AlterView:
-    if kind == "SCHEMA":
+    if kind == ObjectKind.SCHEMA:
         raise ctx.fail(None)
     return AlterView(kind, name, action, bool(if_exists), pos=pos)

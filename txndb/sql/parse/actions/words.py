@@ -8,6 +8,7 @@ from typing import Any
 from txndb.errors import sql_error
 from txndb.sql.parse import ast, precedence
 from txndb.sql.parse.actions.context import ParseContext
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 
@@ -44,6 +45,10 @@ def name(ctx: ParseContext, pos: int, item: Token) -> str:
 
 def key_words(ctx: ParseContext, pos: int, *words: Token) -> str:
     return " ".join(word.kind for word in words)
+
+
+def kind_of_object(ctx: ParseContext, pos: int, *words: Token) -> ObjectKind:
+    return ObjectKind(key_words(ctx, pos, *words))
 
 
 def lower_words(ctx: ParseContext, pos: int, *words: Token) -> str:

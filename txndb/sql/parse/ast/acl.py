@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.routines import Signature
 
 CURRENT_USER: Final = ""
@@ -59,7 +60,7 @@ class Grant(ast.Statement, frozen=True, eq=False):
 
     gives: bool
     privileges: tuple[Privilege, ...]
-    kind: str
+    kind: ObjectKind
     names: tuple[ast.Name | Signature, ...]
     in_schemas: bool
     roles: tuple[str, ...]

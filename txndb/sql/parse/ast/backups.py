@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.queries import Expr, Name, Statement
 
 
@@ -15,7 +16,7 @@ class BackupStatement(Statement, frozen=True, eq=False):
     verb: str
     location: str
     options: tuple[tuple[str, str | None], ...]
-    kind: str = "CLUSTER"
+    kind: ObjectKind = ObjectKind.CLUSTER
     names: tuple[Name, ...] = ()
     latest: bool = False
     as_of: Expr | None = None

@@ -7,6 +7,7 @@ from __future__ import annotations
 from typing import Final
 from typing import Literal as Lit
 
+from txndb.sql.parse.ast.kinds import ObjectKind
 from txndb.sql.parse.ast.queries import Expr, Name, Node, Query, Statement, TypeName
 
 
@@ -140,7 +141,7 @@ class AlterSequence(Statement, frozen=True, eq=False):
 class Rename(Statement, frozen=True, eq=False):
     """ALTER … RENAME TO for objects other than tables, or with `schema` ALTER … SET SCHEMA, also for tables."""
 
-    kind: Lit["TABLE", "VIEW", "MATERIALIZED VIEW", "SEQUENCE", "SCHEMA", "TYPE", "DOMAIN", "EXTENSION"]
+    kind: ObjectKind
     name: Name
     new: str
     schema: bool = False
@@ -150,7 +151,7 @@ class Rename(Statement, frozen=True, eq=False):
 class Owner(Statement, frozen=True, eq=False):
     """ALTER … OWNER TO."""
 
-    kind: str
+    kind: ObjectKind
     name: Name
     role: str
     if_exists: bool = False
@@ -159,7 +160,7 @@ class Owner(Statement, frozen=True, eq=False):
 class Comment(Statement, frozen=True, eq=False):
     """COMMENT ON. `on` is the table of a constraint. A `text` of None removes the comment."""
 
-    kind: str
+    kind: ObjectKind
     name: Name
     text: str | None
     on: Name | None = None

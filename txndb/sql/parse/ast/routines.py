@@ -6,6 +6,7 @@ from typing import Any
 from typing import Literal as Lit
 
 from txndb.sql.parse import ast
+from txndb.sql.parse.ast.kinds import ObjectKind
 
 
 class TypeOfColumn(ast.Node, frozen=True, eq=False):
@@ -40,7 +41,7 @@ class Body(ast.Node, frozen=True, eq=False):
 
 
 class CreateRoutine(ast.Statement, frozen=True, eq=False):
-    kind: str
+    kind: ObjectKind
     name: ast.Name
     formals: tuple[Formal, ...]
     returns: ast.TypeName | TypeOfColumn | None
@@ -67,13 +68,13 @@ class CreateAggregate(ast.Statement, frozen=True, eq=False):
 class AlterRoutine(ast.Statement, frozen=True, eq=False):
     """ALTER of a routine. It has the options of CREATE, and also "name", "schema", "owner" and "comment"."""
 
-    kind: str
+    kind: ObjectKind
     signature: Signature
     options: tuple[RoutineOption, ...]
 
 
 class DropRoutine(ast.Statement, frozen=True, eq=False):
-    kind: str
+    kind: ObjectKind
     signatures: tuple[Signature, ...]
     if_exists: bool = False
     cascade: bool = False
@@ -151,7 +152,7 @@ class AlterDomain(ast.Statement, frozen=True, eq=False):
 
 
 class AlterView(ast.Statement, frozen=True, eq=False):
-    kind: str
+    kind: ObjectKind
     name: ast.Name
     action: ast.AlterAction
     if_exists: bool = False

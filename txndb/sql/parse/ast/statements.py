@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Literal as Lit
 
+from txndb.sql.parse.ast.kinds import ObjectKind, ReplicaIdentityKind
 from txndb.sql.parse.ast.objects import SequenceOptions, Storage
 from txndb.sql.parse.ast.partitions import ForValues, PartitionBy
 from txndb.sql.parse.ast.queries import (
@@ -145,9 +146,9 @@ class CreateIndex(Statement, frozen=True, eq=False):
 
 
 class Reindex(Statement, frozen=True, eq=False):
-    """REINDEX. `kind` is "INDEX", "TABLE", "SCHEMA" or "DATABASE"."""
+    """REINDEX of an index, a table, a schema or a database."""
 
-    kind: str
+    kind: ObjectKind
     name: Name
     concurrently: bool = False
     table_id: int = 0
@@ -155,7 +156,7 @@ class Reindex(Statement, frozen=True, eq=False):
 
     @property
     def is_for_many_tables(self) -> bool:
-        return self.kind in ("SCHEMA", "DATABASE")
+        return self.kind in (ObjectKind.SCHEMA, ObjectKind.DATABASE)
 
 
 class AlterSettings(Statement, frozen=True, eq=False):
@@ -167,18 +168,7 @@ class AlterSettings(Statement, frozen=True, eq=False):
 
 
 class Drop(Statement, frozen=True, eq=False):
-    kind: Lit[
-        "TABLE",
-        "INDEX",
-        "DATABASE",
-        "SEQUENCE",
-        "SCHEMA",
-        "VIEW",
-        "MATERIALIZED VIEW",
-        "TYPE",
-        "DOMAIN",
-        "EXTENSION",
-    ]
+    kind: ObjectKind
     names: tuple[Name, ...]
     if_exists: bool = False
     cascade: bool = False
@@ -317,7 +307,9 @@ class ClusterOn(AlterAction, frozen=True, eq=False):
 
 
 class ReplicaIdentity(AlterAction, frozen=True, eq=False):
-    kind: str
+    """REPLICA IDENTITY. `index` is the name after USING INDEX, and None for NOTHING, FULL and DEFAULT."""
+
+    kind: ReplicaIdentityKind
     index: str | None
 
 
@@ -376,7 +368,7 @@ class AlterTable(Statement, frozen=True, eq=False):
     table: Name
     actions: tuple[AlterAction, ...]
     if_exists: bool = False
-    kind: Lit["TABLE", "INDEX"] = "TABLE"
+    kind: ObjectKind = ObjectKind.TABLE
 
 
 # --- transactions ----------------------------------------------------------------------------------------------
@@ -457,7 +449,7 @@ class ShowRanges(Statement, frozen=True, eq=False):
     """SHOW RANGES FROM TABLE t (or INDEX i)."""
 
     name: Name
-    kind: Lit["TABLE", "INDEX"] = "TABLE"
+    kind: ObjectKind = ObjectKind.TABLE
     details: bool = False
 
 

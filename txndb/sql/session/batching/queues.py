@@ -27,10 +27,13 @@ PATIENCE_S: Final = 0.5
 """A batch that has not sent its commit by then is dissolved. Its members wait alone, each under its own timeouts."""
 
 
-def enqueue(services: SqlServices, member: Member) -> None:
+class BatchQueues(dict[Hashable, "BatchQueue"]):
+    """The queues of one node that are in use, by name."""
+
+
+def enqueue(services: SqlServices, queues: BatchQueues, member: Member) -> None:
     """Put a member that has started into the queue of its first key."""
     key = member.wanted[0] if member.wanted else next(iter(member.writes), b"")
-    queues = services.batch_queues
     tenant = member.context.job.tenant
     writes = not member.executable.read_only
     if not writes:
@@ -51,6 +54,7 @@ class BatchQueue:
         self._tenant = tenant
         self.services = services
         self.busy_key = busy_key
+        self._queues = services.shared(BatchQueues)
         self._name = name
         self._writes = writes
         self._loop = asyncio.get_running_loop()
@@ -62,7 +66,7 @@ class BatchQueue:
         self._gather_timer: asyncio.TimerHandle | None = None
 
     def add(self, member: Member) -> None:
-        queue: BatchQueue = self.services.batch_queues.setdefault(self._name, self)
+        queue = self._queues.setdefault(self._name, self)
         member.holder = queue
         queue._waiting.append(member)
         if not queue._is_busy and len(queue._waiting) >= queue._expected_members:
@@ -88,7 +92,7 @@ class BatchQueue:
         if self._is_busy:
             self.services.host.spawn(self._run_batch(), "batch")
         else:
-            del self.services.batch_queues[self._name]
+            del self._queues[self._name]
 
     async def _run_batch(self) -> None:
         scheduler = self.services.scheduler

@@ -12,7 +12,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.session.api import Outcome, Result, command_tag
 from txndb.sql.session.batching.member import Member
-from txndb.sql.session.batching.queues import enqueue
+from txndb.sql.session.batching.queues import BatchQueues, enqueue
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.planning.planner import Planner, columns_of
 from txndb.sql.session.planning.source import Source
@@ -31,6 +31,7 @@ class Submitter:
         self._guard = guard
         self._context = transactions.context
         self._services = self._context.services
+        self._queues = self._services.shared(BatchQueues)
         self._member: Member | None = None
         self._accepted: tuple[Catalog, Executable, Source]
         self._on_done: Callable[[Outcome], None]
@@ -91,7 +92,7 @@ class Submitter:
         if member.error is not None:  # It will raise the error again when it runs alone.
             self._leave(member)
             return False
-        enqueue(self._services, member)
+        enqueue(self._services, self._queues, member)
         return True
 
     def _start_in_turn(self) -> None:

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, lru_cache, reduce
 from itertools import count, pairwise
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import regex
 
@@ -127,7 +127,7 @@ class Token(NamedTuple):
     """A piece of a text. Its kind is word, number, space, tag, markup (an entity or a protocol), or whole: a hyphenated
     word or a URL, whose parts follow it."""
 
-    kind: str
+    kind: Literal["word", "number", "space", "tag", "markup", "whole"]
     text: str
     lexeme: str = ""
 

@@ -1,0 +1,27 @@
+"""The call of a user-defined function or procedure, as it appears in a bound expression or a plan."""
+
+from __future__ import annotations
+
+import msgspec
+
+from txndb.datum import Datum
+from txndb.sql.types.collations import Collation
+from txndb.sql.types.context import EvalContext
+from txndb.sql.types.core import SqlType
+
+
+class RoutineCall(msgspec.Struct, frozen=True):
+    """A routine with the concrete types of one call. Compiled expressions call it with the input values."""
+
+    function_id: int
+    types: tuple[SqlType, ...]
+    """The types of all parameters."""
+    result: SqlType
+    written: tuple[int, ...] = ()
+    """For each output of a procedure, the position of its argument in the call, or -1 if it has none."""
+    collation: Collation | None = None
+    """The collation of the arguments, which the parameters and the local variables take."""
+
+    def __call__(self, ctx: EvalContext, *values: Datum) -> Datum:
+        assert ctx.routines is not None
+        return ctx.routines.call(self, values)
