@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.sql.client_statements import captured_statements, catalog_queries
 from txndb import limits
-from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError
+from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.sql.parse import ast, parse, parse_one
 
 
@@ -203,7 +203,4 @@ def test_psql_catalog_queries_parse(postgres_records) -> None:
 
 def test_pgbench_statements_parse(postgres_records) -> None:
     for sql in captured_statements(postgres_records):
-        try:
-            parse(sql)
-        except TxndbError as error:
-            assert error.message == "PARTITION is not supported yet", sql
+        parse(sql)

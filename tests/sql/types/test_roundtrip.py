@@ -169,7 +169,7 @@ def test_sorting_and_grouping_agree_on_which_values_are_equal(name: str) -> None
     @given(values, values)
     def check(a: Any, b: Any) -> None:
         assert (order(a) == order(b)) == (equal(a) == equal(b))
-        assert hash(equal(a)) == hash(equal(a))
+        assert len({equal(a), equal(b)}) == (1 if equal(a) == equal(b) else 2)
         assert (order(a) < order(b)) + (order(b) < order(a)) + (order(a) == order(b)) == 1
 
     check()
