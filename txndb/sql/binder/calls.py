@@ -1,4 +1,4 @@
-"""Binds calls of user-defined functions and procedures, and of built-ins whose result has a row's type.
+"""Binds calls of user-defined functions and procedures, and of `json_populate_record` and its variants.
 
 SELECT add_tax(price) FROM t
 => a Call that runs the routine add_tax through the session, with the argument t.price
@@ -45,7 +45,10 @@ def result_type(function: FunctionDesc, concrete: Callable[[int], SqlType] = typ
 
 
 def _with_domain_collation(catalog: Catalog, type_: SqlType, declared: ArgumentDesc) -> SqlType:
-    """Give the type of a parameter or result the collation of its domain, unless that is the default."""
+    """Return `type_` with the collation of the domain that the parameter or result was declared with.
+
+    The type is unchanged if there is no domain, or if the domain has the default collation.
+    """
     domain = catalog.by_id(declared.domain_id) if declared.domain_id else None
     if isinstance(domain, TypeDesc) and domain.collation and domain.collation.name != DEFAULT.name:
         return under_collation(type_, domain.collation)
@@ -72,7 +75,9 @@ def bind_routine(
     binder: BindsExprs, node: ast.FunctionCall, defined: SqlType | None = None, *, procedure: bool = False
 ) -> Expr | None:
     """Bind a call of a user-defined routine, as a `SetCall` if it returns a set. Return None for a built-in function.
-    `defined` is the row type of a column definition list."""
+
+    `defined` is the row type given by a column definition list, as in `FROM f() AS t(a int, b text)`.
+    """
     st = binder.st
     if node.name[-1] in _POPULATING and len(node.args) == 2 and node.oid <= 0:
         return _populate(binder, node, defined)
@@ -223,14 +228,19 @@ def _populate(binder: BindsExprs, node: ast.FunctionCall, defined: SqlType | Non
 
 
 def has_side_effects(exprs: Iterable[Expr]) -> bool:
-    """Whether the expressions call a volatile session or user-defined function. Hidden row ids do not count."""
+    """Return whether the expressions call a volatile function that is user-defined or uses the session, like nextval.
+
+    The call that generates the hidden row id of a table without a primary key does not count.
+    """
     calls = (node for expr in exprs for node in walk(expr) if isinstance(node, Call))
     return any(call.volatility == "v" and call.needs == "session" and call.name != ROWID for call in calls)
 
 
 def gives_whole_result(catalog: Catalog, output: Sequence[SqlType] | None, result: SqlType) -> bool:
-    """Whether the last statement of a SQL function returns the whole result in one column, as opposed to one field per
-    column. Raise 42P13 if it does neither."""
+    """Check that the columns of a SQL function's last statement (`output`) fit its result type, or raise 42P13.
+
+    Return True if a single column holds the whole result, and False if each column holds one field of a result row.
+    """
 
     def mismatch(detail: str) -> SqlError:
         return sql_error(

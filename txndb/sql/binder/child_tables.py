@@ -23,7 +23,10 @@ from txndb.sql.types.core import TEXT
 
 
 def bind_child_tables(st: BindContext, bound: BoundDml) -> InheritancePlan:
-    """Bind the per-table plans of a statement that was bound against the hierarchy's append relation."""
+    """Bind a separate plan for each table that stores the rows of a partitioned or inherited DML target.
+
+    `bound` was bound against the append relation, which presents the parent and all its descendants as one table.
+    """
     table = table_of(st.catalog, bound.table.id)
     exprs = over_columns(st, bound.table, bound.columns)
     levels = levels_of(exprs, table)
@@ -68,7 +71,10 @@ def _bind_child(st: BindContext, bound: BoundDml, table: TableDesc) -> InsertPla
 
 
 def _policy_checks(bound: BoundDml, table: TableDesc, cols: Sequence[Col]) -> Iterator[tuple[str, Expr]]:
-    """Yield the named table's policy checks over a child's row, which the child's triggers may have changed."""
+    """Yield the row-level security checks of the statement's target, rewritten to read the child table's columns.
+
+    They are evaluated on the child's row because the child's triggers may have changed it.
+    """
     own = {c.name: col for c, col in zip(table.columns, cols, strict=True) if not c.hidden}
     same: dict[int, Expr] = {col.id: own[col.name] for col in bound.columns[:-2]}
     same[bound.columns[-2].id] = Const(bound.columns[-2].type, table.id)

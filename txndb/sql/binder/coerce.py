@@ -49,7 +49,11 @@ from txndb.sqlstate import SqlState
 
 
 class LiteralNeededError(Exception):
-    """A parameter cannot stand for a string that was lifted from the statement, so the original text must be bound."""
+    """Signals that the statement must be bound from its original text, with its literals in place.
+
+    Literals are replaced with parameters ("lifted") so that similar statements can share a plan. This is raised when
+    such a parameter would behave differently from the string literal that it replaced.
+    """
 
 
 def type_display(type_: SqlType) -> str:
@@ -138,10 +142,11 @@ def _no_cast(source: SqlType, target: SqlType, context: Coercion, position: int)
 
 
 def _check_lifted_string(inferred: SqlType | None, target: SqlType) -> None:
-    """Raise `LiteralNeededError` if a parameter cannot replace the string literal that it was lifted from.
+    """Raise `LiteralNeededError` if a parameter would behave differently from the string literal that it replaced.
 
-    A parameter is parsed once and without a type modifier. A literal is parsed for each use, as in `'42' IN (id,
-    code)`, and the fields of an interval type give a bare number its unit.
+    A parameter is parsed once, as the type `inferred`, and without a type modifier. That fails in two cases: a literal
+    that is used as two types, as in `'42' IN (id, code)`, and an interval with fields, as in `INTERVAL '1' DAY`, where
+    the modifier gives the number its unit.
     """
     has_fields = target.oid == INTERVAL.oid and interval.fields_of(target.typmod)
     if has_fields or (inferred is not None and inferred.oid != target.oid):
@@ -187,7 +192,7 @@ def apply_cast(expr: Expr, target: SqlType, cast: Cast) -> Expr:
 
 
 def _located(fn: Callable[..., Datum], position: int) -> Callable[..., Datum]:
-    """Wrap a function so that its errors get a position."""
+    """Wrap `fn` so that its errors point to `position` in the SQL text, unless they already have a position."""
 
     def read(*values: Datum) -> Datum:
         try:
@@ -215,7 +220,10 @@ def relabel(expr: Expr, target: SqlType) -> Call:
 
 
 def common_type(types: Sequence[SqlType], what: str, *, position: int = 0) -> SqlType:
-    """Resolve the common type of several expressions. An untyped literal drops the modifier: 'a' is not padded."""
+    """Return the type to which all of `types` can be coerced, for the construct `what`, such as CASE or UNION.
+
+    If one of them is an untyped literal, the result has no type modifier. So 'a' next to a char(3) value is not padded.
+    """
     try:
         found = resolve.common_type(types, what)
     except TxndbError as error:

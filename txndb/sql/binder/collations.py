@@ -99,7 +99,10 @@ def _collations_in(exprs: Sequence[Expr]) -> Iterator[Collation]:
 
 
 def with_derived_collation(st: BindContext, expr: Expr) -> Expr:
-    """Give a computed text the collation of the texts that it is computed from, or else the database's."""
+    """Set the collation of an expression that computes a string, such as `a || b`.
+
+    It inherits the collation of its operands, or the database's collation if they have none.
+    """
     if expr.type.collation is not None or not isinstance(expr, _COMPUTED) or not expr.type.is_collatable:
         return expr
     parts = expr.args if isinstance(expr, Aggregate | WindowCall) else expr.children()
@@ -116,7 +119,7 @@ def input_collation(st: BindContext, args: Sequence[Expr]) -> Collation | None:
 
 
 def under_collation(type_: SqlType, collation: Collation | None) -> SqlType:
-    """Replace the collation of a collatable type, if another is given."""
+    """Return `type_` with the given collation, or unchanged if that is None or the type is not collatable."""
     if collation is None or not type_.is_collatable:
         return type_
     return type_.with_collation(None if collation == DEFAULT else collation)
@@ -133,14 +136,21 @@ def without_collate_clause(expr: Expr) -> Expr:
 
 
 def sorted_value(key: Expr) -> Expr:
-    """Return a sort key as it would appear in a select list, where jsonb has no collation."""
+    """Strip the cast that attaches a collation to a jsonb sort key, so that it can be matched with the select list.
+
+    Any other key is returned unchanged.
+    """
     if isinstance(key, Call) and key.cast and key.type.collation and not key.type.is_collatable:
         return key.args[0]
     return key
 
 
 def recorded_collation(catalog: Catalog, column: ColumnDesc) -> int:
-    """Return the oid of the collation that a column or its domain declares although it changes no order, or 0."""
+    """Return the oid of the collation that is recorded for a column or its domain for display only, or 0 if none is.
+
+    A declared collation that does not change the sort order is recorded in this way, and is not part of the column's
+    type.
+    """
     domain = recorded(catalog.by_id(column.domain_id)) if column.domain_id else {}
     return int(recorded(column).get("attcollation") or domain.get("typcollation") or 0)
 
@@ -160,12 +170,14 @@ def declared_collation(st: BindContext, expr: Expr) -> Collation | None:
 
 
 def _default_for(st: BindContext, exprs: Sequence[Expr]) -> Collation | None:
-    """Return the database's collation, unless one of the values is a name, which has the collation "C"."""
+    """Return the collation for values that have none: the database's, or "C" if one of them has the type `name`."""
     return Collation("C") if st.collation and any(one.type.oid == NAME.oid for one in exprs) else st.collation
 
 
 def collated(st: BindContext, args: Sequence[Expr], *, for_order: bool = True) -> list[Expr]:
-    """Attach to values the collation under which they are compared. The database's default collation never affects
+    """Give all operands of a comparison the collation that it uses. Raise 42P22 if their collations conflict.
+
+    An equality test can pass `for_order=False` to leave out the database's default collation, which never affects
     equality.
     """
     found = derived(_collations_in(args)) or (_default_for(st, args) if for_order else None)

@@ -1,5 +1,7 @@
-"""Typed constants of stored definitions. Their stored form denotes the same value in every session, also after a
-rename."""
+"""Encodes and decodes the constants in expressions that the catalog stores, such as views and column defaults.
+
+The encoding means the same value in every session, and survives a rename of an object that the value refers to.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,7 @@ def _needs_catalog(type_: SqlType) -> bool:
 
 
 def stored_value(catalog: Catalog, type_: SqlType, value: Datum) -> Value:
-    """Return the stored form of a value."""
+    """Encode a constant for the catalog: as text for a plain built-in type, or else as a `Node` that uses ids."""
     if value is None:
         return None
     if not _needs_catalog(type_):
@@ -45,7 +47,7 @@ def stored_value(catalog: Catalog, type_: SqlType, value: Datum) -> Value:
 
 
 def loaded_value(catalog: Catalog, type_: SqlType, stored: Value) -> Datum:
-    """Return the value of a stored form. An attribute that was added since is NULL."""
+    """Decode a constant that `stored_value` encoded. An attribute added to a composite type since then is NULL."""
     if not isinstance(stored, Node):
         return None if stored is None else parse_text(type_, str(stored))
     if stored.kind == "bounds":

@@ -1,13 +1,16 @@
-"""SEARCH and CYCLE of a recursive CTE, which add columns that are computed from each row's parent row.
+"""Binds the SEARCH and CYCLE clauses of a recursive CTE.
 
-| clause | column | in the first query | in the second |
+They add columns to the CTE. In the recursive term, their values depend on the parent row, which is the row of the
+previous iteration that a new row was derived from.
+
+| clause | added column | in the non-recursive term | in the recursive term |
 |---|---|---|---|
-| SEARCH DEPTH FIRST BY a | order | `ARRAY[ROW(a)]` | the parent's, and `ROW(a)` |
-| SEARCH BREADTH FIRST BY a | order | `ROW(0, a)` | `ROW(` the parent's depth + 1 `, a)` |
-| CYCLE a | mark | the default | whether `ROW(a)` is on the parent's path |
-| | path | `ARRAY[ROW(a)]` | the parent's, and `ROW(a)` |
+| SEARCH DEPTH FIRST BY a | order | `ARRAY[ROW(a)]` | the parent's array with `ROW(a)` appended |
+| SEARCH BREADTH FIRST BY a | order | `ROW(0, a)` | `ROW(parent's depth + 1, a)` |
+| CYCLE a | mark | the "no cycle" value | whether `ROW(a)` is on the parent's path |
+| CYCLE a | path | `ARRAY[ROW(a)]` | the parent's path with `ROW(a)` appended |
 
-A row that is marked has no children.
+The recursion does not continue from a row that is marked as a cycle.
 """
 
 from __future__ import annotations
@@ -91,7 +94,10 @@ class SearchCycleColumns:
         )
 
     def extended(self, plan: Logical) -> Logical:
-        """Extend either term with the added columns of its own rows."""
+        """Add the computation of the SEARCH and CYCLE columns to the plan of the recursive or the non-recursive term.
+
+        The plan of the recursive term ends with the parent row's values of those columns, which the new values replace.
+        """
         own = plan.columns[: len(self._own)]
         parent = plan.columns[len(self._own) :]
         search = self._table.search

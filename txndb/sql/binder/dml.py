@@ -86,7 +86,9 @@ class BoundDml(msgspec.Struct, frozen=True, eq=False, kw_only=True):
 
 
 def assign(st: BindContext, expr: Expr, column: ColumnDesc, position: int = 0) -> Expr:
-    """Coerce a value for a column, with PostgreSQL's message when it cannot be."""
+    """Coerce a value to a column's type and apply its domain's constraints. Raise 42804 if no assignment
+    cast exists.
+    """
     target = column_type(column)
     try:
         value = coerce(st, expr, target, Coercion.ASSIGNMENT, position=position)
@@ -254,7 +256,7 @@ class DmlBinder:
         return ValuesRows(cols, tuple(rows))
 
     def _expand_stars(self, row: Sequence[ast.Expr]) -> Iterator[ast.Expr]:
-        """Expand each `(value).*` into its fields."""
+        """Replace each `(value).*` in a VALUES row with one expression for each field of the value."""
         for value in row:
             if isinstance(value, ast.FieldSelect) and value.field == "*":
                 fields = self.queries.exprs(Scope(), "VALUES").expand_star(value) or ()
@@ -265,7 +267,7 @@ class DmlBinder:
     def values_row(
         self, node: ast.Insert, targets: list[ColumnDesc], row: Sequence[ast.Expr], exprs: ExprBinder
     ) -> tuple[Expr, ...]:
-        """Bind one row of VALUES as a complete stored row."""
+        """Bind one row of VALUES, and return an expression for every column of the table, with defaults filled in."""
         self._check_width([value.pos for value in row], targets, node)
         for part, value in zip(node.parts, row, strict=False):
             _refuse_default(part, value)
@@ -281,7 +283,10 @@ class DmlBinder:
         values: Iterable[tuple[int, Expr, int]],
         exprs: ExprBinder,
     ) -> tuple[Expr, ...]:
-        """Build a stored row. Each of `values` is (index into `targets`, value, position in the SQL text)."""
+        """Return an expression for every column of an inserted row: its given value, or else its default.
+
+        Each of `values` is (index into `targets`, value, position in the SQL text).
+        """
         given: dict[int, Expr] = {}
         partly: set[int] = set()
         for at, value, place in values:
@@ -305,7 +310,7 @@ class DmlBinder:
         )
 
     def _check_width(self, places: list[int], targets: list[ColumnDesc], node: ast.Insert) -> None:
-        """Raise 42601 unless there are as many expressions (at `places`) as columns."""
+        """Raise 42601 unless an INSERT has one value per target column. `places` are the values' text positions."""
         if node.columns and len(places) < len(targets):
             position = node.column_positions[len(places)]
             raise sql_error(
@@ -555,7 +560,11 @@ class DmlBinder:
         return with_part(exprs, target, old, value_as)
 
     def _whole(self, values: dict[int, Expr], partly: set[int]) -> dict[int, Expr]:
-        """Check the domains of partly assigned columns, now that all their parts are assigned."""
+        """Apply domain constraints to the columns in `partly`, which were assigned by element or field (`SET a[1] =
+        0`).
+
+        This runs after all assignments, so that only a column's final value is checked.
+        """
         for position in sorted(partly):
             values[position] = assign(self.st, values[position], self.target.table.column_at(position))
         return values
@@ -563,13 +572,17 @@ class DmlBinder:
     # --- shared
 
     def condition(self, node: ast.Expr, exprs: ExprBinder, what: str) -> Expr:
-        """Bind a condition with its subqueries inlined."""
+        """Bind a condition as a self-contained expression, which evaluates its own subqueries instead of
+        joining them.
+        """
         return inlined(self.st, exprs.applies, exprs.bind_condition(node, what))
 
     def in_place(
         self, exprs: ExprBinder, values: tuple[tuple[int, Expr], ...]
     ) -> tuple[tuple[int, Expr], ...]:
-        """Inline the subqueries of (column position, value) pairs."""
+        """Make each value of (column position, value) pairs evaluate its own subqueries, which `exprs` has
+        collected.
+        """
         made = all_inlined(self.st, exprs.applies, [value for _, value in values])
         return tuple(zip([position for position, _ in values], made, strict=True))
 
@@ -589,7 +602,11 @@ class DmlBinder:
     def generated(
         self, table: TableDesc, columns: tuple[Col, ...], assigned: Collection[int] | None = None
     ) -> tuple[tuple[int, Expr], ...]:
-        """Bind the generated columns' expressions. With `assigned`, return only those that depend on it."""
+        """Bind the expressions of generated columns, as (column position, expression) pairs.
+
+        An UPDATE passes the positions that it sets as `assigned`, to get only the columns that need recomputing. While
+        an index is being built, all are returned.
+        """
         found = [(column, column.generated) for column in table.columns if column.generated is not None]
         if not found or is_append_rel(table):
             return ()
@@ -632,7 +649,10 @@ class DmlBinder:
 
 
 def _is_conflict_target(indexed: list[Expr], wanted: list[Expr]) -> bool:
-    """Whether an index has the wanted elements. An element without a COLLATE clause accepts any collation."""
+    """Return whether an index's key expressions are those that `ON CONFLICT (...)` lists, in any order.
+
+    A listed expression without a COLLATE clause matches any collation.
+    """
     if set(map(without_collate_clause, indexed)) != set(map(without_collate_clause, wanted)):
         return False
     orderings = {(without_collate_clause(expr), expr.type.ordering) for expr in indexed}
@@ -674,7 +694,11 @@ def _refuse_default(part: ast.Expr | None, value: ast.Expr) -> None:
 
 
 def guarded_by_predicates(table: TableDesc, values: dict[int, Expr]) -> dict[int, Expr]:
-    """Make each expression of partial indexes NULL for the rows that are in none of them, instead of evaluating it."""
+    """Wrap the key expressions of partial indexes as `CASE WHEN <index predicate> THEN <expression> END`.
+
+    An expression is then not evaluated, and cannot fail, for a row that none of its indexes includes. `values` maps the
+    positions of generated columns, including the hidden ones for index keys and predicates, to their expressions.
+    """
     made = dict(values)
     for at, value in values.items():
         predicates = [index.where for index in table.indexes if at in index.columns]

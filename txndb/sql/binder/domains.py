@@ -28,7 +28,7 @@ VALUE = "value"
 
 
 def find_domain(st: BindContext, name: ast.TypeName) -> TypeDesc | None:
-    """Return the domain of that name, if it names one."""
+    """Return the domain that a type name refers to, or None if it does not name a domain."""
     if name.oid:
         stored = st.catalog.type_by_oid(name.oid)
         return stored if stored is not None and stored.base_oid else None

@@ -131,13 +131,19 @@ class ExprBinder:
         self.clause = clause
         self.aggregates_allowed = aggregates
         self.applies: list[Subquery] = []
-        """The subqueries bound so far, which must be placed below the operator that uses them."""
+        """The subqueries bound so far that are not yet in a plan. `take_applies` adds an `Apply` operator for each."""
         self.for_subqueries: dict[Col, Expr] = {}
-        """This query's aggregates that are written inside its subqueries, by the column that the subquery reads."""
+        """Aggregates that are written in a subquery but belong to this query, because they use only its columns.
+
+        Each is keyed by the column through which the subquery receives the aggregate's result.
+        """
         self.direct: list[Expr] = []
-        """The direct arguments of WITHIN GROUP calls. They are computed per row and must be constant in a group."""
+        """The direct arguments of WITHIN GROUP calls, such as the 0.5 of `percentile_cont(0.5)`.
+
+        They are computed for each row, and must be constant within a group.
+        """
         self.positions: dict[int, int] = {}
-        """Maps a column id to the position of its first reference, for errors about grouping."""
+        """Maps a column id to where the SQL text first mentions the column, so that GROUP BY errors can point there."""
         self.windows: Windows | None = None
         """The named windows, or None where window functions are not allowed."""
         self.sets_allowed = False
@@ -175,7 +181,7 @@ class ExprBinder:
         return bound
 
     def bind_as(self, node: ast.Expr, target: SqlType, context: Coercion = Coercion.IMPLICIT) -> Expr:
-        """Bind and coerce (context i(mplicit), a(ssignment), e(xplicit))."""
+        """Bind an expression and coerce it to `target`, using only the casts that `context` allows."""
         return coerce(self.st, self.bind(node), target, context, position=node.pos)
 
     def bind_known(self, node: ast.Expr) -> Expr:
@@ -239,7 +245,7 @@ class ExprBinder:
         return found
 
     def _star_value(self, node: ast.Star) -> Expr:
-        """Bind `t.*` in a value position as the whole row."""
+        """Bind `t.*` as one row value where it is not expanded into columns, as in `row_to_json(t.*)`."""
         table = node.qualifier[-1] if node.qualifier else ""
         found = whole_row(self.st, self.scope, table, node)
         if found is None:
@@ -249,7 +255,9 @@ class ExprBinder:
         return found
 
     def _field(self, node: ast.FieldSelect) -> Expr:
-        """Bind `(t).a` as `t.a`. For other row values, the field is looked up in the type."""
+        """Bind the field access `(x).a`: the column `x.a` if `x` names a table, or else a field of the row
+        value `x`.
+        """
         base = node.base
         if isinstance(base, ast.ColumnRef) and len(base.parts) == 1 and not self.scope.lookup(base.parts):
             try:
@@ -281,7 +289,9 @@ class ExprBinder:
         )
 
     def _lazily(self, bind: Callable[[], Expr]) -> Expr:
-        """Bind an expression with branches, so that its subqueries have no effect unless they are reached."""
+        """Bind a CASE, COALESCE, AND or OR by calling `bind`, so that subqueries in branches not taken have
+        no effect.
+        """
         st = self.st
         first = len(self.applies)
         before = st.calls
@@ -552,7 +562,7 @@ class ExprBinder:
         return InSet(BOOL, arg, Col(target, col.id, "members"))
 
     def _map_subquery(self, type_: SqlType, name: str, value: Callable[[Col], Expr]) -> None:
-        """Make the last subquery return a function of its only column."""
+        """Change the most recently bound subquery to return `value(column)` instead of its only column."""
         col, plan, kind, outer = self.applies[-1]
         project = Project((self.st.new_col(type_, name),), plan, (value(plan.columns[0]),))
         self.applies[-1] = (col, project, kind, outer)
@@ -689,8 +699,10 @@ class ExprBinder:
         return made
 
     def _as_text(self, value: Expr) -> Expr:
-        """Coerce an untyped field of a row to text. In a stored definition a literal stays `Untyped`, so that a later
-        cast of the row can determine the type to store.
+        """Coerce an untyped field of a ROW constructor to text.
+
+        When binding an expression that the catalog will store, such as a view, a string literal stays an `Untyped`
+        node. A later cast of the row, as in `ROW('1')::pair`, can then decide which type is stored for it.
         """
         if self.st.resolver is not None and isinstance(value, Untyped):
             return Untyped(TEXT, value.value, value.position)
@@ -808,7 +820,7 @@ class ExprBinder:
             self._inside_window = False
 
     def applied(self, name: tuple[str, ...], args: Sequence[Expr]) -> Expr:
-        """Resolve a built-in or user-defined function over bound arguments."""
+        """Bind a call of the built-in or user-defined function `name` on arguments that are already bound."""
         scope = Scope()
         names = list(map(str, range(len(args))))
         scope.add_table("", names, args)
@@ -928,7 +940,10 @@ def start_of(node: ast.Expr) -> int:
 
 
 def target_places(body: ast.QueryBody, width: int) -> list[int]:
-    """Return the positions of a query's output columns, or the query's own position if they are unknown."""
+    """Return where each of a query's `width` output expressions starts in the SQL text, for error messages.
+
+    If fewer expressions are written, as with `SELECT *`, every column gets the position of the query itself.
+    """
     at = body
     while isinstance(at, ast.SetOperation | ast.Query):
         at = at.operands[0] if isinstance(at, ast.SetOperation) else at.body
@@ -987,7 +1002,11 @@ def resolve_column(statement: BindContext, scope: Scope, node: ast.ColumnRef) ->
 
 
 def whole_row(statement: BindContext, scope: Scope, table: str, node: ast.Node) -> Expr | None:
-    """Bind a table name as a whole-row value. A null-extended row is NULL where that can be detected."""
+    """Bind a table name that is used as a row value, as in `SELECT t FROM t`. Return None if it is not in scope.
+
+    Where an outer join found no matching row, the value is NULL instead of a row of NULLs, provided that some column
+    reveals this case.
+    """
     chain = list(takewhile(lambda one: not one.has_table(table), scope.enclosing_scopes()))
     current = chain[-1].parent if chain else scope
     if current is None or not table:
@@ -1018,7 +1037,11 @@ def row_fields(expr: Expr) -> tuple[Expr, ...]:
 
 
 def _through(statement: BindContext, chain: list[Scope], col: Expr) -> Expr:
-    """Return a column as the innermost scope sees it: itself, or the parameter that passes it down."""
+    """Make a column of an enclosing query readable in a subquery, by replacing it with a parameter.
+
+    `chain` lists the scopes from the subquery outward, up to but excluding the scope that owns the column. If it is
+    empty, the column is local and is returned unchanged.
+    """
     if not chain:
         return col
     if not isinstance(col, Col):

@@ -1,7 +1,8 @@
-"""The tables that a DML statement also reads or modifies because of foreign keys.
+"""Looks up the tables that a DML statement also reads or modifies because of foreign keys.
 
-A plan depends on the catalog objects that were looked up for it (rule D9). Planning therefore looks up, by id, every
-table that the statement may reach. DDL on any other table, related or not, does not affect the plan.
+A catalog look-up during planning makes the plan depend on the object, and DDL conflicts only with plans that depend on
+what it changes (rule D9). The functions here therefore look up, by id, every table that a foreign key check or action
+may touch, just to record the dependency. DDL on any other table does not affect the plan.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ def keyed_columns(table: TableDesc) -> frozenset[int]:
 
 
 def tested_columns(table: TableDesc, constraint: ForeignKeyDesc | IndexDesc) -> tuple[int, ...]:
-    """Return the columns whose update rechecks a constraint. A deferred check finds rows by their primary key."""
+    """Return the positions of the columns that, when updated, require a constraint to be checked again.
+
+    For an index or a deferrable foreign key they include the primary key, because a deferred check finds rows by it.
+    """
     if isinstance(constraint, IndexDesc) and constraint.where >= 0:
         return (*constraint.columns, constraint.where, *table.primary.columns)
     return (
@@ -28,7 +32,10 @@ def tested_columns(table: TableDesc, constraint: ForeignKeyDesc | IndexDesc) -> 
 
 
 def use_parents(catalog: Catalog, table: TableDesc, changed: frozenset[int] | None = None) -> None:
-    """Look up the referenced tables that an insert, or an update of the `changed` columns, has to check."""
+    """Make the plan depend on the tables that this table's foreign keys reference, by looking them up.
+
+    For an UPDATE, `changed` holds the assigned column positions, and only the foreign keys that they affect count.
+    """
     for key in table.foreign_keys:
         if changed is None or changed & {*tested_columns(table, key)}:
             _use_partitions(catalog, table_of(catalog, key.table_id))
@@ -40,7 +47,11 @@ def _use_partitions(catalog: Catalog, table: TableDesc) -> None:
 
 
 def use_children(catalog: Catalog, table: TableDesc, changed: frozenset[int] | None = None) -> None:
-    """Look up, transitively, the referencing tables that a delete or an update of `changed` may reach."""
+    """Make the plan depend on the tables whose foreign keys reference this table, by looking them up.
+
+    Actions such as CASCADE are followed transitively. For an UPDATE, `changed` holds the assigned column positions, and
+    nothing is looked up unless one of them is in a unique index.
+    """
     if changed is not None and not changed & keyed_columns(table):
         return
     seen = {table.id}

@@ -68,7 +68,7 @@ from txndb.sqlstate import SqlState
 
 
 def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scope) -> Logical:
-    """Bind the FROM items into `scope` as a cross join. No items yield one row without columns."""
+    """Bind a FROM list as a cross join, and add its names to `scope`. An empty list yields one row with no columns."""
     plan: Logical | None = None
     for item in items:
         names = scope.sibling()
@@ -80,7 +80,7 @@ def bind_from(binder: BindsQueries, items: tuple[ast.FromItem, ...], scope: Scop
 
 
 def bind_item(binder: BindsQueries, item: ast.FromItem, scope: Scope, lateral: Scope | None) -> Logical:
-    """Bind one FROM item, adding its names to `scope`; `lateral` is the scope its expressions may look into."""
+    """Bind one FROM item, and add its names to `scope`. If it is LATERAL, it may read the columns in `lateral`."""
     plan = _item(binder, item, scope, lateral)
     if not isinstance(item, ast.Join) and not isinstance(plan, Scan):
         _note_names(binder.st, item, scope)
@@ -89,7 +89,7 @@ def bind_item(binder: BindsQueries, item: ast.FromItem, scope: Scope, lateral: S
 
 
 def _note_names(st: BindContext, item: ast.FromItem, scope: Scope) -> None:
-    """Record the names of the item that was last added to the scope."""
+    """Record the alias and column names of the FROM item just added to `scope` in `st.from_items`, for EXPLAIN."""
     alias = scope.tables[-1]
     named = {one.col: one.name for one in scope.columns if one.table == alias and isinstance(one.col, Col)}
     name = item.name.name if isinstance(item, ast.TableRef) else ""
@@ -131,7 +131,10 @@ def _name_columns(
 
 
 def _resolve_derived(st: BindContext, item: ast.FromItem, scope: Scope, *, named: bool = True) -> None:
-    """Report the columns of a FROM item other than a table or view to the resolver. `named` also stores their names."""
+    """Record how a stored definition, such as a view, refers to the columns of a subquery or CTE in its FROM clause.
+
+    With `named`, the column names are recorded too. This does nothing when binding an ordinary statement.
+    """
     if resolver := st.resolving(item):
         name_derived_columns(scope.columns, resolver.range_number(item.pos))
         resolver.ranges[item.pos] = [column.name for column in scope.columns if column.listed and named]
@@ -208,7 +211,10 @@ def _all_rows(binder: BindsQueries, item: ast.TableRef, scope: Scope) -> Logical
 
 
 def _unpopulated(scan: Scan) -> Logical:
-    """Make a scan fail when it runs, not when it is bound, so that views over it can be created."""
+    """Wrap the scan of an unpopulated materialized view so that it raises 55000 when it runs.
+
+    Raising during binding would make it impossible to create a view over the materialized view.
+    """
 
     def refuse() -> bool:
         message = f'materialized view "{scan.table.name}" has not been populated'
@@ -275,12 +281,15 @@ def make_scan(st: BindContext, table: TableDesc, alias: str) -> Scan:
 def over_columns(
     st: BindContext, table: TableDesc, cols: Sequence[Col], clause: str = "index expressions"
 ) -> ExprBinder:
-    """Return a binder for stored expressions over a scan of the table."""
+    """Return a binder in which the table's column names refer to `cols`, for CHECKs, index expressions and the like."""
     return ExprBinder(st, Scope.of_table(table.name, table, cols), no_rows, clause=clause)
 
 
 def _held(st: BindContext, table: TableDesc, cols: list[Col]) -> tuple[tuple[Col, Expr], ...]:
-    """Bind the expressions of the table's hidden index columns over `cols`."""
+    """Return (hidden column, expression over `cols`) for each index expression of the table that queries may use.
+
+    An expression index, such as one on `lower(name)`, keeps its values in a hidden generated column.
+    """
     binder = over_columns(st, table, cols)
     held = []
     for column, col in zip(table.columns, cols, strict=True):

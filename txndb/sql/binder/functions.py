@@ -70,7 +70,7 @@ INT4_MAX: Final = 2**31 - 1
 
 
 def source_namespace() -> Mapping[str, Any]:
-    """Return the names that `source` templates refer to."""
+    """Return the globals that generated code needs for `Call.source`, the Python code template of a built-in."""
     return types.RUNTIME
 
 
@@ -94,7 +94,10 @@ def literal(node: ast.Literal) -> Expr:
 
 
 def negative_literal(node: ast.Literal) -> Expr | None:
-    """Bind `-literal` as a constant, so that the smallest integers can be written."""
+    """Bind a negated numeric literal as one constant, or return None if the literal is not a number.
+
+    This makes -2147483648 an int4, although 2147483648 does not fit one.
+    """
     if node.kind == "integer":
         assert isinstance(node.value, int)
         value = -node.value
@@ -144,7 +147,10 @@ def make_operator(st: BindContext, name: str, left: Expr | None, right: Expr) ->
 
 
 def note_member(st: BindContext, node: ast.Expr) -> None:
-    """After an expression is bound, check the schema in its OPERATOR(…), and record that it uses an extension."""
+    """Record that a just-bound expression uses an extension's function or operator, if the catalog will store it.
+
+    For `OPERATOR(schema.op)`, first raise 42883 unless the operator belongs to an extension in that schema.
+    """
     extension = st.used_extension
     st.used_extension = ""
     if isinstance(node, ast.Operation) and node.schema:
@@ -323,7 +329,10 @@ def is_aggregate(name: str) -> bool:
 
 
 GATHER: Final = "\0gather"
-"""The name of an aggregate that returns all its input, for user-defined aggregates. SQL cannot spell it."""
+"""The name of an internal aggregate that collects its input rows, for a user-defined aggregate to process.
+
+The name starts with a NUL character, so that SQL cannot call it.
+"""
 
 
 def _gather(rows: list[tuple[Datum, ...]], *values: Datum) -> list[tuple[Datum, ...]]:
@@ -363,7 +372,10 @@ def make_aggregate(
 
 SET_RETURNING: Final = frozenset((*SET_FUNCTIONS, *ROW_FUNCTIONS))
 CATALOG_ROWS: Final = "catalog rows"
-"""The executor's name for a set-returning catalog function: its one argument is the list of rows."""
+"""The function name under which the executor runs a set-returning call that computes all its rows at once.
+
+Catalog functions and user-defined functions are run this way. The only argument is an expression for the list of rows.
+"""
 
 
 def is_set_returning(st: BindContext, name: str, count: int) -> bool:
@@ -373,7 +385,10 @@ def is_set_returning(st: BindContext, name: str, count: int) -> bool:
 
 
 def argument_names(call: ast.FunctionCall) -> list[str]:
-    """Return the names of a call's named arguments. Raise 42601 for a duplicate or a later positional one."""
+    """Return the names of a call's named arguments (`name => value`).
+
+    Raise 42601 if a name is repeated, or if a positional argument follows a named one.
+    """
     names: list[str] = []
     for arg in call.args:
         if not isinstance(arg, ast.NamedArg):
@@ -410,7 +425,10 @@ def by_position(call: ast.FunctionCall) -> ast.FunctionCall:
 
 
 def lockstep_calls(call: ast.FunctionCall) -> list[ast.FunctionCall]:
-    """Return the calls that a call in FROM stands for. `unnest(a, b)` counts as two."""
+    """Split `unnest(a, b)` in FROM into `unnest(a)` and `unnest(b)`, whose rows are output side by side.
+
+    Any other call is returned alone, with its named arguments converted to positional ones.
+    """
     if call.name[-1] == "unnest" and len(call.args) > 1:
         return [msgspec.structs.replace(call, args=(arg,)) for arg in call.args]
     return [by_position(call)]
@@ -422,7 +440,10 @@ Results = list[tuple[SqlType, str]]
 def defined_rows(
     st: BindContext, call: ast.FunctionCall, given: list[Expr], definitions: tuple[ast.ColumnType, ...]
 ) -> tuple[str, tuple[Expr, ...], Results]:
-    """Bind a function with a column definition list. The result has the same form as that of `bind_set`."""
+    """Bind a function with a column definition list, as in `json_to_record(j) AS t(a int)`.
+
+    Like `bind_set`, return the executor's name for the function, its arguments and its result columns.
+    """
     name = call.name[-1]
     if name not in ROW_FUNCTIONS or len(given) != 1:
         message = 'a column definition list is only allowed for functions returning "record"'

@@ -108,7 +108,7 @@ def _refuse_missing_direct(binder: ExprBinder, keys: list[Expr], sets: list[list
 
 
 def _found(exprs: list[Expr], kind: type[N]) -> list[N]:
-    """Return the distinct nodes of one kind."""
+    """Return the distinct subexpressions of `exprs` that are instances of `kind`, such as `Aggregate`."""
     return _distinct(node for expr in exprs for node in walk(expr) if isinstance(node, kind))
 
 

@@ -75,7 +75,11 @@ def group_by_sets(
     groupings: Sequence[Grouping],
     sets: Sequence[Sequence[int]],
 ) -> Logical:
-    """Plan rows of all keys, the aggregates and a number per GROUPING(…). `sets` holds indexes into `keys`."""
+    """Plan GROUPING SETS as a UNION ALL of one aggregation per set. Each set is a list of indexes into `keys`.
+
+    The output columns are the keys (NULL where a set lacks one), then the aggregates, then the value of each GROUPING()
+    call.
+    """
     if is_volatile_plan(plan):
         unnamed = ast.CommonTable("", (), ast.Query(body=ast.Values(rows=())))
         plan = Shared(plan.columns, plan, len(st.shared))

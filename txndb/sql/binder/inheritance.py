@@ -1,7 +1,8 @@
-"""Treats a table and all its partitions or inheritance children as one append relation.
+"""Treats a table and all its partitions or inheritance children as one table, called the append relation.
 
-Statements are bound against a synthetic descriptor (`expand_inheritance`): the table's columns, and two that locate a
-row. The scan stays one node through all rewrite rules, and physical planning turns it into one scan per table.
+Statements are bound against a synthetic descriptor (see `expand_inheritance`). It has the parent's columns, plus two
+hidden ones: the id of the table that stores a row, and the row as that table stores it. The scan stays one node through
+all rewrite rules, and physical planning turns it into one scan per table.
 
     SELECT a FROM p, where p has the partitions p1 and p2
     => Scan(p) with the child scans Scan(p1) and Scan(p2)
@@ -34,7 +35,11 @@ def has_descendants(table: TableDesc, *, only: bool) -> bool:
 
 
 def expand_inheritance(table: TableDesc) -> TableDesc:
-    """Return the append relation's descriptor. Its last two columns are a row's table id and the stored row."""
+    """Return a synthetic descriptor that presents a table and all its descendants as one table.
+
+    Two hidden columns follow the table's own: the id of the table that stores a row, and the row as that table stores
+    it.
+    """
     at = table.next_position
     place = (
         ColumnDesc(at, TABLEOID, OID.oid, hidden=True, generated=ALWAYS_NULL),
@@ -63,7 +68,10 @@ def key_of(table: TableDesc, cols: Sequence[Col]) -> tuple[Col, ...]:
 
 
 def stored_row(table: TableDesc, cols: Sequence[Col]) -> Expr:
-    """Return the last column of an append relation, computed from the columns of one of its tables."""
+    """Return an expression that packs a child table's columns into one tuple, indexed by column position.
+
+    This is the value of the last hidden column that `expand_inheritance` adds.
+    """
     known = {column.position: col for column, col in zip(table.columns, cols, strict=True)}
     cells = tuple(known.get(position, Const(TEXT, None)) for position in range(table.next_position))
     return Call(RECORD, "stored", cells, lambda *row: row, strict=False)

@@ -37,11 +37,17 @@ class InlineQuery:
 
 
 _PARAMETERS: Final = Call(RECORD, "parameters", (), tuple, "p", False, "v", "session")
-"""All parameters of the statement (`p` in generated code). It is volatile, so that no rule moves or copies it."""
+"""An expression for the tuple of the statement's parameters, which generated code calls `p`.
+
+It is marked volatile so that no optimizer rule moves or copies it.
+"""
 
 
 def inlined(st: BindContext, applies: list[Subquery], expr: Expr, first: int = 0) -> Expr:
-    """Inline the subqueries `applies[first:]` into the expression, and remove them from the list."""
+    """Replace each column of `expr` that stands for a subquery's result with a call that runs the subquery.
+
+    Only the subqueries `applies[first:]` are replaced, and they are removed from the list.
+    """
     made: dict[int, Expr] = {}
 
     def put_in(node: Expr) -> Expr | None:

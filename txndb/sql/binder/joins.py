@@ -91,7 +91,10 @@ def marked(st: BindContext, side: Logical, names: Scope) -> Logical:
 def joined(
     st: BindContext, kind: JoinKind, left: Logical, right: Logical, conditions: list[Expr], lateral: Scope
 ) -> Logical:
-    """Build a `Join`, or a lateral `Apply` if the right side has read a column through `lateral`."""
+    """Join two plans: with a `Join`, or with a lateral `Apply` if the right side refers to columns outside itself.
+
+    The scope `lateral` has recorded those references.
+    """
     columns = (*left.columns, *right.columns)
     if not lateral.outer:
         return Join(columns, kind, left, right, tuple(conditions))
@@ -167,7 +170,10 @@ def _merge_columns(st: BindContext, item: ast.Join, left: Scope, right: Scope, n
 
 
 def _take_name(side: Scope, name: str, word: str) -> ScopeColumn:
-    """Find a USING column on one side. From now on, only its qualified name refers to it."""
+    """Find a USING column on one side of a join, and hide it from `*` and from unqualified references.
+
+    Those see the join's merged column instead. Raise an error if the name is missing or ambiguous.
+    """
     found = side.lookup((name,))
     if not found:
         raise sql_error(

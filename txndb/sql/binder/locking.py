@@ -42,7 +42,11 @@ Wanted = dict[int, tuple[Lock, str]]
 def bind_locking(
     queries: BindsQueries, clauses: Sequence[ast.Locking], plan: Logical, scope: Scope
 ) -> tuple[Logical, tuple[LockTarget, ...]]:
-    """Return the plan with its scans locking, and the tables whose rows `ClaimRows` has to lock."""
+    """Apply FOR UPDATE and similar clauses to the scans of `plan`.
+
+    Return the new plan, and the tables with NOWAIT or SKIP LOCKED, whose rows a separate `ClaimRows` operator must
+    lock.
+    """
     wanted: Wanted = {}
     for clause in clauses:
         if resolver := queries.st.resolving(clause):
@@ -78,7 +82,7 @@ def _from_items(clause: ast.Locking, plan: Logical, scope: Scope) -> list[Logica
 
 
 def _scans_in(plan: Logical) -> Iterator[Scan]:
-    """Yield the scans that a locking clause reaches. Expression subqueries and materialized CTEs are only read."""
+    """Yield the scans to which a locking clause applies. Those in expression subqueries and shared CTEs are exempt."""
     if isinstance(plan, Scan):
         yield plan
     elif not isinstance(plan, Shared):
@@ -112,7 +116,7 @@ def _targets(plan: Logical, wanted: Wanted) -> Iterator[LockTarget]:
 
 
 def _with_keys(plan: Logical, keys: list[Col]) -> Logical:
-    """Make views and subqueries pass these columns up too."""
+    """Add the row-identifying columns `keys` to each projection that would drop them, so that rows can be locked."""
     if isinstance(plan, Distinct):
         return plan
     plan = plan.with_inputs(tuple(_with_keys(one, keys) for one in plan.inputs()))

@@ -1,4 +1,4 @@
-"""Binds MERGE: the source is joined with the target, and each WHEN gets a condition and values over that row.
+"""Binds MERGE as a join of the source with the target. Each WHEN clause becomes an action on the joined rows.
 
 MERGE INTO t USING s ON t.k = s.k WHEN MATCHED THEN DELETE WHEN NOT MATCHED THEN INSERT VALUES (s.k)
 => s LEFT JOIN t ON t.k = s.k, with a DELETE where a row of t was found and an INSERT elsewhere

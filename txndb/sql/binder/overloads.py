@@ -50,14 +50,17 @@ class Overload(NamedTuple):
     function: FunctionDesc | None
     args: tuple[int, ...]
     places: tuple[int, ...] = ()
-    """The index of the parameter that each argument of the call is passed to."""
+    """For each argument of the call, the index of the declared parameter that receives it."""
     spread: bool = False
     """Whether the last arguments are the elements of a VARIADIC array."""
     rank: float = -1
 
 
 def _schema_ids(st: BindContext, parts: Sequence[str], path: Sequence[str]) -> list[int]:
-    """Return the ids of the schemas of a path. Only a qualified name finds a function in the temporary schema."""
+    """Return the ids of the schemas in the search path `path` that may hold the function named `parts`.
+
+    The temporary schema is left out unless the name is schema-qualified.
+    """
     path = [name for name in path if len(parts) > 1 or name != st.info.temporary]
     return [schema.id for schema in st.catalog.schemas_named(st.info.database_id, path)]
 
@@ -73,7 +76,10 @@ def visible_functions(
 
 
 def callable_functions(st: BindContext, call: ast.FunctionCall) -> list[tuple[int, FunctionDesc]]:
-    """Return the user-defined candidates for a call. A call in a stored definition is already resolved."""
+    """Return the user-defined functions that a call may refer to, each with its schema's rank in the search path.
+
+    A call from a stored definition, such as a view, already has its function's id, so it has at most one candidate.
+    """
     if not call.oid:
         return visible_functions(st, call.name, call.pos)
     return [] if call.oid == ast.BUILT_IN else [(0, cast(FunctionDesc, st.catalog.by_id(call.oid)))]
@@ -120,7 +126,11 @@ def _built_in(st: BindContext, call: ast.FunctionCall, actual: list[SqlType]) ->
 
 
 def _built_in_rank(st: BindContext, call: ast.FunctionCall) -> float:
-    """Rank pg_catalog's functions before the search path, and an extension's just after the schemas that hide them."""
+    """Return the search path rank of the built-in function that a call names. The lowest rank wins.
+
+    A pg_catalog function comes before every schema. An extension's function comes just after the schemas that precede
+    the extension in the search path.
+    """
     if len(call.name) == 1 and call.name[0] not in EXTENSION_NAMES:
         return -1
     hiding = schemas_before(st.naming, FUNCTION_EXTENSIONS[call.name[-1]], st.schemas_of(call.name, call.pos))
@@ -146,7 +156,7 @@ def choose_overload(
 
 
 def _is_not_installed(st: BindContext, name: str) -> bool:
-    """Whether only an extension that the database lacks has built-in functions of this name."""
+    """Return whether a built-in function name belongs only to an extension that is not installed in this database."""
     return name in EXTENSION_NAMES and not st.catalog.extension(
         st.info.database_id, FUNCTION_EXTENSIONS[name]
     )
@@ -175,7 +185,10 @@ def _best(
 
 
 def concrete_types(declared: Sequence[int], actual: Sequence[SqlType]) -> Callable[[int], SqlType]:
-    """Return a function that maps a declared type to its concrete type, given the `actual` argument types."""
+    """Return a function that resolves a declared type oid, which may be polymorphic, to its type in one call.
+
+    For example, if an `anyelement` parameter receives an int4, `anyarray` resolves to int4[].
+    """
     elements: dict[int, SqlType | None] = {}
     for family in _FAMILIES:
         own = tuple(oid if oid in family else 0 for oid in declared)
@@ -184,6 +197,9 @@ def concrete_types(declared: Sequence[int], actual: Sequence[SqlType]) -> Callab
 
 
 def is_determined(oid: int, inputs: Iterable[int]) -> bool:
-    """Whether inputs of these types determine the concrete type of a result declared as `oid`."""
+    """Return whether parameters of the types `inputs` suffice to resolve the result type `oid`.
+
+    A polymorphic result needs a polymorphic parameter of the same family, anyelement or anycompatible.
+    """
     given = set(inputs)
     return all(oid not in family or not given.isdisjoint(family) for family in _FAMILIES)

@@ -34,7 +34,7 @@ from txndb.sqlstate import SqlState
 
 
 def policy_binder(queries: BindsQueries, table: TableDesc, cols: Sequence[Col]) -> ExprBinder:
-    """Return a binder over a row of the table. The columns that a policy reads there need no privilege."""
+    """Return a binder for policy expressions over the table's columns `cols`. Reading them needs no privilege."""
     scope = Scope.of_table(table.name, table, cols)
     scope.columns += system_columns(queries.st.catalog, table, cols, table.name)
     name_stored_columns(scope.columns, table, OWN_TABLE, 0)
@@ -84,7 +84,11 @@ class Policies:
         return bound
 
     def _conditions(self, command: str, *, new: bool = False) -> list[tuple[str, Expr]]:
-        """Return the OR of the permissive policies, then each restrictive policy with its name."""
+        """Return the conditions that a row must pass for `command`, each with the policy name for an error message.
+
+        The first, which has no name, is the OR of the permissive policies, or false if there is none. The restrictive
+        policies follow. With `new`, a policy's WITH CHECK expression is preferred to its USING expression.
+        """
         permissive = []
         restrictive = []
         for policy in self._table.policies:
@@ -103,7 +107,11 @@ class Policies:
         return [("", Or(BOOL, tuple(permissive)) if permissive[1:] else permissive[0]), *restrictive]
 
     def visible(self, rows: Logical, *commands: str, widened: bool = False) -> Logical:
-        """Filter rows by the policies of all these commands. With `widened`, subqueries may add columns (faster)."""
+        """Filter `rows` down to those that the policies of all `commands` allow.
+
+        With `widened`, the caller accepts extra output columns, so that subqueries in policies can be planned as
+        `Apply` operators. That is faster than running them inside the condition.
+        """
         conditions = tuple(dict.fromkeys(one for command in commands for _, one in self._conditions(command)))
         if widened:
             rows = self._exprs.take_applies(rows)
@@ -137,7 +145,10 @@ def readable(queries: BindsQueries, scan: Scan, rows: Logical) -> Logical:
 
 
 def lockable(queries: BindsQueries, scan: Scan) -> Logical:
-    """Filter a scan by the UPDATE policies. Locking needs UPDATE on the table and on the views on the way to it."""
+    """Filter the scan of a locking SELECT, such as FOR UPDATE, by its table's UPDATE policies.
+
+    Also require the UPDATE privilege on the table, and on each view through which the locking query reads it.
+    """
     required_privileges = queries.st.required_privileges
     required = required_privileges.of_scans[scan.columns[0].id]
     above: RelationPrivileges | None = required

@@ -36,7 +36,10 @@ class _QualifiedNames(CatalogNames):
 
 
 class SqlRestorer(Restorer):
-    """Restores syntax that means the same when it is printed and parsed again in this session."""
+    """Turns a stored definition, such as a view's query, into a syntax tree for printing.
+
+    Names are qualified as needed, so that the printed SQL means the same if this session parses it again.
+    """
 
     def __init__(self, context: CatalogContext, owner: Any = None) -> None:
         super().__init__(context.catalog, owner)
@@ -81,7 +84,10 @@ class SqlRestorer(Restorer):
         return name, oid
 
     def _member(self, extension_id: int, expression: Value) -> Any:
-        """Qualify an extension's function or operator. PostgreSQL would otherwise fail, or compare citext as text."""
+        """Restore a use of an extension's function or operator, qualified with the extension's schema where needed.
+
+        Without the schema, PostgreSQL would fail to find it in the printed SQL, or would compare citext values as text.
+        """
         made = self._load(expression)
         extension = EXTENSIONS_BY_ID[extension_id].name
         if isinstance(made, ast.FunctionCall) and (name := made.name[-1]) in FUNCTION_EXTENSIONS:
@@ -91,7 +97,9 @@ class SqlRestorer(Restorer):
         return made
 
     def _mirrored(self, tree: Node) -> Any:
-        """Print a join of two tables with USING again, while the columns still have the same names."""
+        """Restore a syntax node. A USING join of two tables keeps USING, unless a rename made its column
+        names differ.
+        """
         made = super()._mirrored(tree)
         on = tree.fields[3] if tree.kind == "join" else None
         if (
@@ -144,7 +152,7 @@ class SqlRestorer(Restorer):
 
 
 def _with_operator_schema(expr: ast.Expr, schema: str) -> ast.Expr:
-    """Spell an expression with OPERATOR(schema.op), if SQL has such a form of it."""
+    """Rewrite an expression to name its operator as OPERATOR(schema.op), or return it unchanged if SQL cannot."""
     match expr:
         case ast.Binary() | ast.QuantifiedArray() | ast.QuantifiedSubquery() if not isinstance(
             expr.left, ast.RowExpr
@@ -170,7 +178,10 @@ def _with_operator_schema(expr: ast.Expr, schema: str) -> ast.Expr:
 
 
 def _as_key(key: ast.Expr) -> ast.Expr:
-    """Keep the cast of a constant that is sorted or grouped by. A bare number would name an output column."""
+    """Protect a cast constant in ORDER BY, GROUP BY or DISTINCT ON from being simplified for printing.
+
+    `'1'::integer` must not become `1`, which would refer to the first output column.
+    """
     match key:
         case ast.Cast(arg=ast.Literal(kind="string", value=str(text))):
             return replace(key, arg=ast.Verbatim(quote_literal(text)))

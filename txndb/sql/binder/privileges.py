@@ -19,7 +19,10 @@ from txndb.sqlstate import SqlState
 
 
 class RelationPrivileges:
-    """The privileges that one reference to a relation requires of a role. `via` is the view that references it."""
+    """The privileges that a role needs for one reference to a table, view or sequence.
+
+    If the reference is inside a view's query, `via` holds the privileges needed on that view.
+    """
 
     __slots__ = ("acl_checker", "columns", "relation", "via")
 
@@ -28,7 +31,10 @@ class RelationPrivileges:
         self.acl_checker = acl_checker
         self.via = via
         self.columns: dict[str, set[int]] = {}
-        """The column positions for each privilege. With an empty set, the privilege on any one column is enough."""
+        """Maps each needed privilege to the positions of the columns that it is needed on.
+
+        An empty set means that the privilege on any one column is enough, as for `SELECT count(*)`.
+        """
 
     def add(self, privilege: str, positions: Iterable[int] = ()) -> None:
         self.columns.setdefault(privilege, set()).update(positions)
@@ -48,16 +54,18 @@ class RequiredPrivileges:
         self.user = user
         self.via: RelationPrivileges | None = None
         self.acl_checker = user
-        """The role whose privileges on relations apply to the part that is being bound."""
+        """Checks the relations that are being bound, as the current user or, inside a view, usually as its owner."""
         self.functions: list[FunctionDesc] = []
         self.of_scans: dict[int, RelationPrivileges] = {}
         """The required privileges of each scan, by the id of its first column."""
         self.fill_target_id = 0
-        """The id of the table that the statement's own DDL fills from a query, which needs no privilege on it."""
+        """The id of the table that a statement such as CREATE TABLE AS is filling, or 0. No privilege is
+        checked on it.
+        """
         self.with_policies = True
-        """False while a query is bound only for its names and types."""
+        """Whether row-level security policies are applied. False when a query is bound only for its names and types."""
         self.in_policies: list[int] = []
-        """The tables whose policies are being bound."""
+        """The ids of the tables whose policies are being bound, to detect a policy that recurses into its own table."""
         self._relations: list[RelationPrivileges] = []
         self._refused: list[VirtualTable] = []
 

@@ -74,7 +74,7 @@ class _Target(msgspec.Struct):
     node: ast.Expr
 
     def is_written(self, node: ast.Expr) -> bool:
-        """Whether the target is written as `node`. The columns that a star expands to never match."""
+        """Return whether this select list item has the same syntax as `node`. A star or field access never matches."""
         return self.node == node and not isinstance(node, ast.Star | ast.FieldSelect)
 
 
@@ -265,7 +265,10 @@ class QueryBinder:
         return bind(query, scope.sibling(), keep_unknown=True)
 
     def coerce_unknown_outputs(self, plan: Logical, types: list[SqlType]) -> Logical:
-        """Coerce the plan's untyped constants to `types`, or to text where that is not possible."""
+        """Give the plan's untyped output columns a type, as for the literal in `INSERT INTO t SELECT '1'`.
+
+        A constant or parameter gets its column's entry in `types`. Any other untyped value becomes text.
+        """
         if not any(c.type.oid == UNKNOWN.oid for c in plan.columns):
             return plan
         exprs: list[Expr] = list(plan.exprs if isinstance(plan, Project) else plan.columns)
@@ -360,7 +363,7 @@ def output_column(
 
 
 def _output_index(node: ast.Expr, targets: list[_Target], clause: str) -> int | None:
-    """Return the index of the target that a key refers to by position or name."""
+    """Return the index of the select list item that a key such as `ORDER BY 2` or `ORDER BY alias` names, or None."""
     probes = [Col(t.expr.type, -1 - i) for i, t in enumerate(targets)]
     column = output_column(node, [t.name for t in targets], probes, clause)
     return None if column is None else -1 - column.id
@@ -483,7 +486,10 @@ class SelectBinder:
         items: list[SortItem],
         on: list[Expr],
     ) -> Logical:
-        """Plan a sorted DISTINCT ON, which chooses its rows before set-returning functions outside its keys run."""
+        """Plan DISTINCT ON with ORDER BY when the select list, but no key, has set-returning functions.
+
+        The rows are sorted and deduplicated first, and only then are the functions expanded.
+        """
         plain = [expr for expr in outputs if not contains_set(expr)]
         early = [*plan.columns, *plain]
         plan = self._output(plan, ["early"] * len(early), early, keys, items, on)
@@ -525,7 +531,11 @@ class SelectBinder:
         return group(self.st, self.exprs, plan, keys, exprs, places)
 
     def _must_name_first_output(self, node: ast.Expr, key: Expr, targets: list[_Target]) -> None:
-        """Reject a grouping set key that names the second of two equal outputs. PostgreSQL keeps those apart."""
+        """Raise 0A000 if a grouping set key names, by number or alias, a select list item that repeats an earlier one.
+
+        In `SELECT a, a ... GROUP BY GROUPING SETS (1, 2)`, PostgreSQL treats the two items as separate keys, which is
+        not supported here.
+        """
         if isinstance(node, ast.ColumnRef) and len(node.parts) == 1 and self.scope.lookup(node.parts):
             return
         if any(t.expr == key for t in targets[: _output_index(node, targets, "GROUP BY") or 0]):
@@ -560,7 +570,11 @@ class SelectBinder:
         return targets
 
     def _output_at(self, node: ast.Expr, targets: list[_Target], at: int) -> Expr:
-        """Return the output column that a key means. A stored definition has the column itself, or its number."""
+        """Return the expression of select list item `at`, which the sort or grouping key `node` refers to.
+
+        An untyped item becomes text. In a stored definition, such as a view, the key is recorded as the item's column
+        if the item is a plain column, and otherwise as the item's number.
+        """
         if resolver := self.st.resolving(node):
             written = targets[at].node
             if isinstance(written, ast.ColumnRef):
@@ -572,7 +586,11 @@ class SelectBinder:
         return targets[at].expr
 
     def _written_as(self, node: ast.Expr, targets: list[_Target]) -> Expr | None:
-        """Find the output that is written like this key, so that an identical subquery is not bound twice."""
+        """Return the select list expression with the same syntax as a sort or grouping key, or None.
+
+        This keeps a subquery that appears in both places from being bound twice. It applies only if there are
+        subqueries.
+        """
         found = (at for at, target in enumerate(targets) if self.exprs.applies and target.is_written(node))
         return next((self._output_at(node, targets, at) for at in found), None)
 
@@ -720,7 +738,10 @@ def _volatile_outputs(cols: list[Col], exprs: list[Expr], compared: list[Expr]) 
 
 
 def _project_early(plan: Logical, cols: list[Col], exprs: list[Expr], late: set[int]) -> Logical:
-    """Project the outputs that are not `late`, and the columns that the `late` ones read."""
+    """Build the projection below a sort, leaving out the outputs at the indexes `late`, which are computed after it.
+
+    The columns that those outputs read are passed through.
+    """
     made = {c: e for i, (c, e) in enumerate(zip(cols, exprs, strict=True)) if i not in late}
     for i in late:
         for col in columns_of(exprs[i]).values():

@@ -1,4 +1,4 @@
-"""Binds WITH RECURSIVE. The recursive term reads, under the CTE's name, the rows that the last round added.
+"""Binds WITH RECURSIVE. In the recursive term, the CTE's name refers to the rows of the previous iteration.
 
 WITH RECURSIVE r(n) AS (VALUES (1) UNION SELECT n + 1 FROM r WHERE n < 5)
 => Recursive(ValuesRows(1), Project(Filter(WorkingRows, n < 5), n + 1))

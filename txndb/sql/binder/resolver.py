@@ -1,10 +1,14 @@
-"""Builds the stored tree of a definition from its syntax and from what the binder found each name to mean.
+"""Builds the tree in which the catalog stores a definition: a view's query, a default, a CHECK and the like.
+
+The tree refers to tables, columns and functions by id, so that it survives renames. It is built from the syntax tree
+and from what the binder resolved each name to.
 
     SELECT * FROM t JOIN u USING (k) WHERE b > '50'
       -> SELECT 1.col0 AS k, 1.col1 AS b FROM table#100 1 JOIN table#102 2 ON 1.col0 = 2.col0 WHERE 1.col1 > '50'::text
 
-Stars are expanded, USING becomes ON, and each FROM item becomes a numbered range that its columns refer to. The binder
-reports to the resolver by the position of a syntax node, which `with_unique_positions` makes unique.
+Stars are expanded, and USING becomes ON. Each FROM item (a "range", as in PostgreSQL's range table) gets a number, by
+which its columns refer to it. The binder reports its results to the `Resolver` under the position of each syntax node,
+which `with_unique_positions` makes unique.
 """
 
 from __future__ import annotations
@@ -39,11 +43,17 @@ _BY_NAME: Final = ("regclass", "regrole", "regnamespace")
 dependency graph, and an index gets a new id when it is rebuilt.
 """
 OWN_TABLE: Final = ""
-"""The range name of the table that owns the definition. Other ranges without a FROM item have names such as "new"."""
+"""Stands in for a FROM item's number in references to the table that owns a definition, such as a CHECK.
+
+Other rows that have no FROM item are identified by a name, such as "new" in a trigger's condition.
+"""
 
 
 def with_unique_positions(tree: T) -> T:
-    """Give every node a position of its own. `position >> POSITION_SHIFT` is the original one."""
+    """Return a syntax tree in which every node has a different `pos`, so that `pos` can identify the node.
+
+    `pos >> POSITION_SHIFT` recovers the position in the SQL text.
+    """
     numbers = count(1)
     return transform_tree(tree, lambda one: replace(one, pos=(one.pos << POSITION_SHIFT) + next(numbers)))
 
@@ -57,7 +67,11 @@ def list_node(items: Sequence[Value]) -> Node:
 
 
 class ResolvedColumn(Protocol):
-    """A column in a scope. `origin` is its stored reference, and `range` the FROM item that has it."""
+    """The fields of `scope.ScopeColumn` that the resolver uses.
+
+    `origin` is the node by which a stored definition refers to the column, and `range` identifies the column's FROM
+    item.
+    """
 
     name: str
     origin: Node | None
@@ -65,35 +79,40 @@ class ResolvedColumn(Protocol):
 
 
 class Resolver:
-    """Collects the binder's findings for one definition. All maps are keyed by the position of a syntax node."""
+    """Records what the binder resolves each name to, and then builds the tree that the catalog stores.
+
+    One resolver serves one definition, such as a view's query. Its maps are keyed by the position of a syntax node.
+    """
 
     def __init__(self, context: CatalogContext, env: EvalContext) -> None:
         self._catalog = context.catalog
         self._env = copy(env)
         self._env.names = CatalogNames(context)
         self.values: dict[int, Node] = {}
-        """Column references, parameters, and keys that name an output column."""
+        """The node to store for each column reference, parameter, and sort or grouping key that names an
+        output column.
+        """
         self.stars: dict[int, list[ResolvedColumn]] = {}
         self.row_types: dict[int, SqlType] = {}
-        """The type of the row that a field is selected from."""
+        """For each field access `(x).f`, the row type of `x`."""
         self.relations: dict[int, Node] = {}
         self.types: dict[int, Node] = {}
         self.calls: dict[int, tuple[int, list[SqlType | None]]] = {}
-        """A user's function, with the type that each argument is cast to."""
+        """For each call of a user-defined function: its id, and the type that each argument is cast to, if any."""
         self.members: dict[int, int] = {}
         """The id of the extension whose function or operator an expression uses."""
         self.joins: dict[int, list[Node]] = {}
         """The conditions that USING or NATURAL stands for."""
         self.ranges: dict[int, list[Value]] = {}
-        """The columns of each FROM item that is not a stored relation."""
+        """The column names of each FROM item that is not a table or view, such as a subquery."""
         self.locked: dict[int, int | str | None] = {}
         self.insert_columns: dict[int, tuple[str, ...]] = {}
         self.duplicates: dict[int, ast.Node] = {}
-        """Nodes that were not bound because an equal one was."""
+        """Maps a node that was not bound, such as a repeated GROUP BY key, to the equivalent node to store for it."""
         self.rows: dict[int, tuple[object, int]] = {}
-        """Bound row constructors by their identity, each with its position."""
+        """Maps the `id()` of each bound ROW constructor to that expression and the position of its syntax."""
         self.references: set[Reference] = set()
-        """Dependencies that the tree does not show."""
+        """Dependencies that no node of the stored tree names, such as a primary key that a GROUP BY relies on."""
         self._constants: dict[int, set[SqlType]] = {}
         self._numbers: dict[int, int] = {}
         self._target: Any = None
@@ -103,14 +122,15 @@ class Resolver:
         self._constants.setdefault(position, set()).add(type_)
 
     def range_number(self, position: int) -> int:
-        """Return the number of the FROM item at a position."""
+        """Return the number that identifies the FROM item at `position`, assigning the next one on first use."""
         return self._numbers.setdefault(position, len(self._numbers) + 1)
 
     def function_range(
         self, position: int, columns: Sequence[ResolvedColumn], results: Sequence[SqlType]
     ) -> None:
-        """Set the stored references of the columns of functions in FROM. The columns of a composite result refer to
-        the attributes of its type.
+        """Record how the stored definition refers to each output column of a function in FROM.
+
+        The columns of a composite result refer to the type's attributes by position, and all other columns go by name.
         """
         number = self.range_number(position)
         left = iter(columns)
@@ -131,10 +151,11 @@ class Resolver:
         self.ranges[position] = stored
 
     def whole_row(self, columns: Sequence[ResolvedColumn], *, may_be_missing: bool) -> Node:
-        """Return the reference to the row that these columns form.
+        """Return the node to store for a whole-row reference, such as `t` in `SELECT t FROM t`.
 
-        The row of a join, or of a table whose columns have aliases, is built from its columns. COALESCE keeps it one
-        value. Where an outer join has found no row for any of the ranges below, that row is NULL.
+        Usually that is a reference to the FROM item. For a join, or a table with column aliases, it is a row
+        constructor over `columns`, wrapped in COALESCE so that it stays one value. With `may_be_missing`, that value is
+        NULL when an outer join has null-extended all the FROM items that the columns come from.
         """
         if columns and columns[0].range is not None and not any(map(self._has_alias, columns)):
             return node("row", columns[0].range)
@@ -156,7 +177,7 @@ class Resolver:
         return False
 
     def definition(self, syntax: ast.Node | tuple[ast.Node, ...]) -> Definition:
-        """Return the definition of syntax that has been bound."""
+        """Return the `Definition` to store for syntax that has been bound: its resolved tree and its dependencies."""
         tree = self._store(syntax)
         assert isinstance(tree, Node)
         references = references_in(tree) | self.references
@@ -190,7 +211,7 @@ class Resolver:
         return node(kind, *(given[f] if f in given else self._store(getattr(syntax, f)) for f in fields))
 
     def _items(self, syntax: Any) -> list[Value]:
-        """Store one item of a list; a star becomes several."""
+        """Return the nodes to store for one item of a syntax list: one node, or one per column for `*` or `(row).*`."""
         is_target = isinstance(syntax, ast.Target)
         value = syntax.expr if is_target else syntax
         named: list[tuple[str, Value]]
@@ -208,7 +229,7 @@ class Resolver:
         return [node("target", stored, name) if is_target else stored for name, stored in named]
 
     def field(self, base: Value, type_: SqlType, name: str) -> Node:
-        """Return the reference to a field of a row value."""
+        """Return the node to store for `(base).name`: by position for a composite type, by name for a plain record."""
         if type_.category != "C":
             return node("record field", base, name)
         position = next(c.position for c in attributes_of(self._catalog, type_.oid) if c.name == name)
@@ -298,7 +319,7 @@ class Resolver:
         return node("name of", self._target.id, position)
 
     def _part(self, target: ast.Expr | None) -> Value:
-        """Store the element or field of a column that is assigned."""
+        """Return the node to store for the target of a partial assignment, such as `a[1]` in `SET a[1] = 0`."""
         match target:
             case ast.ColumnRef():
                 return node("assigned", self._assigned(target.parts[-1]))
@@ -326,7 +347,11 @@ class Resolver:
 def name_stored_columns(
     columns: Sequence[ResolvedColumn], relation: TableDesc | ViewDesc, range_: int | str, owner: int
 ) -> None:
-    """Set the stored references of a table's or view's columns. Those after the stored ones are system columns."""
+    """Set each column's `origin`, by which a stored definition refers to it, for a table or view in FROM.
+
+    The relation's own columns are referred to by position, which survives a rename. System columns follow them in
+    `columns`, and are referred to by name.
+    """
     positions = [column.position for column in relation.columns if not column.hidden]
     for column, position in zip(columns, positions, strict=False):
         column.range, column.origin = range_, node("column", range_, owner, position, 0)
@@ -334,7 +359,11 @@ def name_stored_columns(
 
 
 def name_derived_columns(columns: Sequence[ResolvedColumn], range_: int | str) -> None:
-    """Set the stored references of columns whose names never change. Columns of the same name are numbered."""
+    """Set each column's `origin`, by which a stored definition refers to it, to a reference by name.
+
+    This suits columns that cannot be renamed, such as a subquery's. Columns that share a name also get a sequence
+    number.
+    """
     seen: Counter[str] = Counter()
     for column in columns:
         column.range, column.origin = range_, node("output", range_, column.name, seen[column.name])

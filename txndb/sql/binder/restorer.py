@@ -1,7 +1,7 @@
-"""Turns the stored tree of a definition back into syntax, with the names that its objects have now.
+"""Turns a definition that the catalog stores, such as a view's query, back into a syntax tree with current names.
 
-Relations, functions and types keep their ids in that syntax, so the binder looks up no name, and every column is
-qualified by a unique alias. The same syntax is what `deparse` prints.
+Relations, functions and types keep their ids in that tree, so the binder need not look up their names. Every column is
+qualified by a unique alias. `deparse` can print the same tree as SQL.
 
     after ALTER TABLE t RENAME b TO c:  1.col1 > '50'::text  ->  t.c > '50'::text
 """
@@ -48,7 +48,10 @@ def _unique(wanted: str, taken: Iterable[str]) -> str:
 
 
 def _ranges(tree: Value) -> Iterator[tuple[Node, Node]]:
-    """Yield the ranges (FROM items) that one query level defines, each with the source of its rows."""
+    """Yield the FROM items and DML target of one stored query, without those of its subqueries.
+
+    Each is a pair of its "range" node, which has its number and alias, and the node of its table, subquery or function.
+    """
     if isinstance(tree, Node):
         match tree.kind, tree.fields:
             case ("query" | "from sample", (inner, *_)) | ("select", (_, inner, *_)):
@@ -63,7 +66,7 @@ def _ranges(tree: Value) -> Iterator[tuple[Node, Node]]:
 
 
 class Restorer:
-    """Restores one definition. `deparse.SqlRestorer` overrides how names are spelled."""
+    """Turns one stored definition back into a syntax tree. `printing.SqlRestorer` overrides how names are spelled."""
 
     def __init__(self, catalog: Catalog, owner: Any) -> None:
         self.catalog = catalog
@@ -102,7 +105,7 @@ class Restorer:
         return made
 
     def _enter(self, tree: Node) -> None:
-        """Name the ranges of a query level, before anything refers to them."""
+        """Assign a unique alias to each FROM item of a query, so that its expressions can refer to them."""
         if not self._taken:
             self.cte_names |= {one.fields[0] for one in nodes_of(tree) if one.kind == "cte"}
             self._taken += [self.owner.name if self.owner else "", "excluded"]
@@ -171,7 +174,9 @@ class Restorer:
         return ast.Cast(ast.Literal("string", text), name)
 
     def output_context(self) -> EvalContext:
-        """Return the context in which constants are written."""
+        """Return the `EvalContext` in which stored constants are formatted as text. It leaves reg* values
+        as numbers.
+        """
         return EvalContext(names=_NumericNames(CatalogContext(self.catalog, SessionInfo("", "", 0))))
 
     # --- objects
@@ -185,7 +190,10 @@ class Restorer:
         return found
 
     def object_name(self, found: TableDesc | ViewDesc | TypeDesc | FunctionDesc) -> tuple[str, ...]:
-        """Return the name of an object. The binder needs no schema, but must not take the name for a CTE's."""
+        """Return the name parts for an object in restored syntax: an empty schema, and its current name.
+
+        The binder finds the object by id. The empty schema only keeps it from mistaking the name for a CTE's.
+        """
         return "", found.name
 
     def _relation(self, object_id: int, only: bool) -> ast.Name:
@@ -265,7 +273,10 @@ class Restorer:
         return ast.Alias(self._aliases[number], self._column_names(number, columns))
 
     def _column_names(self, number: Value, columns: Any) -> tuple[str, ...]:
-        """Name the columns of a range that is not a stored relation, and remember how to refer to each."""
+        """Return the column aliases of a FROM item that is not a table or view, such as a subquery.
+
+        They are also remembered, so that stored references to these columns can be restored.
+        """
         keyed: list[tuple[tuple[Value, ...], str]] = []
         seen: Counter[str] = Counter()
         for slot, item in enumerate(columns.fields):
@@ -283,12 +294,14 @@ class Restorer:
         return names
 
     def column_aliases(self, names: list[str]) -> tuple[str, ...]:
-        """Return the aliases of a range's columns. The binder tells equal names apart by `ColumnRef.nth`."""
+        """Return the aliases for a FROM item's columns. Repeated names are kept, since `ColumnRef.nth` tells them
+        apart.
+        """
         return tuple(names)
 
 
 def unique_names(names: list[str]) -> tuple[str, ...]:
-    """Return the names with a number after each repeated one."""
+    """Make names unique by adding a suffix to repeats: `a, a` becomes `a, a_1`."""
     made: dict[str, None] = {}
     for name in names:
         made[_unique(name, (*names, *made)) if name in made else name] = None

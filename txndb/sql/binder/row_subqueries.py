@@ -26,7 +26,7 @@ Compare = Callable[[Datum, Datum], Datum]
 
 
 class RowQuery:
-    """A subquery, and the values that its columns are compared with."""
+    """Binds the comparison of a row of values with a subquery that has one column for each value."""
 
     def __init__(self, exprs: BindsExprs, values: Sequence[Expr], query: ast.Query, position: int) -> None:
         self._exprs = exprs
@@ -88,8 +88,11 @@ def _row(fields: Sequence[Expr]) -> Expr:
 
 
 def equality_key(value: Expr) -> Expr:
-    """Return the key by which a value is hashed. The key is not a value of the type, so it must not be folded to a
-    constant."""
+    """Return an expression that maps a value to a hash key, such that values equal in SQL have equal keys.
+
+    The key is not a valid value of the SQL type, so the call is marked stable to keep it from being folded to a
+    constant.
+    """
     key = group_key(value.type)
     return value if key is None else Call(value.type, "key", (value,), key, volatility="s")
 
@@ -114,7 +117,10 @@ def _quantify(
 
 
 def _compare(op: str, tests: list[tuple[Compare, Compare]], left: Datum, right: Datum) -> bool | None:
-    """Compare two rows by their first unequal pair. An earlier NULL makes order unknown, but not inequality."""
+    """Compare two rows under `op`. The first pair of unequal fields decides the result.
+
+    A NULL in an earlier field makes <, <=, > and >= unknown (None), but not = and <>.
+    """
     unknown = False
     for (equal, test), a, b in zip(tests, left, right, strict=True):
         if a is None or b is None:

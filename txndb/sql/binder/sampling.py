@@ -1,6 +1,7 @@
-"""TABLESAMPLE: a row is selected if the hash of a seed and its primary key is small enough.
+"""Binds TABLESAMPLE as a filter, which keeps a row if the hash of a seed and its primary key is small enough.
 
-A seed therefore selects the same rows on every node and through every index. Without blocks, SYSTEM is BERNOULLI.
+The same seed therefore selects the same rows on every node and through every index. Tables have no disk pages to
+sample, so the SYSTEM method behaves like BERNOULLI.
 """
 
 from __future__ import annotations

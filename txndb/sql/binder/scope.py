@@ -31,7 +31,11 @@ from txndb.sqlstate import SqlState
 
 
 class ScopeColumn(msgspec.Struct):
-    """A column name in a scope. The two columns that USING merges remain accessible, but only by qualified names."""
+    """A column that a name in a query can refer to.
+
+    `unqualified` says whether its bare name finds it, and `starred` whether `*` includes it. Both are false for the two
+    columns that JOIN ... USING merges.
+    """
 
     name: str
     table: str
@@ -41,10 +45,10 @@ class ScopeColumn(msgspec.Struct):
     listed: bool = True
     """Whether `table.*` includes this column."""
     source: tuple[RelationPrivileges, int] | None = None
-    """The privileges required on its relation, and its position in that relation."""
+    """The privileges needed on the column's relation, and the column's position there. `read` adds SELECT to them."""
     origin: Node | None = None
     range: int | str | None = None
-    """While a definition is resolved: the stored reference to the column, and the FROM item that has it."""
+    """The id of the column's FROM item in a definition to be stored. `origin` is the node that refers to the column."""
 
     def read(self) -> Expr:
         """Return the column's value, and record that the statement needs SELECT on it."""
@@ -58,9 +62,9 @@ class Cte(msgspec.Struct):
 
     table: ast.CommonTable
     level: int
-    """It may reference the CTEs in `BindContext.ctes[:level]`."""
+    """The number of leading entries of `BindContext.ctes` that this CTE's query may reference."""
     scope: Scope
-    """The scope of the query that defines it. It may read the columns of the scopes that enclose that one."""
+    """The scope of the query with the WITH clause. The CTE may read the columns of the scopes that enclose it."""
     references: Counter[str] = msgspec.field(default_factory=Counter)
     """How often the query that has the WITH clause mentions each table name."""
 
@@ -86,7 +90,7 @@ class BoundStatement(Protocol):
 
 
 class ModifyingCte(msgspec.Struct):
-    """A data-modifying CTE. It runs once, and its rows are stored under its number."""
+    """A planned INSERT, UPDATE or DELETE in a WITH clause. It runs once, and `number` identifies its RETURNING rows."""
 
     table: ast.CommonTable
     number: int
@@ -102,13 +106,19 @@ class Recursion(msgspec.Struct):
     number: int
     parent: Scope | None
     uses: set[int] = set()
-    """The positions of its references. This is a set because a CTE nested in the term is bound at each use."""
+    """The text positions at which the recursive term references the CTE, which it may do only once.
+
+    This is a set, not a count, because a reference inside a nested CTE is bound again at each use of that CTE.
+    """
     added: int = 0
     """The number of columns that SEARCH and CYCLE added."""
 
 
 Subquery = tuple[Col, Logical, ApplyKind, tuple[tuple[Col, int], ...]]
-"""The column for its value, its plan, its kind, and the outer columns that it reads with their parameters."""
+"""A bound subquery: (result column, plan, kind, correlations).
+
+Each correlation is a column of the enclosing query, with the index of the parameter through which the plan reads it.
+"""
 
 
 class BindsExprs(Protocol):
@@ -137,17 +147,24 @@ class BindContext:
     reads_catalog = False
     """Whether the statement scans a system relation or calls a function that reads the catalog."""
     resolves_names = False
-    """Whether it casts to regclass or a similar type, whose names are looked up while it runs."""
+    """Whether the statement casts to regclass or a similar type, which looks up object names at run time."""
     shares_snapshot = False
-    """Whether it calls a user's function that is not volatile, and may read any table at its snapshot."""
+    """Whether the statement calls a stable or immutable user-defined function.
+
+    Such a function may read any table, and must do so at the statement's snapshot.
+    """
     needs_own_transaction = False
-    """Whether it calls a built-in that would behave differently in a transaction shared with other sessions (rule
-    B4).
+    """Whether the statement must not be batched into one transaction with the statements of other sessions.
+
+    It calls a built-in function that would behave differently there (rule B4).
     """
     all_typed = False
     """Whether a parameter whose type nothing determines is an error (42P18)."""
     lifted_strings: frozenset[int] = frozenset()
-    """The indexes of the parameters that stand for string literals. Each use of one starts without a type."""
+    """The indexes of the parameters that replaced string literals, so that similar statements can share a plan.
+
+    Like a literal, such a parameter starts out untyped at each use.
+    """
 
     def __init__(
         self,
@@ -169,7 +186,10 @@ class BindContext:
         self.used_extension = ""
         """The extension whose function or operator the expression that is being bound has resolved to, if any."""
         self.absent_params = 0
-        """Parameters `$1` up to this number are absent: the simple protocol has none. Lifted literals follow them."""
+        """A reference to `$1` up to this number raises 42P02, because the simple query protocol supplies no parameters.
+
+        The parameters that replaced the statement's literals have higher numbers.
+        """
         self.outer_count = self._columns = 0
         self.ctes: list[dict[str, Cte]] = []
         self.unnamed: dict[int, tuple[Cte, list[dict[str, Cte]]]] = {}
@@ -179,17 +199,26 @@ class BindContext:
         self.scanned_tables: set[int] = set()
         """The ids of the tables that the statement reads, including their partitions and children."""
         self.wait_policies: set[str] = set()
-        """The wait policies of its locking clauses."""
+        """The wait policies of the statement's FOR UPDATE and similar clauses: BLOCK, NOWAIT or SKIP LOCKED."""
         self.variables: Any = None
         """The variables of the enclosing routine, if there is one (`variables.Variables`)."""
         self.calls = False
-        """Whether an expression may suspend midway, for a user-defined function or a subquery (`sql.bridge`)."""
+        """Whether an expression calls a user-defined function or an inline subquery, and so may have to wait midway.
+
+        Such a statement runs through `sql.bridge`.
+        """
         self.may_fail: set[int] = set()
-        """Columns of subqueries whose errors are raised only where they are read (`subqueries.guard_subqueries`)."""
+        """The ids of the result columns of subqueries in conditional branches, such as those of CASE.
+
+        An error in such a subquery is raised only if its result is read (see `subqueries.guard_subqueries`).
+        """
         self.has_effects = self.may_write = False
-        """Whether it calls a volatile built-in such as nextval(), and whether it calls a volatile user function."""
+        """`has_effects`: whether the statement calls a volatile built-in such as nextval().
+
+        `may_write`: whether it calls a volatile user-defined function.
+        """
         self.is_top = True
-        """Whether the WITH that is bound next is the statement's own."""
+        """Whether the next WITH clause to be bound is at the top level, the only place where a CTE may modify data."""
         self.changes: list[ModifyingCte] = []
         """The data-modifying CTEs that have been planned."""
         self.plan_modifying_cte: Callable[[ast.Statement], BoundStatement] | None = None
@@ -204,12 +233,15 @@ class BindContext:
         self.collation = catalog.default_collation(info.database_id)
         self.from_items: list[FromItem] = []
         self.origins: dict[int, tuple[int, int]] = {}
-        """Column id -> (table id, column number from 1), for result descriptions."""
+        """Maps a column id to (table id, column number from 1), which the RowDescription message reports."""
         self.domains: dict[int, int] = {}
-        """Column id -> the domain of its values, or of their elements; 0 for none."""
+        """Maps a column id to the id of the domain of its values or array elements, or to 0 if it has none."""
 
     def with_parameters(self, types: list[SqlType | None]) -> BindContext:
-        """Return the context for one of several statements that are resolved together."""
+        """Return a new context with these parameter types that shares this one's resolver.
+
+        It binds one of several statements that are stored as one definition, such as a SQL function's body.
+        """
         made = type(self)(self.catalog, self.info, self.virtual, types, self.context)
         made.resolver = self.resolver
         return made
@@ -229,7 +261,11 @@ class BindContext:
         return self._columns + 1
 
     def resolving(self, node: ast.Node) -> Resolver | None:
-        """Return the resolver if the node belongs to the new definition. Restored syntax has no positions."""
+        """Return the resolver if `node` is part of a definition, such as a view, that is being bound for storage.
+
+        Return None for a node that was restored from another stored definition, which is recognized by having no
+        position.
+        """
         return self.resolver if node.pos else None
 
     @property
@@ -241,7 +277,11 @@ class BindContext:
         return self.info.schemas_to_search(self.catalog, parts[-2] if len(parts) > 1 else None, position)
 
     def type_schemas(self, parts: Sequence[str], position: int) -> Sequence[str]:
-        """Return the schemas in which a user's type comes before the built-in type of that name, if there is one."""
+        """Return the schemas to search for a user-defined type of this name.
+
+        If a built-in type has the same unqualified name, only schemas that take precedence over it are returned: none
+        for a pg_catalog type, and those earlier in the search path for an extension's type.
+        """
         if len(parts) > 1 or not is_type_name(parts[0]):
             return self.schemas_of(parts, position)
         extension = TYPE_EXTENSIONS.get(parts[0])
@@ -267,7 +307,10 @@ class BindContext:
         return Param(self.inferred_type(index - 1) or UNKNOWN, index - 1)
 
     def inferred_type(self, index: int) -> SqlType | None:
-        """Return the type that a parameter's earlier uses impose on its next use."""
+        """Return the type that has been inferred for a parameter so far, or None.
+
+        A parameter that replaced a string literal always gives None, because each use of a literal is typed separately.
+        """
         return None if index in self.lifted_strings else self.param_types[index]
 
     def define(
@@ -408,9 +451,11 @@ class Scope:
         self.host = host
         """For a subquery in an expression, the binder of that expression."""
         self.forbidden = False
-        """Whether the names are visible but unusable, as a RIGHT or FULL JOIN's left side is from its right side."""
+        """Whether referring to this scope's columns is an error, as from the LATERAL right side of a RIGHT or FULL
+        JOIN.
+        """
         self.schemas: dict[str, str] = {}
-        """The schema that may qualify each table of FROM, or "" for a table with an alias."""
+        """Maps each table in FROM to the schema that may qualify its name, or to "" if it has an alias."""
         self.columns: list[ScopeColumn] = []
         self.tables: list[str] = []
         self.plans: dict[str, Logical] = {}
@@ -421,7 +466,9 @@ class Scope:
         """Columns of the parent that this query reads: column id -> (column, parameter)."""
 
     def sibling(self) -> Scope:
-        """Return a new scope at the same query level. It shares the record of outer references."""
+        """Return an empty scope with the same parent. It shares `outer`, the record of the outer columns
+        that are read.
+        """
         made = Scope(self.parent, self.host)
         made.outer = self.outer
         return made
@@ -457,13 +504,19 @@ class Scope:
         return scope
 
     def read_from(self, required: RelationPrivileges) -> None:
-        """Link the columns that were added last to their relation, so that reading them requires SELECT."""
+        """Link the most recently added columns to their relation's privileges, so that reading one requires SELECT on
+        it.
+        """
         shown = [column for column in getattr(required.relation, "columns", ()) if not column.hidden]
         for named, column in zip(reversed(self.columns), reversed(shown), strict=False):
             named.source = required, column.position
 
     def merge(self, other: Scope) -> Scope:
-        """Add the columns of another FROM item. Return that item's scope as it was added."""
+        """Add the tables and columns of `other` to this scope. Raise 42712 if a table name is repeated.
+
+        Tables of different schemas may share a name, in which case the added one is keyed as `schema.table`. Return
+        `other` with that renaming applied.
+        """
         for table in other.tables:
             if table and table in self.tables:
                 schemas = self.schemas.get(table), other.schemas.get(table)
@@ -480,7 +533,7 @@ class Scope:
         return other
 
     def with_table_named(self, table: str, key: str) -> Scope:
-        """Return a copy that has a table under another key. Tables of two schemas may have the same name."""
+        """Return a copy of this scope in which `table` is called `key`, to tell `s1.t` and `s2.t` apart."""
         made = copy(self)
         made.tables = [key if one == table else one for one in self.tables]
         made.columns = [replace(one, table=key) if one.table == table else one for one in self.columns]
@@ -489,7 +542,10 @@ class Scope:
         return made
 
     def table_key(self, qualifier: Sequence[str]) -> str:
-        """Return the key of the table that a qualifier refers to. Raise 42P09 if it is ambiguous without a schema."""
+        """Return the name under which this scope holds the table `t` or `schema.t`.
+
+        That is `schema.t` for the second of two tables with the same name. Raise 42P09 if a bare `t` could mean either.
+        """
         table = qualifier[-1]
         if qualifier[1:]:
             return key if (key := f"{qualifier[-2]}.{table}") in self.schemas else table

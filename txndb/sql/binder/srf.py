@@ -43,7 +43,10 @@ def add_sets(st: BindContext, plan: Logical, exprs: list[Expr]) -> tuple[Logical
 
 
 def transform_all(exprs: list[Expr], change: Callable[[Expr], Expr | None]) -> list[Expr]:
-    """Transform several expressions. An output that is also a sort key stays shared."""
+    """Apply `transform` to each expression. An object that is listed twice yields the same result object twice.
+
+    So a select list item that is also a sort key is still recognized as one expression.
+    """
     made = {id(expr): transform(expr, change) for expr in exprs}
     return [made[id(expr)] for expr in exprs]
 

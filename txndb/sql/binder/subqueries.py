@@ -1,7 +1,10 @@
-"""Places subqueries in the plan, including those in conditional branches, init plans and outer aggregates.
+"""Adds the operators that evaluate subqueries to a plan.
 
-FROM t WHERE EXISTS (SELECT FROM u WHERE u.a = t.a)
-=> Filter(Apply(Scan(t), Project(Filter(Scan(u), u.a = $1)), "exists" as e, outer t.a as $1), e)
+It also handles subqueries in conditional branches, values that are computed once before a plan runs (init plans), and
+aggregates in a subquery that belong to an enclosing query.
+
+    FROM t WHERE EXISTS (SELECT FROM u WHERE u.a = t.a)
+    => Filter(Apply(Scan(t), Project(Filter(Scan(u), u.a = $1)), "exists" as e, outer t.a as $1), e)
 """
 
 from __future__ import annotations
@@ -31,9 +34,10 @@ def columns_read(exprs: BindsExprs, expr: Expr) -> list[Col]:
 def with_applies(st: BindContext, plan: Logical, applies: Sequence[Subquery]) -> Logical:
     """Put an `Apply` for each subquery over the plan.
 
-    Every step of planning recurses over the plan, so a chain of a thousand would exhaust the stack. Beyond the first
-    `CHAIN_MAX`, subqueries are therefore grouped: `t, LATERAL (SELECT (q1), (q2), …)`. A group sets the parameters of
-    all its members. Uncorrelated subqueries have groups of their own, so that they still run once.
+    Planning recurses over the plan, so a chain of a thousand `Apply` nodes would exhaust the stack. Subqueries after
+    the first `CHAIN_MAX` are therefore grouped under one lateral `Apply`, as in `t, LATERAL (SELECT (q1), (q2), …)`,
+    which passes in the outer columns for the whole group. Uncorrelated subqueries get groups of their own, so that they
+    still run only once.
     """
     for col, subplan, kind, outer in applies[:CHAIN_MAX]:
         may_fail = col.id in st.may_fail
@@ -69,8 +73,10 @@ def _groups(applies: Sequence[Subquery]) -> list[list[Subquery]]:
 
 def guard_subqueries(exprs: BindsExprs, expr: Expr, first: int) -> Expr:
     """Rewrite an expression so that the subqueries `applies[first:]` have no effect unless their value is read.
-    They keep their plans, which serve many rows at once. An error becomes the subquery's value and is raised where that
-    value is read. Volatile subqueries are inlined.
+
+    In `CASE WHEN c THEN (SELECT ...) END`, the subquery must not fail for rows where `c` is false. It stays an `Apply`,
+    which can serve many rows at once, but an error is kept as its value and raised only when that value is read. If any
+    of the subqueries is volatile, they all run inside the expression instead.
     """
     if any(is_volatile_plan(plan) for _, plan, _, _ in exprs.applies[first:]):
         return inlined(exprs.st, exprs.applies, expr, first)
@@ -84,7 +90,7 @@ def guard_subqueries(exprs: BindsExprs, expr: Expr, first: int) -> Expr:
 
 
 def reached(column: Col) -> Expr:
-    """Read the value of a subquery, raising it if it is a deferred error."""
+    """Return an expression that reads a subquery's result column, and raises the error if the subquery failed."""
     return Call(column.type, "reached", (column,), _raise_if_failed)
 
 
@@ -104,7 +110,10 @@ class InitPlans:
         self._values: list[tuple[Col, Logical, int]] = []
 
     def value(self, exprs: BindsExprs, expr: Expr) -> Param:
-        """Return a parameter for an expression that reads no columns except those of the binder's subqueries."""
+        """Arrange for `expr` to be computed once, and return the parameter that will hold its value.
+
+        `expr` may use the subqueries that `exprs` has collected, but no column of the query.
+        """
         st = exprs.st
         plan = Project((st.new_col(expr.type, "value"),), exprs.take_applies(ValuesRows((), ((),))), (expr,))
         param = Param(expr.type, st.new_outer())
@@ -144,8 +153,11 @@ def outer_aggregate(
 
 
 def _innermost_read(probe: BindsExprs, parts: list[ast.Expr]) -> Scope | None:
-    """Return the scope whose parent owns the innermost column that `parts` read. Return None if they read a column of
-    the current query, or no column. The scopes are left unchanged."""
+    """Find the innermost enclosing query whose columns the expressions `parts` read, by binding them on trial.
+
+    Return the scope of the subquery directly inside that query. Return None if they read a column of the current query,
+    or no column. The scopes are left unchanged.
+    """
     scopes = list(probe.scope.enclosing_scopes())
     saved = [dict(scope.outer) for scope in scopes]
     for scope in scopes:

@@ -51,7 +51,10 @@ def _index(binder: BindsExprs, node: ast.Expr) -> Expr:
 
 
 def _sliced(binder: BindsExprs, places: list[Place]) -> tuple[arrays.Pattern, list[Expr]]:
-    """Return which bounds of a slice are given, and their bound expressions."""
+    """Bind the bounds of an array slice such as `a[1:2][:3]`.
+
+    Return whether each dimension has a lower and an upper bound, and the expressions of the bounds that are present.
+    """
     pattern = []
     given = []
     for place in places:
@@ -122,7 +125,10 @@ def bind_access(binder: BindsExprs, node: Place, base: Expr | None = None) -> Ex
 
 
 def _byte_of_name(name: str, at: int) -> str | None:
-    """Subscript a name as a zero-based, zero-padded byte array. pg_dump detects array types by the first byte."""
+    """Return byte `at`, counted from 0, of a `name` value: "" past the end of its text, and NULL out of range.
+
+    pg_dump needs this, because it detects array types with `typname[0] = '_'`.
+    """
     return name.encode()[at : at + 1].decode("latin-1") if 0 <= at < NAME.length else None
 
 
@@ -141,7 +147,10 @@ def bind_assignment(
     old: Expr,
     value: Callable[[SqlType], Expr],
 ) -> Expr:
-    """Return a column's new value after a subscripted assignment. `value(type)` coerces the assigned value."""
+    """Return a column's new value after an assignment such as `SET a[1] = x`, given its `old` value.
+
+    `value(type)` returns the assigned expression, coerced to that type.
+    """
     _, places = _places(target)
     if column.oid == JSONB.oid:
         args = [old, value(JSONB), *_keys(binder, places)]

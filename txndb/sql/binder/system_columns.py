@@ -1,8 +1,11 @@
-"""The system columns of a table: `tableoid`, `ctid`, `xmin` and `xmax`. Each is computed from the row.
+"""Emulates PostgreSQL's system columns `tableoid`, `ctid`, `xmin` and `xmax` by computing them from the row.
 
-`ctid` stands for the primary key (`types.tid`). `xmin` is a checksum of the row's values, so it is known before the
-commit, and differs between statements that share one. `xmax` is 0, except in what an upsert returns for an updated row.
-They describe the row as its own table stores it, so they are the same when it is read through a parent.
+- `ctid` encodes the primary key (see `types.tid`).
+- `xmin` is a checksum of the row's values, not a transaction id. It is therefore known before the commit, and it
+  changes when the values do, even between statements that commit together.
+- `xmax` is 0, except in the RETURNING clause of an upsert that updated the row.
+
+They describe the row as its own table stores it, so they are the same when it is read through a parent table.
 """
 
 from __future__ import annotations
@@ -28,7 +31,10 @@ from txndb.sql.types.core import BOOL, OID, TID, XID
 from txndb.sql.types.tid import Key, KeySpace
 
 _WHOLE_TABLE: Final = -1
-"""No grant on a column covers this position, so it needs the privilege on the table."""
+"""The column position used in privilege checks of system columns.
+
+No column-level grant covers it, so reading a system column needs SELECT on the whole table.
+"""
 
 
 class Ctid(msgspec.Struct, frozen=True):
@@ -44,7 +50,10 @@ class Ctid(msgspec.Struct, frozen=True):
 
 
 class ChildCtid(msgspec.Struct, frozen=True, eq=False):
-    """The function that computes `ctid` from a table id and a stored row, in a hierarchy without a common key."""
+    """The function that computes `ctid` for a row read through a parent table whose children share no primary key.
+
+    It takes the id of the table that stores the row, and the stored row.
+    """
 
     keys: Mapping[int, tuple[KeySpace, Sequence[int]]]
     """The key space and the positions of the key columns, by table id."""
@@ -117,7 +126,10 @@ def xmin_of(values: tuple[Expr, ...]) -> Expr:
 
 
 def _checksum(*values: Datum) -> int:
-    """Return a positive number of 31 bits, because applications cast `xmin` and `xmax` to integer."""
+    """Return the checksum of a row's values that serves as its `xmin`.
+
+    It is positive and fits in 31 bits, because applications cast `xmin` and `xmax` to integer.
+    """
     return crc32(pack_row(list(map(written, values)))) & 0x7FFF_FFFF or 1
 
 
@@ -126,7 +138,10 @@ def _child_checksum(positions: Mapping[int, Sequence[int]], table_id: int, row: 
 
 
 def with_upsert_xmax(columns: Sequence[ScopeColumn], was_updated: Col) -> list[ScopeColumn]:
-    """Return the columns for the RETURNING of an upsert, in which `xmax` is `xmin` for an updated row."""
+    """Return an upsert's RETURNING columns, with `xmax` redefined as `xmin` for an updated row and 0 for a new one.
+
+    Applications test `xmax = 0` to learn whether the row was inserted.
+    """
     system = {column.name: column.col for column in columns if not column.listed}
     if not {"xmin", "xmax"} <= system.keys():
         return list(columns)

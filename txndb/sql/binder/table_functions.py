@@ -32,7 +32,7 @@ from txndb.sqlstate import SqlState
 
 
 class _Rows(NamedTuple):
-    """The rows of one function, in the form that `FunctionScan` takes."""
+    """One bound function in FROM: the executor's name for it (`maker`), its arguments, and its result columns."""
 
     maker: str
     args: tuple[Expr, ...]
@@ -40,7 +40,7 @@ class _Rows(NamedTuple):
 
 
 def bind_functions(exprs: ExprBinder, item: ast.FunctionRef) -> tuple[Logical, list[str], str, list[SqlType]]:
-    """Return the rows, the names of their columns, the name of the item, and the types of the results."""
+    """Bind a function or ROWS FROM item in FROM. Return its plan, column names, alias and result types."""
     st = exprs.st
     first = item.call
     alias = item.alias.name if item.alias else _name(first)

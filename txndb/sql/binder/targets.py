@@ -49,7 +49,7 @@ from txndb.txn.api import Lock
 
 
 class ViewRow(NamedTuple):
-    """A stored row as it looks through the views."""
+    """A table row as the target's updatable views expose it: named column expressions, and the views' conditions."""
 
     columns: list[tuple[str, Expr]]
     conditions: list[tuple[int, Expr]]
@@ -97,7 +97,9 @@ class DmlTarget:
         self.columns: dict[str, ColumnDesc | None] = {c.name: c for c in self.table.columns if not c.hidden}
         """The table column for each target column name, or None for a column that a view computes."""
         self._stored_at = [[(c.position, c.position) for c in self.table.columns if not c.hidden]]
-        """For each requirement, the pairs of a column position in its relation and the position in the table."""
+        """For each entry of `_required_privileges`, pairs of a column's position in that relation and in the base
+        table.
+        """
         for depth in reversed(range(len(self.views))):
             self._map_columns(depth)
 
@@ -114,7 +116,11 @@ class DmlTarget:
             required.add(privilege, [own for own, stored in places if stored in wanted])
 
     def require(self, privileges: Iterable[str]) -> RelationPrivileges:
-        """Require these privileges once the whole statement is bound, and return those required on the table."""
+        """Require these privileges on the target and each relation below it, and return the base table's requirements.
+
+        Call this after the whole statement is bound. It drops the need for SELECT below a view that has no WHERE clause
+        and none of whose columns the statement reads.
+        """
         for privilege in privileges:
             self.needs(privilege, ())
         for view, above, below in zip(
@@ -171,7 +177,10 @@ class DmlTarget:
         return found
 
     def seen(self, cols: Sequence[Col], depth: int = 0) -> ViewRow:
-        """Return a row of the table as it looks through the views from `depth` down."""
+        """Bind the columns and WHERE conditions of the views `self.views[depth:]` over the table columns `cols`.
+
+        The resulting columns are those of the outermost of these views, or the table's own if there is no view.
+        """
         pairs = zip(self.table.columns, cols, strict=True)
         columns: list[tuple[str, Expr]] = [(column.name, col) for column, col in pairs if not column.hidden]
         conditions = []
@@ -195,7 +204,10 @@ class DmlTarget:
         return ViewRow(columns, conditions)
 
     def scope(self, cols: Sequence[Col], alias: str, *, proposed: bool = False) -> Scope:
-        """Return the scope in which the statement sees a row of the target. ON CONFLICT has a `proposed` row."""
+        """Return a scope in which the target's column names, under `alias`, refer to the table columns `cols`.
+
+        `proposed` is for the EXCLUDED row of ON CONFLICT, which has no system columns.
+        """
         scope = _scope(ast.Alias(alias), self.seen(cols).columns)
         scope.read_from(self._required_privileges[0])
         if not self.views and self.instead is None and not proposed:
@@ -268,7 +280,10 @@ def view_as_table(view: ViewDesc) -> TableDesc:
 
 
 def simple_source(st: BindContext, query: ast.Query) -> ast.TableRef | None:
-    """Return the relation whose rows a query maps one to one, if there is one."""
+    """Return a view query's only FROM relation if each output row comes from exactly one of its rows, or else None.
+
+    Only such a view is automatically updatable.
+    """
     select = query.body
     if not isinstance(select, ast.Select) or query.with_ or query.limit or query.offset:
         return None

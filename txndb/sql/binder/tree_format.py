@@ -1,7 +1,8 @@
-"""The kinds of stored node that mirror SQL's grammar, with the class and the fields of the syntax that each one holds.
+"""Defines how syntax tree nodes are encoded in the views, defaults and other definitions that the catalog stores.
 
-The kinds and the order of their fields are the stored format (`catalog.definitions`). A field may be added at the end,
-if the class has a default for it. Classes and fields of the syntax tree may be renamed freely.
+`_KINDS` maps each kind of stored node to its syntax class and the fields that are stored. The kind names and the order
+of the fields are the on-disk format (see `catalog.definitions`). A field may be added at the end, if the class has a
+default for it. Classes and fields of the syntax tree may be renamed freely.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""User-defined aggregates: the arguments of a group or frame are gathered, and an expression then folds them.
+"""Binds calls of user-defined aggregates.
 
-Their functions therefore run like any other user-defined function, and no operator needs to know about them.
+A built-in aggregate collects the arguments of all rows of a group or window frame, and an ordinary expression then
+folds them. The transition and final functions therefore run like any other user-defined function, and the aggregation
+operators need no special support.
 
     total(x), with SFUNC = add and INITCOND = '0'
-    => add(add(0, x1), x2) … over the gathered values of x
+    => add(add(0, x1), x2) … over the collected values of x
 """
 
 from __future__ import annotations
@@ -32,7 +34,11 @@ Applier = Callable[[tuple[str, ...], Sequence[Expr]], Expr]
 
 
 class UserAggregate:
-    """An aggregate bound to argument types. In its calls, column 0 is the state and -1 is the first argument."""
+    """A callable that computes a user-defined aggregate from the collected arguments of all its rows.
+
+    `step` and `final` are the bound calls of the transition and final functions. In them, the column id 0 stands for
+    the state, and -1, -2, … for the aggregate's arguments.
+    """
 
     def __init__(
         self, catalog: Catalog, desc: AggregateDesc, state: SqlType, given: Sequence[SqlType], apply: Applier
@@ -76,7 +82,10 @@ def called_id(call: Expr) -> int:
 
 
 def plain_call(call: Expr) -> Call:
-    """Return the call, or raise 0A000 if `_value` cannot evaluate it."""
+    """Return the bound call of an aggregate's transition or final function, after checking that it is simple.
+
+    Raise 0A000 if it has anything but calls, columns and constants, since `_value` can evaluate only those.
+    """
     if not isinstance(call, Call) or not all(isinstance(node, Call | Col | Const) for node in walk(call)):
         raise FeatureNotSupportedError(
             "functions of aggregates cannot take domains or VARIADIC, or return sets"

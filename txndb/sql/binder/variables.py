@@ -1,7 +1,9 @@
-"""The variables of a routine, as its statements see them. Each is a parameter, numbered by its slot.
+"""Resolves references to the variables of a function or procedure in its SQL statements.
 
-SELECT * FROM t WHERE a = wanted, where wanted is the routine's first variable
-=> SELECT * FROM t WHERE a = $1
+Each variable becomes a statement parameter. Its index among the parameters is called its slot.
+
+    SELECT * FROM t WHERE a = wanted, where wanted is the routine's first variable
+    => SELECT * FROM t WHERE a = $1
 """
 
 from __future__ import annotations
@@ -26,9 +28,15 @@ from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 Slots = Mapping[tuple[str, ...], int]
-"""The slot for each name of a variable: unqualified, and qualified by its block's label or routine's name."""
+"""Maps each name of a variable to its parameter index.
+
+A variable is listed by its bare name, and also qualified by its block's label or its routine's name.
+"""
 TRANSITION: Final = " transition"
-"""The label, which no statement can spell without quotes, of the arrays that hold a trigger's transition tables."""
+"""The qualifier of the hidden array variables that hold a trigger's transition tables.
+
+It starts with a space, so that no unquoted name can match it.
+"""
 
 
 class Variables(msgspec.Struct, frozen=True):
@@ -155,7 +163,7 @@ def not_assigned(name: str) -> SqlError:
 
 
 def argument_slots(function: str, arguments: Sequence[ArgumentDesc]) -> dict[tuple[str, ...], int]:
-    """Map the names of a routine's parameters to their slots, which come first."""
+    """Map each named parameter of a routine, as `name` and as `function.name`, to its index among the variables."""
     return {
         (*label, a.name): slot for slot, a in enumerate(arguments) if a.name for label in ((), (function,))
     }

@@ -195,7 +195,10 @@ def _offset(
     *,
     first: bool,
 ) -> tuple[Expr | None, Expr | None]:
-    """Bind a frame bound's offset and, for RANGE, the value at that distance from the current row's."""
+    """Bind the offset of a frame bound such as `5 PRECEDING`, or return (None, None) if it has none.
+
+    Return the offset and, in RANGE mode, the sort key value at which the frame starts or ends, such as `key - 5`.
+    """
     if bound.offset is None:
         return None, None
     known = len(binder.applies)
@@ -228,14 +231,19 @@ def _offset(
 
 
 def _defined_limit(end: str, limit: Datum, value: Datum) -> Datum:
-    """Replace a frame limit that is NaN by `end`, unless the row's value is NaN too. An infinite offset from an
-    infinite value gives NaN, but the frame must cover all numbers.
+    """Return the boundary value of a RANGE frame, or the infinity `end` if its computation gave NaN.
+
+    An infinite offset from an infinite sort key gives NaN, but the frame must then cover all numbers. If the row's own
+    key `value` is NaN, the boundary stays NaN.
     """
     return type(limit)(end) if limit != limit and value == value else limit
 
 
 def _measured(st: BindContext, key: Expr) -> Expr | None:
-    """Cast a sort key to a type in which adding an offset cannot overflow. Return None if there is none."""
+    """Cast the sort key of a RANGE frame to a wider type for adding offsets, such as integer to numeric.
+
+    This avoids overflow. Return None if the key's type does not support offsets.
+    """
     if key.type.oid in INTEGER_OIDS:
         return coerce(st, key, NUMERIC, Coercion.IMPLICIT)
     if key.type.oid == DATE.oid:

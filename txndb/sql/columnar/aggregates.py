@@ -19,10 +19,10 @@ from txndb.sql.types.core import BPCHAR, FLOAT8, INT8, NUMERIC
 from txndb.sql.types.representations import ValueKind
 
 Accumulate = Callable[[str, str], str]
-"""Takes one of DuckDB's aggregates and its argument, and returns an expression for the result."""
+"""A callback that takes the name of a DuckDB aggregate and the SQL of its argument, and returns the result's SQL."""
 
 ROWS_MAX: Final = 1 << 48
-"""No query aggregates more rows than this, which would take it months."""
+"""An upper bound on the rows that a query aggregates, used to bound counts and sums. More would take months."""
 SCALES: Final = 1024
 _RANKS: Final = ("row_number", "rank", "dense_rank")
 
@@ -89,7 +89,10 @@ def sort_item(value: Value, descending: bool, nulls_first: bool) -> tuple[str, s
 
 
 def count_of(given: Expressions, expr: Expr, least: int) -> str | None:
-    """Return a parameter for a constant number of rows, or None if it is NULL."""
+    """Return the SQL of a DuckDB parameter for a constant row count or offset, or None if the constant is NULL.
+
+    Raise `ColumnarError` if it is below `least` or does not fit in 31 bits.
+    """
     number = given.constant(expr)
     if number is not None and not least <= number < 1 << 31:
         raise ColumnarError("a row count or offset is out of range")
@@ -110,7 +113,10 @@ def _frame(given: Expressions, call: WindowCall) -> str:
 
 
 def window(given: Expressions, call: WindowCall, over: str, define: Callable[[str], str]) -> Value:
-    """Translate a window function. `over` has its partition and order, and `define` makes a column."""
+    """Translate a window function call. `over` is the SQL of its PARTITION BY and ORDER BY.
+
+    `define` adds an SQL expression as a column of the DuckDB query, and returns the column's name.
+    """
     framed = f"{over} {_frame(given, call)}"
     if call.spec is not None:
         return aggregate(

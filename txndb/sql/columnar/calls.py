@@ -22,13 +22,16 @@ _FLOATS: Final = frozenset((t.FLOAT4.oid, t.FLOAT8.oid))
 _TEXTS: Final = frozenset((t.TEXT.oid, t.VARCHAR.oid, t.NAME.oid))
 _MOMENTS: Final = frozenset((t.DATE.oid, t.TIMESTAMP.oid, t.TIMESTAMPTZ.oid))
 MOMENT_US_MAX: Final = 1900 * 365 * DAY_US
-"""Calendar arithmetic is translated for finite values this close to the year 2000."""
+"""The greatest distance from the year 2000, in microseconds, at which date arithmetic is translated for DuckDB."""
 _DATE_FIELDS: Final = ("year", "quarter", "month", "week", "day", "dow", "isodow", "doy", "isoyear")
 _DAYS: Final = ("year", "quarter", "month", "week", "day")
 SEARCH_BYTES_MAX: Final = 256
-"""DuckDB cannot interrupt a search in a text, whose time is the product of both lengths (rule V7)."""
+"""The longest string that a translated substring search may look for.
+
+DuckDB cannot interrupt such a search (rule V7), and its time is the product of the two strings' lengths.
+"""
 BACKTRACKING_BYTES_MAX: Final = 32
-"""This lower limit is for patterns that DuckDB matches character by character."""
+"""The longest LIKE pattern that is translated if DuckDB has to match it by backtracking, character by character."""
 
 
 class Arguments(Protocol):
@@ -61,7 +64,7 @@ def _null(given: Arguments, call: Call) -> Value:
 
 
 def comparable(given: Arguments, values: Sequence[Value], *, for_order: bool = False) -> list[str]:
-    """Return keys that DuckDB compares as txndb compares the values."""
+    """Return an SQL expression for each value, such that DuckDB compares them as txndb would compare the values."""
     oids = {value.type.oid for value in values}
     if len(oids) > 1 and oids <= _MOMENTS:
         convert = _instant if t.TIMESTAMPTZ.oid in oids else _wall_clock
@@ -225,7 +228,10 @@ def _calendar_arithmetic(given: Arguments, call: Call) -> Value:
 
 
 def _field_and_local(given: Arguments, call: Call, fields: Sequence[str]) -> tuple[str | None, Value]:
-    """Return the field that a call names, and its argument as a wall-clock time."""
+    """Return the field name of an `extract` or `date_trunc` call, and its date/time argument as a local timestamp.
+
+    The name is None if it is NULL. Raise `ColumnarError` unless it is one of `fields`.
+    """
     if len(call.args) != 2 or call.args[1].type.oid not in _MOMENTS:
         refuse(call)
     field = given.constant(call.args[0])
@@ -311,8 +317,9 @@ def _like(given: Arguments, call: Call) -> Value:
 
 
 def _substring(given: Arguments, call: Call) -> Value:
-    """Translate substring, but only for non-negative constants, because DuckDB counts negative positions from the
-    end.
+    """Translate substring, left or right, but only if the positions and lengths are positive constants.
+
+    DuckDB would count a negative position from the end of the string.
     """
     if call.args[0].type.oid not in _TEXTS or any(arg.type.oid != t.INT4.oid for arg in call.args[1:]):
         refuse(call)
@@ -338,7 +345,10 @@ def _of_texts(template: str) -> Callable[[Arguments, Call], Value]:
 
 
 def _membership_key(given: Arguments, call: Call) -> Value:
-    """Translate the binder's wrapper around the operands of IN, whose other side may run on rows."""
+    """Translate the call that maps an operand of `IN (subquery)` to its hash key (`row_subqueries.equality_key`).
+
+    A string must yield the same key as in the row executor, which may compute the other operand.
+    """
     value = given.value(call.args[0])
     return value._replace(sql=value.key) if value.type.kind == ValueKind.STR else value
 

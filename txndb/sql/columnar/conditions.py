@@ -19,9 +19,15 @@ from txndb.sql.columnar.expressions import Expressions, is_constant
 from txndb.sql.plan import expr as ex
 
 REFERENCES_MAX: Final = 500
-"""A condition may refer to columns this often. The time to plan it is quadratic in this number."""
+"""The most column references that a condition may have once DuckDB has expanded the subquery columns in it.
+
+DuckDB's planning time is quadratic in this number.
+"""
 RANGE_COMPARISONS_MAX: Final = 2
-"""This limit is for a whole query, because DuckDB may bring the conditions of several joins together."""
+"""The most inequalities (<, <=, >, >=) that DuckDB may use as join conditions. Further ones are wrapped in CASE.
+
+The limit applies to the whole query, because DuckDB may combine the conditions of several joins.
+"""
 _RANGE_OPERATORS: Final = ("<", "<=", ">", ">=")
 _NAME: Final = re.compile(r"(?<!AS )\bn\d+\b")
 
@@ -34,7 +40,9 @@ class Conditions:
         self._range_comparisons = 0
 
     def note_definition(self, name: str, sql: str) -> None:
-        """Remember that a subquery has a column with this name and expression."""
+        """Record how many column references the subquery column `name`, defined as `sql`, expands to when it is
+        inlined.
+        """
         self._references[name] = self._count_references(sql)
 
     def _count_references(self, sql: str) -> int:
@@ -71,7 +79,7 @@ class Conditions:
 
 
 def reads_outer(expr: ex.Expr) -> bool:
-    """Return whether an expression reads a value of another query."""
+    """Return whether an expression reads a column of an enclosing query, or the result of an init plan."""
     return any(isinstance(node, ex.Param) and node.index >= ex.OUTER_PARAM for node in ex.walk(expr))
 
 

@@ -38,8 +38,10 @@ def _duckdb_type(type_: SqlType) -> str:
 
 
 class Parameters:
-    """The constants of one translation. `known` maps the `id` of each constant expression to its value. The planner
-    passes None, and uses the translation to find out which constants are needed.
+    """Collects the DuckDB parameters that stand for the constant expressions of one query.
+
+    `known` maps the `id()` of each such expression to its value. At planning time it is None, and the translation
+    serves to find the expressions whose values will be needed (`wanted`).
     """
 
     def __init__(self, known: Mapping[int, Datum] | None) -> None:

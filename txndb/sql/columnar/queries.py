@@ -1,10 +1,10 @@
-"""Translates logical plans.
+"""Translates logical plans to SQL for DuckDB.
 
-Scans, filters, projections and inner joins share one SELECT, so that DuckDB is free to order the joins. Every other
-operator closes a subquery. All names are generated and unique.
+Scans, filters, projections and inner joins are merged into one SELECT, so that DuckDB is free to order the joins. Most
+other operators wrap their input in a subquery. All names in the SQL are generated and unique.
 
-In a distributed query a table is read by a fragment, which takes in the filters, projections and partial aggregates
-above its scan.
+In a distributed query, each table is read by a fragment: a separate query that runs on the nodes that hold the table's
+ranges. A fragment includes the filters, projections and partial aggregates directly above the scan.
 """
 
 from __future__ import annotations
@@ -39,10 +39,16 @@ from txndb.sql.types.representations import ValueKind
 from txndb.sql.types.zones import UTC, Zone
 
 GROUPING_DEPTH_MAX: Final = 14
-"""Each nested grouping doubles the time of DuckDB's planning, which cannot be interrupted (rule V7)."""
+"""The deepest nesting of GROUP BY, DISTINCT and deduplicating set operations that is translated.
+
+Each level doubles DuckDB's planning time, and planning cannot be interrupted (rule V7).
+"""
 _PARAMETER: Final = re.compile(r"\$(p\d+)")
 _DECORRELATED: Final = (lo.Scan, lo.Filter, lo.Project, lo.Aggregation, lo.Apply)
-"""The operators that may read an outer row, besides inner joins. Others are not left to DuckDB's decorrelation."""
+"""The operators, besides inner joins, that may appear above a reference to an outer row in a correlated subquery.
+
+A query with any other operator there is not translated, so that DuckDB never has to decorrelate it.
+"""
 
 
 class Relation(NamedTuple):
@@ -55,7 +61,7 @@ class Relation(NamedTuple):
     order: tuple[tuple[str, str], ...] = ()
     """The keys and directions of the order that the rows must have."""
     beside: CopiedTable | None = None
-    """For a fragment of a distributed query: the table on whose nodes it runs."""
+    """If this SELECT is a fragment of a distributed query, the table on whose nodes it will run. Otherwise None."""
 
     @property
     def from_where(self) -> str:
@@ -67,7 +73,7 @@ class Relation(NamedTuple):
 
 
 class SelectList:
-    """The columns of a subquery. Equal expressions share one."""
+    """The select list of a generated subquery. `define` adds an expression, once, and returns its column name."""
 
     def __init__(self, new_name: Callable[[str], str]) -> None:
         self._new_name = new_name
@@ -114,7 +120,9 @@ class Translator:
         self._ctes: dict[int, tuple[str, Relation]] = {}
 
     def query(self, node: lo.Logical) -> tuple[ColumnarSql, list[Col]]:
-        """Return the query of a plan, and the columns of its result. Numerics are text there."""
+        """Return the DuckDB query for a plan, and the plan columns that it outputs. NUMERIC values are
+        output as text.
+        """
         try:
             rows = self._local(node)
         except RecursionError:
@@ -179,14 +187,20 @@ class Translator:
         return rows if rows.beside is None else self._closed(rows)
 
     def _input(self, node: lo.Logical) -> Relation:
-        """Translate an operator's input. The operator becomes part of the input's fragment unless it reads other
-        queries.
+        """Translate an operator's input, so that the operator can be added to the same SELECT.
+
+        If the input is a per-node fragment and the operator reads a value from an enclosing query, the fragment is
+        ended first.
         """
         rows = self._relation(node.inputs()[0])
         return self._gathered(rows) if any(map(reads_outer, lo.exprs_of(node))) else rows
 
     def _subquery(self, select: SelectList, rows: Relation, tail: str = "") -> str:
-        """Return a SELECT as an item of FROM. A fragment ends here."""
+        """Complete a SELECT, and return the SQL by which a FROM clause reads it.
+
+        That is the SELECT in parentheses, or, if it runs on a table's nodes, the name of a new entry in
+        `self.fragments`.
+        """
         text = f"SELECT {select} FROM {rows.from_where}{tail}"
         if rows.beside is None:
             return f"({text})"
@@ -280,8 +294,10 @@ class Translator:
         return self._filtered(self._input(node), node.conditions)
 
     def _barrier(self, node: lo.Barrier) -> Relation:
-        """Translate a security barrier as a LIMIT, below which DuckDB moves no condition. Otherwise a condition could
-        fail on a hidden row, and EXPLAIN would show that.
+        """Translate a security barrier as a subquery with a huge LIMIT, below which DuckDB pushes no condition.
+
+        Otherwise a user's condition could raise an error on a row that the user may not see, which EXPLAIN would
+        reveal.
         """
         rows = self._relation(node.input)
         return self._closed(rows, f"{rows.order_by} LIMIT {ROWS_MAX}")
@@ -314,9 +330,11 @@ class Translator:
         keys: dict[int, Value],
         calls: Callable[[Callable[[bool], Accumulate]], dict[int, Value]],
     ) -> Relation:
-        """Translate a GROUP BY on `keys`. `calls` builds the aggregates; it receives a factory that maps a DISTINCT
-        flag to an `Accumulate`. If the input is a `Fragment` (a per-node query), each node computes partial
-        aggregates.
+        """Translate a GROUP BY on `keys`. In a distributed query, each node computes partial aggregates, which are
+        merged.
+
+        `calls` translates the aggregates, and returns them by column id. It is given a function that takes a DISTINCT
+        flag and returns the `Accumulate` to use.
         """
         inputs, groups, merged = (SelectList(self._column_name) for _ in range(3))
 
@@ -422,7 +440,7 @@ class Translator:
         )
 
     def _union(self, branches: Sequence[Relation], operator: str) -> Relation:
-        """Combine relations that have the same columns."""
+        """Combine relations that have the same columns with the set operator `operator`, such as "UNION ALL"."""
         if not branches:
             raise ColumnarError("a partitioned table has no partitions to scan")
         selects: list[list[str]] = [[] for _ in branches]

@@ -1,9 +1,9 @@
-"""Values in generated SQL, and exact arithmetic on them.
+"""Represents values in the SQL that is generated for DuckDB, and does exact arithmetic on them.
 
 DuckDB never sees a NUMERIC or a date. It computes with txndb's internal representations: a numeric is an integer with a
-scale, and a date is a number of days. Each value carries a bound, which decides between 64 and 128 bits and shows where
-no overflow is possible. Wherever the row executor would raise an error, DuckDB raises one too, and the statement then
-runs on rows.
+scale, and a date is a number of days. Each value carries an upper bound on its magnitude, which decides between 64-bit
+and 128-bit integers and shows where no overflow check is needed. Wherever the row executor would raise an error, the
+generated SQL raises one too, and the statement then falls back to the row executor.
 """
 
 from __future__ import annotations
@@ -18,14 +18,16 @@ from txndb.sql.types.representations import ValueKind
 TEXT_CHARACTERS_MAX: Final = 200_000
 FAILS: Final = "error('the result is left to the row executor')"
 QUOTIENT_SCALE: Final = 24
-"""A quotient is held at this scale, which serves magnitudes from 1e-8 to 1e14."""
+"""The least number of decimal places at which a NUMERIC quotient is held. It suits magnitudes from 1e-8 to 1e14."""
 FLOAT_BITS_MAX: Final = 1000
 """Floats with no more binary digits than this on either side of the point neither overflow nor underflow."""
 FLOAT_PRECISION: Final = 53
 
 
 class Value(NamedTuple):
-    """An expression of DuckDB that computes a value of a SQL type."""
+    """A DuckDB expression (`sql`) that computes a value of a txndb type, with what is known about its size
+    and scale.
+    """
 
     sql: str
     type: SqlType
@@ -34,7 +36,10 @@ class Value(NamedTuple):
     scale: int = 0
     """A numeric is `sql` divided by ten to this power. A float has at most this many binary digits after the point."""
     display_scale: str = ""
-    """The expression of a numeric's own scale, unless that is always `scale`."""
+    """SQL for the number of decimal places that a numeric is shown with, if that may differ from `scale`, or else "".
+
+    For example, a column with 1.5 and 2.25 is held at scale 2, but 1.5 must still print with one decimal place.
+    """
 
     @property
     def own_scale(self) -> str:
@@ -59,11 +64,13 @@ class Value(NamedTuple):
 
     @property
     def is_plain(self) -> bool:
-        """Whether equal values are identical."""
+        """Whether values that compare equal are also identical, unlike the numerics 1.0 and 1.00, or the floats 0 and
+        -0.
+        """
         return not self.display_scale and self.key == self.sql
 
     def mapped(self, change: Callable[[str], str]) -> Value:
-        """Return the value with each of its expressions changed."""
+        """Return this value with `change` applied to its SQL, and to its `display_scale` SQL if it has any."""
         return self._replace(
             sql=change(self.sql), display_scale=self.display_scale and change(self.display_scale)
         )
@@ -83,7 +90,7 @@ def power_of_ten(exponent: str) -> str:
 
 
 def nonzero(sql: str) -> str:
-    """Guard a divisor, because DuckDB divides by zero without an error."""
+    """Wrap a divisor so that the query fails if it is zero, because DuckDB itself raises no error for that."""
     return f"(CASE WHEN {sql} = 0 THEN {FAILS} ELSE {sql} END)"
 
 
@@ -100,7 +107,7 @@ def literal(number: int) -> Value:
 
 
 def at_scale(value: Value, scale: int) -> Value:
-    """Return the same numeric, held at a scale that is not lower."""
+    """Return the same numeric, with its integer multiplied up to `scale` decimal places. `scale` must not be lower."""
     if scale == value.scale or value.type.kind != ValueKind.DECIMAL:
         return value
     factor = literal(10 ** (scale - value.scale))
@@ -133,7 +140,9 @@ def one_of(values: Sequence[Value], type_: SqlType, choose: Callable[[list[str]]
 
 
 def as_integer(value: Value, type_: SqlType) -> Value:
-    """Give a whole number an integer type, and fail if it does not fit."""
+    """Give a whole number the integer type `type_`, adding a run-time range check if its bound does not fit
+    the type.
+    """
     limit = 1 << 8 * type_.length - 1
     if value.bound < limit:
         return Value(value.sql, type_, value.bound)
@@ -167,7 +176,11 @@ def with_names(values: str, name: str, body: str) -> str:
 
 
 def _magnitude(sql: str, scale: int) -> str:
-    """Return 10,000 times the weight of a numeric's first digit in base 10,000, plus that digit."""
+    """Return SQL that ranks a numeric's size as PostgreSQL does when it chooses the scale of a quotient.
+
+    With the number written in base 10,000, the result is the exponent of its leading digit times 10,000, plus that
+    digit.
+    """
     digits = f"CAST(abs({sql}) AS VARCHAR)"
     exponent = f"(length({digits}) + {4000 - scale - 1})"
     first = f"CAST(left({digits} || '000', {exponent} % 4 + 1) AS BIGINT)"
@@ -204,7 +217,9 @@ def rounded(value: Value, scale: int) -> Value:
 
 
 def numeric_text(value: Value) -> str:
-    """Return a numeric as a text that `Decimal` reads with its own scale."""
+    """Return SQL that formats a numeric as text such as '150E-2', which `Decimal` parses with the right
+    scale (1.50).
+    """
     digits = value.sql
     if value.display_scale:
         digits = f"({digits} // {power_of_ten(f'{value.scale} - {value.display_scale}')})"

@@ -1,4 +1,7 @@
-"""Translates the rules of a time zone to a search among its transitions, which txndb's own zones supply."""
+"""Converts timestamps between UTC and local time in DuckDB, using txndb's own time zone rules.
+
+The generated SQL is a binary search, in nested CASE expressions, over the times at which the zone's offset changes.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,10 @@ from txndb.sql.columnar.values import Value, with_names
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US
 
 BITS_MAX: Final = 52
-"""Transitions are listed for timestamps of this many bits, which reach from 1858 to 2142."""
+"""The most bits that a timestamp, in microseconds from the year 2000, may need for its conversion to be translated.
+
+This covers the years 1858 to 2142.
+"""
 
 OffsetAt = Callable[[int], int]
 """Returns a zone's offset in seconds, at an instant or at a wall-clock time."""
@@ -41,7 +47,7 @@ def _search(periods: Sequence[tuple[int, int]]) -> str:
 
 
 def with_offset(stamp: Value, symbol: str, offset_at: OffsetAt) -> Value:
-    """Add the offset that a zone has at a timestamp to it, or subtract it."""
+    """Add (`symbol` is "+") or subtract ("-") the UTC offset that a time zone has at the timestamp `stamp`."""
     if stamp.bound.bit_length() > BITS_MAX:
         raise ColumnarError("converting far-past or far-future timestamps requires a fixed-offset time zone")
     offset = f"CAST({_search(_periods(offset_at, stamp.bound.bit_length()))} AS BIGINT)"

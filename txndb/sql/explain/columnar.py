@@ -1,4 +1,7 @@
-"""Describes a part of a plan that runs on columnar copies. DuckDB chooses its methods, so it is shown as one node."""
+"""Describes, for EXPLAIN, a part of a plan that DuckDB runs on columnar copies of tables.
+
+It is shown as a single node, because DuckDB chooses its own join order and algorithms.
+"""
 
 from __future__ import annotations
 

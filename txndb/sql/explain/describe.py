@@ -1,7 +1,8 @@
-"""Turns a physical plan into the tree of nodes that PostgreSQL would show for it.
+"""Turns a physical plan into the tree of nodes that PostgreSQL's EXPLAIN would show for it.
 
-Projections get no node. A filter, or the subplan of an expression, belongs to the node below it. Each operator is told
-which of its columns are wanted above, and these make up its output and its width.
+A projection gets no node of its own. A filter, or a subquery in an expression, is shown on the node of its input. Each
+operator is described together with the columns that the operators above it need (`wanted`), which determine its output
+list and its row width.
 """
 
 from __future__ import annotations
@@ -26,15 +27,18 @@ from txndb.sql.types.core import UNKNOWN
 Wanted = Sequence[Expr]
 
 WIDTH_UNKNOWN: Final = 32.0
-"""The bytes of a value of variable length without statistics, as in PostgreSQL."""
+"""The assumed size in bytes of a variable-length value without statistics, as in PostgreSQL."""
 _CANNOT_FILTER: Final = frozenset(
     {"Sort", "Incremental Sort", "Limit", "Unique", "Append", "SetOp", "WindowAgg", "LockRows"}
 )
 
 
 class PlanDescriber:
-    """Describes one plan. `values` are those of its parameters, or None to show the parameters themselves. `schema_of`
-    is given with VERBOSE."""
+    """Builds the EXPLAIN tree of one plan.
+
+    `values` are the parameter values to print, or None to print `$1`, `$2` and so on. `schema_of` returns the name of a
+    table's schema, and is given only for VERBOSE.
+    """
 
     def __init__(
         self,
@@ -70,7 +74,7 @@ class PlanDescriber:
         return self._whole(root) if isinstance(root, ph.Physical) else self._modification(root)
 
     def _whole(self, operator: ph.Physical) -> Node:
-        """Describe an operator of which all columns are wanted."""
+        """Return the EXPLAIN node of an operator, with all its columns as output."""
         if not isinstance(operator, ph.ProjectRows):
             return self._node(operator, _columns(operator))
         return self._with_output(
@@ -83,7 +87,7 @@ class PlanDescriber:
         return self._with_output(node.estimated_as(operator), wanted)
 
     def _input(self, operator: ph.Physical, *exprs: Iterable[Expr]) -> Node:
-        """Describe an input, of which the columns in these expressions are wanted."""
+        """Return the EXPLAIN node of an input operator, whose output is those of its columns that `exprs` read."""
         read = {i: column for some in exprs for expr in some for i, column in columns_of(expr).items()}
         return self._node(operator, [column for i, column in read.items() if i in operator.layout])
 
@@ -99,7 +103,9 @@ class PlanDescriber:
         return expr.type.length if expr.type.length > 0 else WIDTH_UNKNOWN
 
     def _define(self, operator: ph.Physical, exprs: Sequence[Expr], first_slot: int = 0) -> None:
-        """Register the expressions of the operator's columns with the printer, starting at a given slot."""
+        """Make the columns that an operator computes print as `exprs`. The first is at index `first_slot`
+        of its rows.
+        """
         made = [(i, exprs[slot - first_slot]) for i, slot in operator.layout.items() if slot >= first_slot]
         self._printer.define(made)
         self._widths |= {column_id: self._width(expr) for column_id, expr in made}
@@ -232,7 +238,9 @@ class PlanDescriber:
         return node if operator.child_plans else Node("Result", details=dict(_NEVER))
 
     def _unpruned(self, operator: ph.AppendRows) -> Sequence[int]:
-        """Return the tables that may be read, as far as the values of the parameters tell."""
+        """Return the ids of the partitions that remain after pruning, or of all if the parameter values are
+        not known.
+        """
         if (pruning := operator.pruning) is not None:
             values = [
                 one.value for one in map(self._printer.with_values, pruning.values) if isinstance(one, Const)
@@ -384,7 +392,7 @@ def _columns(operator: ph.Physical) -> list[Col]:
 
 
 def _slots(operator: ph.Physical) -> list[Expr]:
-    """Return the column in each slot."""
+    """Return an expression for each position of the operator's output rows: normally the column that is there."""
     columns = {slot: Col(UNKNOWN, column_id) for column_id, slot in operator.layout.items()}
     repeated = (
         operator.exprs if isinstance(operator, ph.ProjectRows) else [Const(UNKNOWN, None)] * operator.width

@@ -175,7 +175,7 @@ def conjunction(conditions: Iterable[str]) -> str:
 
 
 def as_array(items: Sequence[Expr]) -> Expr:
-    """Return the array that PostgreSQL makes of an IN list."""
+    """Return the items of an IN list as one array, since PostgreSQL prints `a IN (1, 2)` as `a = ANY ('{1,2}')`."""
     values = [item.value for item in items if isinstance(item, Const)]
     element = items[0].type.base
     if len(values) == len(items) and element.kind in (
@@ -230,7 +230,7 @@ def _function(name: str, args: Iterable[ast.Expr]) -> ast.Expr:
 
 
 def _with_operand(expr: Let) -> Expr:
-    """Return the body with its operand substituted, as it was written."""
+    """Return the body of a `Let` with its value in place of each `Operand`, so that it prints as the user wrote it."""
 
     def replace(node: Expr) -> Expr | None:
         if isinstance(node, Let):

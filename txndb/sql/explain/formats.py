@@ -24,7 +24,7 @@ class Style(NamedTuple):
 
 
 class Report(NamedTuple):
-    """The whole result of EXPLAIN. `settings` is None unless they were asked for."""
+    """The whole result of EXPLAIN. `settings` is None unless the SETTINGS option was given."""
 
     plan: Node
     settings: dict[str, str] | None
@@ -65,7 +65,7 @@ def _estimates(node: Node) -> Properties:
 
 
 def _actuals(actual: Actual, style: Style) -> Properties:
-    """Return the averages for one loop."""
+    """Return a node's EXPLAIN ANALYZE figures: the number of loops, and the average rows and times per loop."""
     loops = actual.loops or 1
     times = {
         "Actual Startup Time": milliseconds(actual.startup_us / loops),

@@ -1,7 +1,8 @@
-"""EXPLAIN ANALYZE: builds a plan's operators again for one execution, with counters and timers around them.
+"""Runs a plan for EXPLAIN ANALYZE, on a fresh set of operators that count rows and measure time.
 
-Cached plans are never instrumented, so other executions pay nothing. A measured operator is an instance of a subclass
-of the real one. The builder therefore fuses and pushes down what it would without measuring.
+The operators of cached plans are never instrumented, so other executions have no overhead. Each measured operator is an
+instance of a subclass of the real operator's class. The builder's type checks therefore still match, and it combines
+operators and pushes work down to ranges just as it does without measuring.
 """
 
 from __future__ import annotations
@@ -59,14 +60,17 @@ class Meter:
             self.actual.startup_us += spent_us * is_startup
 
     async def collect(self, work: Awaitable[Rows]) -> Rows:
-        """Measure a loop that returns all rows at once."""
+        """Measure one execution (a "loop" in EXPLAIN) of an operator that returns all its rows at once."""
         self.actual.loops += 1
         rows = await self.timed(work, is_startup=True)
         self.actual.rows += len(rows)
         return rows
 
     async def batches(self, batches: AsyncIterator[Rows], skipped: int = 0) -> AsyncIterator[Rows]:
-        """Measure a loop that streams its rows, after `skipped` that it has passed over."""
+        """Measure one execution (a "loop" in EXPLAIN) of an operator that streams batches of rows.
+
+        `skipped` rows, which the operator passed over for an OFFSET, are counted with the first batch.
+        """
         self.actual.loops += 1
         is_first = True
         while (batch := await self.timed(anext(batches, None), is_startup=is_first)) is not None:
@@ -104,12 +108,17 @@ class Meter:
         modification.run = measured  # type: ignore[method-assign]
 
     def take_time(self, whole: Actual, other_us: int = 0) -> None:
-        """Set the time of a fused operator to the time of `whole`, which does its work, minus `other_us`."""
+        """Derive the time of a plan node whose work another operator does: that operator's time, `whole`, minus
+        `other_us`.
+        """
         self.actual.startup_us = self.actual.total_us = max(0, whole.total_us - other_us)
 
 
 class Instrumentation(Builder):
-    """Runs a plan once, and records what each operator does. Its `plan` is the one to describe."""
+    """Runs a plan once for EXPLAIN ANALYZE, and records the rows and time of each operator.
+
+    The measurements belong to its own copy of the plan, `self.plan`, so the EXPLAIN tree must be built from that copy.
+    """
 
     def __init__(self, catalog: Catalog, plan: ph.Plan, now_us: Callable[[], int]) -> None:
         super().__init__(catalog, len(plan.param_types))
@@ -118,9 +127,11 @@ class Instrumentation(Builder):
         self.plan = replace(plan, root=_copied(plan.root, ctes), changes=changes, choices=None)
         self._now_us = now_us
         self._meters: dict[int, tuple[PlanPart, Meter]] = {}
-        """Each part of the plan and its meter, by the identity of the part."""
+        """Each measured part of the plan with its meter, keyed by the part's `id()`."""
         self._derivations: list[Callable[[], None]] = []
-        """Callbacks that compute, after the run, the figures of scans that are fused into other operators."""
+        """Callbacks that run after the statement, to derive the rows and times of scans that have no operator of their
+        own.
+        """
         self._executable = made = Executable(catalog, self.plan, builder=self)
         if isinstance(made.operator, ModifyTable):
             self._meter(self.plan.root).statement(made.operator)
@@ -182,8 +193,9 @@ class Instrumentation(Builder):
         return self._meter(node).operator(built)
 
     def _pushed_down_aggregation(self, node: ph.HashAggregate) -> Operator:
-        """Measure a pushed-down aggregation. Its input never reaches the gateway, so an extra aggregate counts the
-        rows.
+        """Build and measure an aggregation that runs at the ranges.
+
+        Its input rows never reach the gateway, so an extra count(*) is added to learn how many rows the scan produced.
         """
         spec = functions.resolve_aggregate("count", [])
         counting = replace(node, aggregates=(*node.aggregates, Aggregate(spec.result, "count", (), spec)))
@@ -234,7 +246,9 @@ class Instrumentation(Builder):
 
 
 class _CountingPairing(Pairing, kw_only=True):
-    """Counts a loop of a lookup join's inner scan for each left row, and the rows that were found for it."""
+    """Wraps a lookup join's row matching to measure its inner scan: one loop per left row, and the rows
+    found for it.
+    """
 
     plain: Pairing
     actual: Actual
@@ -271,7 +285,10 @@ class _MeasuredFetcher(Fetcher):
 
 
 def _sum_of_members(node: Node) -> Actual:
-    """Return the figures of a node that only combines its children. As in PostgreSQL, a bitmap counts no rows."""
+    """Derive the measurements of an Append, BitmapAnd or BitmapOr node, which has no operator, from its children.
+
+    As in PostgreSQL, BitmapAnd and BitmapOr report 0 rows.
+    """
     members = [child.actual for child in node.children if child.actual is not None]
     total_us = sum(member.total_us for member in members)
     if node.type != "Append":

@@ -27,13 +27,13 @@ PlanPart = Root | InvertedSearch | IndexRange | IndexCombination
 
 
 class Node(msgspec.Struct, eq=False):
-    """One node. It stands for a physical operator, and for the projections and filters that are folded into it."""
+    """One node of the EXPLAIN tree: a physical operator, together with any projection and filter directly above it."""
 
     type: str
     title: str = ""
     """The headline in the text format, if it says more than the type."""
     properties: Properties = {}
-    """The contents of the title, as keys of the structured formats."""
+    """The facts in the title, such as "Relation Name" and "Alias", as fields for the JSON, YAML and XML formats."""
     details: Properties = {}
     """The lines below the headline. Empty values are not shown."""
     children: list[Node] = []
@@ -48,13 +48,13 @@ class Node(msgspec.Struct, eq=False):
     operator: PlanPart | None = None
     """The part of the plan that emits the node's rows, or None if the node only combines its children."""
     unfiltered: Physical | None = None
-    """The operator whose rows are filtered, if that is a step of its own."""
+    """The input of this node's filter, if a separate operator applies it. It gives "Rows Removed by Filter"."""
     scan: PlanPart | None = None
-    """The part of the plan that reads from ranges."""
+    """The part of the plan that does this node's reads from storage, whose meter gives "Ranges Touched"."""
     actual: Actual | None = None
 
     def estimated_as(self, operator: Physical) -> Node:
-        """Make this node stand for the rows and costs of an operator."""
+        """Link this node to an operator, copy the operator's estimated rows and costs, and return the node."""
         self.operator = operator
         self.rows = operator.rows
         self.startup_cost = operator.startup_cost

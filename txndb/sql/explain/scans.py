@@ -29,7 +29,7 @@ class ScanDescriber:
         """The innermost FROM item that has each column."""
         self._aliases: set[str] = set()
         self.parent_alias = ""
-        """The alias of the hierarchy whose child tables are being described."""
+        """The alias of the partitioned or inherited table whose children are being described, or ""."""
         self.alias_of: dict[int, str] = {}
         """The alias of the table that each column was last read from."""
 
@@ -47,7 +47,7 @@ class ScanDescriber:
         return next((self._items[column] for column in operator.layout if column in self._items), None)
 
     def on(self, type_: str, key: str, name: str, alias: str, schema: str = "") -> Node:
-        """Return a node that works on a named object."""
+        """Return a node with a title such as `Seq Scan on t a`. `key` labels `name` in the structured formats."""
         target = ".".join(quote_ident(part) for part in (schema, name) if part)
         words = (type_, "on", target, quote_ident(alias) * (alias != name))
         properties = {key: name, "Schema": schema, "Alias": alias}
@@ -81,7 +81,9 @@ class ScanDescriber:
                 self._printer.columns[column_id] = ColumnText(*[column.name[1:-1]] * 2)
 
     def bare_columns(self, operator: ph.Physical) -> Container[int]:
-        """Return the columns that are not qualified in the conditions of a scan."""
+        """Return the ids of the columns that a scan's conditions print without a table alias: its own, or none in
+        VERBOSE.
+        """
         if self._schema_of is not None:
             return ()
         return (
@@ -189,7 +191,11 @@ class ScanDescriber:
         source: ph.InvertedSearch | ph.IndexRange | ph.IndexCombination,
         cost: float,
     ) -> Node:
-        """Describe the search for primary keys. The scan's startup cost is divided evenly among the members."""
+        """Describe the index searches that find a scan's primary keys, as Bitmap Index Scan, BitmapAnd or BitmapOr
+        nodes.
+
+        `cost`, which starts as the scan's startup cost, is divided evenly among the children of an AND or OR.
+        """
         if isinstance(source, ph.IndexCombination):
             node = Node(f"Bitmap{source.operator.title()}", startup_cost=cost, cost=cost, rows=source.rows)
             for member in source.members:

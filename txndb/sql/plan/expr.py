@@ -91,7 +91,11 @@ class Untyped(Const, frozen=True):
 
 
 class Param(Expr, frozen=True):
-    """A parameter, numbered from 0: first the client's, then lifted literals, and from OUTER_PARAM outer columns."""
+    """A parameter, with an index from 0.
+
+    The client's parameters come first, then those that replaced literals so that statements can share a plan. Indexes
+    from `OUTER_PARAM` on stand for columns of enclosing queries.
+    """
 
     index: int
 
@@ -122,7 +126,7 @@ class Call(Expr, frozen=True):
     source: str | None = None
     strict: bool = True
     volatility: str = "i"
-    """i(mmutable), s(table) or v(olatile)."""
+    """The function's volatility: "i" for immutable, "s" for stable or "v" for volatile."""
     needs: str | None = None
     operator: bool = False
     cast: bool = False
@@ -167,7 +171,7 @@ class IsTest(_Unary, frozen=True):
 
 
 class IsDistinct(Expr, frozen=True):
-    """`left IS [NOT] DISTINCT FROM right`; `equal` is the equality of the two, over `children()`."""
+    """`left IS [NOT] DISTINCT FROM right`. `equal` is the bound call `left = right`, which holds both operands."""
 
     equal: Call
     negated: bool
@@ -193,7 +197,7 @@ class InList(Expr, frozen=True):
 
 
 class InSet(Expr, frozen=True):
-    """`arg IN (subquery)`: `members` is the column an `Apply` made, holding a `MemberSet`."""
+    """`arg IN (subquery)`. `members` is the column in which an `Apply` puts the subquery's rows, as a `MemberSet`."""
 
     arg: Expr
     members: Expr
@@ -233,11 +237,14 @@ class Let(Expr, frozen=True):
 
 
 class CheckElements(Let, frozen=True):
-    """The array `value`. `body` is evaluated with each element as its `Operand`, only to raise errors."""
+    """Evaluates to the array `value`, after checking each element, for example against a domain.
+
+    The check `body` runs with the element as its `Operand`. It may raise an error, and its result is ignored.
+    """
 
 
 class Operand(Expr, frozen=True):
-    """The value of the innermost enclosing `Let`."""
+    """A placeholder that stands for the `value` of the innermost enclosing `Let`."""
 
 
 class Coalesce(_Variadic, frozen=True):
@@ -268,7 +275,7 @@ class Quantified(Expr, frozen=True):
 
 
 class MakeArray(Expr, frozen=True):
-    """`ARRAY[…]`, and the record of a row constructor (`type` says which)."""
+    """An `ARRAY[…]` constructor, or a `ROW(…)` constructor if `type` is a row type."""
 
     items: tuple[Expr, ...]
     names: tuple[str, ...] = ()
@@ -333,14 +340,18 @@ class Aggregate(Expr, frozen=True):
 
 
 class Grouping(_Variadic, frozen=True):
-    """GROUPING(…): which of the keys a grouping set lacks; the binder replaces it."""
+    """A GROUPING(…) call: a bit mask of the arguments that the current grouping set does not group by.
+
+    The binder replaces it with a column or a constant.
+    """
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """The rows around the current one that a window function sees: by default all up to its last peer.
+    """A window frame: the rows that a window function sees. By default it ends at the current row's last peer.
 
     `start` and `end` are each "unbounded preceding", "preceding", "current", "following" or "unbounded following".
-    `first` and `last` are their offsets. In RANGE mode with offsets, `value` is compared with `low` and `high`.
+    `first` and `last` are their offsets. In RANGE mode with offsets, `value` is the sort key, and `low` and `high`
+    compute the key values at which the frame starts and ends.
     """
 
     mode: str = "RANGE"
@@ -355,7 +366,7 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 class SetCall(Expr, frozen=True):
-    """A call that returns a set, as a value; the binder replaces it by columns of a `FunctionScan`."""
+    """A call of a set-returning function in an expression. The binder replaces it with columns of a `FunctionScan`."""
 
     maker: str
     """The executor's name for the function."""
@@ -413,7 +424,7 @@ class WindowCall(Expr, frozen=True):
 
 
 def walk(expr: Expr) -> Iterator[Expr]:
-    """The expression and everything below it."""
+    """Yield the expression and all its subexpressions."""
     stack = [expr]
     while stack:
         yield_point()
@@ -423,7 +434,10 @@ def walk(expr: Expr) -> Iterator[Expr]:
 
 
 def transform(expr: Expr, fn: Callable[[Expr], Expr | None]) -> Expr:
-    """Rebuild top-down: where `fn` gives a replacement it is taken as is, elsewhere the children are rebuilt."""
+    """Rewrite an expression top-down, replacing each node for which `fn` returns an expression.
+
+    A replacement is not visited further. Where `fn` returns None, the node's children are rewritten.
+    """
     yield_point()
     replaced = fn(expr)
     if replaced is not None:
@@ -443,7 +457,7 @@ def columns_of(expr: Expr) -> dict[int, Col]:
 
 
 def is_volatile(expr: Expr) -> bool:
-    """Whether evaluating it twice may give two values."""
+    """Return whether the expression calls a volatile function, so that two evaluations may give different values."""
     return any(isinstance(node, Call) and node.volatility == "v" for node in walk(expr))
 
 
@@ -453,7 +467,7 @@ def needs_grouping(expr: Expr) -> bool:
 
 
 class ExprIndex:
-    """An index of a list of expressions, which finds the position of one without comparing it with all."""
+    """A hash index over a list of expressions, for finding an expression's position without a linear search."""
 
     def __init__(self, exprs: Iterable[Expr] = ()) -> None:
         self._count = 0
@@ -489,8 +503,10 @@ class ExprIndex:
         return at
 
     def add(self, expr: Expr) -> bool:
-        """Append the expression, and return whether it was new. A volatile one matches only itself, and not an equal
-        one.
+        """Append the expression unless it is already present, and return whether it was appended.
+
+        A volatile expression counts as present only if the very same object is, since two `random()` calls are not
+        duplicates.
         """
         is_new = id(expr) not in self._by_identity and (self.get(expr) is None or is_volatile(expr))
         if is_new:
@@ -499,7 +515,7 @@ class ExprIndex:
 
 
 def conjuncts(*exprs: Expr | None) -> list[Expr]:
-    """Return the parts of the conjunction of these expressions."""
+    """Flatten nested ANDs into one list of conditions, skipping any argument that is None."""
     parts: list[Expr] = []
     for expr in exprs:
         if expr is not None:
@@ -508,7 +524,10 @@ def conjuncts(*exprs: Expr | None) -> list[Expr]:
 
 
 class SubqueryFailure(msgspec.Struct, frozen=True):
-    """The result of a failed subquery. Unlike an exception, it can be spilled to disk with its row."""
+    """The error of a subquery in a conditional branch, held as its result and raised only if that result is read.
+
+    Unlike an exception, it can be spilled to disk with its row.
+    """
 
     code: str
     message: str

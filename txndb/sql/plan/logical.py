@@ -1,6 +1,7 @@
-"""Logical plans: relational operators over columns named by id.
+"""Logical plans: trees of relational operators, whose columns are identified by id.
 
-Every operator states its output columns in order. A column keeps its id from where it is made up to the root.
+Every operator lists its output columns in order. A column keeps its id from the operator that creates it up to the
+root.
 """
 
 from __future__ import annotations
@@ -78,14 +79,14 @@ class _Unary(Logical, frozen=True, eq=False):
 
 
 class _Passing(_Unary, frozen=True, eq=False):
-    """An operator that has the columns of its one input."""
+    """An operator with one input, whose columns it outputs unchanged, such as a filter or a sort."""
 
     def with_inputs(self, inputs: tuple[Logical, ...]) -> Logical:
         return msgspec.structs.replace(self, columns=inputs[0].columns, input=inputs[0])
 
 
 class FromItem(NamedTuple):
-    """The names that a FROM item gives to its columns, for EXPLAIN. `name` is that of its CTE or relation."""
+    """The alias and column names of a FROM item, kept for EXPLAIN. `name` is the CTE or relation that it reads."""
 
     alias: str
     columns: list[Col]
@@ -94,7 +95,9 @@ class FromItem(NamedTuple):
 
 
 class PartitionLevel(msgspec.Struct, frozen=True, eq=False):
-    """A partitioned table, with its key over the columns of a scan."""
+    """One partitioned table of a hierarchy: its partitions' bounds, and its partition key bound over a
+    scan's columns.
+    """
 
     table: TableDesc
     partition_bounds: PartitionBounds
@@ -110,13 +113,16 @@ class Scan(Logical, frozen=True, eq=False):
     needed: frozenset[int] | None = None
     """The ids of the columns that the operators above read, or None for all."""
     lock: Lock = Lock.NONE
-    """How the rows that it chooses are locked, beyond what any read of the transaction locks."""
+    """The lock to take on each row that the scan returns, as for FOR UPDATE, in addition to any ordinary read locks."""
     wait_policy: str = ""
     """BLOCK, NOWAIT or SKIP LOCKED if a locking clause names the table. With SKIP LOCKED the scan locks nothing."""
     expressions: tuple[tuple[Col, Expr], ...] = ()
-    """The hidden columns of indexes, each with its index expression or partial-index predicate."""
+    """The hidden columns that store index expressions or partial-index predicates, each with its expression."""
     child_scans: tuple[Scan, ...] | None = None
-    """The child scans, if `table` describes a whole hierarchy. Columns of the same name share one id."""
+    """For a scan that includes partitions or inheritance children, the scan of each table that stores rows.
+
+    A child's column has the same id as this scan's column of the same name.
+    """
     levels: dict[int, PartitionLevel] = {}
 
 
@@ -188,7 +194,7 @@ class Join(Logical, frozen=True, eq=False):
     right: Logical
     conditions: tuple[Expr, ...]
     keeps_order: bool = False
-    """Whether the rows must stay in the order of the left input, as they did before a rule made this join."""
+    """Whether the output must keep the left input's order, as when the join replaces a subquery that ran per row."""
 
     def inputs(self) -> tuple[Logical, ...]:
         return (self.left, self.right)
@@ -214,7 +220,7 @@ class Aggregation(_Unary, frozen=True, eq=False):
 
 
 class Window(_Unary, frozen=True, eq=False):
-    """The input's columns and those of window functions, all over the same partitions in the same order."""
+    """Computes window functions that share one PARTITION BY and ORDER BY, and appends them to the input's columns."""
 
     calls: tuple[WindowCall, ...]
 
@@ -245,7 +251,7 @@ class Limit(_Passing, frozen=True, eq=False):
 
 
 class Distinct(_Passing, frozen=True, eq=False):
-    """The first row of each combination of `on` (all columns when it is empty)."""
+    """Keeps the first row for each distinct value of the `on` expressions, or of all columns if `on` is empty."""
 
     on: tuple[Expr, ...] = ()
 
@@ -284,15 +290,17 @@ class ApplyKind(Kind):
 
 
 class Apply(Logical, frozen=True, eq=False):
-    """Runs `subplan` for each row of `input`, memoised by the outer columns it uses (so once when it uses none) unless
-    it is volatile.
+    """Runs the subquery `subplan` for each row of `input`, and appends its result to the row.
 
-    Kinds scalar, exists, set, array and list append one column with the result as a value; lateral appends the
-    subplan's columns and repeats the row per result row (with `lateral-left`, NULLs where there is none).
-    `outer` pairs each column of the input that the subplan reads with the parameter it reads it as.
+    The kinds scalar, exists, set, array and list append one column, which holds the whole result. The lateral kinds
+    append the subplan's columns, and repeat the input row for each result row. If there is none, `lateral-left` pads
+    with NULLs.
 
-    An uncorrelated scalar subplan has a parameter, `param`, for its value. With `first` it runs before the input as an
-    init plan, so that the input's conditions can use the parameter to bound an index.
+    `outer` pairs each input column that the subplan reads with the parameter that carries it. Unless the subplan is
+    volatile, its results are memoized by those values, so an uncorrelated subplan runs once.
+
+    An uncorrelated scalar subplan also has a parameter, `param`, for its value. With `first`, it runs before the input
+    as an init plan, so that the input's conditions can use that parameter to bound an index scan.
     """
 
     input: Logical
@@ -317,13 +325,13 @@ class Apply(Logical, frozen=True, eq=False):
 
 
 class Shared(_Unary, frozen=True, eq=False):
-    """A materialized CTE. The references with the same `number` share its rows, which the first one to run computes."""
+    """A reference to a materialized CTE. References with the same `number` share one result, computed on first use."""
 
     number: int
 
 
 class LockTarget(NamedTuple):
-    """A table that a locking clause with NOWAIT or SKIP LOCKED names."""
+    """A table whose rows are locked with NOWAIT or SKIP LOCKED. `key` holds the columns that identify a row."""
 
     table: TableDesc
     key: tuple[Col, ...]
@@ -332,14 +340,20 @@ class LockTarget(NamedTuple):
 
 
 class ClaimRows(_Passing, frozen=True, eq=False):
-    """The input's rows that no other transaction has locked. They are locked one after another as they are needed."""
+    """Locks the input's rows for NOWAIT or SKIP LOCKED, one after another as the consumer asks for them.
+
+    A row that another transaction has locked is skipped, or raises an error under NOWAIT.
+    """
 
     targets: tuple[LockTarget, ...]
 
 
 class Recursive(Logical, frozen=True, eq=False):
-    """A recursive union: the rows of `base`, then repeatedly those that `step` makes from the previous round. Without
-    `all`, duplicates are dropped. The operator has columns of its own."""
+    """The UNION of a recursive CTE. It outputs the rows of `base`, and then runs `step` repeatedly.
+
+    Each run reads the rows of the previous one through the `WorkingRows` with the same `number`. Without `all`,
+    duplicates are dropped. The output columns have new ids.
+    """
 
     base: Logical
     step: Logical
@@ -354,7 +368,7 @@ class Recursive(Logical, frozen=True, eq=False):
 
 
 class WorkingRows(Logical, frozen=True, eq=False):
-    """The working table in the step of a `Recursive`: the rows of the previous round."""
+    """The rows of the previous iteration of the `Recursive` with this `number`, or the RETURNING rows of a DML CTE."""
 
     number: int
 
@@ -417,7 +431,10 @@ def exprs_of(node: Logical) -> Iterator[Expr]:
 
 
 def outer_params(plan: Logical) -> set[int]:
-    """Return the parameters for outer columns that a plan reads, and that none of its own operators sets."""
+    """Return the indexes of the parameters through which a plan reads columns of queries that enclose it.
+
+    Parameters that an `Apply` within the plan sets do not count.
+    """
     read: set[int] = set()
     given: set[int | None] = set()
     for node in walk_plan(plan):

@@ -1,7 +1,7 @@
 """Physical plans, from which the executor builds its operators.
 
-An operator's rows are tuples; `layout` says in which slot a column is. Columns that an operator passes on stay where
-they are, so that most operators copy nothing.
+An operator's rows are tuples, and its `layout` maps each column id to an index in the tuple, called a slot. Columns
+that an operator passes on keep their slots, so that most operators need not copy rows.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Physical(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     ordering: tuple[tuple[int, bool], ...] = ()
     """The prefix of the requested order (`optimizer.context.Wanted`) that the output rows satisfy."""
     fixed: frozenset[int] = frozenset()
-    """Columns with one value in all rows."""
+    """The ids of the columns that are known to have the same value in every output row."""
 
     def inputs(self) -> tuple[Physical, ...]:
         """The operators below."""
@@ -71,7 +71,7 @@ class _Binary(Physical, frozen=True, eq=False, kw_only=True):
 
 
 OPEN_BOUND: Final = object()
-"""A value of a bound that excludes nothing but NULL."""
+"""A sentinel value for an index scan's bound, which lets every value through except NULL."""
 
 
 class KeyPartKind(Kind):
@@ -85,15 +85,15 @@ class KeyPartKind(Kind):
 
 
 class KeyPart(msgspec.Struct, frozen=True):
-    """The values that one leading column of an index takes.
+    """The values to look up in one leading column of an index.
 
     | kind | values |
     |---|---|
-    | equal | the one expression |
-    | list | each expression |
-    | array | each element of the one expression |
-    | null | NULL |
-    | skip | every value that the index holds, NULL included; only the first column may be skipped over |
+    | equal | the value of the single expression, as for `a = 1` |
+    | list | the value of each expression, as for `a IN (1, 2)` |
+    | array | each element of the single array expression, as for `a = ANY($1)` |
+    | null | NULL, as for `a IS NULL` |
+    | skip | every value in the index, including NULL (a skip scan); allowed only for the first column |
     """
 
     kind: KeyPartKind
@@ -101,11 +101,14 @@ class KeyPart(msgspec.Struct, frozen=True):
 
 
 class Bounds(msgspec.Struct, frozen=True):
-    """The part of an index to read: for each combination of the values of `prefix`, the entries whose next columns lie
-    between `low` and `high`. Each entry arrives once. An empty bound is open.
+    """The part of an index to read, as for `a IN (1, 2) AND b BETWEEN 5 AND 9`.
 
-    Bounds of one column are exact, and exclude NULL. A bound of several columns, which must all have the same
-    direction, is a row comparison. It may let more entries through, so its condition stays among the filters.
+    For each combination of the `prefix` values of the leading columns, the scan reads the entries whose next columns
+    lie between `low` and `high`. No entry is returned twice. An empty `low` or `high` leaves that side unbounded.
+
+    A bound on one column is exact, and excludes NULL. A bound on several columns, which must all have the same sort
+    direction, is a row comparison. It may let extra entries through, so its condition also stays among the scan's
+    filters.
     """
 
     prefix: tuple[KeyPart, ...] = ()
@@ -120,7 +123,9 @@ class Bounds(msgspec.Struct, frozen=True):
 
 
 class InvertedSearch(msgspec.Struct, frozen=True):
-    """A condition that an inverted index answers: `operator` between its column at `place` and `value`."""
+    """A search of an inverted (GIN) index for `column operator value`. `place` says which of its columns is
+    searched.
+    """
 
     index: IndexDesc
     place: int
@@ -129,8 +134,11 @@ class InvertedSearch(msgspec.Struct, frozen=True):
 
 
 class NearestSearch(msgspec.Struct, frozen=True, eq=False):
-    """Only the rows whose `vector` is nearest to `query` are needed, as many as the sum of `limit`. The search is exact
-    unless it has an index."""
+    """A nearest-neighbor search, for `ORDER BY vector <-> query LIMIT n`.
+
+    The number of rows needed is the sum of the `limit` expressions. The search is exact without an `index`, and
+    approximate with one.
+    """
 
     operator: str
     vector: Expr
@@ -158,9 +166,10 @@ class IndexCombination(msgspec.Struct, frozen=True):
 
 
 class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
-    """Rows of a table through one of its indexes; `covering` when the index's entries hold all that is needed.
+    """Reads the rows of a table through one of its indexes, which may be the primary one.
 
-    Rows are stored rows (slot = position), or index entries when covering a secondary index.
+    `covering` means that the index has every needed column. A covering scan of a secondary index outputs index entries.
+    Any other scan outputs table rows, in which a column's slot is its position in the table.
     """
 
     table: TableDesc
@@ -178,15 +187,20 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     for_order: bool = False
     """Whether the plan relies on the order of the index. Otherwise a hash-sharded one is read bucket by bucket."""
     limit: tuple[Expr, ...] = ()
-    """The sum of these expressions limits the rows needed after filtering. Empty means no limit."""
+    """Expressions, such as LIMIT and OFFSET, whose sum is the number of rows needed after filtering. Empty
+    means all.
+    """
     lock: Lock = Lock.NONE
     wait_policy: str = ""
     search: InvertedSearch | None = None
     """An inverted-index search that finds the candidate rows in place of a full scan."""
     combination: IndexCombination | None = None
-    """Finds the candidate rows in place of a full scan, in no stated order. `filters` has all of the conditions."""
+    """A union or intersection of index scans that finds the candidate rows, in no particular order.
+
+    It replaces a full scan. `filters` still holds all the conditions, so each candidate is rechecked.
+    """
     nearest: NearestSearch | None = None
-    """Lets the scan leave out rows that a sort by distance would cut off."""
+    """A nearest-neighbor search, which lets the scan omit rows that `ORDER BY distance LIMIT n` would discard."""
     stops_early: bool = False
     """Whether a consumer is expected to stop after a few rows, so that the scan begins with small requests."""
     wants_constants: bool = False
@@ -194,7 +208,10 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
 
     @property
     def orders_buckets(self) -> bool:
-        """Whether the plan relies on an order across the buckets of a hash-sharded index, which their keys lack."""
+        """Whether the plan needs index order across several buckets of a hash-sharded index.
+
+        Keys are stored sorted by bucket first, so reading them in key order would not give that order.
+        """
         if not (self.index.buckets and self.for_order):
             return False
         prefix = self.bounds.prefix
@@ -202,7 +219,10 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
 
     @property
     def merges_buckets(self) -> bool:
-        """Whether the scan has to merge several buckets. A point read instead asks for its keys in index order."""
+        """Whether the scan must merge the sorted rows of several buckets of a hash-sharded index.
+
+        A point read need not, because it requests its keys in index order.
+        """
         return self.orders_buckets and not self.point
 
 
@@ -217,7 +237,7 @@ class PartitionPruning(Protocol):
 
 
 class AppendRows(Physical, frozen=True, eq=False, kw_only=True):
-    """The rows of the tables of a hierarchy, one after the other. `pruning`, if set, selects the tables to read."""
+    """Concatenates the rows of a table's partitions or inheritance children. `pruning`, if set, selects among them."""
 
     table: TableDesc
     alias: str
@@ -245,7 +265,7 @@ class FunctionRows(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class ConstantRows(Physical, frozen=True, eq=False, kw_only=True):
-    """Rows of expressions without columns."""
+    """Rows that are listed as expressions that read no column, as in VALUES."""
 
     exprs: tuple[tuple[Expr, ...], ...]
 
@@ -257,7 +277,7 @@ class FilterRows(_Unary, frozen=True, eq=False, kw_only=True):
 
 
 class ProjectRows(_Unary, frozen=True, eq=False, kw_only=True):
-    """New rows, one slot per expression."""
+    """Computes a new row from each input row, with one value for each of `exprs`."""
 
     exprs: tuple[Expr, ...]
 
@@ -277,17 +297,21 @@ class HashJoin(_Binary, frozen=True, eq=False, kw_only=True):
 
 
 class BatchedJoin(HashJoin, frozen=True, eq=False, kw_only=True):
-    """A hash join that runs its right input again for each batch of left rows. The parameter `param` then holds the
-    array of the batch's distinct values of `left_keys[0]` other than NULL, and the right input reads only those. Kinds
-    are INNER, LEFT, SEMI and ANTI."""
+    """A hash join that reruns its right input for each batch of left rows, to read only the rows that can match.
+
+    For each batch, the parameter `param` holds an array of the distinct non-NULL values of `left_keys[0]`, which the
+    right input filters by. The kind is INNER, LEFT, SEMI or ANTI.
+    """
 
     param: int
     stops_early: bool = False
 
 
 class MergeJoin(_Binary, frozen=True, eq=False, kw_only=True):
-    """Joins inputs that are both in ascending order of their keys, with NULL last. Rows are those of a `HashJoin`, in
-    the order of the left input. Kinds are INNER, LEFT, SEMI and ANTI."""
+    """Joins two inputs that are both sorted by their keys, ascending with NULLs last.
+
+    Output rows are laid out as in `HashJoin`, and keep the left input's order. The kind is INNER, LEFT, SEMI or ANTI.
+    """
 
     kind: JoinKind
     left_keys: tuple[Expr, ...]
@@ -296,11 +320,12 @@ class MergeJoin(_Binary, frozen=True, eq=False, kw_only=True):
 
 
 class LookupJoin(Physical, frozen=True, eq=False, kw_only=True):
-    """For each batch of left rows, fetches the matching rows of a table through an index. Rows are those of a
-    `HashJoin`, in the order of the left input. Kinds are INNER, LEFT, SEMI and ANTI.
+    """A join that looks up the matching rows of a table through an index (`inner`), for each batch of left rows.
 
-    `inner.bounds` read left columns. `inner.filters` read only inner columns, and run before `conditions`.
-    `inner.limit` counts the filtered rows of each left row, in the direction of `inner.reverse`.
+    Output rows are laid out as in `HashJoin`, and keep the left input's order. The kind is INNER, LEFT, SEMI or ANTI.
+    `inner.bounds` refer to left columns. `inner.filters` refer only to the table's columns, and run before
+    `conditions`. `inner.limit` caps the filtered matches of each left row, taken in the direction that `inner.reverse`
+    gives.
     """
 
     kind: JoinKind
@@ -320,7 +345,10 @@ class LoopJoin(_Binary, frozen=True, eq=False, kw_only=True):
 
 
 class HashAggregate(_Unary, frozen=True, eq=False, kw_only=True):
-    """Groups by hash; `ordered` when the input is sorted by the keys, so that groups are finished as they end."""
+    """Computes aggregates for each group of rows with equal `keys`, using a hash table.
+
+    `ordered` means that the input is sorted by the keys, so each group can be output as soon as the next one begins.
+    """
 
     keys: tuple[Expr, ...]
     aggregates: tuple[Aggregate, ...]
@@ -334,7 +362,9 @@ class WindowRows(_Unary, frozen=True, eq=False, kw_only=True):
 
 
 class SortRows(_Unary, frozen=True, eq=False, kw_only=True):
-    """A stable sort. If `limit` is not empty, its sum is the number of rows needed."""
+    """A stable sort. If `limit` is not empty, only the first n rows are needed, where n is the sum of its
+    expressions.
+    """
 
     items: tuple[SortItem, ...]
     limit: tuple[Expr, ...] = ()
@@ -343,20 +373,20 @@ class SortRows(_Unary, frozen=True, eq=False, kw_only=True):
 
 
 class LimitRows(_Unary, frozen=True, eq=False, kw_only=True):
-    """Skips `offset` rows, then passes `limit`."""
+    """Skips `offset` rows, and then outputs at most `limit` rows."""
 
     limit: Expr | None
     offset: Expr | None
 
 
 class DistinctRows(_Unary, frozen=True, eq=False, kw_only=True):
-    """First row of each combination of `keys`."""
+    """Keeps the first row for each distinct value of `keys`."""
 
     keys: tuple[Expr, ...]
 
 
 class SetOperation(_Binary, frozen=True, eq=False, kw_only=True):
-    """UNION, INTERSECT, EXCEPT over compact rows."""
+    """UNION, INTERSECT or EXCEPT. The rows of both inputs hold exactly the output columns, in order."""
 
     op: str
     all: bool
@@ -364,17 +394,21 @@ class SetOperation(_Binary, frozen=True, eq=False, kw_only=True):
 
 
 class HashedSubPlan(msgspec.Struct, frozen=True, eq=False):
-    """A subplan without its correlated equalities; see `decorrelate`."""
+    """An alternative plan for a correlated subquery, which runs once instead of once per outer row.
+
+    `subplan` omits the equalities with outer columns. Its rows are hashed on `inner`, and each outer row looks up its
+    `outer` values. It is built in `optimizer.subplans`.
+    """
 
     subplan: Physical
     inner: tuple[Expr, ...]
     outer: tuple[Expr, ...]
     indexed: bool
-    """Whether an index finds the rows of one outer row."""
+    """Whether the original, correlated subplan can use an index to find the matches of one outer row."""
 
 
 class ApplyRows(Physical, frozen=True, eq=False, kw_only=True):
-    """A subplan per row; see `logical.Apply`."""
+    """Runs a subquery for each input row, and appends its result to the row. See `logical.Apply`."""
 
     input: Physical
     subplan: Physical
@@ -392,7 +426,10 @@ class ApplyRows(Physical, frozen=True, eq=False, kw_only=True):
 
 
 class ClaimedRows(_Unary, frozen=True, eq=False, kw_only=True):
-    """See `logical.ClaimRows`. If `limit` is not empty, its sum is the number of rows needed."""
+    """Locks its input's rows for NOWAIT or SKIP LOCKED (see `logical.ClaimRows`).
+
+    If `limit` is not empty, the sum of its expressions is the number of rows needed.
+    """
 
     targets: tuple[LockTarget, ...]
     limit: tuple[Expr, ...] = ()
@@ -430,16 +467,22 @@ class ColumnarRows(Physical, frozen=True, eq=False, kw_only=True):
     query: Logical
     tables: tuple[CopiedTable, ...]
     constants: tuple[Expr, ...]
-    """The expressions without columns that are evaluated first, and become DuckDB's parameters."""
+    """The constant expressions of `query`. txndb evaluates them first, and passes the values to DuckDB as
+    parameters.
+    """
 
 
 class ColumnarChoice(Physical, frozen=True, eq=False, kw_only=True):
-    """The root of a query with two plans: one with `ColumnarRows`, and a fallback if the copies cannot answer."""
+    """The root of a query with two alternative plans.
+
+    `columnar` runs at least partly in DuckDB, on columnar copies of the tables. `on_rows` is the ordinary plan, which
+    is used if the copies cannot answer.
+    """
 
     columnar: Physical
     on_rows: Physical
     reason: str
-    """Why the rest of `columnar` does not run on the copies too, if that was tried."""
+    """Why the operators of `columnar` outside its `ColumnarRows` could not run in DuckDB too, if that was tried."""
 
     def inputs(self) -> tuple[Physical, ...]:
         return (self.on_rows,)
@@ -465,12 +508,17 @@ class OutputColumn(msgspec.Struct, frozen=True):
 
 
 POLICY_CHECK: Final = "\0"
-"""In `checks`, a policy's WITH CHECK condition is named by this prefix plus the event. It raises its own error."""
+"""The name prefix that marks a row-level security check among a DML plan's `checks`, followed by INSERT or UPDATE.
+
+Unlike a CHECK constraint, such an expression raises its own error.
+"""
 
 
 class ConflictClause(msgspec.Struct, frozen=True):
-    """ON CONFLICT: `arbiters` are unique indexes' ids (() = any). For DO UPDATE, expressions are over the existing
-    row (slots 0..) and the row proposed (slots from the table's width on)."""
+    """An ON CONFLICT clause. `arbiters` are the ids of the indexes whose conflicts it handles, or empty for all.
+
+    The expressions of DO UPDATE read one combined row: the existing row, followed by the proposed (EXCLUDED) row.
+    """
 
     arbiters: tuple[int, ...]
     update: bool
@@ -478,21 +526,26 @@ class ConflictClause(msgspec.Struct, frozen=True):
     condition: Expr | None = None
     layout: dict[int, int] = {}
     was_updated_id: int = 0
-    """The id of a column that follows the table's in RETURNING, and tells whether the row was updated."""
+    """The id of an extra boolean column for RETURNING, after the table's own: true if the row was updated, not
+    inserted.
+    """
 
 
 PARTITION_CHECK: Final = ""
-"""This is the name of the partition constraint among the checks of a partition."""
+"""The name that marks a partition's bound condition among the `checks` of a DML plan."""
 
 
 class InheritancePlan(msgspec.Struct, frozen=True, eq=False):
-    """The hierarchy below `table` that a DML statement writes. `condition` is the table's own partition constraint."""
+    """The plans for writing to the partitions or inheritance children of `table`, the target of a DML statement.
+
+    `condition` is the partition constraint of `table` itself, in case it is a partition too.
+    """
 
     table: TableDesc
     levels: dict[int, PartitionLevel]
     condition: Expr
     children: dict[int, InsertPlan]
-    """The plan for writing to each child table. These plans have no source."""
+    """The checks and generated columns of each child table, by table id, as an `InsertPlan` with an empty source."""
 
 
 class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
@@ -510,11 +563,16 @@ class InsertPlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     returning: tuple[Expr, ...] | None = None
     inheritance: InheritancePlan | None = None
     from_root: tuple[Expr, ...] = ()
-    """For a child table: the expressions that convert a row of the hierarchy to a row of the child."""
+    """For a partition or inheritance child: expressions that build its row from the columns of the
+    statement's target.
+    """
 
 
 class MergeAction(msgspec.Struct, frozen=True):
-    """A WHEN clause of MERGE, over the whole input row. An empty `event` is DO NOTHING. `values` are by position."""
+    """A WHEN clause of MERGE. Its expressions read the joined source and target row.
+
+    `event` is INSERT, UPDATE, DELETE, or "" for DO NOTHING. `values` are (column position, new value) pairs.
+    """
 
     event: str
     conditions: tuple[Expr, ...] = ()
@@ -522,7 +580,10 @@ class MergeAction(msgspec.Struct, frozen=True):
 
 
 class UpdatePlan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
-    """UPDATE: the input's rows start with the stored row; assigned values are over the whole input row."""
+    """An UPDATE or MERGE. Each input row starts with the target's stored row, followed by any joined columns.
+
+    The `assignments` may read all of them.
+    """
 
     table: TableDesc
     input: Physical
@@ -557,7 +618,10 @@ def rows_of(root: Root) -> Physical:
 
 
 Signature = tuple[int, ...]
-"""Summarizes an execution: whether it locks its reads, and roughly how many rows its parameter values select."""
+"""The key under which executions of a statement share a plan.
+
+It encodes whether the execution locks its reads, and roughly how many rows its parameter values select.
+"""
 
 
 class Replanner(Protocol):
@@ -566,7 +630,7 @@ class Replanner(Protocol):
     plans_each_time: bool
     """Whether `plan_cache_mode` demands a new plan for every execution."""
     generic_signature: Signature | None
-    """The signature of the executions that the generic plan serves, if there are any."""
+    """The `Signature` of the executions that can use the generic plan, or None if none can."""
 
     def is_current(self, info: SessionInfo) -> bool:
         """Whether the statistics and settings are still those of the generic plan."""
@@ -596,7 +660,10 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """Whether the statement locks rows, and so is not read-only."""
     as_of: ast.Expr | None = None
     calls: bool = False
-    """See `BindContext.calls`. If it is set, DML runs row by row."""
+    """Whether DML must run row by row, for example because of user-defined functions, triggers or inline subqueries.
+
+    See `BindContext.calls`.
+    """
     may_write: bool = False
     has_effects: bool = False
     needs_own_transaction: bool = False
@@ -604,21 +671,27 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     scanned_tables: frozenset[int] | None = frozenset()
     """The ids of the tables that are read at the statement's snapshot, or None if a function may read any."""
     rechecks_rows: bool = False
-    """Whether it locks rows that it has read, and so may have to restart at READ COMMITTED (rule K11)."""
+    """Whether the statement locks rows after reading them, and so may have to restart at READ COMMITTED.
+
+    It reads at one snapshot (rule K11), and a row may have changed by the time it is locked.
+    """
     skips_locked: bool = False
-    """Whether it has SKIP LOCKED, with which it may restart at any isolation level."""
+    """Whether the statement uses SKIP LOCKED, in which case it may have to restart at any isolation level."""
     procedure: RoutineCall | None = None
     """The procedure of a CALL. The root computes its arguments."""
     changes_read: int = 0
-    """How many of the first `changes` the statement itself reads."""
+    """How many data-modifying CTEs, from the start of `changes`, produce rows that the main statement reads."""
     wants_constants: bool = False
-    """Whether the plan may improve if lifted literals are constants that match an index's predicate or expression."""
+    """Whether planning with the statement's literals, instead of the parameters that replaced them, may be better.
+
+    A literal may match the predicate of a partial index or an index expression, which a parameter cannot.
+    """
     changes: tuple[tuple[int, ModifyPlan], ...] = ()
     """The data-modifying CTEs in the order they run, each as (the number that identifies its result, its root)."""
     change_names: dict[int, str] = {}
     """The names of the data-modifying CTEs, by number. This and the following fields are only for EXPLAIN."""
     why_rows: str = ""
-    """Why an expensive query has no plan for columnar copies."""
+    """The reason why an expensive query runs in the row executor, with no plan that uses DuckDB's columnar copies."""
     from_items: tuple[FromItem, ...] = ()
     widths: dict[int, float] = {}
-    """The estimated bytes of the columns of tables, by id."""
+    """The estimated average size in bytes of each table column, by column id."""

@@ -1,8 +1,10 @@
-"""Nested statements: the state that one session's running functions share.
+"""Runs the SQL statements inside user-defined functions, and holds the state that a session's running functions share.
 
 Invariants:
-1. All functions run in the transaction of the outermost statement, on its task, and `bridged`.
-2. Their catalog look-ups join that transaction's read set, like those of any statement (rule D9).
+1. All functions run in the transaction of the outermost statement and on its task. They run under `bridged`, which lets
+   synchronous code wait for asynchronous work.
+2. Their catalog look-ups are recorded as dependencies of that transaction, like those of any statement, so that
+   conflicting DDL is detected (rule D9).
 3. A statement does not see what is written while it runs; nor do the functions it calls, unless they are volatile.
 4. A table's definition cannot change while a statement is using the table (55006).
 """
@@ -75,18 +77,21 @@ class CallStack:
     """The running functions and statements of one session."""
 
     block: Block
-    """The transaction, which is valid while anything runs."""
+    """The session's open transaction. It is set only while a statement or function is running."""
 
     def __init__(self, session: Session) -> None:
         self.session = session
         self.context = session.context
         self.running: list[RunningStatement] = []
         self.view: ReadView | None = None
-        """The view that a non-volatile function reads. None means the transaction's current state."""
+        """The snapshot that a stable or immutable function reads, or None to read the transaction's current state."""
         self.places: list[Callable[[], str]] = []
-        """For each running function, a callable that describes its position."""
+        """For each running function, outermost first, a callable that returns its line of an error's CONTEXT."""
         self.steady = 0
-        """The number of running functions that are not volatile."""
+        """The number of running stable or immutable functions. While it is not 0, functions may not write.
+
+        `maintaining` also increments it, to forbid writes.
+        """
         self.cursors_named = 0
         self.looped: list[Cursor] = []
         """The cursors that loops are iterating over."""
@@ -112,12 +117,15 @@ class CallStack:
     # --- the catalog
 
     def catalog(self) -> Catalog:
-        """Return the current catalog, with its look-ups tracked."""
+        """Return the transaction's catalog, which records each look-up as a dependency of the transaction."""
         return self.context.use_catalog(self.block.bound() or wait(self.block.current_catalog()), self.block)
 
     def cached(self, key: object, make: Callable[[BindContext], T]) -> T:
-        """Return the result of `make`, cached per role until something that it looked up changes. Its look-ups join
-        the transaction's read set. Whatever else the result depends on must be in `key`."""
+        """Return `make(bind_context)`, cached under `key` and the role until a catalog entry that it looked up changes.
+
+        Those look-ups become dependencies of the transaction, also on a cache hit. Anything else that the result
+        depends on must be part of `key`. With the key None, the result is not cached.
+        """
         block = self.block
         context = self.context
         while True:
@@ -220,7 +228,9 @@ class CallStack:
                     raise in_use(what, old.name)
 
     def share_catalog(self) -> None:
-        """Switch the running statements to the current catalog."""
+        """Give the running statements, other than DDL, the current catalog, after a function has run or rolled back
+        DDL.
+        """
         catalog = self.catalog()
         for running in self.running:
             if running.relations is not None:
@@ -228,7 +238,11 @@ class CallStack:
 
     @contextmanager
     def settings(self, settings: Sequence[tuple[str, str]]) -> Iterator[None]:
-        """Apply a function's SET clauses. A plain SET in the function outlasts them, but SET LOCAL does not."""
+        """Apply the SET clauses of CREATE FUNCTION for the duration of a call.
+
+        Afterward the old values return, also if the body ran SET LOCAL on them. A plain SET in the body stays in
+        effect.
+        """
         own = self.context.settings
         names = [name.lower() for name, _ in settings]
         names += [ROLE] * (AUTHORIZATION in names)
@@ -250,8 +264,11 @@ class CallStack:
 
     @contextmanager
     def maintaining(self, catalog: Catalog, owner_id: int) -> Iterator[None]:
-        """Act as the owner of another role's table or view. Its functions run with the owner's privileges, and leave
-        nothing behind that would run with this session's: they cannot write, and their settings are undone."""
+        """Run as the owner of another role's table or view while a command evaluates that relation's expressions.
+
+        This keeps the owner's functions from gaining this session's privileges. They run with the owner's, their
+        changes to settings are undone, and they may not write unless the owner is a superuser.
+        """
         if owner_id == self.context.info.role_id:
             yield
             return
@@ -268,9 +285,13 @@ class CallStack:
             self.session.transactions.settings_changed()
 
     def attempt(self, work: Callable[[], T], catches: Callable[[TxndbError], bool]) -> T | TxndbError:
-        """Return the result of `work`, or undo its effects and return its error if `catches` accepts it. A lost
-        transaction or a cancel is never caught, nor is any error once a lock is known to be lost (rule K7). A loss that
-        is not yet known fails the commit, as after any read."""
+        """Run `work` in a subtransaction, for a PL/pgSQL block with an EXCEPTION clause, and return its result.
+
+        If it raises an error that `catches` accepts, roll back its effects and return the error. An aborted transaction
+        or a cancel is never caught. Nor is any error once the transaction is known to have lost a lock, because a
+        rollback to a savepoint cannot undo that (rule K7). A lock loss that is not yet known makes the commit fail, as
+        after any read.
+        """
         block = self.block
         transactions = self.session.transactions
         with transactions.subtransaction(block):
@@ -292,7 +313,9 @@ class CallStack:
                 return error
 
     def next_transaction(self, *, commit: bool) -> None:
-        """Run COMMIT or ROLLBACK in a procedure. The cursors of its loops stay open."""
+        """Run COMMIT or ROLLBACK in a procedure, and begin a new transaction. Cursors that FOR loops are reading stay
+        open.
+        """
         transactions = self.session.transactions
         queries = self.session.queries
         going_on = {name: cursor for name, cursor in queries.cursors.items() if cursor in self.looped}
@@ -304,7 +327,7 @@ class CallStack:
         queries.cursors |= going_on
 
     def backtrace(self) -> str:
-        """Return the positions of the running functions, innermost first."""
+        """Return the CONTEXT text for an error: one line for each running function, innermost first."""
         return "\n".join(place() for place in self.places[: -CONTEXT_LINES_MAX - 1 : -1])
 
 

@@ -30,7 +30,7 @@ Convert = Callable[[Datum, EvalContext], Datum]
 
 
 class PlannedStatement:
-    """The plan of a function's statement for one role, search path and shape of its row variables."""
+    """The plan of one statement in a function, valid for one role, search path and set of row variable types."""
 
     __slots__ = ("evaluate", "found", "made", "privileges_key", "search_path")
 
@@ -41,7 +41,10 @@ class PlannedStatement:
         self.made = None if found.output is None else class_of([(c.name, c.type) for c in found.output])
         """The class of the result rows, or None if there is no result."""
         self.evaluate = _evaluator(found.plan)
-        """A fast path for a single expression that reads no table: `((), variables, env) -> (value,)`."""
+        """A compiled function that replaces running the plan, if the statement is one expression that reads no table.
+
+        It is called as `evaluate((), variables, env)` and returns `(value,)`. For other statements this is None.
+        """
 
 
 def _evaluator(plan: Plan) -> Callable[[Row, Sequence[Datum], EvalContext], Row] | None:
@@ -54,7 +57,10 @@ def _evaluator(plan: Plan) -> Callable[[Row, Sequence[Datum], EvalContext], Row]
 
 
 class CompiledRoutine:
-    """A compiled routine. A node's sessions share it until its function, or a type that it declares, changes."""
+    """A function or procedure with its body parsed and bound, and the cached plans of its statements.
+
+    A node's sessions share it until the function, or a type that it declares, changes.
+    """
 
     def __init__(self, function: FunctionDesc, body: BoundBody, result: SqlType) -> None:
         self.function = function
@@ -67,7 +73,10 @@ class CompiledRoutine:
         self._rows: dict[pl.Sql, list[int]] = {}
 
     def rows_in(self, sql: pl.Sql) -> list[int]:
-        """Return the row variables that a statement may refer to. Its plan depends on their contents."""
+        """Return the indexes of the row-typed variables that a statement can see.
+
+        The statement's plan depends on which fields their current values have.
+        """
         found = self._rows.get(sql)
         if found is None:
             slots = sorted(set(sql.slots.values()))

@@ -1,5 +1,8 @@
-"""PL/pgSQL cursors. They belong to the session, under the name that their variable holds, so that a function can return
-one to its client. All rows are read at OPEN."""
+"""Runs the cursor statements of PL/pgSQL: OPEN, FETCH, MOVE and CLOSE.
+
+A cursor variable holds a name, under which the session keeps the cursor. A function can therefore return a cursor to
+its client. All rows are read at OPEN.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +79,7 @@ def row_class(cursor: Cursor) -> type[Record]:
 
 
 def fetch_rows(frame: Activation, step: pl.Fetch) -> int:
-    """Run FETCH or MOVE, and return the number of rows passed."""
+    """Run FETCH or MOVE, and return the number of rows fetched or moved over."""
     cursor = cursor_of(frame, step.slot)
     count = frame.value(step.count, INT4) if isinstance(step.count, pl.Sql) else step.count
     if count is None and step.count is not None:

@@ -15,7 +15,10 @@ from txndb.sql.routines.call_stack import in_use
 
 
 async def run_with_functions(c: DdlContext, node: ast.Statement) -> DdlOutcome:
-    """Call `run_ddl`. Functions see the catalog from before the DDL, so they must not write to a table it changes."""
+    """Run a DDL statement that may call user-defined functions.
+
+    The functions see the catalog from before the DDL, so raise 55006 if they wrote to a table that the DDL changed.
+    """
     before = c.catalog
     with statement_snapshot(c.x) as written:
         outcome: DdlOutcome = await routines_of(c.env).entered(c.x, partial(run_ddl, c, node), None)
@@ -26,7 +29,9 @@ async def run_with_functions(c: DdlContext, node: ast.Statement) -> DdlOutcome:
 
 
 async def before_truncate(c: DdlContext, node: ast.Truncate) -> ExecContext:
-    """Fire the BEFORE triggers, and return the context in which the AFTER triggers are queued."""
+    """Fire the BEFORE TRUNCATE triggers and queue the AFTER triggers. Return the execution context that holds the
+    queue.
+    """
     tables = truncated_tables(c, node)
 
     async def fire() -> None:

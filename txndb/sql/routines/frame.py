@@ -43,7 +43,11 @@ class StatementOutcome(NamedTuple):
 
 
 class Activation:
-    """The frame of one call. `may_commit` means that it was reached only through CALL and DO, in autocommit mode."""
+    """The stack frame of one function call: the values of its variables, and methods that run SQL over them.
+
+    `may_commit` says whether COMMIT and ROLLBACK are allowed. That requires autocommit mode, and that every enclosing
+    call is a CALL or DO.
+    """
 
     def __init__(self, call_stack: CallStack, program: CompiledRoutine, *, may_commit: bool = False) -> None:
         self.call_stack = call_stack
@@ -56,7 +60,11 @@ class Activation:
     # --- plans
 
     def _type_now(self, slot: int) -> SqlType:
-        """Return a variable's type. A row variable has the fields of its value, whose type may have changed since."""
+        """Return the current type of the variable at index `slot`.
+
+        That is its declared type, unless it holds a row whose fields differ from the declared type's. Then it is the
+        row's type.
+        """
         declared = self.declared[slot].type
         value = self.values[slot]
         if value is None or declared.kind != ValueKind.RECORD:
@@ -71,7 +79,7 @@ class Activation:
         )
 
     def planned(self, sql: pl.Sql) -> PlannedStatement:
-        """The plan of one of the function's statements."""
+        """Return the plan of one of the function's statements, planning it again if the cached plan is out of date."""
         rows = self.program.rows_in(sql)
         key = (sql, *[type(self.values[slot]) for slot in rows]) if rows else sql
         found = self.program.plans.get(key)
@@ -118,7 +126,7 @@ class Activation:
         return self._utility(self._source(sql), self.values)
 
     def rows(self, sql: pl.Sql | pl.Dynamic) -> tuple[list[Row], type[Record]]:
-        """All rows of a statement that must have a result, and their class."""
+        """Run a statement, and return all its rows and their `Record` class. Raise 42P11 if it has no result set."""
         _, rows, made = self.query(sql)
         if made is None:
             raise sql_error(
@@ -127,7 +135,10 @@ class Activation:
         return rows, made
 
     def _must_be_volatile(self, what: str) -> None:
-        """Raise unless this function and all its callers are volatile. A non-volatile call is assumed not to write."""
+        """Reject the statement `what`, which may write, if this function or one of its callers is stable or immutable.
+
+        The calling statement assumes that such a function does not write.
+        """
         if self.call_stack.steady:
             raise FeatureNotSupportedError(f"{what} is not allowed in a non-volatile function")
 
@@ -157,7 +168,10 @@ class Activation:
         return StatementOutcome(int(count) if count.isdigit() else len(result.rows), result.rows, made)
 
     def _parameter(self, sql: pl.Sql) -> tuple[Datum, SqlType]:
-        """Evaluate an argument of EXECUTE … USING. It passes on only the collation of its domain."""
+        """Return the value and type of an argument of EXECUTE … USING.
+
+        The type loses its collation, unless that comes from a domain or the argument is a record's field.
+        """
         value, type_ = self.evaluate(sql)
         if type_.collation is None:
             return value, type_
@@ -239,7 +253,10 @@ class Activation:
         self.values[place.slot] = with_field(made, at, row, self.call_stack.convert(value, type_, declared))
 
     def assign_row(self, places: Sequence[pl.Place], row: Sequence[Datum] | None, made: type[Record]) -> None:
-        """Assign for INTO: a row variable takes all columns, and others one each. A missing row assigns NULLs."""
+        """Assign a result row to the targets of INTO, or NULLs if `row` is None.
+
+        A single row-typed target gets the whole row. Otherwise each target gets one column, in order.
+        """
         if row is None:
             row = [None] * len(made.types)
         first = places[0]
@@ -288,7 +305,7 @@ class Activation:
 
 
 def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Datum:
-    """Run a SQL function, and return the first row of its last statement, or all rows for a set."""
+    """Run the statements of a LANGUAGE SQL function, and return the first row of the last one, or all for SETOF."""
     function = frame.program.function
     result = frame.program.result.type
     for sql in statements if result == VOID else statements[:-1]:

@@ -67,7 +67,7 @@ class Interpreter:
         self._returned: list[tuple[Datum]] = []
 
     def where(self) -> str:
-        """Return this call's line for an error's context."""
+        """Return this call's line of an error's CONTEXT, which names the function, line number and statement."""
         function = self._function
         name = (
             signature_of(self._call_stack.context.functions.catalog, function)
@@ -77,7 +77,7 @@ class Interpreter:
         return f"PL/pgSQL function {name} line {self._at.line} at {self._at.title}"
 
     def run(self) -> Datum:
-        """Run the function and return its result. A set is returned as rows of one column."""
+        """Run the function and return its result. For SETOF, that is a list of one-element tuples."""
         self.frame.set_found(False)
         self._block(self._routine.block)
         if self._function.returns_set:
@@ -151,7 +151,11 @@ class Interpreter:
     # --- loops
 
     def _loop(self, step: pl.While | pl.For, rounds: Iterator[object]) -> tuple[Leaving, bool]:
-        """Run a loop. Return the jump that propagates beyond it, if any, and whether the body ran."""
+        """Run a loop's body once for each item of `rounds`.
+
+        Return the RETURN, or the EXIT or CONTINUE for an outer label, that ended the loop, if any, and whether the body
+        ran.
+        """
         any_round = False
         for _ in rounds:
             any_round = True

@@ -1,4 +1,7 @@
-"""A session's `env.routines`, through which compiled expressions and DML call user functions and triggers."""
+"""The entry point through which compiled expressions and DML call user-defined functions and triggers.
+
+Each session has one `Routines` object, available as `env.routines`.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +55,9 @@ class Routines:
     def __init__(self, session: Session) -> None:
         self.call_stack = CallStack(session)
         self.watchers: list[StatementSnapshot] = []
-        """The watchers that must be notified of written rows."""
+        """The snapshots of running statements. Each is told of rows that are written, so that it can hide
+        those writes.
+        """
         self._session = session
         self._context = session.context
         self._subqueries = session.context.services.shared(BuiltSubqueries)
@@ -66,7 +71,10 @@ class Routines:
         work: Callable[[], Coroutine[Any, Any, T]],
         relations: Collection[int] | None = (),
     ) -> T:
-        """Run a statement, or a part of one, that may call functions. `relations`: see `RunningStatement`."""
+        """Run `work`, which is a statement or part of one, with the call stack set up so that it may call functions.
+
+        `relations` are the ids of the relations that it reads or modifies, or None if it is DDL.
+        """
         call_stack = self.call_stack
         transactions = self._session.transactions
         outer = call_stack.block if call_stack.running else None  # a cursor WITH HOLD has another

@@ -27,7 +27,9 @@ class BuiltSubquery(NamedTuple):
 
 
 class BuiltSubqueries(WeakKeyDictionary[InlineQuery, BuiltSubquery]):
-    """The subqueries that have run on one node. An entry lasts as long as the plan that contains its subquery."""
+    """A node's cache of the operators built for inline subqueries. An entry lasts as long as the plan with its
+    subquery.
+    """
 
 
 def build_subquery(query: InlineQuery, x: ExecContext, *, outer_count: int) -> BuiltSubquery:
