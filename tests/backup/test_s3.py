@@ -187,7 +187,7 @@ def test_invalid_s3_setting_is_reported_without_leaking_secrets_or_ending_the_se
             with pytest.raises(txndb.Error) as caught:
                 conn.execute(f"BACKUP INTO '{location}'")
             assert caught.value.sqlstate == "22023" and "sesame" not in str(caught.value)
-        with monkeypatch.context() as patch, pytest.raises(txndb.Error, match="no valid request"):
+        with monkeypatch.context() as patch, pytest.raises(txndb.Error, match="could not build a request"):
             patch.setattr(s3, "_PATTERNS", {})  # Simulate a setting that is not validated.
             patch.setenv("AWS_ACCESS_KEY_ID", "a\nb")
             conn.execute(f"BACKUP INTO '{bucket}'")

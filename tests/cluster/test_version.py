@@ -109,7 +109,7 @@ def test_identity_record_of_a_newer_data_directory_is_unreadable_by_the_first_re
 
 def test_old_binary_cannot_join_a_newer_cluster() -> None:
     world = releases(2, 2, 1, joined=2)
-    assert "this cluster is at version 2; the joining node speaks version 1" in startup_error(
+    assert "at version 2, but the joining node's release supports only versions up to 1" in startup_error(
         world, world.hosts[2]
     )
 

@@ -281,4 +281,7 @@ def test_starting_a_node_with_an_invalid_limit_flag_prints_a_one_line_error(tmp_
     done = subprocess.run(
         [*command, "--limit", "connections=0"], capture_output=True, text=True, timeout=TIMEOUT_S, check=False
     )
-    assert (done.returncode, done.stderr) == (1, "txndb: --limit connections=0: expected 1 … any.\n")
+    assert (done.returncode, done.stderr) == (
+        1,
+        "txndb: --limit connections=0: expected a value of at least 1.\n",
+    )

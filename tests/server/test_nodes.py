@@ -44,7 +44,7 @@ def update_all_rows(gateway):
 @pytest.mark.process
 def test_nodes_can_be_drained_decommissioned_and_replaced_by_a_new_node_at_the_same_address(cluster):
     first, second, third = cluster.nodes
-    assert "would number 2" in node("decommission", 3, "--url", first.url, code=1)
+    assert "only 2 eligible live" in node("decommission", 3, "--url", first.url, code=1)
     third.kill()
     shutil.rmtree(third.directory)
     new = cluster.nodes[2] = LocalNode(3, third.directory, (), rpc=third.info.rpc)
@@ -73,7 +73,7 @@ def test_G13_recover_command_restores_service_from_one_survivor_and_lost_nodes_c
     assert "in use by another node" in node(*recover, "2,3", code=1)
     for member in cluster.nodes:
         member.kill()
-    assert "this is node 1" in node(*recover, "1,2", code=1)
+    assert "known to this node, node 1" in node(*recover, "1,2", code=1)
     output = node(*recover, "2", "--yes")
     assert "nothing to recover" in output and "need no recovery: node 3" in output and "--lost 2,3" in output
     output = node(*recover, "2,3")

@@ -90,7 +90,7 @@ def test_node_raises_its_soft_limit_on_open_files_as_needed(tmp_path: Path) -> N
 
 def test_node_refuses_to_start_if_the_open_file_limit_is_too_low(tmp_path: Path) -> None:
     with (
-        pytest.raises(StoreError, match="a node needs more than the 300 open files"),
+        pytest.raises(StoreError, match="the limit of 300 open files is too low"),
         _node(tmp_path, "-n 300"),
     ):
         pass

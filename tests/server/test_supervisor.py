@@ -106,7 +106,7 @@ def test_worker_processes_share_a_sql_address_are_restarted_if_killed_and_stop_t
         writer.execute("SELECT pg_sleep(0.5)")
     assert machine.process.wait(60) == 0
     assert all(map(has_ended, pids))
-    with pytest.raises(txndb.Error, match="data of several processes"):
+    with pytest.raises(txndb.Error, match="was started with --processes"):
         txndb.connect(machine.directory / "data")
     assert "holds the data of 2 processes" in start_error(machine)
 
@@ -125,7 +125,7 @@ def test_worker_processes_exit_with_a_killed_supervisor_and_one_can_be_decommiss
     assert query(machine, "TABLE t") == [(7,)]
     machine.stop()
     (machine.directory / "data/processes/1.decommissioned").touch()
-    assert "are decommissioned" in start_error(machine, "--processes", "2")
+    assert "has been decommissioned" in start_error(machine, "--processes", "2")
 
 
 def test_second_worker_process_uses_rpc_and_advertised_ports_one_above_the_first(tmp_path):

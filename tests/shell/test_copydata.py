@@ -64,7 +64,7 @@ def test_windows_1252_data_requires_the_encoding_option() -> None:
         (
             TEXT.encode("utf-16"),
             "FORMAT csv, ENCODING 'LATIN1'",
-            "the data is marked as UTF-16 text, and the statement says it is LATIN1",
+            "the file's byte-order mark indicates UTF-16, but the COPY statement specifies ENCODING LATIN1",
         ),
         (
             b"\xff\xfea\0b",

@@ -487,7 +487,7 @@ def test_p7_missing_log_or_log_of_another_store_is_rejected() -> None:
     append(log, 1, 1, 1)
     log.close()
     disk.kill()
-    with pytest.raises(StoreError, match="another store"):
+    with pytest.raises(StoreError, match="different store ids"):
         open_log(disk, store_id=b"fedcba9876543210")
     with pytest.raises(StoreError, match="data is missing"):
         open_log(disk, create=True, store_id=b"fedcba9876543210")

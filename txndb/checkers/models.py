@@ -132,7 +132,7 @@ def _multi_register(ops: Sequence[Op], options: Options) -> Verdict:
 def _kv(ops: Sequence[Op], options: Options) -> Verdict:
     initial = options.first("")
     if not isinstance(initial, str):
-        raise HistoryError(f"the initial value of a kv must be a string, not {initial!r}")
+        raise HistoryError(f"the initial value for the kv model must be a string, not {initial!r}")
     return kv.check(ops, initial, options.steps_max)
 
 

@@ -48,12 +48,16 @@ def check(ops: Sequence[Op]) -> Verdict:
     for look in looks:
         if not _is_look(look.result):
             raise HistoryError(
-                f"operation {ops[look.returned or 0].index}: a 'look' operation must return four values"
+                f"operation {ops[look.returned or 0].index}: a 'look' (read) operation must return four "
+                "values: rows by primary key, rows by value, single lookups, and the rows of table side"
             )
     puts = [call for call in calls if call.f == "put"]
     for put in puts:
         if not isinstance(put.key, int) or not 0 <= put.key < KEYS_MAX:
-            raise HistoryError(f"operation {ops[put.invoked].index}: put has the invalid key {put.key!r}")
+            raise HistoryError(
+                f"operation {ops[put.invoked].index}: put has the invalid key {put.key!r}, expected an "
+                f"integer from 0 to {KEYS_MAX - 1}"
+            )
     keys = 1 + max((put.key for put in puts), default=-1)
     anomalies = []
     for text in check_schema(calls, keys):

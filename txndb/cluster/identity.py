@@ -93,7 +93,9 @@ def load_identity(engine: Engine, binary_version: int = BINARY_VERSION) -> Ident
     try:
         return _decode_identity(value)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise CorruptionError(f"the store's identity is unreadable: {error}") from error
+        raise CorruptionError(
+            f"this node's stored identity is unreadable (the record of its node id and cluster id): {error}"
+        ) from error
 
 
 def save_identity(engine: Engine, identity: Identity, initial_data: WriteBatch | None = None) -> None:

@@ -286,7 +286,10 @@ class Node:
         own_clock = self.env.time.error_us() > 0
         bound_us = max(self.options.error_bound_us, self.env.time.error_us(off_host=own_clock))
         if bound_us > BOUND_MAX_US:
-            raise StoreError("the node's clock error cannot be bounded", hint="See --clock.")
+            raise StoreError(
+                "the node's clock error cannot be bounded",
+                hint="Run a time daemon, or set the maximum clock error with --clock fixed:MICROSECONDS.",
+            )
         binary_version = self.version.binary_version  # no older member exists
         identity = Identity(
             store_id=self._random_bytes(16),
@@ -732,7 +735,7 @@ class Node:
             )
         if method == "debug.status":
             return msgspec.json.encode(self.status())
-        raise ProtocolError(f"unknown method {method!r}")
+        raise ProtocolError(f"unknown RPC method {method!r}")
 
     async def on_snapshot(self, sender: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Receive a snapshot stream from a peer."""

@@ -66,16 +66,20 @@ class QuorumRecovery:
     ) -> None:
         identity = load_identity(engine)
         if identity is None:
-            raise StoreError("the directory holds no node's data")
+            raise StoreError("cannot recover ranges: the data directory contains no initialized node")
         if identity.version < Since.PLACEMENT:
-            raise StoreError("recovery needs cluster version 3", hint="Restore a backup into a new cluster.")
+            raise StoreError(
+                "recovery from loss of quorum needs cluster version 3, but this data directory is at "
+                f"version {identity.version}",
+                hint="Restore a backup into a new cluster.",
+            )
         self._policy = stored_policy(engine) or Policy()
         others = {*(member.node for member in load_members(engine)), *self._policy.stages} - {identity.node}
         if unknown_nodes := sorted(set(lost) - others):
             known = ", ".join(map(str, sorted(others))) or "none"
             raise StoreError(
-                f"node {unknown_nodes[0]} cannot be declared lost: "
-                f"this is node {identity.node}, and the other members are {known}"
+                f"node {unknown_nodes[0]} cannot be declared lost: it is not one of the other members "
+                f"({known}) known to this node, node {identity.node}"
             )
         self.node = identity.node
         self._engine = engine
@@ -207,7 +211,8 @@ class QuorumRecovery:
             )
             if effects[-1].verdict is Verdict.NO_NEIGHBOUR:
                 raise StoreError(
-                    f"range {state.range_id} was merged with a range that this store does not hold"
+                    f"cannot recover range {state.range_id}: its Raft log contains a merge with an adjacent "
+                    "range of which this node has no matching replica"
                 )
         descriptor = state.descriptor.with_config(Config((state.replica_id,)))
         batch = WriteBatch()

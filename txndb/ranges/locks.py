@@ -349,7 +349,7 @@ class LockTable:
         `LimitError` if too many requests wait.
         """
         if entry.state is not EntryState.ACTIVE:  # It cannot be wounded, so a wait could deadlock (K2).
-            raise InternalError("a proposed or prepared transaction asked for a lock")
+            raise InternalError("a transaction requested a lock after it had begun to commit")
         missing = self._missing(entry, items)
         if not missing:
             return True
@@ -557,7 +557,10 @@ class LockTable:
         """Kill an ACTIVE entry for `winner`, which wants `key` (K1, K3). Its waiting requests are reported in
         `wounded`. The caller must call `pump`."""
         if entry.state is not EntryState.ACTIVE:  # It may have committed (C3).
-            raise InternalError("a proposed or prepared transaction cannot be wounded")
+            raise InternalError(
+                f"cannot abort transaction {entry} in favor of the older transaction {winner}: it has "
+                "already begun to commit"
+            )
         waiters = self.waiters_of(entry)
         self._remove(entry)
         self.causes[entry.attempt] = (key, winner.attempt)
@@ -861,30 +864,42 @@ class LockTable:
             held += [((point, None, mode), entry) for point, mode in entry.points.items()]
             held += [((start, end, mode), entry) for start, end, mode in entry.spans]
             if entry.state is not EntryState.ACTIVE and self.waiters_of(entry):
-                raise InternalError(f"invariant 4: {entry} waits for a lock while it commits")
+                raise InternalError(
+                    f"lock table of range {self.range_id}: transaction {entry} is waiting for a lock "
+                    "although it has begun to commit"
+                )
             if entry.state is EntryState.ACTIVE and entry.bound:
                 raise InternalError(
-                    f"{entry} has a minimum commit timestamp although it has not begun to commit"
+                    f"lock table of range {self.range_id}: transaction {entry} has a minimum commit "
+                    "timestamp although it has not begun to commit"
                 )
         for i, (item, entry) in enumerate(held):
             for other_item, other in held[i + 1 :]:
                 if other is not entry and items_conflict(item, other_item):
-                    raise InternalError(f"invariant 1: {entry} and {other} conflict")
+                    raise InternalError(
+                        f"lock table of range {self.range_id}: transactions {entry} and {other} hold "
+                        "conflicting locks"
+                    )
         of_entries = [waiter for entry in self.entries.values() for waiter in entry.waiters]
         if not set(self.queue) == set(self._by_key) == set(of_entries):
             raise InternalError("the lock queue and its indexes hold different waiters")
         for waiter in self.queue:
             if self.entries.get(waiter.entry.attempt) is not waiter.entry:
                 raise InternalError(
-                    f"invariant 2: {waiter.entry} waits for a lock, but is not in the lock table"
+                    f"lock table of range {self.range_id}: transaction {waiter.entry} is in the wait queue, "
+                    "but has no entry in the lock table"
                 )
             if not any(
                 self._blocks(blocker, waiter) for blocker in self.holders(waiter)
             ) and not self._older_waits(waiter):
-                raise InternalError(f"invariant 5: {waiter.entry} waits although nothing blocks it")
+                raise InternalError(
+                    f"lock table of range {self.range_id}: transaction {waiter.entry} is waiting for a lock "
+                    "although no other transaction blocks it"
+                )
         for key in (*self._points.exclusive, *self._points.shared):
             for holder in self._points.holders(key, EXCLUSIVE):
                 if key not in holder.points or self.entries.get(holder.attempt) is not holder:
                     raise InternalError(
-                        f"invariant 2: key {key.hex()} is locked, but no entry of the lock table lists that lock"
+                        f"lock table of range {self.range_id}: key {key.hex()} is marked as locked by "
+                        f"transaction {holder}, which has no record of holding that lock"
                     )

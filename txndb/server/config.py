@@ -182,7 +182,8 @@ def parse_limits(texts: Sequence[str]) -> NodeLimits:
         if number > CEILINGS.get(key, number) or (
             number == 0 and key not in ("lock_wait_us", "columnar_bytes")
         ):
-            raise ConfigError(f"--limit {text}: expected 1 … {CEILINGS.get(key, 'any')}")
+            expected = f"a value from 1 to {CEILINGS[key]}" if key in CEILINGS else "a value of at least 1"
+            raise ConfigError(f"--limit {text}: expected {expected}")
         given[key] = number
     return NodeLimits(**given)
 

@@ -138,7 +138,11 @@ class Embedded:
         self._loop.set_exception_handler(exception_handler(self._on_fatal))
         if self._path is not None and MachineDir(self._path).stored() != [1]:
             hint = "Serve it with txndb start --processes, and connect by its URL."
-            raise StoreError(f"{self._path} holds the data of several processes", hint=hint)
+            raise StoreError(
+                f"cannot open {self._path} as an embedded database: it belongs to a server that was started "
+                "with --processes",
+                hint=hint,
+            )
         data = DataDir.open(self._path) if self._path is not None else None
         async with contextlib.AsyncExitStack() as stack:
             if data is not None:

@@ -66,7 +66,8 @@ def make_time_source(spec: str) -> SystemTime:
     """Build the source that `--clock` names: `auto`, `kernel` or `fixed:MICROSECONDS`."""
     if time.time_ns() // 1000 >= physical_us(TIMESTAMP_MAX):
         raise StoreError(
-            f"this machine's clock says {time.strftime('%Y-%m-%d')}, and timestamps end in the year 2112",
+            f"this machine's clock is set to {time.strftime('%Y-%m-%d')}, but txndb cannot represent "
+            "timestamps beyond the year 2112",
             hint="Correct the clock.",
         )
     if spec == "auto":

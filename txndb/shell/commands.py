@@ -88,7 +88,7 @@ def _pset(runner: Runner, argument: str) -> None:
 
 def _output(runner: Runner, argument: str) -> None:
     if argument.startswith("|"):
-        raise CommandError("expected a file, not a pipe")
+        raise CommandError("output to a pipe (|command) is not supported: give a file name")
     runner.display.redirect(_path(runner, argument))
 
 
@@ -146,7 +146,7 @@ def _restrict(runner: Runner, argument: str) -> None:
 
 def _unrestrict(runner: Runner, argument: str) -> None:
     if argument != runner.restriction:
-        raise CommandError("wrong key" if runner.restriction else "nothing is restricted")
+        raise CommandError("wrong key" if runner.restriction else "not currently in restricted mode")
     runner.restriction = ""
 
 
@@ -186,7 +186,7 @@ def _watch(runner: Runner, argument: str) -> None:
     times = 0
     for word in words(argument, runner.variables):
         if (found := _WATCH.fullmatch(word)) is None:
-            raise CommandError(f"expected seconds or count=N, not {word}")
+            raise CommandError(f"invalid argument {word}: expected an interval in seconds or count=N")
         seconds = float(found["seconds"] or seconds)
         times = int(found["times"] or times)
     options = runner.display.options

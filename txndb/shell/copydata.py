@@ -76,7 +76,7 @@ def _must_agree(sql: str, name: str) -> None:
     declared = _ENCODING.search(without_comments(sql))
     if declared is not None and declared[1].lower().replace("-", "") not in ("utf8", "unicode"):
         raise DataError(
-            f"the data is marked as {name} text, and the statement says it is {declared[1]}",
+            f"the file's byte-order mark indicates {name}, but the COPY statement specifies ENCODING {declared[1]}",
             hint="Omit ENCODING: the file's byte-order mark determines the encoding.",
             sqlstate=SqlState.CHARACTER_NOT_IN_REPERTOIRE,
         )

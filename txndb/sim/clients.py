@@ -202,7 +202,9 @@ class SimConnection:
         if error is not None and not isinstance(error, TxndbError):
             where = f"n{self._host.machine}: a statement raised"
             self._loop.problems.append(f"{where} {type(error).__name__}: {error}\n{stack_of(error)}")
-            error = ConnectionLostError("internal error")
+            error = ConnectionLostError(
+                f"the statement raised an unexpected exception on node {self._host.machine}"
+            )
         result = None if error is not None else done.result()
         self._loop.call_at_us(self._loop.now_us + _WIRE_US, settle, answer, error, result, context=_NOWHERE)
 

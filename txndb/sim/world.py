@@ -433,7 +433,8 @@ class World:
                     index = first_mismatch(log, known)
                     if index:
                         raise ViolationError(
-                            f"log matching: n{host.machine} and n{other} differ at index {index} of range {range_id}"
+                            f"Raft's Log Matching property is violated: the logs of range {range_id} on "
+                            f"n{host.machine} and n{other} differ at index {index}"
                         )
                 seen[range_id].append((host.machine, log))
 
@@ -455,14 +456,18 @@ class World:
         client.close()
         bad = [op for op in self.history.ops[before:] if op.type in ("fail", "info")]
         if bad:
-            raise ViolationError(f"the last read failed on a healed cluster: {bad[0]}")
+            raise ViolationError(
+                f"the workload's final read failed although all faults had been repaired: {bad[0]}"
+            )
 
     async def _check_schema(self) -> list[str]:
         client = self._client(10_001)
         try:
             return await self.operator.check(client)
         except (TxndbError, ConnectionLostError, GaveUpError) as error:
-            raise ViolationError(f"indexes cannot be read on a healed cluster: {error}") from error
+            raise ViolationError(
+                f"the final check of the indexes failed although all faults had been repaired: {error}"
+            ) from error
         finally:
             client.close()
 

@@ -152,11 +152,13 @@ class DuckConnection:
                         raise ColumnarError("the result is too large to hold in memory")
                 return pa.Table.from_batches(batches, reader.schema)
         except (duckdb.FatalException, duckdb.InternalException) as error:
-            raise ColumnarStoreError(f"DuckDB has failed with {type(error).__name__}") from error
+            raise ColumnarStoreError(
+                f"DuckDB had a fatal error during a columnar query: {type(error).__name__}"
+            ) from error
         except duckdb.OutOfMemoryException as error:
             raise ColumnarMemoryError("DuckDB needs more memory than query_memory_bytes") from error
         except (duckdb.Error, pa.ArrowException, OSError) as error:
-            raise ColumnarError(f"DuckDB has stopped with {type(error).__name__}") from error
+            raise ColumnarError(f"the columnar query failed in DuckDB with {type(error).__name__}") from error
 
     def _register(self, inputs: Mapping[str, Any]) -> None:
         """Expose `inputs` as views. Decimal columns are cast to HUGEINT, because Arrow has no 128-bit integers."""

@@ -57,7 +57,7 @@ class MemoryEngine:
 
     def write(self, batch: WriteBatch) -> None:
         if self._closed:
-            raise StoreError("the engine is closed")
+            raise StoreError("cannot write: the in-memory storage engine is closed")
         if self._open:
             for scan in list(self._open):
                 scan.pin()

@@ -503,5 +503,7 @@ def gc(
 def user_key(raw: bytes) -> bytes:
     """Return the user key of an engine key whose timestamp was removed."""
     if len(raw) < 3 or raw[-2:] != b"\x00\x01":
-        raise CorruptionError(f"engine key {raw.hex()} has no terminator")
+        raise CorruptionError(
+            f"malformed MVCC key {raw.hex()} in the storage engine: it does not end with the terminator bytes 0001"
+        )
     return raw[1:-2].replace(b"\x00\xff", b"\x00")

@@ -163,7 +163,7 @@ class RealCluster:
         """Offset a node's wall clock. More than 100 ms violates its error bound. This needs `clocks=True`."""
         if not self._clock_files:
             raise ValueError(
-                "the clocks of this cluster cannot be moved: mark the test with @pytest.mark.txndb(clocks=True)"
+                "cannot skew a node's clock in this cluster: mark the test with @pytest.mark.txndb(clocks=True)"
             )
         self._note(f"clock of node {node} off by {offset_us} us")
         write_offset(self._clock_files[self._node(node).number - 1], offset_us)

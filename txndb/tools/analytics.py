@@ -89,7 +89,7 @@ class ReportScenario:
             plan = await (await conn.execute(f"EXPLAIN ANALYZE {REPORT}")).fetchall()
         for (line,) in plan:
             if reason := line.partition("Columnar Not Used: ")[2]:
-                raise UnavailableError(f"the report cannot use columnar copies: {reason}")
+                raise UnavailableError(f"the demo's analytical query cannot use columnar copies: {reason}")
 
     async def play(self, demo: Demo) -> None:
         """Rerun the report until the demo's time is up and it has run on both row storage and columnar copies."""

@@ -63,7 +63,7 @@ def demo(
         raise click.UsageError(f"{' and '.join(stories)} are different scenarios: choose one.")
     if (grow or regions) and (nodes != 3 or no_kill):
         raise click.UsageError(
-            f"{stories[0]} begins with three nodes and kills one: leave out --nodes and --no-kill."
+            f"the {stories[0]} demo always starts three nodes and kills one: omit --nodes and --no-kill."
         )
     if regions and not platform.LINUX:
         fail("--regions needs Linux, where its proxy can tell which node has opened a connection", 1)

@@ -89,7 +89,7 @@ class GrowScenario:
             if done(self.loads):
                 return
             await asyncio.sleep(POLL_S)
-        raise UnavailableError(f"a step did not finish within {STEP_S:g} s: {what}")
+        raise UnavailableError(f"a step of the --grow demo did not finish within {STEP_S:g} s: {what}")
 
     def picture(self, demo: Demo) -> RenderableType:
         """Render the steps so far, each node's replicas and leases, and the number of transfers."""

@@ -132,7 +132,7 @@ class RegionsScenario:
                 await asyncio.gather(*(self._probe(cluster.nodes, at, phase) for at in phase.up))
         except TimeoutError:
             raise UnavailableError(
-                f"a region is still unavailable after {STEP_S:g} s: {phase.name}"
+                f'a region was still unavailable after {STEP_S:g} s in the demo phase "{phase.name}"'
             ) from None
 
     async def _probe(self, nodes: list[LocalNode], at: int, phase: _Phase) -> None:

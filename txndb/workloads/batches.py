@@ -134,7 +134,10 @@ class Batches:
 
         async def perform() -> None:
             await client.transaction(replace)
-            raise RefusedError("rebuilding the index is not a register operation")
+            raise RefusedError(
+                "this operation only rebuilt an index, so it is recorded as a failed read, which the "
+                "checker ignores"
+            )
 
         await client.operation("read", 0, None, perform)
 

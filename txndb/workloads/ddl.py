@@ -215,7 +215,9 @@ class Ddl:
                 self._problems.append(
                     f"put {key} {value}: expected exactly one row with key -1, found {rows}"
                 )
-                raise GaveUpError("the row with key -1, which stores the epoch, is missing or duplicated")
+                raise GaveUpError(
+                    f"expected exactly one marker row (k = -1) in table items, found {len(rows)}"
+                )
             await client.statement(_PUT, (key, value, rows[0][0]))
             return value
 

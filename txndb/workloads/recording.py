@@ -148,7 +148,7 @@ class RecordingClient(ABC):
                 if connection.in_transaction:  # the caller may expect this error, and go on
                     await connection.execute("ROLLBACK")
                 raise
-        raise GaveUpError(f"gave up after {_ATTEMPTS_MAX} failed attempts")
+        raise GaveUpError(f"gave up on the transaction after {_ATTEMPTS_MAX} failed attempts")
 
     async def single(self, sql: str, params: tuple[Any, ...] = (), *, writes: bool = False) -> QueryResult:
         """Run one statement as its own transaction, retrying it after a serialization failure."""
@@ -163,7 +163,7 @@ class RecordingClient(ABC):
                 self._commit_sent = False
                 self._count("retry" if isinstance(error, RetryError) else "overloaded")
                 await asyncio.sleep(self.rng.random() * min(0.2, 0.002 * (1 << attempt)))
-        raise GaveUpError(f"gave up after {_ATTEMPTS_MAX} failed attempts")
+        raise GaveUpError(f"gave up on the statement after {_ATTEMPTS_MAX} failed attempts")
 
     async def statement(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
         """Run one statement of the open transaction. This never reconnects."""

@@ -96,7 +96,7 @@ def test_columnar_queries_raise_the_same_errors_as_the_row_engine():
         world.execute(connection, "SELECT count(*) FROM t WHERE v + 2147483647 > 0")
     query = "SELECT sum(v * 1e30 * 1e30) FROM t"
     assert world.execute(connection, query) == [(210 * 10**60,)]
-    assert outcome(world, connection, query) == "DuckDB has stopped with OutOfRangeException"
+    assert outcome(world, connection, query) == "the columnar query failed in DuckDB with OutOfRangeException"
 
 
 def test_row_security_applies_and_identifiers_and_literals_cannot_inject_sql_into_duckdb(monkeypatch):

@@ -140,7 +140,10 @@ class Acquirer:
         try:
             await self._installer.install(row, version, commit_ts)
         except SnapshotTooOldError as error:
-            raise RetryError("the catalog is no longer readable at the lease's commit timestamp") from error
+            raise RetryError(
+                f"could not load the catalog for a new catalog lease: timestamp {commit_ts} is already "
+                "below the GC threshold"
+            ) from error
 
     async def _write_row(self, txn: Txn) -> tuple[LeaseRow, int]:
         """Lock this node's lease row and write the next lease number and a new expiry to it (D3).

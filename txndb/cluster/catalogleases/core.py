@@ -129,7 +129,10 @@ class NodeLeases:
     async def revoke(self, txn: Txn, lease: CatalogLease) -> None:
         """Ensure that no transaction uses the DDL's changed objects at or above its commit timestamp (D2)."""
         if not isinstance(txn, Transaction):
-            raise InternalError("only a transaction of this node can revoke catalog leases")
+            raise InternalError(
+                "cannot revoke catalog leases: expected a Transaction that this node coordinates, got "
+                f"{type(txn).__name__}"
+            )
         await self._revoker.revoke(txn, lease)
 
     # -- for the node --------------------------------------------------------------------------------------

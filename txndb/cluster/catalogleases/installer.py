@@ -94,8 +94,9 @@ class Installer:
         for lease in self._table.leases():
             if lease.catalog.version < version and lease.number >= number:
                 raise InternalError(
-                    f"catalog leases, invariant 7: lease {lease.number} is used for version "
-                    f"{lease.catalog.version}, although lease {number} was acquired on version {version}"
+                    f"catalog leases, invariant 7: lease {lease.number} uses the outdated catalog version "
+                    f"{lease.catalog.version}, although lease {number}, which is no newer, already had "
+                    f"version {version}"
                 )
         if self._newest is None:
             return
@@ -107,6 +108,7 @@ class Installer:
                 end = min(lease.not_after, lease.ended.get(key, TIMESTAMP_MAX))
                 if end >= read_ts:
                     raise InternalError(
-                        f"catalog leases, invariant 7: {key} of version {lease.catalog.version} may be used "
-                        f"until {end}, but version {newest.version} had changed it by {read_ts}"
+                        f"catalog leases, invariant 7: two versions of catalog object {key} are usable at "
+                        f"once: version {lease.catalog.version} is leased until timestamp {end}, but "
+                        f"version {newest.version} had replaced it by timestamp {read_ts}"
                     )

@@ -148,6 +148,7 @@ class UserLease(CatalogLease):
         for uses, catalog in self.planned.items():
             if catalog is not self.catalog and not uses.isdisjoint(write_set(catalog, self.catalog)):
                 raise InternalError(
-                    f"catalog leases, invariant 8: transaction {self.age} moved to version {self.version}, "
-                    f"which changed an object that it used in version {catalog.version}"
+                    f"catalog leases, invariant 8: transaction {self.age} switched from catalog version "
+                    f"{catalog.version} to {self.version}, although an object that it had already used "
+                    "differs between them"
                 )

@@ -170,5 +170,6 @@ class LeaseTable:
         for key, end in self._object_ends.items():
             if current.number <= end.number and key not in current.ended:
                 raise InternalError(
-                    f"catalog leases, invariant 1: lease {current.number} was ended for {key}, but still covers it"
+                    f"catalog leases, invariant 1: a schema change revoked lease {current.number} for "
+                    f"catalog object {key}, but the lease still allows that object to be used"
                 )

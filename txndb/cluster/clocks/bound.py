@@ -263,21 +263,26 @@ class ClockBound:
         if call.step == ASK:
             return error_us
         if error_us > bound_us:
-            raise StoreError(f"node {node.node}: its clock may be off by more than {bound_us} us")
+            raise StoreError(
+                f"the clock error of node {node.node} is up to {error_us} us, which exceeds the proposed "
+                f"cluster-wide clock error bound of {bound_us} us"
+            )
         if call.step == WIDEN_EARLIEST:
             await self._widen(bound_us, 0)
         elif call.step == WIDEN_LATEST:
             if node.identity.error_bound_us < bound_us:
                 raise ProtocolError(
-                    f"cannot use a clock error bound of {bound_us} us for timestamps: "
-                    f"commit wait on this node still uses {node.identity.error_bound_us} us"
+                    f"request to raise the clock error bound to {bound_us} us arrived out of order: node "
+                    f"{node.node} must first raise the bound for commit wait, which is still "
+                    f"{node.identity.error_bound_us} us"
                 )
             await self._widen(0, bound_us, off_host=call.off_host)
         elif call.step == SETTLED:
             if node.identity.latest_bound_us < bound_us:
                 raise ProtocolError(
-                    f"cannot finish raising the clock error bound to {bound_us} us: "
-                    f"timestamps on this node still use {node.identity.latest_bound_us} us"
+                    f"request to finish raising the clock error bound to {bound_us} us arrived out of "
+                    f"order: node {node.node} must first raise the bound for new timestamps, which is still "
+                    f"{node.identity.latest_bound_us} us"
                 )
             await self._widen(0, 0, settled_us=bound_us)
         self._check_covers_all_members(call)
@@ -341,5 +346,5 @@ def _check_bounded(error_us: int) -> None:
     if error_us > BOUND_MAX_US:
         raise StoreError(
             "the clocks of the members cannot be bounded: a node's kernel reports an unsynchronized clock",
-            hint="Run a time daemon on every host, or vouch for a bound with --clock fixed:MICROSECONDS.",
+            hint="Run a time daemon on every host, or set the maximum clock error with --clock fixed:MICROSECONDS.",
         )

@@ -85,7 +85,10 @@ def _convert_column(
         if column.kind == "int":
             summary = ColumnSummary(max(int(numbers.max()), -int(numbers.min())).bit_length())
         elif np.signbit(numbers[numbers == 0]).any():
-            raise ValueError("DuckDB's compression does not distinguish -0 from 0")
+            raise ValueError(
+                "a floating-point column contains -0, which a columnar copy cannot store: DuckDB would "
+                "turn it into 0"
+            )
         elif len(exponents := np.frexp(numbers[np.isfinite(numbers) & (numbers != 0)])[1]):
             summary = ColumnSummary(max(0, int(exponents.max())) + 1, (0, max(0, 53 - int(exponents.min()))))
     return values, None, summary

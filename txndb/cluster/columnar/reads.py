@@ -64,9 +64,14 @@ class CurrentCopies(msgspec.Struct, frozen=True):
     def check(self) -> None:
         for copy, clears in self.copies:
             if copy.is_dropped or copy.clears != clears:
-                raise ColumnarError("a columnar copy was dropped, or a replica has moved")
+                raise ColumnarError(
+                    "a table's columnar copy was dropped during the query, or lost rows because a replica moved"
+                )
             if self.task.demand.at < copy.lowest:
-                raise ColumnarError("the snapshot is older than a columnar copy")
+                raise ColumnarError(
+                    f"the query reads at timestamp {self.task.demand.at}, but a table's columnar copy only "
+                    f"has data from timestamp {copy.lowest} on"
+                )
 
 
 class LocalReads:
@@ -107,7 +112,10 @@ class LocalReads:
         except TxndbError as error:
             raise ColumnarError(error.message) from error
         except TimeoutError:
-            raise ColumnarError("a replica is behind, or its range does not answer") from None
+            raise ColumnarError(
+                f"this node's replicas did not catch up with the query's timestamp within {CATCH_UP_S:g} s: "
+                "a replica is lagging, or its leaseholder is unavailable"
+            ) from None
         for copy in copies:
             await self._copies.fold(copy)
         current.check()

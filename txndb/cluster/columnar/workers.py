@@ -67,7 +67,10 @@ class DuckWorkers:
             self.arrow = importlib.import_module(f"{__package__}.arrow")
             return self._node.env.open_duckdb(self._budget.node_bytes, spill_bytes)
         except ImportError as error:
-            raise ColumnarError(f"the extra txndb[columns] cannot be loaded: {error}") from error
+            raise ColumnarError(
+                "could not import the optional packages for columnar queries (pip install "
+                f"'txndb[columns]'): {error}"
+            ) from error
 
     async def stop(self) -> None:
         """Interrupt all calls, and delete the database. The next `start` makes an empty one."""

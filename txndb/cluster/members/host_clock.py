@@ -81,7 +81,10 @@ def answer(host: HostClockNode, payload: bytes) -> bytes:
     """Record a member's host, and answer with this node's."""
     request = _decode(payload)
     if request.cluster_id != host.identity.cluster_id:
-        raise StoreError(f"the host clock check comes from another cluster, {request.cluster_id.hex()}")
+        raise StoreError(
+            f"rejected a clock check from a node of another cluster ({request.cluster_id.hex()}): this node "
+            f"belongs to cluster {host.identity.cluster_id.hex()}"
+        )
     host.membership.merge(request.members)
     return _encode(_describe_host(host, host.membership.snapshot()))
 

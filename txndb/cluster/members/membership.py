@@ -143,7 +143,8 @@ class Membership:
         request = _decode_join(payload)
         if request.version != PROTOCOL_VERSION:
             raise StoreError(
-                f"this cluster speaks protocol version {PROTOCOL_VERSION}, not {request.version}"
+                f"the joining node uses peer protocol version {request.version}, but this cluster uses "
+                f"version {PROTOCOL_VERSION}"
             )
         if request.cluster_id and request.cluster_id != self._node.cluster_id:
             raise StoreError(

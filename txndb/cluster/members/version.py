@@ -135,7 +135,8 @@ class ClusterVersion:
     async def _apply_step(self, call: VersionCall) -> None:
         if call.version > self.binary_version:
             raise StoreError(
-                f"node {self._node.node} speaks version {self.binary_version}, not {call.version}"
+                f"cannot upgrade to cluster version {call.version}: the release on node {self._node.node} "
+                f"supports only versions up to {self.binary_version}"
             )
         if call.in_use and self._node.identity.promised_version < call.version:
             raise ProtocolError(
@@ -156,7 +157,8 @@ class ClusterVersion:
         """
         if promised > self.binary_version:
             raise StoreError(
-                f"the cluster is at version {promised}; this program speaks version {self.binary_version}",
+                f"the cluster is at version {promised}, but this node's release supports only versions up "
+                f"to {self.binary_version}",
                 hint="Start the node with the release that the other members run.",
             )
         await self._remember(promised, in_use)
@@ -183,6 +185,7 @@ class ClusterVersion:
         promised = self._node.identity.promised_version
         if binary_version < promised:
             raise StoreError(
-                f"this cluster is at version {promised}; the joining node speaks version {binary_version}",
+                f"this cluster is at version {promised}, but the joining node's release supports only "
+                f"versions up to {binary_version}",
                 hint="Start it with the release that the members run.",
             )

@@ -123,8 +123,8 @@ class Decommissioner:
                 zone_name = "the zone of a table" if table_id else "the default zone"
                 raise sql_error(
                     SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
-                    f"node {node_id} cannot be decommissioned: {zone_name} has num_replicas = {zone.num_replicas}, "
-                    f"and the live nodes left to hold them would number {count}",
+                    f"node {node_id} cannot be decommissioned: {zone_name} has num_replicas = "
+                    f"{zone.num_replicas}, but only {count} eligible live node(s) would remain",
                     hint="Add a node first, or change the zone; see txndb_internal.zones.",
                 )
 

@@ -136,7 +136,10 @@ class SnapshotSender:
         message = outgoing.head.message
         async for chunk in outgoing.chunks():
             if replica.raft.term != message.term or not _is_due(replica, message.to):
-                raise UnavailableError("the snapshot is no longer needed")
+                raise UnavailableError(
+                    f"stopped sending a Raft snapshot of range {replica.range_id} to replica {message.to}: "
+                    "the term has changed, or that replica no longer needs it"
+                )
             began_s = loop.time()
             if self._stream_timeout is not None and not self._stream_timeout.expired():
                 self._stream_timeout.reschedule(began_s + STALL_S)

@@ -167,6 +167,7 @@ def read_header(header: bytes) -> tuple[SnapshotHeader, IncomingSnapshot]:
     declared = (head.range_id, head.message.index, head.message.index_term, head.message.config)
     if declared != (descriptor.range_id, applied.index, applied.term, descriptor.config):
         raise ProtocolError(
-            f"the snapshot header of range {head.range_id} contradicts the state that it carries"
+            f"the header of a Raft snapshot of range {head.range_id} does not match the snapshot's contents "
+            "in range id, log index, term or replica configuration"
         )  # Such a snapshot might replace another range.
     return head, IncomingSnapshot(descriptor, head.settings, head.applied)

@@ -542,21 +542,23 @@ class Leaseholder:
                 or self._commit_wait.waiting
                 or (self.phase is Phase.STARTING and self.locks.entries)
             ):
-                return f"invariant 1: a {self.phase.name} leaseholder has work in progress"
+                return (
+                    f"the leaseholder is not serving (phase {self.phase.name}), but has requests in progress"
+                )
         for change in (self._boundaries.pending_split, self._boundaries.pending_merge):
             if change is not None and self.serving and change not in proposals:
-                return f"invariant 2: the pending {type(change.command).__name__} is not in flight"
+                return f"the pending {type(change.command).__name__} command has no Raft proposal in flight"
         proposed = {proposal.entry.attempt for proposal in proposals if proposal.entry is not None}
         for attempt, entry in self.locks.entries.items():
             if entry.state is EntryState.PROPOSED and attempt not in proposed:
-                return f"invariant 3: {entry} without a proposal"
+                return f"transaction {entry} is marked as proposed, but has no Raft proposal"
             if entry.state is EntryState.PREPARED and attempt not in self.state.prepares:
                 if attempt not in self._proposals.by_attempt:
-                    return f"invariant 3: {entry} is prepared without a record"
+                    return f"transaction {entry} is marked as prepared, but has no prepare record"
             if (
                 entry.state is EntryState.COMMITTING
                 and self.serving
                 and not self._commit_wait.will_release(entry)
             ):
-                return f"invariant 3: {entry} is not in commit wait"
+                return f"transaction {entry} is marked as committing, but is not in commit wait"
         return None

@@ -231,16 +231,18 @@ class RangeState:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""
         if self.freeze is not None and (self.prepares or self.decisions):
             raise InternalError(
-                f"invariant 5: range {self.range_id} is frozen for a merge, but has unresolved transactions"
+                f"range {self.range_id} is frozen for a merge, but still has unresolved two-phase commits"
             )
         for record in self.prepares.values():
             for key, _ in record.writes:
                 if not self.descriptor.contains(key):
                     raise InternalError(
-                        f"invariant 4: range {self.range_id} has a prepared key outside of it"
+                        f"range {self.range_id} has a prepared write to key {key.hex()}, which is outside "
+                        "its key span"
                     )
         stored = self.engine.get(keys.applied_key(self.range_id))
         if stored is None or read_applied(stored).index != self.applied_index:
             raise InternalError(
-                f"range {self.range_id}: the stored applied index is not {self.applied_index}"
+                f"range {self.range_id}: the applied index in the storage engine is missing or differs from "
+                f"the one in memory ({self.applied_index})"
             )

@@ -119,7 +119,9 @@ class WebLogin:
             )
         if not (login.superuser or "pg_monitor" in login.member_of):
             raise sql_error(
-                SqlState.INSUFFICIENT_PRIVILEGE, "these pages are for superusers and members of pg_monitor"
+                SqlState.INSUFFICIENT_PRIVILEGE,
+                f'permission denied: role "{client.user}" must be a superuser or a member of pg_monitor to '
+                "view the monitoring pages",
             )
         if self._log_limiter.is_due(client):  # A browser authenticates again with each request.
             authenticator.log_login("http", client, method)

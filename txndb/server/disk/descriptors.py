@@ -62,7 +62,7 @@ def fit(limits: NodeLimits, event: Callable[[str], None]) -> NodeLimits:
     connections = min(limits.connections, (files - RESERVED - CANCELS_MAX) // 2)
     if connections < 1:
         raise StoreError(
-            f"a node needs more than the {files} open files that this process may have",
+            f"the limit of {files} open files is too low for a node to accept any SQL connection",
             hint=f"Raise the limit (ulimit -n, LimitNOFILE=) to {wanted}.",
         )
     if connections < limits.connections:

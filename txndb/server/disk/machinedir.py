@@ -56,10 +56,13 @@ class MachineDir:
         stored = self.stored()
         if not stored:
             hint = "To use this machine again, start it with an empty data directory and --join."
-            raise StoreError(f"all processes of {self.path} are decommissioned", hint=hint)
+            raise StoreError(
+                f"cannot start: every node whose data is in {self.path} has been decommissioned", hint=hint
+            )
         if processes < len(stored):
             raise StoreError(
-                f"the data directory {self.path} holds the data of {len(stored)} processes",
+                f"the data directory {self.path} holds the data of {len(stored)} processes, but only "
+                f"{processes} would be started",
                 hint=f"Start it with --processes {len(stored)}. To run fewer, decommission some of them first.",
             )
         unused = (one for one in count(1) if one not in stored and not self._is_decommissioned(one))
@@ -75,5 +78,8 @@ class MachineDir:
             write_atomically(path, secrets.token_hex(4).encode() + b"\n")
         found = path.read_bytes().strip()
         if not found.isalnum():
-            raise StoreError(f"{path} is damaged", hint="Remove the file, and the machine gets a new id.")
+            raise StoreError(
+                f"the machine id file {path} is damaged",
+                hint="Remove the file, and the machine gets a new id.",
+            )
         return found.decode()

@@ -198,7 +198,9 @@ class S3Location:
                     raise
                 hint = "Check the AWS_… variables in the node's environment."
                 raise sql_error(
-                    SqlState.INVALID_PARAMETER_VALUE, f"{failure}: no valid request could be made", hint=hint
+                    SqlState.INVALID_PARAMETER_VALUE,
+                    f"{failure}: the S3 client could not build a request from its configuration",
+                    hint=hint,
                 ) from None
             else:
                 self._has_answered = True

@@ -473,7 +473,9 @@ class PgConnection:
             for ended in [known for known in self._statements if not self._session.is_prepared(known)]:
                 del self._statements[ended]  # it was removed by DEALLOCATE or DISCARD
         if len(self._statements) >= limits.prepared_statements and name not in self._statements:
-            raise LimitError(f"more than {limits.prepared_statements} prepared statements")
+            raise LimitError(
+                f"too many prepared statements: a connection may have at most {limits.prepared_statements}"
+            )
         prepared = await self._session.prepare(name, message.sql, message.param_oids)
         if len(prepared.param_oids) > limits.parameters:
             self._session.close_prepared(name)

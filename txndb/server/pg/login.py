@@ -65,7 +65,12 @@ class Handshake:
         asked = set()
         while isinstance(message := await stream.next(), frontend.SSLRequest | frontend.GSSENCRequest):
             if self._tunnel is not None or message in asked:
-                return Malformed(ProtocolError("encryption was negotiated already"), True)
+                return Malformed(
+                    ProtocolError(
+                        "the client sent another SSL or GSSAPI encryption request after encryption had been negotiated"
+                    ),
+                    True,
+                )
             asked.add(message)
             granted = self._certificates is not None and isinstance(message, frontend.SSLRequest)
             if granted and stream.has_input:  # A man in the middle could have injected it.

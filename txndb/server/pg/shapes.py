@@ -69,7 +69,9 @@ def expand_formats(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
     if len(formats) == 1:
         return formats * count
     if len(formats) != count:
-        raise ProtocolError(f"bind message has {len(formats)} formats but there are {count} items")
+        raise ProtocolError(
+            f"bind message has {len(formats)} format codes for {count} parameters or result columns"
+        )
     return formats
 
 

@@ -176,7 +176,7 @@ class CrashEngine:
 
     def _check(self) -> None:
         if self.dead:
-            raise UnavailableError("the engine is closed")
+            raise UnavailableError("the simulated storage engine is closed")
 
 
 def copy_engine(source: Engine, target: Engine) -> None:

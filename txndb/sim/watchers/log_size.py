@@ -30,7 +30,8 @@ class LogSizeWatch:
             allowed_bytes = self._bytes_max + store.log.moved_bytes()
             if kept_bytes > allowed_bytes:
                 raise InternalError(
-                    f"log size: a compaction kept {kept_bytes} bytes, but the limit is {allowed_bytes}"
+                    f"the raft log still holds {kept_bytes} bytes of old segments after a compaction, but "
+                    f"the limit is {allowed_bytes}"
                 )
         self._compactions_completed = store.compactor.completed_count
         self._sealed = sorted(name for name in sizes if name.endswith(".log"))[:-1]

@@ -228,9 +228,15 @@ def records(body: bytes, count: int) -> Iterator[tuple[int, int, int, int, int, 
     size = len(body)
     for _ in range(count):
         if position + RECORD_BYTES > size:
-            raise CorruptionError("a flush of the raft log holds fewer records than its header says")
+            raise CorruptionError(
+                f"the raft log is damaged: a batch of records ends before the {count} records that its "
+                "header declares"
+            )
         length, kind, range_id, replica_id, index, term = RECORD.unpack_from(body, position)
         yield position, length, kind, range_id, replica_id, index, term
         position += RECORD_BYTES + length
     if position != size:
-        raise CorruptionError("a flush of the raft log holds more bytes than its records")
+        raise CorruptionError(
+            f"the raft log is damaged: a batch of {count} records is {size} bytes long, but its records add "
+            f"up to {position} bytes"
+        )

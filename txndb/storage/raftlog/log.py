@@ -685,4 +685,7 @@ class RaftLog:
             replica.validate()
             pinned = replica.pinned_segment()
             if pinned is not None and pinned not in self._segments:
-                raise CorruptionError(f"range {replica.range_id} pins a dropped segment {pinned}")
+                raise CorruptionError(
+                    f"the raft log of range {replica.range_id} still needs segment file "
+                    f"{segment_name(pinned)}, which has been removed"
+                )

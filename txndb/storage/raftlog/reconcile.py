@@ -107,8 +107,8 @@ def reconcile(
         replica = log.replica(range_id, replica_id)
         if replica.truncation[0] > 0 and range_id not in uninitialized:
             raise CorruptionError(
-                f"range {range_id}: the raft log begins after {replica.truncation[0]}, but the store has no data for "
-                "the range"
+                f"range {range_id}: the raft log was truncated up to index {replica.truncation[0]}, but the "
+                "storage engine has no data for the range"
             )
     return actions
 
@@ -130,8 +130,9 @@ def _reconcile_replica(replica: ReplicaLog, state: AppliedState) -> list[Action]
     if not replica.truncation_known and replica.last_index() == 0:
         return [SetTruncation(range_id, replica_id, state.index, state.term, 0)]
     raise CorruptionError(
-        f"range {range_id}: the store applied entry {state.index} of term {state.term}, but the raft log holds "
-        f"entries {replica.first_index()} to {replica.last_index()} after the truncation point {replica.truncation}",
+        f"range {range_id}: the storage engine has applied entry {state.index} of term {state.term}, which "
+        f"is not in the raft log; the log holds entries {replica.first_index()} to {replica.last_index()}, "
+        f"and was truncated at (index, term) {replica.truncation}",
         hint="Replace this node by a new one; its ranges have other replicas.",
     )
 

@@ -117,7 +117,8 @@ class Replay:
         for (range_id, replica_id), replica in self.replicas.items():
             if range_id in ranges:
                 raise CorruptionError(
-                    f"the raft log holds replicas {ranges[range_id]} and {replica_id} of one range"
+                    f"the raft log holds two replicas of range {range_id} ({ranges[range_id]} and "
+                    f"{replica_id}), but a node may have only one"
                 )
             ranges[range_id] = replica_id
             replica.finish_replay()
@@ -173,7 +174,8 @@ def read(disk: Disk, store_id: bytes | None, replay: Replay) -> Recovered | None
     attested = max(flush.attested for flush in head.flushes)
     if attested.segment != head.number and attested != head.header.previous:
         raise CorruptionError(
-            f"the raft log's file {segment_name(head.number)} does not attest that the preceding segment was synced"
+            f"the raft log is damaged: file {segment_name(head.number)} does not record that the preceding "
+            "segment file was synced to its end"
         )
     result = Recovered({}, attested, head.header.previous_chain, b"", 0, floor, head.flushes[-1].number, 0)
     tail: list[bytes] = []
@@ -210,9 +212,15 @@ def _check_header(header: SegmentHeader, store_id: bytes | None, number: int) ->
             f"the raft log has format version {header.version}, this program reads version {VERSION}"
         )
     if store_id is not None and header.store_id != store_id:
-        raise StoreError("the raft log belongs to another store than the rest of the data directory")
+        raise StoreError(
+            "the raft log and the storage engine in this data directory have different store ids: they "
+            "come from different nodes"
+        )
     if header.segment != number:
-        raise CorruptionError(f"the raft log's file {segment_name(number)} holds segment {header.segment}")
+        raise CorruptionError(
+            f"the raft log's file {segment_name(number)} is misnamed or damaged: its header says that it is "
+            f"segment {header.segment}"
+        )
 
 
 def _find_head(disk: Disk, store_id: bytes | None, numbers: list[int]) -> _Loaded | None:
@@ -247,8 +255,9 @@ def _check_end(number: int, data: bytes, magic: bytes | None, end: Position) -> 
     for header in find_headers(data, number, magic, end.offset if number == end.segment else 0):
         if header.attested > end:
             raise CorruptionError(
-                f"the raft log is damaged at {segment_name(end.segment)} offset {end.offset}: a later flush "
-                f"({segment_name(number)} offset {header.offset}) attests that it was synced",
+                f"the raft log is damaged at {segment_name(end.segment)} offset {end.offset}: this is not a "
+                f"torn write, because a later write ({segment_name(number)} offset {header.offset}) records "
+                "that this data was synced",
                 hint="Replace this node by a new one; its ranges have other replicas.",
             )
 
@@ -257,8 +266,9 @@ def _check_ignored(number: int, data: bytes, header: SegmentHeader | None, end: 
     """Raise `CorruptionError` if a segment that recovery skips records that data beyond `end` was synced."""
     if header is not None and header.previous > end:
         raise CorruptionError(
-            f"the raft log is damaged at {segment_name(end.segment)} offset {end.offset}: "
-            f"{segment_name(number)} was created after offset {header.previous.offset} was synced",
+            f"the raft log is damaged at {segment_name(end.segment)} offset {end.offset}: valid data ends "
+            f"there, but the header of {segment_name(number)} records that the log was synced up to "
+            f"{segment_name(header.previous.segment)} offset {header.previous.offset}",
             hint="Replace this node by a new one; its ranges have other replicas.",
         )
     _check_end(number, data, header.flush_magic if header else None, end)
@@ -303,7 +313,8 @@ def _load_sealed(disk: Disk, store_id: bytes | None, number: int, end: int, last
     segment.parse(end)
     if segment.end != end or segment.chain != last_crc:
         raise CorruptionError(
-            f"the raft log is damaged at {segment_name(number)} offset {segment.end}, below its end at {end}",
+            f"the raft log is damaged at {segment_name(number)} offset {segment.end}: the file should hold "
+            f"valid data with a matching checksum up to offset {end}",
             hint="Replace this node by a new one; its ranges have other replicas.",
         )
     return segment

@@ -235,7 +235,10 @@ class ReplicaLog:
     def _cut(self, first: int) -> None:
         """Forget the entries from `first` on."""
         if first <= self.truncation[0]:
-            raise InternalError(f"range {self.range_id}: entry {first} is below the truncation point")
+            raise InternalError(
+                f"range {self.range_id}: cannot discard raft log entries from index {first} on: the log is "
+                f"already compacted up to index {self.truncation[0]}"
+            )
         offset = first - self._start
         del self._terms[offset:], self._spot[offset:], self._at[offset:]
         if first >= self._cache_first:
@@ -453,11 +456,16 @@ class ReplicaLog:
                 f"{name} lacks the entries between index {self._start} and its truncation point {self.truncation[0]}"
             )
         if len(self._spot) != len(self._terms) or len(self._at) > len(self._terms):
-            raise CorruptionError(f"{name} has {len(self._terms)} terms for {len(self._spot)} entries")
+            raise CorruptionError(
+                f"{name} has an inconsistent in-memory index: {len(self._terms)} terms and {len(self._at)} "
+                f"file positions for {len(self._spot)} entries"
+            )
         if self._cache_first + len(self._cache) != self.last_index() + 1 or self._cache_first < self._start:
             raise CorruptionError(
-                f"{name} has a cache that starts at {self._cache_first} and does not match the log, which ends at "
-                f"{self.last_index()}"
+                f"{name} ends at index {self.last_index()}, which does not match its entry cache "
+                f"({len(self._cache)} entries from index {self._cache_first})"
             )
         if self._cache_first > self._start + len(self._at):
-            raise CorruptionError(f"{name} does not cache its queued entries")
+            raise CorruptionError(
+                f"{name} has entries that are neither written to disk yet nor in the entry cache"
+            )

@@ -167,7 +167,9 @@ class Fleet:
         """Offset a node's wall clock. This needs a setup with `faked_clocks`."""
         clock = self._members[number].clock
         if clock is None:
-            raise ValueError(f"the clock of node {number} cannot be moved")
+            raise ValueError(
+                f"cannot skew the clock of node {number}: the cluster was not set up with faked_clocks"
+            )
         write_offset(clock, offset_us)
 
     def fill_disk(self, number: int) -> None:

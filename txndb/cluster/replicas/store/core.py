@@ -349,4 +349,4 @@ class Store:
                 slot.replica.validate()
         spans = sorted((descriptor.start, descriptor.end) for descriptor in self.descriptors())
         if any(left[1] > right[0] for left, right in pairwise(spans)):
-            raise InternalError(f"invariant 4: replicas overlap: {spans}")
+            raise InternalError(f"the key spans of two replicas on this node overlap; all spans: {spans}")

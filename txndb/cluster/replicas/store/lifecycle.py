@@ -63,7 +63,10 @@ class Lifecycle:
         for range_id in range_ids:
             state = RangeState.load(self._engine, range_id)
             if state is None:
-                raise CorruptionError(f"the engine holds only part of range {range_id}'s state")
+                raise CorruptionError(
+                    f"the stored state of range {range_id} is incomplete: some of its metadata is missing "
+                    "from the storage engine"
+                )
             self.open_replica(range_id, state.replica_id, state)
         for known_range, known_replica in self._log.replicas():
             if known_range not in self._table.slots:
