@@ -1,7 +1,8 @@
-"""Generates the code that adds a row to the states of aggregates, for gateways and for leaseholders.
+"""Generates the Python code that updates aggregate states with one input row. Gateways and leaseholders both run it.
 
-The states of a group are the list `s`. An aggregate with DISTINCT or ORDER BY has a cell in place of its state: the
-state, the set of values seen, and the values that await sorting.
+In the generated code, the list `s` holds one state per aggregate of the current group. For an aggregate with DISTINCT
+or ORDER BY, the entry is a three-item list, called a cell: the state, the set of values seen, and the values that await
+sorting.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def _order_of(call: Aggregate) -> Sequence[tuple[Expr, bool, bool]]:
 
 
 def initial_source(gen: Codegen, calls: Sequence[Aggregate]) -> str:
-    """Return the source of the states of a new group."""
+    """Return a Python expression that creates the list of initial aggregate states for a new group."""
     parts = []
     for call in calls:
         state = call.spec.init()
@@ -110,7 +111,7 @@ def _order_key(gen: Codegen, order: Sequence[tuple[Expr, bool, bool]]) -> str:
 
 
 def finisher(call: Aggregate) -> Callable[[Any], Datum]:
-    """Return the function that makes the aggregate's value from its entry in `s`."""
+    """Return the function that computes an aggregate's final value from its entry in a group's list of states."""
     return partial(_finish_cell, call) if _has_cell(call) else call.spec.final
 
 

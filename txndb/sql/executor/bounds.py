@@ -1,10 +1,11 @@
-"""Turns the `Bounds` of an index scan into keys and spans.
+"""Turns the `Bounds` of an index scan, such as `a IN (1, 2) AND b > 5`, into the keys and key spans to read.
 
-The elements of a key are concatenated, and none is a prefix of another. So each part of the bounds is encoded by
-itself, and the product of the sorted parts is in key order. A NULL value matches nothing.
+An index key is a concatenation of encoded column values (elements), and no element is a prefix of another. So the
+values for each column can be encoded and sorted separately, and their Cartesian product is in key order. A NULL value
+matches nothing.
 
-In a hash-sharded index, values for all columns determine the bucket. Other bounds have a span in each bucket, and only
-a merge (`operators.bucket_merge`) brings their entries into index order.
+In a hash-sharded index, bounds that give values for all columns determine the bucket. Other bounds need a span in each
+bucket, and only a merge (`operators.bucket_merge`) brings their entries into index order.
 """
 
 from __future__ import annotations
@@ -29,10 +30,12 @@ LISTED_MAX: Final = 1024
 """At most this many keys or spans are made at once, because the product of several lists may be huge."""
 
 _Choices = list[list[bytes]]
-"""The sorted elements that each leading column may have."""
+"""For each leading index column, the sorted list of encoded values that the bounds allow."""
 _Suffixes = tuple[bytes, bool, bytes, bool]
-"""The bytes that follow the leading columns in the start and the end key of a span. Each has a flag that moves the
-bound past all keys that begin with it.
+"""The encoded range condition of a span, as (start bytes, flag, end bytes, flag).
+
+The bytes are appended to the values of the leading columns. A true flag moves that bound past all keys that begin with
+it.
 """
 _ALL: Final = (b"", False, b"", True)
 
@@ -43,7 +46,10 @@ def _element_encoder(kind: str, descending: bool) -> Encoder:
 
 
 class BoundsCode:
-    """Compiled `Bounds`. The values come from parameters and, in a lookup join, from a left row."""
+    """Computes the keys or spans that an index scan reads, from the scan's `Bounds`.
+
+    The bound values are evaluated at run time, from the parameters and, in a lookup join, from the current left row.
+    """
 
     def __init__(self, index: IndexCodec, bounds: Bounds, gen: Codegen) -> None:
         self.index = index
@@ -63,7 +69,7 @@ class BoundsCode:
             """Encodes the values of all leading columns."""
 
     def key(self, row: Row, p: Sequence[Datum], ctx: EvalContext) -> bytes | None:
-        """Return the one key of a point read with only equalities."""
+        """Return the key of a point read that has an equality on every key column, or None if a value is NULL."""
         values = self.values(row, p, ctx)
         return None if None in values else self.encode(values)
 
@@ -113,8 +119,10 @@ class BoundsCode:
     async def _first_elements(
         self, x: ExecContext, given: list[bytes], reverse: bool
     ) -> AsyncIterator[list[bytes]]:
-        """Yield the encoded values of the first index column to scan. A skip scan finds each distinct value by
-        reading the index, so a transaction also locks the gaps between the values.
+        """Yield the encoded values of the first index column to scan: `given`, unless this is a skip scan.
+
+        A skip scan finds each distinct value by reading the index, so a transaction also locks the gaps between the
+        values.
         """
         if not self.skips:
             yield given
@@ -162,7 +170,9 @@ class BoundsCode:
         return (prefixes[bucket_of(one, len(prefixes))] + one for one in joined)
 
     def _suffixes(self, values: Row) -> _Suffixes | None:
-        """Encode the range. Returns None if a NULL bound makes it empty."""
+        """Encode the lower and upper bound of a range condition such as `b > 5`. Return None if a NULL bound makes it
+        empty.
+        """
         bounds = self.bounds
         count = self._count
         middle = len(values) - len(bounds.high)
@@ -178,7 +188,11 @@ class BoundsCode:
         return first[0], not first[1], *last
 
     def _bound(self, values: Row, inclusive: bool) -> tuple[bytes, bool]:
-        """Encode one end of the range. In a row comparison, only the columns before a NULL can make it true."""
+        """Encode one end of a range condition, and return it with whether it is inclusive.
+
+        A row comparison such as `(a, b) > (1, NULL)` is cut off at the first NULL, because only the columns before it
+        can make the comparison true.
+        """
         encoded = b""
         for at, value in enumerate(values, self._count):
             if value is None:

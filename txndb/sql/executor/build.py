@@ -60,7 +60,11 @@ from txndb.sql.types.core import BOOL, SqlType
 
 
 class Builder:
-    """Builds the operators of one plan. `param_count` counts client and lifted parameters; outer columns follow."""
+    """Builds the operators of one plan.
+
+    `param_count` is the number of the client's parameters plus the literals that were turned into parameters. The
+    values that correlated subqueries take from an outer row are stored after those in the parameter list.
+    """
 
     def __init__(self, catalog: Catalog, param_count: int) -> None:
         self.catalog = catalog
@@ -100,8 +104,11 @@ class Builder:
         keys_of: KeysOf | None = None,
         wrap: Callable[[ops.Operator], ops.Operator] | None = None,
     ) -> ops.Operator:
-        """Build the operator for all that a statement reads. `keys_of` gives the keys of the rows to modify, and
-        `wrap` adds an operator through which the rows pass before they are locked."""
+        """Build the operator tree that produces a statement's rows, topped by `LockAndRecheck` if its scans lock rows.
+
+        `keys_of` gives the keys of the rows to modify. `wrap` adds an operator through which the rows pass before they
+        are locked.
+        """
         before = self._locking
         built = self.build(node)
         if wrap is not None:
@@ -153,7 +160,9 @@ class Builder:
     def constant(
         self, exprs: Sequence[Sequence[Expr]]
     ) -> Callable[[Row, Sequence[Datum], EvalContext], list[Row]]:
-        """Compile expressions without columns to `(_, p, ctx) -> rows`."""
+        """Compile rows of expressions that read no columns, such as a VALUES list, to a function `(_, p,
+        ctx) -> rows`.
+        """
         return plain_rows(exprs, self.param_count) or row_list(self.gen(), exprs)
 
     # --- rows to rows
@@ -251,7 +260,11 @@ class Builder:
         return SetOperation(node.op, node.all, left, right, key)
 
     def _hash_aggregate(self, node: ph.HashAggregate, below: ops.Operator) -> ops.Operator:
-        """Keys and arguments that may be wide are computed by a projection below, which bounds their batches."""
+        """Build the hash aggregation of the rows from `below`.
+
+        If a group key or an argument may yield a very large value, a separate projection computes them first, because a
+        projection can limit the size of its row batches.
+        """
         inputs = [*node.keys, *(e for a in node.aggregates for e in a.children())]
         if any(map(may_widen, inputs)) and not any(
             a.filter and is_volatile(a.filter) for a in node.aggregates
@@ -422,7 +435,7 @@ def _any_wide(left: Sequence[Expr], right: Sequence[Expr]) -> bool:
 
 
 def _over_projection(node: ph.HashAggregate) -> tuple[list[Expr], ph.HashAggregate]:
-    """Split an aggregation into the expressions that it reads, and an aggregation of their values."""
+    """Split an aggregation in two: the expressions for a projection below it, and an aggregation of their results."""
     exprs: list[Expr] = []
     places = ExprIndex()
 
@@ -447,7 +460,10 @@ def _is_one_time_filter(node: ph.FilterRows) -> bool:
 
 
 _MAY_STOP_EARLY: dict[type, bool] = {ph.LimitRows: True, ph.SortRows: False, ph.HashAggregate: False}
-"""Operators that decide by themselves whether all rows of their input are consumed."""
+"""The plan nodes that may leave part of their input unread, which matters if the input has side effects.
+
+The value is True for a node that reads its input on demand (LIMIT), and False for one that reads all of it first.
+"""
 _BUILDERS: dict[type, Callable[[Builder, Any], ops.Operator]] = {
     ph.IndexScan: Builder._scan,
     ph.AppendRows: Builder._append,

@@ -39,7 +39,7 @@ from txndb.txn.api import Lock
 
 SHORT_SPANS_ROWS: Final = 2000
 COLUMNS_MAX: Final = 32
-"""A scan that reads more columns gets whole rows."""
+"""The most columns that a scan may request individually from the leaseholder. Above it, whole rows are sent."""
 
 
 class ScanBuilder:
@@ -73,8 +73,9 @@ class ScanBuilder:
 
     @property
     def has_short_spans(self) -> bool:
-        """Whether the bounds list values that each match few rows. Single rows then cost less than a page for each
-        value.
+        """Whether the bounds are a list of values, as in `a IN (1, 2, 3)`, and few rows are expected to match.
+
+        It is then cheaper to receive individual rows than one encoded page of rows for each value.
         """
         node = self.node
         is_list = any(part.kind in (KeyPartKind.LIST, KeyPartKind.ARRAY) for part in node.bounds.prefix)
@@ -202,7 +203,11 @@ class ScanBuilder:
         return self.table.kinds if index.primary else tuple(self.table.kinds[p] for p in index.stored)
 
     def span_scan(self, outer: ph.Physical | None = None, *, limited: bool = False) -> SpanScan:
-        """Build a scan whose bounds may read the rows of `outer`. With `limited`, a few rows of each span suffice."""
+        """Build a `SpanScan`, the general operator for reading the keys or spans of an index.
+
+        In a lookup join, `outer` is the left input, whose columns the bounds may refer to. `limited` says that only the
+        first few rows of each span are needed, as in a semi join.
+        """
         table = self.table
         node = self.node
         index = self.index
@@ -282,7 +287,11 @@ class ScanBuilder:
 
 
 def _split(filters: Sequence[Expr], can_run_early: Callable[[Expr], bool]) -> tuple[list[Expr], list[Expr]]:
-    """Divide filters into early and late ones. Only a leakproof filter may run before a filter that precedes it."""
+    """Divide filters into those that `can_run_early` accepts and those that must run later.
+
+    A filter moves ahead of a preceding late filter only if it is leakproof, so that it cannot reveal a row that the
+    preceding filter would have rejected.
+    """
     early: list[Expr] = []
     late: list[Expr] = []
     for one in filters:

@@ -15,7 +15,7 @@ ROWS_MAX: Final = 32
 
 
 def is_by_key(plan: ph.Plan, catalog: Catalog) -> bool:
-    """Return whether a plan uses its transaction only for point reads, writes and the commit."""
+    """Return whether a plan reads and writes only by key, so that it can share a transaction with other sessions."""
     if plan.calls or plan.changes or plan.needs_own_transaction or plan.wants_constants:
         return False
     if plan.as_of is not None or plan.procedure is not None or plan.choices is not None:
@@ -56,7 +56,7 @@ def _writes_by_key(plan: ph.ModifyPlan, catalog: Catalog) -> bool:
 
 
 def _may_remove_keys(plan: ph.ModifyPlan) -> bool:
-    """Whether the statement may remove a key that a foreign key refers to, which takes a search for its children."""
+    """Whether the statement may delete or change a referenced key, which requires a search for referencing rows."""
     if isinstance(plan, ph.DeletePlan):
         return True
     if isinstance(plan, ph.UpdatePlan):

@@ -1,15 +1,17 @@
-"""Bound expressions compiled to Python source: once per plan, never interpreted per row.
+"""Compiles bound SQL expressions to Python functions, once per plan, so that nothing is interpreted per row.
 
-A generated function handles a batch: `[(…) for r in rows if …]`, with parameters read into locals first. NULL is None;
-a strict call tests its nullable arguments inline. A condition has two forms besides its value: an expression that is
-truthy exactly when the condition is TRUE (for filters), and one for FALSE (for NOT inside them).
+A generated function typically handles a batch of rows: `[(…) for r in rows if …]`, with parameters read into locals
+first. NULL is None, and a call to a strict function tests its nullable arguments inline. Besides its three-valued
+result, a condition can be compiled in two other ways: as Python that is truthy exactly when it is TRUE (for filters),
+or exactly when it is FALSE (for NOT inside filters).
 
 Invariants:
 1. Each subexpression is evaluated at most once per row, arguments left to right.
-2. The source contains only generated names. Values and functions come in through the namespace, so user input is
-   never compiled.
-3. No function is long or deeply nested, for Python compiles each in one piece, in more than linear time, and refuses
-   deep ones. Long lists are regrouped into trees, and what exceeds a function's bounds becomes a function of its own.
+2. The source contains only generated names. Values and functions come in through the namespace, so user input is never
+   compiled.
+3. No function is long or deeply nested, because Python compiles a function without pausing, in more than linear time,
+   and refuses deep nesting. Long lists are regrouped into trees, and a subexpression that would make a function too
+   large becomes a function of its own.
 """
 
 from __future__ import annotations
@@ -89,7 +91,10 @@ _PLACEHOLDER = re.compile(r"\{(\d+)\}")
 FUNCTION_NODES: Final = 500
 """Once a function has this many nodes, further subexpressions become functions of their own, unless they are small."""
 FUNCTION_DEPTH: Final = 24
-"""Python's parser takes 200 nested parentheses, and one node may open several."""
+"""The deepest nesting of expressions in one generated function.
+
+Python's parser accepts only 200 nested parentheses, and one expression node may open several.
+"""
 SMALL_NODES: Final = 12
 LIST_ITEMS_MAX: Final = 64
 """Longer lists of operands, values or CASE arms are regrouped."""
@@ -108,14 +113,19 @@ class Codegen:
         self.by_column = False
         """Whether each slot of a row is a local variable `c0`, `c1` …, instead of an element of `r`."""
         self.row_names: dict[str, int] = {}
-        """The variables of the row that the source reads, each with a slot that it holds."""
+        """The variables through which the generated code reads the row (`r`, or `c0`, `c1` …), each mapped to a
+        position.
+        """
         self.param_count = param_count
         self.nonnull = nonnull
         self.namespace: dict[str, Any] = dict(source_namespace())
         self.preamble: list[str] = []
         self._params: dict[int, str] = {}
         self._hoisted: dict[tuple[str | int, ...], list[tuple[Expr, str]]] = {}
-        """Casts computed once, by name and parameters: IN with thousands of parameters has as many of them."""
+        """The casts of parameters that are computed once per batch, each with the local variable that holds its result.
+
+        They are indexed by cast name and parameter numbers, because an IN list may have thousands of them to look up.
+        """
         self._hoists = 0
         self._operands: list[str] = []
         """The local variables of the enclosing `Let` expressions."""
@@ -299,7 +309,7 @@ class Codegen:
         return f"(None if {' or '.join(f'({c}) is None' for c in checks)} else {body})"
 
     def _parts(self, expr: Call) -> tuple[list[str], str]:
-        """Return the NULL checks (expressions to compare with None) and the call over the checked arguments."""
+        """Return the source of a call in two parts: the arguments to test for None first, and the call itself."""
         checks: list[str] = []
         names: list[str] = []
         template = expr.source
@@ -384,7 +394,9 @@ class Codegen:
         return items if key is None else f"tuple(map({self.bind(key, 'key')}, {items}))"
 
     def _set_of(self, expr: InList) -> tuple[str, str]:
-        """Return the names of the set of non-NULL items, and of a flag for whether an item is NULL."""
+        """Build a set of the non-NULL items of an IN list. Return its name, and source that tells whether an item is
+        NULL.
+        """
         if all(isinstance(i, Const) for i in expr.items):
             values = [i.value for i in expr.items if isinstance(i, Const)]
             key = group_key(expr.arg.type)
@@ -485,7 +497,7 @@ class Codegen:
     # --- conditions
 
     def truth(self, expr: Expr) -> str:
-        """An expression that is truthy exactly when `expr` is TRUE."""
+        """Return Python source that is truthy exactly when `expr` is TRUE."""
         if self._is_full(expr):
             return self._separately(Codegen.truth, expr)
         self._depth += 1
@@ -506,7 +518,7 @@ class Codegen:
         return source
 
     def falsity(self, expr: Expr) -> str:
-        """An expression that is truthy exactly when `expr` is FALSE."""
+        """Return Python source that is truthy exactly when `expr` is FALSE."""
         if self._is_full(expr):
             return self._separately(Codegen.falsity, expr)
         self._depth += 1
@@ -598,7 +610,10 @@ def _regrouped(expr: And | Or | Coalesce) -> Sequence[Expr]:
 
 
 def _case_in_groups(expr: Case) -> Expr:
-    """Rewrite a long CASE as the COALESCE of short ones. Results are wrapped in tuples, for they may be NULL."""
+    """Rewrite a long CASE as a COALESCE of short ones.
+
+    Each result is wrapped in a tuple, so that COALESCE can tell a NULL result from a CASE in which no arm matched.
+    """
     no_arm = Const(RECORD, None)
     arms = [(condition, _Tuple(RECORD, (result,))) for condition, result in expr.whens]
     cases = [
@@ -701,7 +716,7 @@ def _quantified(
 
 
 def _member_test(array: list[Datum] | None) -> Callable[[Datum], bool | None]:
-    """Return `= ANY (array)` as a lookup in a set."""
+    """Return a function that evaluates `value = ANY (array)` by a lookup in a set, with SQL's rules for NULL."""
     members = set(elements(array or []))
     absent = None if array is None or None in members else False
     if not members:
@@ -748,7 +763,7 @@ def batch_assign(gen: Codegen, values: Sequence[tuple[int, Expr]], width: int) -
 
 
 def may_widen(expr: Expr) -> bool:
-    """Whether the expression makes a new value that may be of any size."""
+    """Whether the expression computes a new value of unbounded size, as `repeat(s, n)` does, unlike a plain column."""
     if isinstance(expr, Call) and expr.source == "{0}":
         return may_widen(expr.args[0])
     return (

@@ -1,5 +1,8 @@
-"""The stored form of composite values. Each is a nested row by attribute position, so attributes can be added and
-dropped, like columns, without rewriting anything."""
+"""Encodes and decodes values of composite types (`CREATE TYPE … AS (…)`) for storage.
+
+A value is stored as a nested row, with each attribute at a fixed position. So attributes can be added and dropped, like
+columns, without rewriting stored data.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,10 @@ def _converters(column: ColumnDesc) -> tuple[_Convert, _Convert]:
 def with_composites(
     columns: Iterable[tuple[int, ColumnDesc]], codec: tuple[RowEncoder, RowDecoder]
 ) -> tuple[RowEncoder, RowDecoder]:
-    """Wrap a row codec so that it converts the composite columns in these slots. Without any, return it unchanged."""
+    """Wrap a row encoder and decoder so that they also convert composite values to and from their stored form.
+
+    `columns` pairs each position in the row with its column. If none is composite, `codec` is returned unchanged.
+    """
     slots = [(slot, _converters(column)) for slot, column in columns if column.type_oid >= ROW_TYPES]
     if not slots:
         return codec

@@ -87,7 +87,7 @@ async def _follow(changed: RowChanges, x: ExecContext, disabled: Collection[int]
 
 
 def _is_assigned(columns: Collection[int], old: Rows, new: Rows) -> bool:
-    """Whether something was assigned to one of these columns."""
+    """Whether an UPDATE assigned to one of these columns in any row. Values are compared by object identity."""
     return any(was[p] is not now[p] for was, now in zip(old, new, strict=True) for p in columns)
 
 

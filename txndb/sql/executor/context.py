@@ -34,7 +34,10 @@ class RowChanges(NamedTuple):
     old: list[tuple[Datum, ...]]
     new: list[tuple[Datum, ...]]
     below: int = 0
-    """For a partition: the id of the ancestor at which foreign key checks stop, because another entry covers it."""
+    """For a partition: the id of the ancestor table at which the checks of foreign keys to its ancestors stop.
+
+    It is set if another entry of the queue already covers that ancestor.
+    """
 
 
 NOTHING_DEFERRED = Deferred()
@@ -47,7 +50,10 @@ class SessionTransaction(Protocol):
         """Count `old` deleted rows, `new` inserted rows or, if both are given, updated rows."""
 
     def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
-        """Whether other transactions may change the referenced rows without knowing this foreign key (rule D11)."""
+        """Whether this transaction's uncommitted DDL added the foreign key or changed the table that it references.
+
+        Other transactions may then change the referenced rows without enforcing the constraint (rule D11).
+        """
 
 
 class WriteWatcher(Protocol):
@@ -77,7 +83,7 @@ class StatementState:
     columnar: list[int] | str
     """The nodes whose columnar copies have answered, or why none did. Only a plan that may use them sets this."""
     columnar_us: dict[int, int]
-    """The time that each columnar part has taken before the first row, by its number."""
+    """The microseconds that each subplan on a columnar copy took to produce its first row, by the subplan's number."""
 
     def __init__(self) -> None:
         self.triggers: AfterTriggers | None = None
@@ -87,11 +93,14 @@ class StatementState:
         self.rows = 0
         """The number of rows processed since the statement last yielded to the event loop."""
         self.locks_all_reads = False
-        """Whether even SKIP LOCKED must lock what it reads, because the statement is part of a migration (D11)."""
+        """Whether even a SKIP LOCKED scan must lock every row that it reads.
+
+        This is set in a transaction that changes the schema, which must not miss a concurrent write (rule D11).
+        """
         self.restarts = 0
-        """How often the statement has started again (rule K11)."""
+        """How often the statement has restarted with a new snapshot at READ COMMITTED (rule K11)."""
         self.takes_arrow = False
-        """Whether the whole result may be one batch that is an `ArrowRows`."""
+        """Whether the caller accepts the whole result as one Arrow table (`ArrowRows`), instead of lists of tuples."""
         self.usage: Usage | None = None
         """The statement's memory use, once it holds rows."""
 
@@ -132,11 +141,13 @@ class ExecContext:
         self.catalog = catalog
         self.txn = txn
         self.shared: dict[int, Any] = {}
-        """The rows of CTEs by number, and the results of columnar parts by the complement of their number."""
+        """Results that several operators share: a CTE's rows under its number `n`, and a columnar subplan's
+        under `~n`.
+        """
         self.working: dict[int, list[Any]] = {}
         """The working tables of recursive CTEs and the results of data-modifying CTEs, by number."""
         self.unlocked: ReadView | None = None
-        """The view from which the nearest `LockRows` operator reads its targets."""
+        """The view through which the scans under the enclosing `LockRows` read the tables whose rows it will lock."""
         self.held = 0
         self.work = StatementState()
         self.changed: list[RowChanges] | None = None
@@ -153,8 +164,11 @@ class ExecContext:
     def reuse(
         self, view: ReadView, catalog: Catalog, txn: PointTxn | None, deferred: Deferred
     ) -> ExecContext:
-        """Prepare for another plan that `is_by_key`. Such plans have no CTEs or triggers, so they leave no other
-        state behind."""
+        """Reset this context for another statement that reads and writes only by key (`by_key.is_by_key`), and return
+        it.
+
+        Such statements have no CTEs or triggers, so only these fields need to be reset.
+        """
         self.view = view
         self.catalog = catalog
         self.txn = txn
@@ -217,7 +231,10 @@ class ExecContext:
         return inner
 
     def with_outer(self, slots: Sequence[int], values: Sequence[Datum]) -> ExecContext:
-        """Return a copy in which outer parameters are set. The slots may lie beyond the present parameters."""
+        """Return a copy for a correlated subplan, with the outer row's `values` at the parameter positions `slots`.
+
+        The parameter list is extended if it is too short.
+        """
         params = [*self.params, *[None] * (max(slots) + 1 - len(self.params))]
         for slot, value in zip(slots, values, strict=True):
             params[slot] = value
@@ -241,7 +258,10 @@ class ExecContext:
         return fn(rows, self.params, self.env)
 
     async def map(self, fn: Callable[[Any, Sequence[Datum], EvalContext], Any], rows: list[Any]) -> list[Any]:
-        """Like `call`, for a function that treats each row independently. Yields between the slices of a long list."""
+        """Like `call`, for a function that treats each row independently.
+
+        A long list is processed in slices, with a yield to the event loop after each.
+        """
         if len(rows) <= PAUSE_ROWS:
             made: list[Any] = await self.call(fn, rows)
             return made

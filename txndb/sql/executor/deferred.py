@@ -20,14 +20,14 @@ class PendingCheck(NamedTuple):
     gone_from: int = 0
     """The id of the referenced table."""
     firing: TriggerEvent | None = None
-    """For a constraint trigger: its call (`routine_runtime.TriggerEvent`)."""
+    """For a constraint trigger: the deferred trigger call (`routine_runtime.TriggerEvent`)."""
 
 
 Mark = tuple[list[PendingCheck], int, bool | None, dict[int, bool]]
 
 
 class Deferred:
-    """The pending checks and constraint modes of one transaction."""
+    """The deferred constraint checks that one transaction has yet to run, and its SET CONSTRAINTS modes."""
 
     __slots__ = ("of_all", "said", "waiting")
 

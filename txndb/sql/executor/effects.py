@@ -35,8 +35,9 @@ class Effects:
         """Whether the consumer of the operator that is being built may stop early, or observe its effects."""
 
     def below(self, build: Callable[[], Operator], *, on_demand: bool) -> Operator:
-        """Provide the context for building an operator's input. LIMIT may stop reading its input early; a sort never
-        does.
+        """Call `build` to build an operator's input, and return the result.
+
+        `on_demand` says whether the operator may stop reading that input early, as LIMIT may and a sort never does.
         """
         before = self._on_demand
         self._on_demand = on_demand or self._always
@@ -45,7 +46,9 @@ class Effects:
         return built
 
     def note(self, exprs: Iterable[Expr]) -> bool:
-        """Count an operator if its expressions have side effects. Returns whether it must go row by row for them."""
+        """Record that an operator evaluates `exprs`. Return whether their side effects force it to work one row at a
+        time.
+        """
         found = self.possible and has_side_effects(exprs)
         self.count += found
         return found and self._on_demand

@@ -1,7 +1,8 @@
-"""The checks of EXCLUDE constraints.
+"""Checks EXCLUDE constraints, such as `EXCLUDE (room WITH =, during WITH &&)`.
 
-The index is an ordinary one. Rows can conflict only if its leading columns WITH = are equal. That span is read under a
-shared lock, so one of two writers sees the other's row. Ranges WITH && are compared only with their neighbors.
+The constraint is backed by an ordinary ordered index. Two rows can conflict only if they agree on the leading `WITH =`
+columns, so the check scans the entries with that prefix. The scan takes a shared lock, so one of two concurrent writers
+sees the other's row. Range values `WITH &&` are sorted, so that each is compared only with those that it may overlap.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, Txn
 
 Entry = tuple[bool, Row]
-"""Whether an index entry has to be checked, and its values."""
+"""An index entry: whether it belongs to a newly written row, which has to be checked, and its column values."""
 
 
 class Exclusion:
@@ -46,7 +47,7 @@ class Exclusion:
         self._swept = (swept[0], cast(Callable[[Datum], Any], sort_key(kinds[swept[0]]))) if swept else None
 
     def _span(self, row: Row) -> bytes | None:
-        """Return the prefix of the entries that a row may conflict with, or None if it cannot conflict."""
+        """Return the key prefix of the index entries that a row may conflict with, or None if it cannot conflict."""
         values = [row[position] for position in self._index.columns]
         if None in values or not self._index.holds(row):
             return None
@@ -62,7 +63,9 @@ class Exclusion:
         return all(test(a, b) for test, a, b in zip(self._tests, one, other, strict=False))
 
     async def refuses(self, row: Row, txn: Txn) -> bool:
-        """Whether a row that is not written yet would conflict."""
+        """Return whether inserting the row would violate the constraint. ON CONFLICT DO NOTHING asks this before it
+        writes.
+        """
         prefix = self._span(row)
         own = self._index.entry_values(row)
         return prefix is not None and any(

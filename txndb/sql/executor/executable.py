@@ -52,16 +52,19 @@ from txndb.sql.plan.physical import (
 T = TypeVar("T")
 
 VARIANTS_MAX: Final = 16
-"""A statement has at most this many plans. Further executions take the one with the nearest signature."""
+"""The most custom plans that are kept for one statement.
+
+Beyond it, an execution uses the existing plan that was made for the most similar parameter estimates.
+"""
 SHORT_ROWS: Final = 10
-"""A result of this many rows is held whole, however wide they are."""
+"""A query with a constant LIMIT of at most this counts as short: its result is held in memory, however wide it is."""
 
 
 class Executable:
     """A compiled plan."""
 
     inputs: CacheInputs
-    """The planner sets this. The plan is valid in every catalog in which these are unchanged."""
+    """The catalog entries that planning read, set by the planner. The cached plan is valid while they are unchanged."""
 
     def __init__(
         self,
@@ -77,7 +80,7 @@ class Executable:
         """Whether the plan reads the catalog while it runs, and so needs the newest catalog version (rule D10)."""
         self.kind = plan.kind
         self.infos: Any = None
-        """The session's description of the output, made at first use."""
+        """The description of the result columns for the client, which the session caches here at first use."""
         self.output: tuple[OutputColumn, ...] | None = plan.output
         self.param_types = plan.param_types
         self.outer_count = plan.outer_count
@@ -108,16 +111,20 @@ class Executable:
         self.only_inserts = isinstance(root, InsertPlan) and root.conflict is None
         """Whether this is an INSERT without ON CONFLICT, so that every key that it locks exclusively must be absent."""
         self.read_first_runs = 0
-        """The number of further batched runs in which an INSERT reads its keys, instead of assuming that they are
-        absent.
+        """How many more times this INSERT, when it runs in a statement batch, first reads its keys to detect
+        duplicates.
+
+        At 0 it skips that read, and assumes that the keys are absent.
         """
 
     def parameters(self, values: Sequence[Datum]) -> Sequence[Datum]:
-        """Return the run-time parameter vector: the given values, then room for outer columns."""
+        """Return the run-time parameter list: `values`, then empty places for the outer columns of correlated
+        subqueries.
+        """
         return [*values, *([None] * self.outer_count)] if self.outer_count else values
 
     async def for_execution(self, x: ExecContext) -> Executable:
-        """Return the plan that runs for the parameters of `x`, which may be this one."""
+        """Return the plan to run for the parameter values in `x`: a custom plan for such values, or this one."""
         return self if self._variants is None else await self._variants.choose(x)
 
     def run(self, x: ExecContext) -> Coroutine[Any, Any, tuple[int, Rows]]:
@@ -125,7 +132,10 @@ class Executable:
         return self._run_whole(x) if self._variants is None else self._run_chosen(x)
 
     async def run_without_waiting(self, x: ExecContext) -> tuple[int, Rows]:
-        """Run a plan that `is_by_key`. A function that would have to wait raises `CannotWaitError`."""
+        """Run a plan that reads and writes only by key (`is_by_key`), with the same result as `run`.
+
+        It bypasses `sql.bridge`, so a SQL function that would have to wait raises `CannotWaitError`.
+        """
         operator = self.operator
         if isinstance(operator, Operator):
             rows = await operator.collect(x)
@@ -167,7 +177,10 @@ class Executable:
             x.view = view
 
     async def _in_order(self, x: ExecContext) -> tuple[int, Rows]:
-        """Run the data-modifying CTEs that are read before the statement, and the others after it, as in PostgreSQL."""
+        """Run the statement and its data-modifying CTEs in PostgreSQL's order.
+
+        The CTEs whose results are read run first, then the main statement, then the CTEs that nothing reads.
+        """
         for number, cte in self.changes[: self.plan.changes_read]:
             _, x.working[number] = await cte.run(x)
         made = await self._run(x)
@@ -192,8 +205,11 @@ class Executable:
         return _counted(operator, x) if isinstance(operator, Operator) else operator.run(x)
 
     def stream(self, x: ExecContext, *, to_the_end: bool = False) -> AsyncIterator[list[Row]]:
-        """A query's rows in batches. With `to_the_end` the caller takes all of them, so rows that are made one at a
-        time for their side effects are put into batches again."""
+        """Return an iterator over a query's rows, in batches.
+
+        `to_the_end` promises that the caller reads all rows. Rows that are computed one at a time because of side
+        effects can then be combined into larger batches.
+        """
         if self.may_write:
             raise InternalError("a statement that may write cannot be streamed")
         return self._batches(x, to_the_end) if self._variants is None else self._chosen_batches(x, to_the_end)
@@ -225,7 +241,10 @@ class Executable:
 
 
 class PlanVariants:
-    """The plans of one statement, by the signature of the executions that each serves (`optimizer.custom_plans`)."""
+    """The custom plans of one statement whose best plan depends on its parameter values.
+
+    They are keyed by signature: a summary of the estimates that the values lead to (`optimizer.custom_plans`).
+    """
 
     def __init__(self, generic: Executable, choices: Replanner) -> None:
         self._choices = choices

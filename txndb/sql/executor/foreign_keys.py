@@ -65,7 +65,7 @@ FILTERED_KEYS_MAX: Final = 1024
 Filter = Callable[[Sequence[Datum], EvalContext], bytes]
 Search = Callable[[], Awaitable[list[bytes | None]]]
 Gone = dict[bytes, Row]
-"""Keys that no longer exist, with the rows that had them."""
+"""The referenced keys that a statement deleted or changed, each mapped to the parent row that had it."""
 
 
 class Reference:
@@ -141,8 +141,12 @@ class Reference:
         return self._encode(converted)
 
     def place_of(self, key: bytes, row: Row, catalog: Catalog, *, of_child: bool) -> StoredKey:
-        """Return where the parent row of a key is stored. A partitioned parent has the existence keys, but not the
-        rows."""
+        """Return the table, index and key under which the parent row for `key` is stored.
+
+        For a partitioned parent that is in a partition, although the existence key that checks lock belongs to the
+        partitioned table. The key's values come from `row`, which is a child row if `of_child`, and otherwise a parent
+        row.
+        """
         table = self.parent.table
         own = StoredKey(self.parent, self.key, key)
         if not table.strategy:
@@ -208,8 +212,11 @@ class Reference:
     # --- the parent's side
 
     async def lock_removed_keys(self, old: Rows, new: Rows, x: ExecContext) -> tuple[Gone, dict[bytes, Row]]:
-        """Lock the existence keys of the keys that parent rows have lost. Return these keys, and the updated row of
-        each."""
+        """Exclusively lock the existence key of each referenced key that was deleted or changed in these parent rows.
+
+        This conflicts with the shared lock of a transaction that adds a child. Return two dicts by removed key: the old
+        parent rows and, for an UPDATE, the new ones.
+        """
         gone: Gone = {}
         successor: dict[bytes, Row] = {}
         columns = self.key.columns
@@ -272,8 +279,10 @@ class Reference:
         )
 
     async def check_unreferenced(self, gone: Gone, x: ExecContext, *, restrict: bool = False) -> None:
-        """Raise 23503 if a child refers to one of the keys. Without `restrict`, another parent may have taken the
-        key."""
+        """Raise 23503 if a child row still refers to one of the removed parent keys.
+
+        Under NO ACTION, unlike RESTRICT, a key is exempt if another parent row has it by then.
+        """
         if not restrict:
             places = [self.place_of(key, row, x.catalog, of_child=False).key for key, row in gone.items()]
             found = await txn_of(x).get(places, Lock.SHARED)
@@ -324,7 +333,11 @@ class Reference:
                 yield await self._locked(rows, x, lock)
 
     async def _locked(self, rows: Rows, x: ExecContext, lock: Lock) -> Rows:
-        """Lock the rows that an action is about to change: the search has only locked its span shared (rule K2)."""
+        """Lock child rows exclusively if `lock` asks for that, and return them.
+
+        The search took only a shared lock on its span, and a foreign key action must lock rows before it writes them
+        (rule K2).
+        """
         if lock is Lock.EXCLUSIVE:
             async for piece in in_turns(len(rows)):
                 await txn_of(x).lock([self.child.key_of(rows[i]) for i in piece])
@@ -346,7 +359,10 @@ class Reference:
         return found
 
     def _program(self, gone: Gone, x: ExecContext) -> bytes:
-        """Return a pushed-down filter for a full scan, which passes rows by the first column of the foreign key."""
+        """Return a filter program for a full scan of the child table, or b"" if none can be made.
+
+        With it, leaseholders return only the rows whose first foreign key column matches one of the removed keys.
+        """
         position = self.columns[0]
         type_ = self.child.types[position]
         is_plain = not _equality(self.child, position) and not _equality(self.parent, self._partner[position])
@@ -375,8 +391,12 @@ class Reference:
     async def _follow_entries(
         self, index: IndexCodec, search: Search, txn: Txn, lock: Lock
     ) -> list[bytes | None]:
-        """Lock and read the rows of the entries that `search` locks. A row's writer needs its entries to commit, so at
-        READ COMMITTED they are released while a row is waited for."""
+        """Call `search` to lock and read secondary index entries, then lock and return the stored rows that they point
+        to.
+
+        A transaction that holds a row's lock needs the row's index entries in order to commit. To avoid a deadlock at
+        READ COMMITTED, the entries are released while waiting for a row, and the search is then repeated.
+        """
         while True:
             mark = txn.lock_mark()
             entries = list(filter(None, await search()))
@@ -459,8 +479,10 @@ class Reference:
         return setter
 
     def _setter(self, names: tuple[str, ...], values: tuple[ast.Expr, ...], x: ExecContext) -> ModifyTable:
-        """Return an UPDATE of these columns of the child, or a DELETE if there are none. The caller gives it the
-        rows."""
+        """Return the cached UPDATE that sets these columns of the child table, or a DELETE if `names` is empty.
+
+        It does not scan the table: the caller passes it the rows to modify.
+        """
         known = (*(type(value).__name__ for value in values), *names)
         made = self._setters.get(known)
         if made is None:
@@ -505,7 +527,10 @@ def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
 
 
 def _equality(codec: TableCodec, position: int) -> object:
-    """Return what the keys of a column ignore, such as trailing spaces or case, or None if they ignore nothing."""
+    """Return a value that identifies the column's notion of equality, or None if it is plain equality.
+
+    For example, CHAR ignores trailing spaces and CITEXT ignores case. Columns with equal results compare alike.
+    """
     type_ = cast(types.SqlType, codec.types[position])
     if type_.is_nondeterministic:
         return type_.oid, type_.ordering
@@ -513,7 +538,7 @@ def _equality(codec: TableCodec, position: int) -> object:
 
 
 def _conversion(child: types.SqlType, parent: types.SqlType) -> Callable[[Datum], Datum] | None:
-    """Return the conversion from the child's values to the parent's, or None if they need none."""
+    """Return the cast from the referencing column's type to the referenced column's type, or None if none is needed."""
     if are_alike(child, parent):
         return None
     found = types.find_cast(child, parent, "implicit")
@@ -536,7 +561,7 @@ def reference_of(catalog: Catalog, child: TableDesc, desc: ForeignKeyDesc) -> Re
 
 
 def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
-    """The foreign keys to a table, in the order in which they act."""
+    """Return the foreign keys that reference a table, in the order in which their checks and actions run."""
     found: list[Reference] = []
     for child in catalog.referencing(table.id):
         keys = [desc for desc in child.foreign_keys if desc.table_id == table.id and not desc.parent_id]
@@ -545,7 +570,10 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
 
 
 async def _read_parents(keys: list[bytes], places: list[bytes], txn: PointTxn) -> list[bytes | None]:
-    """Read the parent rows, and lock their existence keys so that they exist until the transaction ends."""
+    """Read the parent rows at `places` without locking them, after taking shared locks on the existence keys of `keys`.
+
+    The parents can then be updated, but not removed, until the transaction ends.
+    """
     await txn.get([existence_key_of(key) for key in keys], Lock.SHARED)
     now = txn.unlocked_view()
     found = await now.get(places)
@@ -568,8 +596,11 @@ async def _read_missing(places: list[bytes], txn: PointTxn) -> list[bytes | None
 async def check_children(
     references: Sequence[Reference], old: Rows, new: Rows, x: ExecContext, *, catalog: Catalog | None = None
 ) -> None:
-    """Raise 23503 for the first new row whose parent is missing. Keys that are the same as in `old` are skipped. DDL
-    passes its `catalog`, and then the parent rows themselves are locked."""
+    """Check the foreign keys of new child rows, and raise 23503 for the first row whose parent is missing.
+
+    For an UPDATE, `old` holds the previous rows, and unchanged keys are skipped. DDL that validates a constraint passes
+    its `catalog`. The parent rows themselves are then locked, instead of only their existence keys.
+    """
     wanted: dict[bytes, tuple[int, int, Row]] = {}
     for number, reference in enumerate(references):
         async for piece in in_turns(len(new)):

@@ -1,9 +1,10 @@
-"""Stores the values of an index's expressions for each row that is in the index.
+"""Stores the values of an expression index's expressions and predicate, for each row that is in the index.
 
-The row does not hold them, and they are never computed again to find its old entries: a function may have been
-replaced since, or may not be as immutable as it claims. So an index never keeps an entry for a row that is gone.
+An UPDATE or DELETE needs these values to find the row's old index entries. They are not part of the stored row, and
+recomputing them is unsafe: a function may have been replaced since, or may not be as immutable as it claims. Storing
+them ensures that an index never keeps an entry for a row that is gone.
 
-Key = index prefix + 01 + what follows the prefix in the row's own key. These keys sort before all index entries.
+Key = index prefix + 01 + the row's encoded primary key. These keys sort before all index entries.
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ ENTRIES: Final = b"\x02"
 
 
 def virtual_inputs(table: TableDesc, index: IndexDesc) -> list[int]:
-    """Return the positions of the index's own expressions and predicate."""
+    """Return the positions of the virtual columns that stand for the index's expressions and its WHERE predicate."""
     return [position for position in index.inputs if table.column_at(position).virtual]
 
 
 class IndexValues:
-    """The codec of the stored values of one index."""
+    """Encodes and decodes the record that holds one index's expression values for a row."""
 
     def __init__(
         self, table: TableDesc, index: IndexDesc, key_of: Callable[[Sequence[Datum]], bytes]

@@ -1,10 +1,12 @@
-"""How an inverted index is stored: an entry for each term of a row (`txndb.sql.types.gin_keys`).
+"""The storage format of inverted (GIN) indexes: one entry for each term of a row, such as an array element.
 
-Key = index prefix + eight bytes of BLAKE2b over the column's place and the term + what follows the prefix in the row's
-own key. So the entries of a term are in the order of the table, and their values carry no data.
+Terms are extracted by `txndb.sql.types.gin_keys`. Key = index prefix + an eight-byte BLAKE2b hash of the column's
+number in the index and the term + the row's encoded primary key. So the entries of one term are in primary key order.
+Their values carry no data.
 
-The term of a range (`txndb.sql.types.range_keys`) is searched by its order, so it is not hashed. It follows the
-column's place, and the entry's value is the rest of the row's key.
+The term for a value of a range type (`txndb.sql.types.range_keys`) is not hashed, because searches depend on its order.
+Key = index prefix + the column's number + the term + the encoded primary key, and the entry's value repeats the encoded
+primary key.
 """
 
 from __future__ import annotations
@@ -89,8 +91,10 @@ class InvertedCodec(EntryCodec):
         return found and [(start + first, prefix_end(start + last)) for first, last in found]
 
     def starts(self, place: int, operator: str, value: Datum) -> list[list[bytes]]:
-        """Return the key prefixes of a condition's terms, as one list for each alternative that can satisfy the
-        condition.
+        """Return the key prefixes to search for a condition such as `tags @> ARRAY['a', 'b']`, one prefix for each
+        term.
+
+        The result is an OR of ANDs: a row may match if it has all terms of at least one inner list.
         """
         found = gin_keys.alternatives(self._families[place], self._types[place], operator, value)
         return [[self._start(place, term) for term in dict.fromkeys(one)] for one in found]

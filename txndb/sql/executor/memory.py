@@ -27,7 +27,10 @@ PART_ROWS: Final = 1024
 RESIDENT_BUDGETS: Final = 4
 """Rows that cannot be written out may take this many times the statement's budget."""
 MODIFIED_FACTOR: Final = 4
-"""The rows of a DML statement may take this many times `transaction_bytes`, since they are larger than when encoded."""
+"""The rows that a DML statement holds in memory may take this many times the `transaction_bytes` limit.
+
+Rows are larger as Python objects than in the encoded form that the limit counts.
+"""
 WIDE_BYTES: Final = 128
 
 Ref = tuple[int, int]
@@ -191,7 +194,7 @@ class RowStore:
 
 
 class StatementRowStore(RowStore):
-    """A store that no operator owns. It is released when the statement's context drops it."""
+    """A `RowStore` that belongs to the whole statement, as for a CTE. It is released when the context drops it."""
 
     __slots__ = ()
 
@@ -204,10 +207,11 @@ class StatementRowStore(RowStore):
 
 
 class ResidentRows:
-    """Bounds the rows that an operator must have in memory all at once.
+    """Enforces a memory limit on rows that an operator cannot spill to disk.
 
-    The usual estimate counts a value once for each row that shares it, which must not fail a statement. So once the
-    estimate exceeds the bound, the wide values are counted exactly. The number of rows bounds the narrow ones.
+    The cheap size estimate counts a value once for each row that shares it, so it may be far too high to justify an
+    error. Once it exceeds the limit, the large values are therefore measured exactly, each object once. Small values
+    are ignored, because the limit on the number of rows already bounds them.
     """
 
     __slots__ = ("_bytes", "_estimate", "_limit", "_pending", "_seen", "_what")

@@ -16,9 +16,11 @@ from txndb.sql.types.ordering import sort_key
 
 
 class NearestRows:
-    """Keeps the `count` stored rows that are nearest to a vector, and all that tie with the last of them.
+    """Selects the `count` stored rows that are nearest to a query vector, plus any that tie with the last of them.
 
-    NULL and NaN count as infinitely far. With `of_codes`, the rows hold the codes of a vector index."""
+    NULL and NaN count as infinitely far. With `of_codes`, the rows are entries of a vector index, which hold quantized
+    vectors (codes).
+    """
 
     def __init__(self, operator: str, query: bytes, count: int, of_codes: bool) -> None:
         self._operator = operator
@@ -45,7 +47,10 @@ class NearestRows:
         return found
 
     def take(self, page: bytes, vectors: Sequence[Datum], mask: Sequence[Datum] | None = None) -> int:
-        """Consider the rows of a page for which `mask` is true. Return the size of the rows that are kept."""
+        """Add the candidates from one page of encoded rows, and return the total bytes of the rows kept so far.
+
+        `vectors` has each row's vector. `mask`, if given, says which rows passed the query's filter.
+        """
         places: Sequence[int] = range(len(vectors))
         if mask is not None:
             places = list(compress(places, mask))
@@ -81,7 +86,11 @@ class NearestRows:
 
 
 def distance_keys(operator: str, operands: Callable[..., list[Any]], *arguments: Any) -> list[Any]:
-    """Return the sort keys of a batch of rows, for which `operands(*arguments)` makes the pairs of vectors."""
+    """Return the sort keys of a batch of rows for `ORDER BY a <-> b` or another distance operator.
+
+    `operands(*arguments)` gives the pair of vectors for each row. If one side is the same in all rows, the distances
+    are computed in one vectorized call.
+    """
     pairs = operands(*arguments)
     key = sort_key(FLOAT8)
     assert key is not None

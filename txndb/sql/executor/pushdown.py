@@ -41,8 +41,11 @@ SLOW_ROWS_MAX: Final = 16
 _SLOW: Final = ("~", "~*", "!~", "!~*")
 """Operators that may take a millisecond a row."""
 ROW_BYTES_MIN: Final = 256
-"""The least size that a row or group counts for in a response, so that the gateway gets a few thousand at once. A group
-with strings is counted by the size of the rows that they may come from."""
+"""The minimum number of bytes that a row or group counts for toward a response's size limit.
+
+This keeps a response to a few thousand rows. A group that holds strings is counted by the size of the rows that they
+may come from.
+"""
 
 
 class Rows(msgspec.Struct, frozen=True):
@@ -160,7 +163,10 @@ def compile_reducer(
     answer: list[Any],
     read: Callable[[Any], Expr],
 ) -> Callable[[Sequence[Datum]], ScanReducer]:
-    """Compile a program's shape to `(parameters) -> ScanReducer`."""
+    """Compile a pushdown program that returns pages, columns, groups or nearest rows, as `answer` specifies.
+
+    Return a function that takes the program's parameter values and gives the `ScanReducer` that the leaseholder runs.
+    """
     form, *rest = answer
     if form == "rows" and not conditions:
         return lambda p: ScanReducer(_all_rows)
@@ -197,7 +203,7 @@ def _aggregate(name: str, args: list[Expr]) -> Aggregate:
 
 
 class _Source:
-    """Generates code over the columns of `page`."""
+    """Generates the Python source with which a leaseholder decodes columns from a page of rows and loops over them."""
 
     def __init__(self, kinds: Sequence[str], missing: Sequence[Datum]) -> None:
         self.kinds = kinds
@@ -213,7 +219,11 @@ class _Source:
         return f"{self.gen.bind(column_reader(specs, self.kinds))}(page, decoded)"
 
     def loop(self) -> str:
-        """Return the head of a loop over the rows, which sets the variables that the source so far reads."""
+        """Return a `for` clause over a page's rows, which binds a variable for each column that the generated code
+        reads.
+
+        Call it after generating the loop's body, because only then are those columns known.
+        """
         names = self.gen.row_names
         if not names:
             return "for _ in range(count_rows(page))"
@@ -263,8 +273,9 @@ def _nearest_lines(source: _Source, conditions: list[Expr], asked: Nearest) -> l
 
 
 def _columns_lines(source: _Source, conditions: list[Expr], slots: list[int]) -> list[str]:
-    """Generate the code that returns columns. A large page counts in full towards the size of the response, because
-    the rows that pass may be the wide ones.
+    """Generate the code that collects the requested columns of the rows that pass the conditions.
+
+    A large page counts in full toward the response's size limit, because the rows that pass may be the wide ones.
     """
     lines = [f"made = [0{', []' * len(slots)}]", "size = 0", "def take(page, decoded):", "    nonlocal size"]
     if conditions:

@@ -49,7 +49,11 @@ class StatementView:
 
     @contextmanager
     def hiding_writes(self) -> Iterator[None]:
-        """Hide the writes that follow. They may replace rows that are newer than the snapshot."""
+        """Hide the transaction's further writes from this view, for the duration of the `with` block.
+
+        The view does this itself, through a savepoint, because the rows that those writes replace may be newer than its
+        snapshot.
+        """
         if self.snapshot.savepoint is not None:  # A function that is not volatile shares its caller's view.
             yield
             return

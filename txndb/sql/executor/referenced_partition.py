@@ -1,6 +1,7 @@
-"""Finds the partition that stores a row which a foreign key refers to.
+"""Finds the partition that stores the row that a foreign key refers to.
 
-A unique key includes the columns of all partition keys below it, so its values alone identify the partition.
+A unique key of a partitioned table includes the partition key columns of every level, so the key's values alone
+identify the partition.
 """
 
 from __future__ import annotations

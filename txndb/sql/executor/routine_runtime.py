@@ -54,7 +54,9 @@ def routines_of(env: EvalContext) -> RoutineRuntime:
 
 @contextmanager
 def statement_snapshot(x: ExecContext) -> Iterator[StatementSnapshot]:
-    """Provide a view that keeps showing what the statement's view shows now, whatever is written meanwhile."""
+    """Provide a view of the tables as the statement sees them on entry, which hides all writes inside the
+    `with` block.
+    """
     read_committed = read_committed_view(x.view)
     snapshot = StatementSnapshot(x.view, x.work, restores_rows=read_committed is None)
     watchers = routines_of(x.env).watchers

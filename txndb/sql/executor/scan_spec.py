@@ -1,21 +1,22 @@
-"""The part of a scan that is pushed down: its `program` bytes, and their compilation at the leaseholder.
+"""Encodes the part of a scan that is pushed down, called a program, and compiles it at the leaseholder.
 
-| form | the leaseholder answers |
+| kind of program | what the leaseholder returns |
 |---|---|
-| filter | the rows that pass |
-| rows | a page of them at once, as one array without keys (`txndb.encoding.rows.join_rows`) |
-| columns | their number, and a list for each column that the gateway reads |
+| filter | the rows that pass the conditions |
+| rows | a page of such rows at once, as one array without keys (`txndb.encoding.rows.join_rows`) |
+| columns | the number of such rows, and a list of values for each column that the gateway reads |
 | nearest | the rows that are nearest to a vector (`nearest`) |
 | groups | the groups found in a page, with the states of their aggregates (`pushdown`) |
 
-A program is msgspec-encoded: the row's kinds and missing-values, the conditions as nested arrays with columns by slot,
-what is answered unless it is a filter, and the parameters' values. Only immutable operators, casts and a few functions
-that need no session are expressed. The gateway computes what does not depend on the row, and sends it as a parameter.
+A program is encoded with msgspec, and has two parts. Its *shape* holds the kind of each column, the defaults of columns
+that older rows lack, the conditions as nested arrays, and what to return (omitted for a filter). The other part holds
+the parameter values. Only immutable operators, casts and a few functions that need no session can be encoded. The
+gateway evaluates subexpressions that do not depend on the row, and sends them as parameters.
 
 Invariants:
 1. A program is deterministic: equal bytes give equal answers on every node.
-2. An error raised by a condition is the SQL error of the statement, as if it had been evaluated at the gateway.
-   Any other exception becomes XX000: a program changes nothing, so its failure is no reason to stop the node.
+2. An error raised by a condition is the SQL error of the statement, as if it had been evaluated at the gateway. Any
+   other exception becomes XX000: a program changes nothing, so its failure is no reason to stop the node.
 """
 
 from __future__ import annotations
@@ -64,10 +65,13 @@ T = TypeVar("T")
 SHAPES_CACHED: Final = 512
 PROGRAMS_CACHED: Final = 512
 PROGRAM_NODES_MAX: Final = 1000
-"""A leaseholder compiles a program, and runs it on a page, in one step. Larger filters stay at the gateway."""
+"""The most expression nodes in a pushdown program. Larger filters are evaluated at the gateway.
+
+A leaseholder cannot pause while it compiles a program or runs it on a page, so both must be quick.
+"""
 IN_ITEMS_PER_NODE: Final = 10
 PROGRAM_DEPTH_MAX: Final = 40
-"""Nodes of earlier releases cannot compile much deeper expressions."""
+"""The deepest nesting in a pushdown program. Cluster nodes on earlier releases cannot compile much deeper ones."""
 
 _PLAIN_KINDS: Final = ("int", "bool", "str", "bytes", "uuid", "decimal", "float")
 _FUNCTIONS: Final = ("abs", "date_part", "date_trunc", "extract", "length", "lower", "substring", "upper")
@@ -82,7 +86,10 @@ class NotExpressible(Exception):
 
 
 class Program(msgspec.Struct, frozen=True):
-    """Calling this makes the bytes of a program. If it reduces rows, it needs the cluster version `since`."""
+    """A pushdown program. Calling it with the statement's parameters returns the bytes to send to leaseholders.
+
+    A program that does more than filter single rows may be used only from cluster version `since`.
+    """
 
     encode: Callable[..., bytes]
     since: int
@@ -110,10 +117,12 @@ def make_program(
     gen: Codegen,
     answer: Rows | Columns | Groups | Nearest | None = None,
 ) -> Program | None:
-    """Return the program for filters over the index's entries, or None if they cannot be pushed down.
+    """Return the pushdown program that applies `filters` to an index's entries, or None if they cannot be pushed down.
 
-    For columns and groups, making the bytes may raise the error of an expression that no row would have reached. The
-    caller must then scan in another way."""
+    `answer` says what the leaseholder returns, if not single rows. For columns and groups, calling the program
+    evaluates constant subexpressions in advance, which may raise an error that no row would have triggered. The caller
+    must then fall back to another kind of scan.
+    """
     grouped = (*answer.keys, *answer.aggregates) if isinstance(answer, Groups) else ()
     if not _is_small([*filters, *grouped]):
         return None
@@ -205,7 +214,11 @@ def _may_be_unknown(expr: Expr) -> bool:
 
 
 class _Writer:
-    """Serializes expressions. With `extended` it may use the nodes of cluster version 6, and values that can fail."""
+    """Serializes the expressions of a pushdown program, and collects the values to send as its parameters.
+
+    With `extended`, it also accepts CASE, COALESCE and function calls, which need cluster version 6, and constant
+    subexpressions whose evaluation at the gateway may fail.
+    """
 
     def __init__(self, layout: dict[int, int], *, extended: bool) -> None:
         self._layout = layout
@@ -325,7 +338,11 @@ def _read_cast(arg: Expr, oid: int, typmod: int) -> Expr:
 
 
 class ProgramCompiler:
-    """Compiles the programs that a node's ranges receive. It caches code by shape, and predicates by program."""
+    """Compiles the pushdown programs that a node's ranges receive.
+
+    It caches the generated code by the program without its parameter values, and the finished predicate or reducer by
+    the whole program.
+    """
 
     def __init__(self) -> None:
         self._shapes: dict[bytes, Callable[[Sequence[Datum]], Predicate | ScanReducer]] = {}

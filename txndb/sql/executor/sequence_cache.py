@@ -54,7 +54,10 @@ class Counter(msgspec.Struct, frozen=True):
     last_value: int
     is_called: bool
     holders: tuple[int, ...] | None = ()
-    """The nodes that may hold a block, the latest last. None: the counter is stored in the format of version 3."""
+    """The nodes that may hold a block of values, ending with the node that took the latest one.
+
+    None if the counter is stored in the format of cluster version 3, which has no such list.
+    """
 
     @staticmethod
     def decode(sequence: SequenceDesc, data: bytes) -> Counter:
@@ -97,7 +100,9 @@ class BlockUse(NamedTuple):
 
 
 class BlockQuestion(msgspec.Struct, frozen=True, array_like=True):
-    """Asks a node how far it has used its blocks of some sequences. With `recall` it drops them."""
+    """Asks a node how far it has used its cached blocks of some sequences. With `recall`, the node also
+    discards them.
+    """
 
     sequence_ids: list[int]
     recall: bool
@@ -157,7 +162,7 @@ def _definition(sequence: SequenceDesc) -> tuple[object, ...]:
 
 
 class SequenceCache:
-    """A node's blocks, shared by its sessions."""
+    """The blocks of sequence values and hidden row ids that a node has reserved, shared by its sessions."""
 
     def __init__(self, kv: KV, node: Callable[[], int], monotonic_us: Callable[[], int]) -> None:
         self.peers: Peers | None = None
@@ -199,8 +204,11 @@ class SequenceCache:
             return block.take()
 
     def renewals(self) -> list[Coroutine[Any, Any, None]]:
-        """Return the renewals of the blocks that were used since their last one. A node runs them once a second, so
-        that `nextval` does not wait for the counter's range, which may be far away."""
+        """Return a coroutine that renews the lease of each block of values that was used since its last renewal.
+
+        A node runs them once a second, so that `nextval` does not wait for the range that stores the counter, which may
+        be far away.
+        """
         return [
             self._renew(block, block.leased[0])
             for block in self._blocks.values()
@@ -216,7 +224,9 @@ class SequenceCache:
                     block.lease_end_us = began_us + LEASE_US
 
     def cached_rowid(self, least: int) -> int | None:
-        """The next hidden row id, if that needs no waiting. A block that is below `least` is not used."""
+        """Take the next hidden row id from the cached block. Return None if it is used up, or the id is
+        below `least`.
+        """
         block = self._blocks[ROWIDS]
         used = block.used
         if used < len(block.values) and (rowid := block.values[used]) >= least:
@@ -225,14 +235,17 @@ class SequenceCache:
         return None
 
     def cached_rowids(self, count: int) -> Sequence[int]:
-        """Take up to `count` of the hidden row ids that follow the last one in its block."""
+        """Take up to `count` more hidden row ids from the cached block, without reserving a new block."""
         block = self._blocks[ROWIDS]
         rowids = block.values[block.used : block.used + count]
         block.used += len(rowids)
         return rowids
 
     async def next_rowid(self, least: int, batch: int = 1) -> int:
-        """The next hidden row id, after taking a block that lasts for many batches of this size."""
+        """Return the next hidden row id that is at least `least`, reserving a new block of ids if necessary.
+
+        `batch` is the number of rows being inserted. A new block is large enough for many such batches.
+        """
         block = self._blocks[ROWIDS]
         async with block.lock:
             while (rowid := self.cached_rowid(least)) is None:
@@ -292,7 +305,11 @@ class SequenceCache:
         return await self._run(read)
 
     async def set(self, sequence: SequenceDesc, to: tuple[int, bool] | None = None) -> Counter:
-        """Recall all blocks, and set the counter to (last_value, is_called), or else back to the last value used."""
+        """Make all nodes discard their cached blocks of the sequence, and then set and return its counter.
+
+        `to` is (last_value, is_called), as for setval(). Without it, the counter moves back to the last value that was
+        handed out.
+        """
 
         async def write(txn: Txn) -> Counter:
             counter = await self._locked(txn, sequence, Lock.EXCLUSIVE)
@@ -329,7 +346,10 @@ class SequenceCache:
         return counters
 
     async def return_blocks(self, sequences: Sequence[SequenceDesc]) -> None:
-        """Give back the unused values of the sequences that only this node draws from. That waits for no other node."""
+        """Give back this node's unused cached values, for those sequences that no other node holds a block of.
+
+        That restriction means that it never waits for another node.
+        """
         cached = [one for one in sequences if one.id in self._blocks and self._blocks[one.id].values]
         for sequence, counter in zip(cached, await self.read(cached), strict=True):
             if counter.holders == (self._node(),):

@@ -22,7 +22,7 @@ from txndb.sqlstate import SqlState
 
 
 class SequenceState:
-    """A session's access to sequences, and what currval() and lastval() answer."""
+    """A session's access to sequences, and the values that its currval() and lastval() return."""
 
     def __init__(self, cache: SequenceCache, info: SessionInfo) -> None:
         self.cache = cache
@@ -31,8 +31,10 @@ class SequenceState:
         self.last: int | None = None
         """The sequence that was drawn from last."""
         self._drawn: list[tuple[int, int]] | None = None
-        """The sequence ids and values that a statement in a batch has drawn. It may have to start again, which should
-        leave no gaps."""
+        """The (sequence id, value) pairs that nextval() has returned to a batched statement, or None if not recording.
+
+        If the statement is retried it gets the same values again, so that the retry leaves no gaps.
+        """
         self._replayed = 0
 
     def record(self) -> None:
@@ -87,7 +89,7 @@ class SequenceState:
         return found if isinstance(found, SequenceDesc) else sequence
 
     def follow_restart(self, old_id: int, new_id: int) -> None:
-        """RESTART gives a sequence a new id. That does not change currval()."""
+        """Carry currval() over to a sequence's new id, which ALTER SEQUENCE … RESTART assigns."""
         if old_id in self.current:
             self.current[new_id] = self.current[old_id]
 

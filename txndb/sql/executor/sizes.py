@@ -41,7 +41,10 @@ def rows_bytes(rows: Sequence[Any]) -> int:
 
 
 def short_key(key: Any) -> Any:
-    """A hash key whose long strings are replaced by their SHA-256, in a form that no SQL value has."""
+    """Return a hash key with each long string replaced by its SHA-256 digest, to save memory.
+
+    The digest is wrapped in a tuple that no SQL value can equal.
+    """
     if isinstance(key, tuple):
         return tuple(map(short_key, key))
     if isinstance(key, str | bytes) and len(key) > KEY_LENGTH_MAX:

@@ -1,13 +1,14 @@
 """Shows a statement its tables as they were when it began, while it, its functions and its triggers write to them.
 
 A transaction reads its own writes, but a statement must not find the rows that it has just written (the Halloween
-problem). Most statements read everything before they write. For the others, every writer reports its rows to the
-running statements (`StatementSnapshot.note`), which then read the old versions. At READ COMMITTED those may be newer
-than the statement's snapshot, so there the view below hides the writes itself.
+problem). Most statements avoid that by reading everything before they write. For the others, every writer reports its
+old and new rows to the running statements (`StatementSnapshot.note`), which substitute the old versions in their reads.
+At READ COMMITTED the old versions may be newer than the statement's snapshot, so there the underlying view hides the
+writes instead.
 
 Invariants:
-1. `_before` has the first value of each key that was written since the statement began, so it stays right when a
-   savepoint undoes the write.
+1. For each key that was written since the statement began, `_before` has the value before the first write. So it stays
+   correct when a rollback to a savepoint undoes a write.
 2. Reported rows are encoded only when their table is read.
 """
 
@@ -39,7 +40,9 @@ class StatementSnapshot:
         self._noted: dict[
             tuple[bytes, ...], list[tuple[TableCodec, Sequence[Datum], Sequence[Datum], bool]]
         ] = {}
-        """The reported writes that are not encoded yet, by the index prefixes of their table."""
+        """The writes reported through `note` that are not encoded yet, grouped by the key prefixes of their table's
+        indexes.
+        """
         self._before: dict[bytes, bytes | None] = {}
         self._own: set[bytes] = set()
         self._order = KeyOrder()

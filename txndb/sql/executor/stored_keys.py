@@ -14,7 +14,7 @@ PAGE_ENTRIES: Final = 256
 
 
 class StoredKeys:
-    """The entries of one ordered index."""
+    """Checks that the stored keys of one ordered index equal the keys that this node would encode for its entries."""
 
     def __init__(self, table: TableDesc, index: IndexDesc) -> None:
         self._table = TableCodec(table)

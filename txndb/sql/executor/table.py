@@ -117,11 +117,17 @@ class IndexCodec:
         )
 
     def encoder(self, count: int) -> Callable[[Sequence[Datum]], bytes]:
-        """An encoder of the first `count` key columns, which must be all of them if the index is hash-sharded."""
+        """Return an encoder of the first `count` key columns, which must be all of them if the index is
+        hash-sharded.
+        """
         return key_encoder(self.kinds[:count], self.descending[:count], self.prefix, sharding=self.sharding)
 
     def prefixes_encoder(self, count: int) -> Callable[[Sequence[Datum]], list[bytes]]:
-        """An encoder of the first `count` key columns, which gives a prefix for each bucket that they may lie in."""
+        """Return a function that encodes values of the first `count` key columns as key prefixes.
+
+        There is one prefix, or one for each bucket if the index is hash-sharded and the values do not determine the
+        bucket.
+        """
         if not self.index.spans_buckets(count):
             whole = self.encoder(count)
             return lambda values: [whole(values)]
@@ -161,7 +167,7 @@ class IndexCodec:
         return self.where < 0 or row[self.where] is True
 
     def null_bound(self, position: int) -> bytes:
-        """The NULL element of a key column."""
+        """Return the encoding of NULL in the key column at `position`."""
         return NULL_DESC if self.descending[position] else NULL
 
 

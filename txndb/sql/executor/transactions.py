@@ -1,7 +1,8 @@
-"""The transactions that the executor writes through.
+"""The kinds of transaction that the executor writes through.
 
-A statement usually has a whole `Txn`. A member of a batch has only a `PointTxn`, and a statement with data-modifying
-CTEs has a `CteWriteBuffer`. Code that needs more than a `PointTxn` asks for it with `locking_txn` or `full_txn`.
+A statement usually has a full `Txn`. One that shares a transaction with other sessions' statements (a batch) has only a
+`PointTxn`, which accesses rows by key. One with data-modifying CTEs has a `CteWriteBuffer`. Code that needs more than a
+`PointTxn` narrows the type with `locking_txn` or `full_txn`.
 """
 
 from __future__ import annotations
@@ -40,7 +41,10 @@ class PointTxn(Protocol):
 
 
 class CteWriteBuffer:
-    """The part of a transaction's interface that DML needs. Writes are buffered until `write`."""
+    """Wraps a transaction for a statement with data-modifying CTEs, and holds back its writes until `write` is called.
+
+    So no part of the statement scans rows that another part has written.
+    """
 
     def __init__(self, txn: Txn) -> None:
         self._txn = txn
@@ -79,7 +83,10 @@ LockingTxn = Txn | CteWriteBuffer
 
 
 def locking_txn(txn: PointTxn) -> LockingTxn:
-    """Return the transaction as one that has wait policies and can downgrade its locks."""
+    """Narrow the transaction's type to one that supports NOWAIT, SKIP LOCKED and lock downgrades.
+
+    Raise `InternalError` if it does not.
+    """
     return txn if isinstance(txn, CteWriteBuffer) else full_txn(txn)
 
 

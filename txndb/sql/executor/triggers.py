@@ -1,14 +1,14 @@
-"""Fires triggers at these points of a statement.
+"""Fires the triggers of DML statements.
 
-| triggers | fire |
+| kind of trigger | when it fires |
 |---|---|
-| BEFORE STATEMENT | once for a table and an event, before the statement first does that there |
-| BEFORE ROW, INSTEAD OF | before each row is written; they see the earlier rows |
+| BEFORE STATEMENT | once for each table and event, before the statement's first such change to the table |
+| BEFORE ROW, INSTEAD OF | before each row is written; it sees the rows written earlier |
 | AFTER ROW | at the end of the statement, after foreign keys, in the order of the rows; WHEN is evaluated at once |
 | AFTER STATEMENT | after the AFTER ROW triggers |
-| deferred ones | at the end of the transaction |
+| deferred | at the end of the transaction |
 
-Several of one kind fire in the order of their names. The session's `RoutineRuntime` runs their functions.
+Triggers of the same kind fire in the order of their names. The session's `RoutineRuntime` runs their functions.
 """
 
 from __future__ import annotations
@@ -47,8 +47,12 @@ async def fire_deferred(x: ExecContext, firings: Iterable[TriggerEvent]) -> None
 
 
 class Triggers:
-    """The triggers of one table for one event, in one execution. `assigned` has the columns that an UPDATE sets.
-    `named` selects the statement triggers and `rows` the row triggers, which a hierarchy has on different tables."""
+    """The triggers of one table for one event (INSERT, UPDATE or DELETE), during one execution of a statement.
+
+    `assigned` has the columns that an UPDATE sets. `named` includes the statement-level triggers, and `rows` the
+    row-level ones. These are separate because, with partitions or inheritance, the table named in the statement fires
+    the former and each child table the latter.
+    """
 
     def __init__(
         self,

@@ -1,13 +1,16 @@
-"""How a vector index is stored. `USING hnsw` and `USING ivfflat` both make an inverted file with scalar quantization.
+"""The storage format of vector indexes. `USING hnsw` and `USING ivfflat` both build an inverted file (IVF).
 
-Jégou, Douze and Schmid, "Product Quantization for Nearest Neighbor Search" (2011), §IV, describe the inverted file.
+Vectors are clustered into numbered lists, and a row belongs to the list with the nearest centroid. Each vector is
+stored with scalar quantization, as a *code*: a scale factor and one byte for each element. The index descriptor holds
+the centroids, also as codes. Without centroids there is one list. Jégou, Douze and Schmid, "Product Quantization for
+Nearest Neighbor Search" (2011), §IV, describe the inverted file.
 
-Key = index prefix + the number of the row's list + what follows the prefix in the row's own key. The value holds the
-vector's code, and that rest of the key. A code is a scale and one byte for each element. A row belongs to the list with
-the nearest centroid; the descriptor holds the centroids as codes. Without centroids there is one list.
+Key = index prefix + list number + the row's encoded primary key. The value holds the vector's code and the encoded
+primary key.
 
-Invariant: a row's list is the same on every processor, or a delete would miss its entry. The only sums that decide on
-it are of integers, which are added exactly in any order: in single precision below 2^24, and otherwise in double.
+Invariant: every processor assigns a row to the same list, or a delete would miss its entry. So the only sums that
+affect the choice are sums of integers, which are exact in any order: they use single precision below 2^24, and
+otherwise double precision.
 """
 
 from __future__ import annotations
@@ -36,7 +39,9 @@ def _code_type(size: int) -> Any:
 
 
 def quantize(vector: Array, largest: int = CODE_MAX) -> bytes:
-    """Return the code of a vector, with elements up to `largest` in size."""
+    """Quantize a vector: return its scale factor followed by one signed byte per element, of magnitude up
+    to `largest`.
+    """
     np = numpy()
     wide = vector.astype(float)
     scale = float(np.abs(wide).max()) / largest
@@ -50,7 +55,7 @@ def _unpack(codes: Sequence[bytes]) -> tuple[Array, Array]:
 
 
 def code_distances(operator: str, codes: Sequence[bytes], query: bytes) -> Array:
-    """Estimate the distances of vectors from their codes."""
+    """Estimate the distance from `query` to each of these quantized vectors."""
     scales, matrix = _unpack(codes)
     if operator != "<=>":
         with numpy().errstate(all="ignore"):

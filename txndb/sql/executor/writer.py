@@ -195,7 +195,9 @@ class RowWriter:
         self._unchanged = [
             c.position for c in codec.table.columns if c.virtual and c.position not in generated
         ]
-        """The index expressions that an update does not compute again, because it assigns none of their inputs."""
+        """The positions of the index expressions that an UPDATE need not recompute, because it assigns none of their
+        inputs.
+        """
         self.unique = tuple(c for c in codec.secondary if c.unique)
         self.partial = any(c.where >= 0 for c in codec.secondary)
         self.queues_after_checks = has_after_checks(catalog, codec.table)
@@ -214,10 +216,10 @@ class RowWriter:
             x.changed.append(RowChanges(self.codec.table, old, new))
 
     async def insert(self, rows: Rows, x: ExecContext, after: SqlError | None = None) -> None:
-        """Insert rows; raise 23505 for a duplicate key.
+        """Insert rows, or raise 23505 for a duplicate key.
 
-        `after` is the error of the row that follows `rows`, if any. It is raised in place of writing, but only if
-        `rows` have no duplicate key.
+        `after` is a constraint error that the caller found in the row that follows `rows`, if any. It is raised instead
+        of writing, but a duplicate key in `rows` takes precedence, because it comes from an earlier row.
         """
         txn = txn_of(x)
         codec = self.codec
@@ -353,7 +355,10 @@ def txn_of(x: ExecContext) -> PointTxn:
 async def read_index_values(
     codec: TableCodec, view: ReadView | PointTxn, rows: Rows, lock: Lock = Lock.EXCLUSIVE
 ) -> Rows:
-    """Return stored rows with the values that their indexes hold for them in the virtual columns."""
+    """Return the rows with their virtual columns filled in, from the values stored for each expression index.
+
+    The stored row itself does not contain these values (see `index_values`).
+    """
     indexes = codec.index_values
     if not indexes:
         return rows
@@ -405,7 +410,7 @@ def delete_row(codec: TableCodec, txn: PointTxn, row: Row) -> None:
 
 
 async def in_turns(count: int, at_once: int = CHANGED_AT_ONCE) -> AsyncIterator[range]:
-    """Yield `range(count)` in pieces of a few milliseconds of work, and let the event loop run between them."""
+    """Yield `range(count)` in subranges of `at_once` items, and let the event loop run between them."""
     for first in range(0, count, at_once):
         if first:
             await asyncio.sleep(0)

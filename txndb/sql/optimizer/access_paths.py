@@ -38,7 +38,7 @@ UNION_BRANCHES_MAX: Final = 64
 VECTOR_INDEX_SHARE_MIN: Final = 0.03
 
 KeySource = tuple[float, IndexRange | IndexCombination]
-"""A source of primary keys, as (cost, source)."""
+"""An index scan, or a union or intersection of them, that yields primary keys, as (cost, scan)."""
 
 
 def stored_positions(table: TableDesc, index: IndexDesc) -> tuple[int, ...]:
@@ -53,7 +53,7 @@ def stored_positions(table: TableDesc, index: IndexDesc) -> tuple[int, ...]:
 
 
 class AccessPaths:
-    """The paths of one scan of a plain table."""
+    """Lists the ways to read one table that has no partitions or children, and chooses the cheapest for a scan."""
 
     def __init__(self, context: PlanContext, scan: Scan) -> None:
         self._context = context
@@ -105,7 +105,11 @@ class AccessPaths:
         return replace(best, stops_early=True) if wanted.fraction < 0.5 else best
 
     def _nearest_neighbor_path(self, best: IndexScan, search: NearestSearch) -> IndexScan:
-        """Use a vector index unless the filters are so selective that the exact search of their rows is better."""
+        """Return the path for `ORDER BY distance LIMIT k`: a vector index if there is one, or else an exact search of
+        `best`.
+
+        The exact search is also chosen if the filters pass only a small share of the rows.
+        """
         index = vector_index(self._scan, self._filters, search)
         if index is None or self._context.penalty("indexscan"):
             return replace(best, nearest=search)
@@ -146,7 +150,10 @@ class AccessPaths:
 
     @cached_property
     def _single_row_matches(self) -> list[IndexMatch]:
-        """A list with the first match that finds at most one row, if any. It is chosen without estimates."""
+        """The first index match that finds at most one row, as a list of zero or one items.
+
+        Such a match is always chosen, without comparing estimates.
+        """
         if self._context.settings.disabled_methods:
             return []
         points = (
@@ -165,7 +172,11 @@ class AccessPaths:
     # --- ranges of one index
 
     def _key_columns(self, positions: Sequence[int]) -> list[Col]:
-        """Return the columns at these positions. Indexes on one expression share the first of its hidden columns."""
+        """Return the scan's columns at these table positions.
+
+        Each expression index has its own hidden column. If several have the same expression, the first such column
+        stands for all.
+        """
         hidden = dict(self._scan.expressions)
         columns = (self._columns[position] for position in positions)
         return [

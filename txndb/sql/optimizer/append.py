@@ -23,8 +23,11 @@ PROBED_TABLES_MAX: Final = 3
 
 
 def plan_append(context: PlanContext, scan: Scan, wanted: Wanted) -> Physical:
-    """Plan the scan of a hierarchy. Rows have the layout of `scan.table`, with NULL in unused columns. The wanted order
-    is requested from each child."""
+    """Plan the scan of a partitioned table or inheritance hierarchy, as the concatenation of its children's scans.
+
+    Rows have the column layout of `scan.table`, with NULL in unused columns. The wanted order is requested from each
+    child.
+    """
     assert scan.child_scans is not None
     tables = scan.child_scans
     pruning = _pruning(context, scan)

@@ -1,7 +1,8 @@
-"""Chooses between rows and columnar copies, for a whole query or for parts of it.
+"""Decides whether a query, or parts of it, should run in DuckDB on columnar copies instead of in the row executor.
 
-A query that is expensive on rows is planned a second time. Each part that DuckDB can compute exactly, and more cheaply,
-then becomes one operator. Both plans are kept, because only an execution can tell whether the copies can answer.
+A query that is expensive for the row executor is planned a second time. Each subtree that DuckDB can compute exactly,
+and more cheaply, then becomes one operator. Both plans are kept, because only at run time is it known whether the
+copies can answer.
 """
 
 from __future__ import annotations
@@ -84,7 +85,10 @@ def with_columnar(
     query: lo.Logical,
     plan: Callable[[PhysicalPlanner], ph.Physical],
 ) -> tuple[ph.Physical, str]:
-    """Return the plan of a query and, if it was a candidate for columnar copies but uses none, the reason."""
+    """Plan a query, also considering columnar copies. Return the plan and a reason.
+
+    The reason says why a query that was a candidate for columnar copies uses none, and is otherwise empty.
+    """
     on_rows = plan(planner)
     setting = context.settings.columnar
     context.has_choices |= _scans_a_table(on_rows)

@@ -41,7 +41,10 @@ class Wanted(msgspec.Struct, frozen=True):
 
 ALL_ROWS: Final = Wanted()
 Chooser = Callable[[Logical, Wanted], Physical]
-"""Returns the cheapest plan that provides some of the wanted order or, if there is none, the cheapest of all."""
+"""A function that plans a logical node.
+
+It returns the cheapest plan that provides a prefix of the wanted order or, if there is none, the cheapest of all.
+"""
 
 
 class PlanContext:
@@ -62,7 +65,7 @@ class PlanContext:
         self.has_choices = False
         """Whether other estimates might have led to another plan."""
         self.outer_count = 0
-        """The number of parameters for outer columns that are in use."""
+        """How many parameters have been allocated to pass values from an outer row to a subplan."""
         self.generation = info.statistics.generation
         self.tables: dict[int, tuple[TableDesc, TableStatistics]] = {}
         """The statistics that were read."""

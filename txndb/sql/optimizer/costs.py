@@ -1,7 +1,7 @@
 """The cost model. A cost is an estimate of microseconds of work, summed over all nodes.
 
-The costs of requests, rows and operators follow `bench/costs.py`. The charges for locks, spilling, routines and risks
-are judgments.
+The costs of requests, rows and operators follow the measurements of `bench/costs.py`. The charges for locks, spilling,
+user-defined functions and the risk of a wrong estimate are not measured, but chosen by judgment.
 """
 
 from __future__ import annotations
@@ -23,8 +23,11 @@ ENTRY: Final = 0.4
 """Stepping over a row or an index entry in a scan."""
 BYTE: Final = 0.003
 LOCKED_ENTRY: Final = 4.0
-"""The extra cost of an entry in a locking scan, which gets no whole pages. A backward scan costs as much, but is not
-charged for it: the sort that would replace it delays the first row and holds all rows."""
+"""The extra cost per entry of a locking scan, which receives entries one by one instead of in whole pages.
+
+A backward scan has the same overhead but is not charged for it, because the alternative is a sort, which delays the
+first row and holds all rows in memory.
+"""
 MERGED_ENTRY: Final = 2.0
 """The extra cost of an entry in an ordered scan of a hash-sharded index."""
 FETCH: Final = 10.0
@@ -42,20 +45,22 @@ MERGE: Final = 0.6
 COMPARISON: Final = 0.05
 GROUP: Final = 0.25
 SUBPLAN: Final = 20.0
-"""Starting a subplan for an outer row, or a sort."""
+"""The fixed cost of starting a sort, or one run of a subplan for an outer row."""
 SPILL: Final = 4.0
 """Writing a row to a scratch file, and reading it again."""
 MEMORY_BYTES: Final = 64e6
-"""An operator is expected to spill beyond this."""
+"""The bytes of buffered rows above which an operator is expected to spill to disk."""
 ROW_OVERHEAD_BYTES: Final = 150.0
 
 LOCKED_ROW: Final = 3.0
 """Locking a row for update."""
 LOCKED_TABLE: Final = 5000.0
-"""In a read-write transaction a scan locks its spans, and so makes writers wait or retry. This is the charge for
-locking a whole table, of which a narrower scan pays its share."""
+"""The cost of locking a whole table, of which a narrower scan pays its share.
+
+In a read-write transaction a scan locks the spans that it reads, and so makes writers wait or retry.
+"""
 SCANNED_ROWS_MIN: Final = 300.0
-"""A full scan is charged for at least this many rows, because a small table may have grown since it was measured."""
+"""The fewest rows that a full scan is charged for, because a small table may have grown since it was measured."""
 UNFAMILIAR_ORDER: Final = 2000.0
 """The penalty for reading most of a table through a secondary index. It keeps the rows of small tables in primary key
 order, which users expect.

@@ -1,8 +1,10 @@
 """Custom plans: decides which executions of a statement can share a plan.
 
-A statement is first planned without its parameters. If the plan depended on estimates, each execution evaluates the
-probes of that generic plan (`values.Probe`). Executions with the same magnitudes, and the same need for locks, share a
-custom plan. Planning repeats only the physical choices, and never the binding or the rules.
+A statement is first planned without its parameter values, which gives the generic plan. The planner records each
+estimate that depends on a parameter as a probe (`values.Probe`), such as the selectivity of `x < $1`. If estimates
+affected the plan, each execution evaluates the probes with its own values. Executions whose results have the same
+orders of magnitude, and that agree on whether reads take locks, share a custom plan. Making one repeats only the
+physical planning, never the binding or the rewrite rules.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ class PlanChoices:
         self._probes: list[Probe] = [] if is_generic else context.estimator.values.probes[:PROBES_MAX]
         self.plans_each_time = context.settings.plan_cache_mode == "force_custom_plan"
         self.generic_signature: Signature | None = None if self._probes else (context.locking,)
-        """The signature of the executions that the generic plan serves, if there are any."""
+        """The `signature` of the executions that can use the generic plan, or None if all need a custom plan."""
 
     def is_current(self, info: SessionInfo) -> bool:
         """Whether the statistics and settings are still those of the generic plan."""

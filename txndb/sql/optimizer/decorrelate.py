@@ -19,7 +19,7 @@ from txndb.sql.types.representations import ValueKind
 
 
 class Correlation:
-    """The references from a subquery to the input of its `Apply`."""
+    """Extracts from one subquery the conditions that refer to the outer row, which is the input row of its `Apply`."""
 
     def __init__(self, node: lo.Apply) -> None:
         self._outer_columns = {index: column for column, index in node.outer}
@@ -33,8 +33,12 @@ class Correlation:
         )
 
     def pull_up(self, plan: lo.Logical) -> tuple[lo.Logical, list[Expr]] | None:
-        """Return a part of the subquery without its correlated conditions, and those as join conditions. The new plan
-        also has the columns that they read. Return None if the part is correlated in any other way."""
+        """Remove the correlated conditions from a subquery's plan, and return the new plan and those conditions.
+
+        The conditions are rewritten over the outer query's columns, for use in a join, and the new plan also outputs
+        the inner columns that they read. Return None if the plan refers to the outer row in any other way, is volatile,
+        or takes locks.
+        """
         if lo.is_volatile_plan(plan) or has_locks(plan):
             return None
         self._pulled = []

@@ -21,7 +21,7 @@ DISTINCT_DEFAULT: Final = 200.0
 ROWS_PER_VALUE_MAX: Final = 50.0
 NULL_FRACTION_DEFAULT: Final = 0.005
 SAMPLE_MAX: Final = 24
-"""An operator is tried on this many common values, and on as many others."""
+"""To estimate an arbitrary condition, it is evaluated on this many most common values, and on as many other values."""
 
 
 class Distribution:
@@ -131,7 +131,9 @@ class Distribution:
         return sums[index] + share * self._uncommon_fraction
 
     def passing(self, test: Callable[[Datum], Datum], default: float) -> float:
-        """Return the fraction that passes a test, judging by some of the sampled values."""
+        """Estimate the fraction of rows whose value passes `test`, by calling it on common values and
+        histogram bounds.
+        """
         assert self.statistics is not None
         common = list(zip(self.statistics.common_values, self._frequencies, strict=False))[:SAMPLE_MAX]
         others = self.statistics.histogram or self.statistics.common_values[SAMPLE_MAX:]

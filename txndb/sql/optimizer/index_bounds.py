@@ -15,7 +15,10 @@ from txndb.sql.plan.expr import Col, Expr
 from txndb.sql.plan.physical import Bounds, KeyPart, KeyPartKind
 
 SPANS_MAX: Final = 10_000.0
-"""A further list is left to the filter if it would multiply the spans beyond this."""
+"""The most spans that combining IN lists on several index columns may produce.
+
+A list that would exceed it is applied as a filter instead.
+"""
 _PREFERENCE: Final = (
     RestrictionKind.EQUAL,
     RestrictionKind.NULL,
@@ -25,7 +28,7 @@ _PREFERENCE: Final = (
 
 
 class IndexMatch(msgspec.Struct, frozen=True):
-    """The bounds of an index, and the restrictions that they stand for."""
+    """How a scan can use one index: the bounds, the restrictions that they were made from, and the number of spans."""
 
     index: IndexDesc
     bounds: Bounds
@@ -57,8 +60,11 @@ def match_index(
     *,
     skip: bool = False,
 ) -> IndexMatch:
-    """Use as many leading columns of the index as possible. `key` has its columns. With `skip`, the scan visits each
-    value of the first column in turn."""
+    """Build the scan bounds for an index from the restrictions, using as many of its leading columns as possible.
+
+    `key` has the index's columns. `skip` plans a skip scan, which visits each distinct value of the first column in
+    turn.
+    """
     prefix = [KeyPart(KeyPartKind.SKIP)] if skip else []
     used = []
     spans = estimator.distinct(key[0], 1.0) if skip else 1.0
@@ -126,8 +132,11 @@ def _bound_values(
 
 
 def provided_order(key: Order, fixed: Collection[int], wanted: Order, *, unique: bool) -> tuple[Order, bool]:
-    """Return the leading part of the wanted order that a scan provides, and whether it must go backwards for that.
-    `key` is the order of its entries. With `unique`, no two entries are equal in it."""
+    """Return the prefix of the wanted sort order that an index scan provides, and whether it must scan backward.
+
+    `key` is the index's order, and `unique` says that no two entries tie in it. `fixed` has the columns that are
+    constant in the result, which do not affect the order.
+    """
     remaining = [item for item in key if item[0] not in fixed]
     seen = set(fixed)
     reverse = None

@@ -58,8 +58,11 @@ def _is_safe_comparison(expr: Expr) -> bool:
 
 
 def computed_bound(condition: Expr) -> Expr | None:
-    """If a comparison is leakproof except for one side that is the same for all rows, return that side. Once it has
-    been evaluated without a row, it cannot fail on one."""
+    """Return the side of a comparison that is not leakproof but is the same for all rows, or None if there is none.
+
+    An example is `$1 + 1` in `id = $1 + 1`. The other side must be leakproof. Once the returned side has been evaluated
+    without a row, the comparison cannot fail on any row, and so cannot leak one.
+    """
     if not _is_safe_comparison(condition):
         return None
     unsafe_sides = [side for side in condition.children() if not is_leakproof(side)]

@@ -1,6 +1,8 @@
-"""Partition pruning. Constants prune when the scan is planned, and parameters or lifted literals each time it runs.
+"""Partition pruning: finds the partitions that can hold rows matching a scan's filters.
 
-Every filter is still applied to the rows: a condition that is not understood here only prunes nothing.
+Comparisons with constants prune at planning time. Those with parameters, including literals that were turned into
+parameters, prune each time the scan runs. Every filter is still applied to the rows, so a condition that is not
+understood here just prunes nothing.
 """
 
 from __future__ import annotations

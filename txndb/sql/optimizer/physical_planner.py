@@ -1,7 +1,8 @@
 """Physical planning: chooses the cheapest operators for a logical plan.
 
-`choose` passes down what the consumer wants, and remembers its answers, since operators ask for several variants of
-their inputs. Access paths, joins, sorts and subqueries have modules of their own.
+`choose` plans a node for the sort order and the fraction of rows that its parent wants. It caches each result, because
+a parent often asks for several variants of its input. Access paths, joins, sorts and subqueries are planned in modules
+of their own.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ RECURSION_ROUNDS: Final = 10.0
 
 
 class PhysicalPlanner:
-    """Plans the logical plans of one statement."""
+    """Turns the logical plans of one statement into physical plans."""
 
     def __init__(self, context: PlanContext) -> None:
         self._context = context
@@ -44,7 +45,7 @@ class PhysicalPlanner:
         self._working_rows: dict[int, float] = {}
 
     def plan(self, node: lo.Logical) -> ph.Physical:
-        """Return the plan whose rows hold exactly the operator's columns."""
+        """Return the cheapest plan for a logical node, projected so that its rows hold exactly the node's columns."""
         return compact(self.choose(node, ALL_ROWS), node.columns)
 
     def choose(self, node: lo.Logical, wanted: Wanted) -> ph.Physical:

@@ -63,7 +63,9 @@ _LEAVES = (int, str, ast.Literal, ast.Param, ast.ColumnRef)
 
 
 class Rewritten(msgspec.Struct, frozen=True):
-    """A statement, or a data-modifying CTE, after binding and the rewrite rules."""
+    """A statement, or a data-modifying CTE, after binding and the rewrite rules. Calling `root` makes its physical
+    plan.
+    """
 
     root: Callable[[PhysicalPlanner], Root]
     output: tuple[OutputColumn, ...] | None
@@ -136,8 +138,12 @@ def plan_statement(bind_context: BindContext, node: ast.Statement, *, to_run: bo
 
 
 def _must_see_writes(roots: tuple[Root, ...]) -> bool:
-    """Whether a statement with data-modifying CTEs must write row by row: two of its parts may hit the same row, or
-    ON CONFLICT searches the index of an exclusion constraint."""
+    """Whether the parts of a statement with data-modifying CTEs must write row by row, instead of buffering their
+    writes.
+
+    That is needed if two parts write to the same table, and so may hit the same row, or if ON CONFLICT must search the
+    index of an exclusion constraint.
+    """
     table_ids: list[int] = []
     for root in roots:
         if isinstance(root, Physical):
@@ -152,7 +158,9 @@ def _must_see_writes(roots: tuple[Root, ...]) -> bool:
 def _choose_operators(
     main: Rewritten, changes: list[tuple[int, Rewritten]], outer_count: int, context: PlanContext
 ) -> dict[str, Any]:
-    """Return the fields of a plan that depend on estimates."""
+    """Run physical planning, and return its results as keyword arguments for `Plan`. A custom plan repeats only this
+    step.
+    """
     context.outer_count = outer_count
     planner = PhysicalPlanner(context)
     root, why_rows = (
@@ -277,7 +285,10 @@ def _rewrite_dml(bind_context: BindContext, bound: BoundDml) -> Rewritten:
 
 
 def _without_unread_subqueries(bound: BoundDml) -> Logical:
-    """Drop the results of the subqueries of WHERE from the input, so that rules may turn those into joins."""
+    """Return a DML statement's input without the result columns of EXISTS and IN subqueries that only WHERE reads.
+
+    The rewrite rules can turn such a subquery into a join only if nothing else reads its result.
+    """
     result_ids = {
         node.columns[-1].id
         for node in walk_plan(bound.input)

@@ -1,4 +1,7 @@
-"""Restrictions: what conditions say about single columns, in the forms that indexes and statistics can answer."""
+"""Extracts restrictions from conditions: tests of a single column that indexes and statistics can use.
+
+For example, `a BETWEEN 1 AND 5` gives a lower and an upper bound on `a`, and `a = 1 OR a = 2` gives a list of values.
+"""
 
 from __future__ import annotations
 
@@ -66,12 +69,17 @@ class Restriction(msgspec.Struct, frozen=True, eq=False):
     exact: bool = True
     inclusive: bool = True
     following: tuple[Col, ...] = ()
-    """The further columns of a row comparison, each of which has its value in `values`."""
+    """For a row comparison such as `(a, b) < (1, 2)`: the columns after the first. `values` has a value for every
+    column.
+    """
 
 
 class RestrictionFinder:
-    """Finds the restrictions on some columns. Any other column counts as a value. `indexed` pairs the hidden columns
-    of indexes with their expressions."""
+    """Finds the restrictions that conditions place on the columns `column_ids`.
+
+    Other columns, such as those of a join's outer row, are treated like constants. `indexed` pairs each hidden column
+    of an expression index with its expression, so that a condition on `lower(name)` can restrict that column.
+    """
 
     def __init__(self, column_ids: Collection[int], indexed: Sequence[tuple[Col, Expr]] = ()) -> None:
         self._column_ids = column_ids
@@ -91,8 +99,11 @@ class RestrictionFinder:
         return [restriction for condition in conditions for restriction in self._from_condition(condition)]
 
     def of_branch(self, branch: Expr) -> list[Restriction]:
-        """Return the restrictions of one branch of an OR. Their values are computed before the scan, so they must not
-        fail if a term guards them, as in `$1 <> 0 AND a = 10 / $1`."""
+        """Return the restrictions of one branch of an OR.
+
+        The values of a restriction are computed before the scan. So if the branch has a term that may guard a value, as
+        in `$1 <> 0 AND a = 10 / $1`, restrictions whose values could fail are left out.
+        """
         terms = conjuncts(branch)
         restrictions = self.all(terms)
         if any(map(self._is_value, terms)):
@@ -183,7 +194,10 @@ class RestrictionFinder:
             yield Restriction(column, RestrictionKind.EQUAL, (Const(BOOL, value),), condition)
 
     def _from_or_list(self, condition: Or) -> Iterator[Restriction]:
-        """`a = 1 OR (a = 2 AND …)` restricts `a` to a list."""
+        """Yield a list restriction for each column that every branch of an OR equates with values.
+
+        For example, `a = 1 OR (a = 2 AND …)` implies `a IN (1, 2)`.
+        """
         lists: dict[Col, list[Restriction]] | None = None
         exact = True
         for arg in condition.args:
@@ -210,7 +224,9 @@ class RestrictionFinder:
             )
 
     def _from_row_comparison(self, condition: Or) -> Iterator[Restriction]:
-        """Recognize `a < x OR (a = x AND b < y)`, which is also how `(a, b) < (x, y)` is bound."""
+        """Yield an index bound for `a < x OR (a = x AND b < y)`, which is also how the binder expands `(a, b) < (x,
+        y)`.
+        """
         if len(condition.args) != 2 or not isinstance(condition.args[1], And):
             return
         first = self.all(condition.args[:1])
@@ -247,7 +263,7 @@ class RestrictionFinder:
 
 
 def is_open(bound: Restriction) -> bool:
-    """Whether the bound only excludes NULL."""
+    """Whether the bound stands for IS NOT NULL, and so admits every other value."""
     return isinstance(bound.values[0], Const) and bound.values[0].value is OPEN_BOUND
 
 

@@ -1,4 +1,7 @@
-"""Binding of routine bodies, to run them and to validate them at CREATE: their statements and variable types."""
+"""Binds the bodies of functions and procedures: parses their statements, and resolves the types of their variables.
+
+This is used both to run a routine and to validate it at CREATE.
+"""
 
 from __future__ import annotations
 
@@ -70,8 +73,12 @@ class DeclaredType(NamedTuple):
 
 
 class BoundBody(NamedTuple):
-    """A bound routine body. Its slots begin with the parameters (in SQL functions, only the inputs). In PL/pgSQL, FOUND
-    follows, and in a trigger then NEW, OLD, the new and the old transition table, and `TRIGGER_VARIABLES`."""
+    """A parsed routine body, with the declared type of each variable.
+
+    Variables are numbered, starting with the parameters (in SQL functions, only the input parameters). In PL/pgSQL,
+    FOUND comes next. A trigger function then has NEW, OLD, the new and the old transition table, and
+    `TRIGGER_VARIABLES`.
+    """
 
     code: pl.Routine | list[pl.Sql]
     declared: list[DeclaredType]
@@ -123,7 +130,10 @@ def _field_type(bind_context: BindContext, rows: SqlType, name: str) -> Declared
 def bind_body(
     bind_context: BindContext, function: FunctionDesc, call: RoutineCall, trigger: TriggerDesc | None = None
 ) -> BoundBody:
-    """Bind a body for the types of one call. The result type of a trigger function is the row type of its table."""
+    """Parse a routine's body, and resolve the types of its variables for the argument and result types of one call.
+
+    For a trigger function, the call's result type is the row type of the trigger's table.
+    """
     declared = [
         DeclaredType(type_, argument.domain_id)
         for type_, argument in zip(call.types, function.arguments, strict=True)

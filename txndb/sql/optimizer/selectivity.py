@@ -91,13 +91,18 @@ class Estimator:
         self._indexed += [pair for pair in scan.expressions if pair not in self._indexed]
 
     def add_alias(self, column: Col, expr: Expr) -> None:
-        """Learn that a column has the values of an expression."""
+        """Record that `column` is computed by `expr`. If that is just another column, it inherits that column's
+        statistics.
+        """
         if (source := self.column(expr)) is not None and source.id in self._distribution_factories:
             self._distribution_factories.setdefault(column.id, self._distribution_factories[source.id])
             self.widths.setdefault(column.id, self.widths[source.id])
 
     def column(self, expr: Expr) -> Col | None:
-        """Return the column, which may be the hidden one of an index, that has the values of an expression."""
+        """Return the column that an expression amounts to, ignoring widening casts, or None.
+
+        For an expression that an index stores, such as `lower(name)`, that is the index's hidden column.
+        """
         stripped = strip_widening(expr)
         if isinstance(stripped, Col):
             return stripped
@@ -125,15 +130,17 @@ class Estimator:
         return sum(self.widths.get(column_id, WIDTH_DEFAULT) for column_id in column_ids)
 
     def groups(self, keys: Iterable[Expr], rows: float) -> float:
-        """Return the number of different keys among this many rows."""
+        """Estimate the number of groups that `rows` rows form when grouped by `keys`."""
         possible = prod(self.distinct(key, max(1.0, rows / 10)) for key in keys)
         return max(1.0, min(possible, rows))
 
     # --- conditions
 
     def of(self, conditions: Iterable[Expr], finder: RestrictionFinder | None = None) -> float:
-        """Return the selectivity of conditions. Operators are evaluated on sampled values only for a scan, which
-        passes its `finder`. Other conditions may be above a security barrier, and must not see those values.
+        """Estimate the fraction of rows that satisfy all conditions.
+
+        Only a scan passes its `finder`, and only then are operators evaluated on values from the column statistics.
+        Other conditions may be above a security barrier, and must not see those values.
         """
         parts = conjuncts(*conditions)
         restrictions = (finder or RestrictionFinder({i for part in parts for i in columns_of(part)})).all(

@@ -23,7 +23,9 @@ LIMIT_DEFAULT: Final = 50.0
 
 
 def as_order(context: PlanContext, items: Sequence[lo.SortItem], rows: ph.Physical) -> Order:
-    """Return the leading keys of a sort of `rows` that an index might provide."""
+    """Return the leading ORDER BY items that an index scan of `rows` might provide, as (column id,
+    descending) pairs.
+    """
     order = []
     for item in items:
         column = context.estimator.column(item.expr)
@@ -99,7 +101,7 @@ def plan_sort(context: PlanContext, choose: Chooser, node: lo.Sort, wanted: Want
 
 
 def _ordered_children(below: ph.Physical, key_count: int) -> Sequence[ph.Physical]:
-    """Return the children of an Append if each of them has all of the order that was asked for."""
+    """Return the child plans of an Append if each is already sorted by all `key_count` sort keys, and otherwise ()."""
     if isinstance(below, ph.ProjectRows):
         return _ordered_children(below.input, key_count)
     is_ordered = isinstance(below, ph.AppendRows) and all(
@@ -134,7 +136,7 @@ def _rows_read(limit: Datum, offset: Datum = None) -> float:
 
 
 def may_skip(targets: tuple[lo.LockTarget, ...]) -> bool:
-    """Whether locked rows are left out, so that a limit says nothing about how many rows have to be read."""
+    """Whether any target uses SKIP LOCKED, in which case a LIMIT does not bound the number of rows to read."""
     return not all(target.nowait for target in targets)
 
 

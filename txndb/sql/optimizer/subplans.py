@@ -72,8 +72,11 @@ def plan_apply(context: PlanContext, choose: Chooser, node: lo.Apply, wanted: Wa
 
 
 def _as_lookup_join(node: lo.Apply, below: ph.Physical, subplan: ph.Physical) -> ph.LookupJoin | None:
-    """Return a lookup join for a subquery that reads the first rows of an index range, which the outer row selects.
-    The ranges of many outer rows then share one request."""
+    """Return a lookup join for a correlated subquery with LIMIT over an index scan, or None if that does not apply.
+
+    An example is `LATERAL (SELECT … FROM b WHERE b.k = a.k ORDER BY b.t LIMIT 3)`. As a join, the scans for many outer
+    rows share one request.
+    """
     columns: list[Col | None] = list(node.subplan.columns)
     while isinstance(subplan, ph.ProjectRows):
         exprs = [column and subplan.exprs[subplan.layout[column.id]] for column in columns]

@@ -1,7 +1,8 @@
 """Index bounds for comparisons between different types among date, timestamp and timestamptz.
 
-A local time and an instant do not map to each other in order where a zone's offset changes. So these bounds use the
-least favorable offset nearby, and the comparison stays among the filters.
+Converting between local time and UTC does not preserve order where a zone's offset changes, as for daylight saving
+time. So a bound is converted with whichever nearby offset makes the range widest, and the comparison is still applied
+as a filter.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """The parameter values that a plan is optimized for. They affect only estimates: a plan is correct for any values.
 
-Every estimate that reads a parameter is recorded as a `Probe`. Executions whose probes agree share a plan.
+Every estimate that reads a parameter is recorded as a `Probe`, so that it can be recomputed for other values.
+Executions for which all probes give results of the same order of magnitude share a plan.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ class Probe(msgspec.Struct, frozen=True):
 
 
 class Values:
-    """The parameters of one planning, which are None for a generic plan."""
+    """The parameter values for one run of the planner (None for a generic plan), and the estimates made from them."""
 
     def __init__(self, params: Sequence[Datum] | None, env: EvalContext) -> None:
         self.params = params

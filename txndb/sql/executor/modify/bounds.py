@@ -24,7 +24,11 @@ SHARED_BYTES_MIN: Final = 1024
 
 
 class _BoundedRows:
-    """A growing list of rows. Estimates are cheap but may be far too high, so only a measurement refuses rows."""
+    """A list of rows with a memory limit.
+
+    It tracks a cheap estimate of the size, which may be far too high, and measures the rows exactly before it refuses
+    any.
+    """
 
     def __init__(self, x: ExecContext) -> None:
         self.rows: Rows = []
@@ -77,7 +81,9 @@ class BoundedInput(Operator):
 
 
 def bounded(operator: Operator) -> Operator:
-    """Return an operator with the bound, unless it makes all of its rows at once."""
+    """Wrap a DML statement's input in `BoundedInput` to limit its memory, unless it produces all its rows at once
+    anyway.
+    """
     return BoundedInput(operator) if operator.streams else operator
 
 

@@ -105,7 +105,9 @@ class ModifyTable:
         return ModifyState(self._dml, x, x.view)
 
     async def _insert_routed(self, router: TupleRouter, rows: Rows, x: ExecContext) -> Rows:
-        """Give each partition all of its rows at once. RETURNING gets them in their original order."""
+        """Insert rows into a partitioned table, as one batch per partition. Return them in their original order, for
+        RETURNING.
+        """
         groups, unrouted = await router.route_batch(rows, x)
         results = list(rows)
         for child, numbers in groups.items():
@@ -123,7 +125,10 @@ class ModifyTable:
         return results
 
     async def _modify_matches(self, rows: Rows, x: ExecContext) -> Rows:
-        """Modify the rows of a join or a hierarchy, table by table. Only the first match of each row counts."""
+        """Update or delete rows that come from a join, or from several partitions or child tables, one table at a time.
+
+        If a join matches a target row more than once, only the first match counts.
+        """
         dml = self._dml
         groups: dict[ResultRelation, dict[bytes, tuple[Row, Row]]] = {}
         async for piece in in_turns(len(rows)):
@@ -140,7 +145,10 @@ class ModifyTable:
         return results
 
     async def _modify(self, relation: ResultRelation, read: Rows, old: Rows, x: ExecContext) -> Rows:
-        """Update or delete the stored rows `old`, which came from the input rows `read`; return their last versions."""
+        """Update or delete the stored rows `old`, which came from the input rows `read`.
+
+        Return the rows for RETURNING: the new versions for an UPDATE, and the old ones for a DELETE.
+        """
         dml = self._dml
         (action,) = dml.actions
         if action.event == "DELETE":

@@ -31,8 +31,11 @@ from txndb.txn.api import Lock
 
 
 class ResultRelation:
-    """The compiled form of a table or view that is written. Its stored rows have the layout that the statement's
-    expressions use, so the conversions here do nothing; `routing.ChildRelation` overrides them."""
+    """A table or view that a statement writes to, with its compiled constraints and its row writer.
+
+    The methods that convert rows between this table's column layout and that of the table named in the statement do
+    nothing here, because the two are the same. `routing.ChildRelation` overrides them for partitions and child tables.
+    """
 
     def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
         self.table = plan.table
@@ -91,8 +94,11 @@ class ResultRelation:
         return row
 
     async def complete_batch(self, rows: Rows, x: ExecContext) -> tuple[Rows, SqlError | None]:
-        """Compute generated columns, and return the rows before the first that violates a constraint, with its error.
-        The caller checks the unique keys of those rows before it raises, because their errors come first."""
+        """Compute the generated columns of a batch, and check its constraints.
+
+        Return the rows before the first violation, and that violation's error or None. The caller checks the unique
+        keys of the returned rows before it raises the error, because an earlier row's error takes precedence.
+        """
         if self.constraints.generate is not None:
             rows = await x.map(self.constraints.generate, rows)
         bad = None if self.constraints.surely_hold(rows) else await self.constraints.first_violation(rows, x)
@@ -111,7 +117,7 @@ class ResultRelation:
         return rows
 
     async def update(self, old: Rows, new: Rows, x: ExecContext, in_place: bool) -> Rows:
-        """Update a batch, and return the rows as they were written. `in_place`: no index entry changes."""
+        """Update a batch, and return the rows as they were written. `in_place` promises that no index entry changes."""
         new, error = await self.complete_batch(new, x)
         if error is not None:
             if not in_place:
@@ -123,7 +129,11 @@ class ResultRelation:
         return new
 
     async def lock_new_keys(self, rows: Rows, x: ExecContext, conflict: OnConflict | None) -> None:
-        """Lock the unique keys that new rows will probably have in one request, so that no row waits for its own."""
+        """Lock in advance the unique keys that new rows will probably have.
+
+        The keys are requested together, which saves a round trip for each row when the rows are then inserted one at a
+        time.
+        """
         if len(rows) > 1 and self._unique:
             async for piece in in_turns(len(rows)):
                 await self._lock_unique_keys(
@@ -213,7 +223,7 @@ class ResultRelation:
 
 
 def _keys(row: Row, indexes: Sequence[IndexCodec]) -> list[tuple[IndexCodec, bytes]]:
-    """Return the keys of a row in those of the unique indexes where it can conflict."""
+    """Return (index, key) for each of these unique indexes in which the row could conflict with another row."""
     return [(index, index.unique_key(row)) for index in indexes if index.primary or index.is_alone(row)]
 
 
@@ -230,7 +240,10 @@ class OnConflict:
             self._applies = row_condition(Codegen(clause.layout, params), (clause.condition,))
 
     def resolve(self, existing: Row, proposed: Row, is_own: bool, x: ExecContext) -> Row | None:
-        """Return the row that replaces `existing`, or None to leave it. `is_own`: this statement wrote `existing`."""
+        """Return the row that replaces `existing`, or None to leave it unchanged.
+
+        `is_own` says that this statement already wrote `existing`, which makes DO UPDATE raise 21000.
+        """
         if self._assign is None:
             return None
         if is_own:

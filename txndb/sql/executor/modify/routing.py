@@ -56,7 +56,7 @@ class ChildRelation(ResultRelation):
 
 
 class TupleRouter:
-    """The children of one plan's target. Each is compiled when a row first needs it."""
+    """Finds the partition or child table that stores each row of a DML statement. Each is compiled at first use."""
 
     def __init__(self, builder: Builder, plan: ModifyPlan, row_at_a_time: bool) -> None:
         assert plan.inheritance is not None
@@ -110,7 +110,10 @@ class TupleRouter:
     async def route_batch(
         self, rows: Rows, x: ExecContext
     ) -> tuple[dict[ResultRelation, list[int]], SqlError | None]:
-        """Return the numbers of each partition's rows, up to the first row that has no partition, and its error."""
+        """Group new rows by partition, as lists of indexes into `rows`.
+
+        Stop at the first row that fits no partition. Return the groups so far, and that row's error or None.
+        """
         groups: dict[ResultRelation, list[int]] = {}
         async for piece in in_turns(len(rows)):
             for at in piece:

@@ -33,7 +33,7 @@ ROW_WORK: Final = 32
 
 
 class _RelationState:
-    """The triggers of one result relation in one execution, and the rows that were written to it."""
+    """The triggers of one target table or partition during one execution, and the rows that were written to it."""
 
     def __init__(
         self, relation: ResultRelation, triggers: dict[str, Triggers], snapshot: StatementSnapshot
@@ -44,7 +44,7 @@ class _RelationState:
         self.changes = {event: RowChanges(relation.table, [], []) for event in triggers}
 
     def is_own(self, row: Row) -> bool:
-        """Return whether this statement has written the row with this row's key."""
+        """Return whether this statement has already written a row with the same primary key as `row`."""
         return not self.relation.is_view and self._snapshot.is_own(self.relation.codec.key_of(row))
 
     async def insert(self, row: Row, x: ExecContext) -> None:
@@ -85,7 +85,7 @@ class _RelationState:
 
 
 class ModifyState:
-    """One row-at-a-time execution. Creating it fires the BEFORE STATEMENT triggers."""
+    """The state of a DML statement that runs one row at a time. Creating it fires the BEFORE STATEMENT triggers."""
 
     def __init__(self, dml: CompiledDml, x: ExecContext, snapshot: StatementSnapshot) -> None:
         self._dml = dml
@@ -114,7 +114,7 @@ class ModifyState:
         return self._states[relation]
 
     async def insert_rows(self, rows: Rows) -> None:
-        """Process a batch of the source of an INSERT or COPY."""
+        """Insert a batch of the input rows of an INSERT or COPY, one row at a time."""
         x = self._x
         router = self._dml.router
         if router is None:
@@ -188,7 +188,11 @@ class ModifyState:
                 await self._update(state, existing, (*read, True), resolved)
 
     async def _update(self, state: _RelationState, old: Row, read: Row, values: Row) -> None:
-        """Update the stored row `old`. `read` is the input row that it came from, and `values` the new root row."""
+        """Update the stored row `old`, firing its triggers and moving it to another partition if necessary.
+
+        `read` is the input row that `old` came from. `values` is the new row, in the column layout of the table that
+        the statement names.
+        """
         x = self._x
         dml = self._dml
         relation = state.relation
@@ -232,7 +236,11 @@ class ModifyState:
                 self._root_updates.new.append(new[: self._dml.width])
 
     def _finish_row(self, event: str, old: Row | None, new: Row | None) -> None:
-        """Apply check options, transition tables and RETURNING to a written row, which has the root layout."""
+        """Finish a written row: enforce WITH CHECK OPTION, add it to transition tables, count it and evaluate
+        RETURNING.
+
+        `old` and `new` have the column layout of the table that the statement names.
+        """
         x = self._x
         dml = self._dml
         for name, holds in dml.check_options:

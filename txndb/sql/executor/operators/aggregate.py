@@ -44,7 +44,10 @@ async def _parts(hold: MemoryAccount, refs: list[Ref]) -> AsyncIterator[Rows]:
 def _finished(
     keys: Iterable[Iterable[Datum]], states: list[list[Any]], finals: Sequence[Callable[[Any], Datum]]
 ) -> Rows:
-    """Return the rows of groups, given the columns of their keys."""
+    """Build the output row of each group: its key values, then the final value of each aggregate.
+
+    `keys` has one sequence of values for each GROUP BY column.
+    """
     columns = zip(finals, zip(*states, strict=True), strict=True)
     values = [column if final is identity else map(final, column) for final, column in columns]
     return list(zip(*keys, *values, strict=True)) or [()] * len(states)
@@ -110,7 +113,7 @@ class HashAggregate(Operator):
             size = (len(groups) - before) * (GROUP_BYTES + STATE_BYTES * len(self.finals))
             if self.keeps_values:
                 size += rows_bytes(batch)
-            elif len(groups) > before:  # A new group keeps its key, and min and max keep a value.
+            elif len(groups) > before:  # A new group stores its key and any min or max value.
                 size += rows_bytes(batch) * (len(groups) - before) // len(batch)
             if hold.add(size) and aside is None and not self.ordered:
                 aside = Partitions(hold, level)
@@ -155,8 +158,11 @@ class HashAggregate(Operator):
 
 
 class FinalAggregate(Operator):
-    """Combines the partial aggregates that leaseholders compute for each page. If pushdown is not possible, `whole`
-    does the aggregation."""
+    """Combines the partial aggregates that leaseholders compute for each page of a scan.
+
+    If pushdown is not possible, or the groups exceed the memory budget, it runs `whole` instead, which aggregates all
+    rows on the gateway.
+    """
 
     whole: Operator
     bounds: BoundsCode

@@ -1,4 +1,4 @@
-"""Subqueries. They run once for each outer row, once in all, or once as a hashed subplan."""
+"""Evaluates subqueries. One runs for each outer row, or just once if it is uncorrelated or its result can be hashed."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ from txndb.sqlstate import SqlState
 
 RUNS_WITHOUT_INDEX: Final = 1
 RUNS_BY_INDEX: Final = 1000
-"""Beyond this many outer rows a subquery is read whole and hashed, because each run through an index is a request."""
+"""The most outer rows for which a correlated subquery that uses an index is run row by row.
+
+Each such run costs a request, so for more outer rows the subquery is read once in full, into a hash table.
+"""
 _EMPTY_SET: Final = MemberSet([])
 
 
@@ -36,7 +39,10 @@ class HashedSubPlan:
         """Up to this many outer rows, the subquery runs once for each."""
 
     async def read(self, x: ExecContext, hold: MemoryAccount, table: dict[Any, Datum]) -> bool:
-        """Fill `table` with the result for each key, unless that was done before. Return False if it does not fit."""
+        """Run the subquery once, and fill `table` with the EXISTS or IN result for each correlation key.
+
+        Do nothing if `table` is already filled. Return False if the results exceed the memory budget.
+        """
         if self in table:
             return True
         table.clear()
@@ -67,8 +73,11 @@ class HashedSubPlan:
 
 
 class Apply(Operator):
-    """Runs a subplan once for each distinct set of outer values, or with `reruns` once for each row. With `forms`,
-    equal values that are written differently, such as 1.0 and 1.00, count as distinct."""
+    """Evaluates a subquery for each input row, and appends the result to the row.
+
+    Results are cached by the values of the outer columns that the subquery reads, unless `reruns` is set. With `forms`,
+    equal values that are written differently, such as 1.0 and 1.00, are cached separately.
+    """
 
     input: Operator
     subplan: Operator
@@ -83,7 +92,10 @@ class Apply(Operator):
     """For an init plan: the slot of the parameter that is set before the input runs."""
     keyed: HashedSubPlan | None = None
     may_fail: bool = False
-    """See `logical.Apply`."""
+    """Whether a data error in the subquery is stored as its result, to be raised only if the result is used.
+
+    See `logical.Apply`.
+    """
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         memo: dict[Any, Any] = {}
@@ -153,7 +165,7 @@ class Apply(Operator):
             yield out
 
     async def run_once(self, x: ExecContext, key: Row) -> Datum:
-        """The subplan's value for these outer values."""
+        """Run the subquery with `key` as the values of its outer columns, and return its result."""
         inner = x.with_outer(self.slots, key) if key else x
         if self.kind == ApplyKind.EXISTS:
             async for rows in self.subplan.batches(inner):

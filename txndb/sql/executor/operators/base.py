@@ -135,7 +135,7 @@ class Project(Operator):
 
 
 class WideProject(Operator):
-    """A projection whose values may be of any size, so one input batch may become many."""
+    """A projection that may compute very large values. It splits an input batch so that output batches stay small."""
 
     input: Operator
     make: BoundedBatch
@@ -155,7 +155,10 @@ class Limit(Operator):
     input: Operator
     bounds: Callable[[Row, Sequence[Datum], EvalContext], Row]
     is_pushed: bool = False
-    """Whether the input ends by itself after these rows. Letting it end is cheaper than abandoning it."""
+    """Whether the limit was pushed into the input scan, which then stops by itself.
+
+    The scan is read to its end, which is cheaper than abandoning it.
+    """
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         limit, skip = await x.call(self.bounds, ())

@@ -1,11 +1,11 @@
-"""The ordered scan of a hash-sharded index, which merges the spans of its buckets.
+"""The ordered scan of a hash-sharded index, which merges the spans of its buckets. Keys compare without their bucket.
 
-Each round tops up the spans that have few entries left, with one request for each range. It then emits all entries up
-to the *horizon*: the lowest of the last keys that were read from spans with more to come. Nothing unread sorts before
-that. Keys are compared without their bucket.
+Each round reads more entries for the spans that have few buffered, with one request for each range. It then emits all
+entries up to the *horizon*: the lowest last-read key among the spans that have more to read. No unread entry can sort
+before that key.
 
-A transaction locks what it reads of each span. That reaches the horizon at least, so no row can appear among those that
-were emitted (rule K2).
+A transaction locks the part of each span that it reads. That part extends at least to the horizon, so no new row can
+appear among the emitted ones (rule K2).
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ from txndb.sql.executor.sizes import BATCH_BYTES
 from txndb.txn.api import KeyValue, ScanOptions, Span
 
 SPANS_AT_ONCE: Final = 64
-"""The spans of a list of values are merged in groups of about this size."""
+"""For a condition such as `a IN (…)`, the spans of the listed values are merged in groups of about this many."""
 FIRST_ENTRIES_MAX: Final = 32
 """The most entries that the first round asks of a span, before their width is known."""
 SPARE_ENTRIES: Final = 3
-"""A span is asked for twice its share of the wanted entries and this many more, so that one round mostly suffices."""
+"""The extra entries to request from each span, on top of twice its share of the LIMIT, so that one round mostly
+suffices.
+"""
 ROUND_BYTES: Final = 4 * BATCH_BYTES
 GROWTH: Final = 4
 
@@ -42,15 +44,20 @@ class _Cursor:
 
 
 class BucketMerge:
-    """One merge. Each span must lie in one bucket of the index whose prefix has `prefix_bytes`."""
+    """Merges spans from the buckets of a hash-sharded index into index order.
+
+    Each span must lie within one bucket. `prefix_bytes` is the length of the index's key prefix, which the bucket
+    number follows.
+    """
 
     def __init__(self, spans: list[Span], prefix_bytes: int, options: ScanOptions) -> None:
         self._cursors = [_Cursor(span, prefix_bytes) for span in spans]
         self._options = options
 
     async def values(self, x: ExecContext, expected: int) -> AsyncIterator[list[bytes]]:
-        """Yield the entries' values in index order. The consumer probably stops after `expected` of them, unless that
-        is 0."""
+        """Yield the entries' values in index order. `expected` is how many the consumer will probably read, or 0 if
+        unknown.
+        """
         count = len(self._cursors)
         size = min(expected, 2 * expected // count + SPARE_ENTRIES) or FIRST_ENTRIES_MAX
         size = min(size, FIRST_ENTRIES_MAX)
@@ -62,7 +69,11 @@ class BucketMerge:
             size = max(1, min(size * GROWTH, PAUSE_ROWS // count, ROUND_BYTES // (widest * count)))
 
     async def _top_up(self, x: ExecContext, size: int) -> int:
-        """Read up to `size` more entries of each span that has fewer. Return the greatest average size in a span."""
+        """Read up to `size` more entries for each span that has fewer than `size` buffered.
+
+        Return the bytes of an average entry in the span with the widest entries, which the caller uses to size the next
+        round.
+        """
         asked = [(one, one.rest) for one in self._cursors if one.rest and len(one.entries) < size]
         found: list[list[KeyValue]] = [[] for _ in asked]
         await x.yield_to_loop(REQUEST_ROWS + 8 * len(asked))

@@ -1,6 +1,7 @@
-"""Runs the parts of a query that read columnar copies, or else runs the query on rows (rules V4 and V5).
+"""Runs the subplans of a query that read columnar copies, falling back to the row executor (rules V4 and V5).
 
-All parts run before the first row is made. So whatever goes wrong with them, the statement can still run on rows.
+All such subplans, called parts, finish before the query emits its first row. So if one fails for any reason, the whole
+statement can still run on the row executor.
 """
 
 from __future__ import annotations
@@ -45,7 +46,9 @@ class TranslatedPart(NamedTuple):
 
 
 class ArrowRows(Sequence[tuple[Datum, ...]]):
-    """An Arrow table with these columns, whose rows are made when they are read. Numerics are text in it."""
+    """An Arrow table presented as a sequence of row tuples, which are built on access. It holds NUMERIC
+    values as text.
+    """
 
     def __init__(self, table: Any, columns: list[Col]) -> None:
         self.table = table
@@ -100,17 +103,25 @@ class ColumnarScan(Operator):
 
 
 class ColumnarChoice(Operator):
-    """Runs `columnar` if all of its parts succeed, and otherwise `on_rows`."""
+    """Runs the plan `columnar` if all of its subplans on columnar copies succeed, and otherwise the row
+    plan `on_rows`.
+    """
 
     parts: list[Part]
     columnar: Operator
     on_rows: Operator
     row_cost_us: float
     output: list[int]
-    """The ids of the query's output columns if `columnar` only picks them from a part, and otherwise empty."""
+    """The ids of the output columns if the query merely selects columns of a columnar subplan, and otherwise empty.
+
+    In the first case the subplan's Arrow table can be passed on without converting it to rows.
+    """
 
     async def translate(self, x: ExecContext, *, counts: bool = True) -> list[TranslatedPart]:
-        """Bring the copies up to the statement's snapshot, and make the queries. Raises `ColumnarError`."""
+        """Bring the columnar copies up to the statement's snapshot, and translate each columnar subplan to DuckDB SQL.
+
+        Raise `ColumnarError` if the copies cannot be used.
+        """
         info = session_of(x.env).info
         made = []
         errors = []

@@ -21,8 +21,11 @@ class Combination(Struct, eq=False):
 
 
 class CombinedScan(Operator):
-    """Fetches the rows of a combination in key order, and applies all conditions to them. So an intersection may leave
-    out a member that exceeds the memory budget."""
+    """Fetches rows by the primary keys that a union or intersection of index scans finds, in key order.
+
+    All conditions are checked again on the fetched rows. So an intersection can safely skip an index whose keys exceed
+    the memory budget.
+    """
 
     combination: Combination
     table: Fetcher
@@ -46,7 +49,9 @@ class CombinedScan(Operator):
 async def _keys(
     x: ExecContext, hold: MemoryAccount, source: SpanScan | Combination, among: set[bytes] | None
 ) -> set[bytes] | None:
-    """Return the keys that `source` finds, only those of `among` if it is given. Returns None if they are too many."""
+    """Return the primary keys that `source` finds, restricted to `among` if given, or None if they exceed
+    the budget.
+    """
     found: set[bytes] = set()
     if isinstance(source, SpanScan):
         async for entries in source.batches(x):

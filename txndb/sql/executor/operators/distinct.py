@@ -1,4 +1,4 @@
-"""DISTINCT: the first row of each key, in the order of the input, also where the keys do not fit into memory."""
+"""DISTINCT: keeps the first row of each key, in input order, and spills to disk if the keys do not fit in memory."""
 
 from __future__ import annotations
 

@@ -20,8 +20,11 @@ FETCHED_ROWS: Final = 256
 
 
 class InvertedScan(Operator):
-    """Finds rows through the rarest term of each alternative of the condition, and filters them. In a transaction,
-    the lock on that term's entries blocks the writers of any other row that would pass.
+    """Reads rows through an inverted index, and rechecks the condition on each.
+
+    The condition is an OR of alternatives, each a set of terms that a row must all have. Only the entries of the rarest
+    term of each alternative are scanned. In a transaction, locking those entries suffices to block a concurrent write
+    of any row that would match.
     """
 
     table: TableCodec
@@ -30,7 +33,7 @@ class InvertedScan(Operator):
     value: Values
     fetcher: Fetcher
     whole: Operator
-    """The scan of the table, for a condition without terms."""
+    """A full table scan, used if the index cannot narrow the search, as for `tags @> '{}'`."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         (value,) = self.value((), x.params, x.env)
@@ -74,7 +77,11 @@ class InvertedScan(Operator):
 
 
 async def _rarest(x: ExecContext, starts: list[bytes]) -> bytes:
-    """Choose the rarest term by a sample of entries: the one with the fewest, or whose sample reaches farthest."""
+    """Return the key prefix, out of `starts`, of the term that probably has the fewest index entries.
+
+    It samples the first entries of a few terms. The shortest sample wins, and in a tie the one that reaches the highest
+    primary key, because that term is the sparsest.
+    """
     if len(starts) == 1:
         return starts[0]
     tried: list[tuple[int, bytes, bytes]] = []

@@ -121,7 +121,11 @@ class HashJoin(Join):
     async def _part(
         self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], count: int
     ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-        """Yield the output of one partition, each row with its left row's number. Unmatched right rows come last."""
+        """Join one pair of spilled partitions. Yield the output rows with their left rows' input positions, as merge
+        keys.
+
+        Unmatched right rows get higher positions, so they come last.
+        """
         table = HashTable()
         marks = self.pairing.new_marks()
         blocks = []
@@ -155,7 +159,9 @@ class HashTable:
 
     def __init__(self) -> None:
         self.rows: dict[Any, Any] = {}
-        """A key's only row is in a tuple, which is cheaper to make. Several rows are in a list."""
+        """The right rows of each key: a one-item tuple if there is only one, which is cheaper to create, or else a
+        list.
+        """
         self.is_unique = True
 
     def add(self, rows: Rows, keys: list[Any]) -> None:
@@ -183,7 +189,10 @@ class HashTable:
 
 
 class BatchedJoin(HashJoin, kw_only=True):
-    """A hash join that runs its right input for each batch of left rows, with their keys in a parameter."""
+    """A hash join that reruns its right input for each batch of left rows.
+
+    The batch's join keys are passed as an array parameter, so that the right input can read only the matching rows.
+    """
 
     slot: int
     values: Batch

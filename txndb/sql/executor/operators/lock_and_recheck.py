@@ -11,7 +11,10 @@ from txndb.sql.executor.read_committed import KeysOf, read_committed_view
 
 
 class LockAndRecheck(Operator):
-    """Locks and rechecks its input at READ COMMITTED. At other levels the reads take the locks, and it does nothing."""
+    """Locks the input's rows at READ COMMITTED, and checks that they have not changed since the statement's snapshot.
+
+    At other isolation levels the scans take the locks themselves, and this operator just passes the rows on.
+    """
 
     input: Operator
     keys_of: KeysOf | None

@@ -31,13 +31,13 @@ from txndb.sql.types import EvalContext
 from txndb.txn.api import Claim, Lock
 
 AT_ONCE: Final = 64
-"""At most this many rows are claimed in one request."""
+"""The most rows that one request tries to lock."""
 RESTARTS_MAX: Final = 20
 """After this many restarts, SKIP LOCKED skips all changed rows."""
 
 
 class LockedTable:
-    """A table whose rows are locked, and the slots of their keys in an input row."""
+    """A table that SKIP LOCKED or NOWAIT applies to, with the positions of its primary key in the input rows."""
 
     def __init__(self, target: LockTarget, slots: Sequence[int]) -> None:
         self.table = target.table
@@ -46,7 +46,11 @@ class LockedTable:
         self.slots = slots
 
     async def claim(self, catalog: Catalog, txn: LockingTxn, rows: Rows, since: Any) -> list[Claim]:
-        """Lock the rows that are free. With NOWAIT, a row that is locked by another transaction is an error."""
+        """Try to lock each row without waiting, and return the outcome for each.
+
+        A row is either locked (`OWN`), locked but changed after the timestamp `since` (`CHANGED`), or held by another
+        transaction (`TAKEN`). With NOWAIT, the last case raises an error.
+        """
         keys = self._keys(catalog, rows)
         claims = await txn.claim(keys, self.lock, since)
         if self.lock is Lock.UPDATE:
@@ -82,7 +86,7 @@ class LockRows(Operator):
     wanted: Callable[[Row, Sequence[Datum], EvalContext], Row] | None
 
     def _to_claim(self, x: ExecContext) -> list[LockedTable]:
-        """The tables whose scans do not lock their rows themselves."""
+        """Return the tables whose rows this operator must lock, because their scans read without locks."""
         is_read_committed = read_committed_view(x.view) is not None
         return [target for target in self.targets if is_read_committed or not target.nowait]
 

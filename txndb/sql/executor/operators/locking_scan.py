@@ -1,14 +1,17 @@
-"""How the scan of a table that a locking clause names reads and locks its rows.
+"""Implements row-locking clauses such as FOR UPDATE for the scan of one table.
 
-| clause | locks the row | locks its existence keys (`lockitems.existence_key_of`) |
+A row's existence key (`lockitems.existence_key_of`) is a separate key whose lock protects only the row's existence.
+Foreign key checks lock it shared.
+
+| clause | lock on the row | lock on its existence keys |
 |---|---|---|
-| FOR KEY SHARE | shared at SERIALIZABLE, as any read does | the primary key's shared, at READ COMMITTED |
+| FOR KEY SHARE | shared at SERIALIZABLE, as for any read | shared, for the primary key, at READ COMMITTED |
 | FOR SHARE | shared | |
-| FOR NO KEY UPDATE, and UPDATE | exclusively | |
-| FOR UPDATE, DELETE, and an UPDATE that changes a key | exclusively | exclusively |
+| FOR NO KEY UPDATE, and UPDATE | exclusive | |
+| FOR UPDATE, DELETE, and an UPDATE that changes a key | exclusive | exclusive |
 
-The transaction knows the existence key of a row's primary key. This module adds those of other keys that foreign keys
-refer to.
+The transaction layer locks the existence key of the primary key by itself. This module adds the existence keys of other
+unique keys that foreign keys refer to.
 """
 
 from __future__ import annotations
@@ -75,7 +78,7 @@ def referenced_existence_keys(catalog: Catalog, table: TableDesc) -> ExistenceKe
 
 
 class ScanLocking:
-    """Chooses the view that one scan reads from."""
+    """Applies a locking clause and its wait policy (NOWAIT, SKIP LOCKED) to one scan, by choosing its `ReadView`."""
 
     def __init__(self, catalog: Catalog, scan: IndexScan) -> None:
         self.table = scan.table
@@ -102,7 +105,7 @@ class ScanLocking:
 
 
 class LockingScan(Operator):
-    """A scan that reads from the view of its `ScanLocking`."""
+    """Runs a scan under its locking clause, by giving it the `ReadView` that `ScanLocking` chooses."""
 
     input: Operator
     locking: ScanLocking
@@ -112,8 +115,11 @@ class LockingScan(Operator):
 
 
 class _LockingView:
-    """A `ReadView` that applies NOWAIT to another one, and locks the referenced existence keys of the rows that it
-    locks."""
+    """A `ReadView` wrapper for scans with a locking clause.
+
+    With NOWAIT, it raises an error instead of waiting for a lock. For FOR UPDATE, it also locks each row's existence
+    keys in the unique indexes that foreign keys refer to, so that it conflicts with foreign key checks.
+    """
 
     def __init__(self, locking: ScanLocking, below: ReadView, txn: LockingTxn) -> None:
         self._locking = locking

@@ -1,7 +1,7 @@
-"""The lookup join, which reads the inner rows for many left rows at once through an index.
+"""The lookup join, which finds the inner rows for many left rows at once through an index.
 
-Each distinct key or span of a slice of left rows is read once. A left row for which that is not enough, because its
-span was cut short or memory ran out, is then joined by a scan of its own.
+For each group of left rows, every distinct key or span is read once. If a span's result was truncated, by the request's
+limit or for lack of memory, the left rows that need more of it are then joined one by one, each with its own scan.
 """
 
 from __future__ import annotations
@@ -153,7 +153,7 @@ class LookupJoin(Operator):
         return listed
 
     async def _read(self, x: ExecContext, spans: list[Span], limit: int) -> tuple[list[Rows], set[int]]:
-        """Return the rows of each span, and the numbers of the spans that may have more."""
+        """Read the spans, and return the rows of each, and the indexes of the spans whose results may be incomplete."""
         fetched: list[Rows] = [[] for _ in spans]
         cut: set[int] = set()
         size = 0
@@ -182,7 +182,10 @@ class LookupJoin(Operator):
     async def _rows(
         self, x: ExecContext, found: AsyncIterator[tuple[list[Any], Rows]]
     ) -> AsyncIterator[tuple[list[Any], Rows]]:
-        """Replace tagged entries by their rows, unless the index covers the scan."""
+        """Replace index entries by their table rows, unless the index covers the scan.
+
+        Each entry comes with a tag, the key or span that it was read for, which stays with its row.
+        """
         table = self.inner.table
         async for tags, entries in found:
             if table is None:

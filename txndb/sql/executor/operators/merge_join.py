@@ -14,7 +14,11 @@ from txndb.sql.executor.operators.join import Join
 
 
 class MergeJoin(Join):
-    """Holds one batch of right rows, and the rows of one key, which may spill. A key with a NULL is None."""
+    """Joins two inputs that are sorted by their join keys.
+
+    It holds only the current right batch and the right rows of the current key, which may spill to disk. A key with a
+    NULL part is represented as None, and matches nothing.
+    """
 
     left_key: Batch
     right_key: Batch
@@ -65,7 +69,7 @@ class _Cursor:
         self.has_ended = False
 
     def within_batch(self, key: Any) -> Sequence[Row] | None:
-        """Return the rows of a key, or None if later batches may have some."""
+        """Return the right rows with this key from the current batch, or None if later batches may also have some."""
         keys = self._keys
         if self.has_ended:
             return ()

@@ -1,4 +1,7 @@
-"""Scans for ORDER BY distance LIMIT k. They leave out rows that are too far, and a sort orders the rest."""
+"""Scans for nearest-neighbor queries, such as `ORDER BY embedding <-> $1 LIMIT k`.
+
+They only discard rows that are too far away to be in the result. A sort above them orders the remaining rows.
+"""
 
 from __future__ import annotations
 
@@ -21,17 +24,20 @@ from txndb.sql.types.embeddings import distance, load
 from txndb.txn.api import ScanOptions
 
 NEAREST_MAX: Final = 10_000
-"""With a greater limit, all rows go to the sort."""
+"""The largest LIMIT for which a nearest-neighbor scan is used. Above it, all rows are read and sorted."""
 CANDIDATES_MAX: Final = 20_000
 EF_SEARCH_OF_ALL: Final = 400
-"""At this value of `hnsw.ef_search` a search reads all lists. At a lower one it reads its share of them."""
+"""The value of `hnsw.ef_search` at which a search reads all lists (clusters of vectors) of the index.
+
+A lower value reads a proportional share of them.
+"""
 _ROUNDING: Final = 1e-6
 """Distances that differ by less than this fraction may be equal but for rounding."""
 _entries: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
 
 
 def _wanted(x: ExecContext, values: Values) -> tuple[bytes, int] | None:
-    """Return the vector to search for and the number of rows, or None if the search can leave nothing out."""
+    """Return the query vector and LIMIT + OFFSET, or None if a value is NULL or the row count is out of range."""
     query, *bounds = values((), x.params, x.env)
     if query is None or None in bounds or not 0 < sum(bounds) <= NEAREST_MAX:
         return None
@@ -60,11 +66,16 @@ class NearestScan(Operator):
 
 
 class VectorIndexScan(Operator):
-    """The approximate search: it ranks the entries of the nearest lists by their codes, and fetches rows in that order.
+    """The approximate nearest-neighbor search through a vector index.
 
-    It stops when the next code is farther than the k-th row, by more than the largest quantization error seen so far,
-    including the query vector's. If the candidates run out first, because of the filter, coarse codes or many ties,
-    the exact search answers."""
+    The index groups vectors into lists (clusters), and stores each as a quantized code. The search reads the lists
+    nearest to the query, ranks their entries by the distance estimated from the codes, and fetches the rows in that
+    order.
+
+    It stops when the next estimate exceeds the k-th row's distance by more than the largest quantization error seen so
+    far, including the query vector's. If the candidates run out first, because of the filter, coarse codes or many
+    ties, it falls back to the exact search.
+    """
 
     values: Values
     index: VectorCodec
@@ -89,7 +100,7 @@ class VectorIndexScan(Operator):
         return self.index.index.classes[0].operators[0]
 
     def _probes(self, x: ExecContext) -> int:
-        """Return the number of lists to read."""
+        """Return how many lists (clusters of vectors) to search, according to `ivfflat.probes` or `hnsw.ef_search`."""
         lists = self.index.lists
         is_hnsw = self.index.index.method == "hnsw"
         asked = lists * x.env.hnsw_ef_search / EF_SEARCH_OF_ALL if is_hnsw else x.env.ivfflat_probes

@@ -24,7 +24,11 @@ Marks = set[int]
 
 
 class Pairing(Struct, eq=False):
-    """Makes the output of a join. `condition` binds the parameters, and returns a test of a joined row."""
+    """Builds a join's output rows from left rows and their candidate right rows, according to the kind of join.
+
+    `condition` takes the statement's parameters, and returns a function that tests the join condition on a combined
+    row.
+    """
 
     kind: JoinKind
     left_width: int
@@ -51,7 +55,10 @@ class Pairing(Struct, eq=False):
     async def join(
         self, x: ExecContext, lefts: Rows, candidates: Candidates, marks: Marks | None = None
     ) -> AsyncIterator[Rows]:
-        """Yield the output for left rows, in their order. No step looks at many more than PAUSE_ROWS pairs."""
+        """Join each left row with its candidates, and yield the output in the order of the left rows.
+
+        The work is split so that the event loop can run after about every PAUSE_ROWS pairs.
+        """
         is_linear = self.condition is None and self.kind.is_semi_or_anti
         pairs = 0 if is_linear else sum(map(len, candidates))
         if pairs <= 2 * PAUSE_ROWS:

@@ -11,7 +11,11 @@ from txndb.sql.executor.operators.base import Operator, Rows
 
 
 class Recursive(Operator):
-    """Removes duplicates by `key`, unless that is None. Rows are made on demand, so a LIMIT ends endless recursion."""
+    """Evaluates a recursive CTE: it runs `base` once, then `step` until that yields no new rows.
+
+    `key` removes duplicates for UNION, and is None for UNION ALL. Iterations run on demand, so a LIMIT ends an endless
+    recursion.
+    """
 
     base: Operator
     step: Operator

@@ -58,7 +58,7 @@ class Fetcher:
         self.keys_at_once = GET_KEYS_FIRST
 
     def slices(self, items: list[T]) -> Iterator[list[T]]:
-        """Cut keys, or rows that have one each, into slices for one `get` each."""
+        """Split a list of keys, or of items that each stand for a key, into slices of the right size for one `get`."""
         at = 0
         while piece := items[at : at + self.keys_at_once]:
             at += len(piece)
@@ -137,13 +137,18 @@ class SpanScan(Operator):
     point: bool
     reverse: bool
     entries: Fetcher
-    """Decodes, filters and locks the entries. Its filter is None if the programs do the filtering."""
+    """Decodes, filters and locks the index entries. It has no filter if the filter is pushed down to the
+    leaseholders.
+    """
     table: Fetcher | None
     primary_keys: Callable[[Rows], list[bytes]]
     program: Program | None
     """Builds the filter that the leaseholder applies to single entries."""
     pages: Program | None
-    """Builds a program that returns whole pages, which is preferred wherever all entries are wanted."""
+    """Builds a pushdown program with which the leaseholder returns each page of entries as one value.
+
+    That is preferred to single entries whenever the scan has no limit.
+    """
     limit: Values | None
     stops_early: bool
     merges: bool
@@ -151,7 +156,9 @@ class SpanScan(Operator):
 
     @property
     def filters_here(self) -> bool:
-        """Whether entries that a leaseholder returns may still be rejected."""
+        """Whether the gateway applies a filter of its own, so that it may need more entries than the rows
+        it returns.
+        """
         return self.entries.keep is not None or (self.table is not None and self.table.keep is not None)
 
     def wanted(self, x: ExecContext) -> int | None:
@@ -165,7 +172,9 @@ class SpanScan(Operator):
     async def read(
         self, x: ExecContext, outer: Row, left: int | None, stops_early: bool
     ) -> AsyncIterator[Rows]:
-        """Yield up to `left` rows. The bounds may read the row `outer`."""
+        """Yield the scan's rows: at most `left`, or all if that is None. In a lookup join, `outer` is the current left
+        row.
+        """
         if left == 0:
             return
         size = left or FIRST_ROWS * stops_early
@@ -195,8 +204,11 @@ class SpanScan(Operator):
                 yield entries
 
     async def _scanned(self, x: ExecContext, outer: Row, size: int, exact: bool) -> AsyncIterator[Rows]:
-        """Yield the filtered entries. While `size` is not 0, a request asks for that many; unless no more are needed
-        (`exact`), it grows until whole pages are read."""
+        """Scan the spans, and yield the index entries that pass the filter.
+
+        `size` is the number of entries to request first, or 0 for all. With `exact`, no more than `size` are needed in
+        total. Otherwise each request asks for more than the last, until the scan reads whole pages.
+        """
         async for spans in self.bounds.spans(outer, x, self.reverse):
             at = 0
             while size and at < len(spans) and (self.entries.lock or not exact or len(spans) == 1):
@@ -256,7 +268,7 @@ class ShortScan(Operator):
 
     scan: SpanScan
     expects_few: bool
-    """Whether the span is expected to be short. Otherwise only a small limit makes it so."""
+    """Whether the planner expects few entries in the span. If not, the fast path applies only under a small LIMIT."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         scan = self.scan
@@ -295,7 +307,7 @@ class ColumnScan(Operator):
     table: Fetcher | None
     primary_keys: Callable[[Rows], list[bytes]]
     otherwise: Callable[[], Operator]
-    """Builds the scan for when the program cannot be used."""
+    """Builds the ordinary scan that is used if the column selection cannot be pushed down to the leaseholders."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         answers = pushed_down(x, self.bounds, self.program)
@@ -319,7 +331,11 @@ class ColumnScan(Operator):
 def pushed_down(
     x: ExecContext, bounds: BoundsCode, program: Program, *last: Datum
 ) -> AsyncIterator[list[bytes]] | None:
-    """Return the answers to a program that asks for columns or groups, in batches. Returns None if it cannot run."""
+    """Run a pushdown program at the leaseholders of a scan's spans, and return an iterator over their encoded answers.
+
+    The program selects columns, groups or nearest rows, and `last` holds its extra arguments. Return None if it cannot
+    be pushed down, so that the caller falls back to an ordinary scan.
+    """
     spans = bounds.listed((), x)
     if spans is None or (spans and not x.view.can_push_down(spans[0][0], spans[-1][1], program.since)):
         return None

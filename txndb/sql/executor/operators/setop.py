@@ -14,8 +14,10 @@ from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
 
 
 class SetOperation(Operator):
-    """Emits the left rows that remain, in their order. Inputs beyond the budget are divided by key, and compared part
-    by part."""
+    """Emits the left rows that INTERSECT or EXCEPT keeps, in their input order.
+
+    Inputs that exceed the memory budget are partitioned by key on disk, and compared one partition at a time.
+    """
 
     op: str
     all: bool
@@ -51,17 +53,21 @@ class SetOperation(Operator):
                 await x.yield_to_loop(0)
 
     def _remains(self, key: Any, counts: Counter[Any]) -> bool:
-        """Whether the next left row of this key is in the result. It uses up the right rows that it matches."""
+        """Return whether a left row with this key belongs in the result.
+
+        `counts` has the number of right rows for each key, and is updated so that later duplicates get the correct
+        answer.
+        """
         count = counts.get(key, 0)
         remains = bool(count) == (self.op == "INTERSECT")
         if self.all and count:
             counts[key] = count - 1
         elif remains and not self.all:
-            counts[key] = int(not count)  # Its duplicates get the opposite answer.
+            counts[key] = int(not count)  # So that later duplicates are left out.
         return remains
 
     async def _divide(self, x: ExecContext, hold: MemoryAccount, store: RowStore) -> list[list[Ref]]:
-        """Move the rows into parts, each row with its position and its key."""
+        """Spill the rows into hash partitions, each with its input position and key. Return each partition's blocks."""
         parts = Partitions(hold)
         turn = 0
         async for batch in store.batches(PAUSE_ROWS):
@@ -76,7 +82,7 @@ class SetOperation(Operator):
     async def _part(
         self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref]
     ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-        """Yield the rows of one part that are in the result, with their positions."""
+        """Yield the result rows of one hash partition, with their positions in the left input."""
         counts = Counter[Any]()
         for ref in rights:
             counts.update(key for _, key, _ in await hold.read(ref))

@@ -32,18 +32,23 @@ SHARE_ROWS: Final = 4096
 SAMPLES: Final = 16
 """The number of keys sampled for each bucket."""
 SAMPLE_STRIDE: Final = 0x9E3779B1
-"""A prime that spreads the sample, whatever pattern the rows have."""
+"""A large prime that is the step between sampled rows, so that a periodic pattern in the input cannot bias
+the sample.
+"""
 MERGED_AT_ONCE: Final = 4096
 FREED_AT_ONCE: Final = 32_768
 KEY_BYTES: Final = 100
 """The memory of a row's sort key, which shares its values with the row."""
 Keys = list[list[Any]]
-"""The sort keys of some rows, as one list for each pass."""
+"""The sort keys of some rows, column by column: one list of values for each ORDER BY item."""
 
 
 class Order:
-    """A sort order. Each pass is (descending, NULLs first), and passes run from the last to the first. Keys are plain
-    values, which Python compares several times as fast as tuples, and None for NULL."""
+    """A sort order, with one (descending, NULLs first) pair for each ORDER BY item.
+
+    Rows are ordered by one stable sort, called a pass, for each item, from the last item to the first. Each pass then
+    compares plain values (None for NULL), which Python does several times as fast as tuples.
+    """
 
     def __init__(self, passes: Sequence[tuple[bool, bool]]) -> None:
         self.passes = tuple(passes)
@@ -66,7 +71,7 @@ class Order:
         return self.arrange(keys, rows)[:count]
 
     def whole(self, keys: Keys, at: int) -> Any:
-        """Return one key that combines all passes for the row at `at`."""
+        """Return a single comparable key that combines all ORDER BY values of the row at index `at`."""
         parts: list[Any] = []
         for values, (descending, nulls_first) in zip(keys, self.passes, strict=True):
             value = values[at]
@@ -92,8 +97,11 @@ INPUT_ORDER: Final = Order([(False, False)])
 async def in_order(
     order: Order, keys: Keys, places: Sequence[int], skip: int = 0
 ) -> AsyncIterator[Sequence[int]]:
-    """Yield these row indexes in sorted order, without the first `skip`. Each piece takes a few milliseconds."""
-    if not keys:  # all are equal
+    """Sort the row indexes `places` by their `keys`, and yield them in chunks, omitting the first `skip`.
+
+    Each chunk takes only a few milliseconds to sort, so the event loop is not blocked.
+    """
+    if not keys:  # no sort keys remain, so all rows tie
         for at in range(skip, len(places), SHARE_ROWS):
             yield places[at : at + SHARE_ROWS]
             await asyncio.sleep(0)
@@ -117,8 +125,11 @@ async def in_order(
 async def _shares(
     way: tuple[bool, bool], values: list[Any], places: Sequence[int]
 ) -> list[tuple[list[int], bool]]:
-    """Divide row indexes into ordered buckets, each with whether all its values are equal. The values that equal a
-    pivot have their own bucket, so that every other bucket is smaller than the whole."""
+    """Divide row indexes into buckets around sampled pivots, as in a sample sort.
+
+    Return the buckets in sort order, each with a flag for whether all its values are equal. Values that equal a pivot
+    get a bucket of their own, which ensures that every other bucket is smaller than the input.
+    """
     count = len(places)
     looked_at = [values[places[i * SAMPLE_STRIDE % count]] for i in range(SAMPLES * (count // SHARE_ROWS))]
     sample = sorted([value for value in looked_at if value is not None])[SAMPLES // 2 :: SAMPLES]
@@ -171,7 +182,7 @@ class Run:
 
 
 async def merged(runs: list[Run], order: Order) -> AsyncIterator[tuple[Keys, Rows]]:
-    """Yield the keys and rows of all runs in order. Each piece takes a few milliseconds."""
+    """Merge sorted runs, and yield their keys and rows in order, in chunks that each take a few milliseconds."""
     while runs := [run for run in runs if await run.fill()]:
         if len(runs) == 1:
             run = runs[0]
@@ -212,7 +223,7 @@ async def _equal(runs: list[Run], pivot: Any, order: Order) -> AsyncIterator[tup
 
 
 async def written(pieces: AsyncIterator[tuple[Keys, Rows]], hold: MemoryAccount) -> Run:
-    """Write sorted pieces to the scratch file as a run."""
+    """Write already sorted chunks of keys and rows to the scratch file, and return them as a `Run`."""
     refs: list[Ref] = []
     async for keys, rows in pieces:
         step = max(1, min(PART_ROWS, PART_ROWS * PART_ROWS * len(rows) // max(1, rows_bytes(rows))))
@@ -273,7 +284,9 @@ class SortBuffer:
 
 
 class Sort(Operator):
-    """A stable sort. `wanted` computes LIMIT and OFFSET, and then only as many rows as their sum are emitted."""
+    """A stable sort. If `wanted` is set, it computes LIMIT and OFFSET, and only the first LIMIT + OFFSET rows are
+    emitted.
+    """
 
     input: Operator
     keys: list[Batch]
@@ -385,8 +398,11 @@ class IncrementalSort(Sort):
     async def _whole_groups(
         self, x: ExecContext, batches: AsyncIterator[Rows], rest: list[Rows]
     ) -> AsyncIterator[Rows]:
-        """Yield the rows in `rest`, and the input up to a batch in which a group begins. The last group of that batch
-        is left in `rest`."""
+        """Yield the next input rows to sort together, ending at a boundary between groups of equal leading keys.
+
+        `rest` carries rows from one call to the next. This yields those rows first, and then input batches until a new
+        group begins in one. The last group of that batch may be incomplete, so it is left in `rest`.
+        """
         first = rest.pop()
         last = await x.call(self.presorted, first[-1:])
         yield first

@@ -1,6 +1,6 @@
-"""Rows of expressions without columns (VALUES lists), made fast to compile because they are long.
+"""A fast way to compile long VALUES lists.
 
-A cell that is a parameter or a constant needs no code: it is picked by position.
+If every value is a parameter or a constant, no code is generated: the values are picked from a list by position.
 """
 
 from __future__ import annotations

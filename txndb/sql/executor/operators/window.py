@@ -130,7 +130,9 @@ class Function:
         return values
 
     async def _wide_args(self, x: ExecContext, rows: Rows) -> Rows:
-        """Compute arguments that may be of any size a few at a time, so that too many of them are noticed early."""
+        """Compute potentially large arguments in small batches, so that the memory limit is checked as they
+        accumulate.
+        """
         resident = ResidentRows(x.holding().budget, "a window function's input")
         args: Rows = []
         while len(args) < len(rows):
@@ -203,8 +205,12 @@ class _RunningState:
 
 
 class _Queue:
-    """The partial states of a frame whose ends both move forward: one for each start in [first, middle), and one for
-    [middle, last)."""
+    """Aggregates over a sliding window frame, using a queue made of two stacks.
+
+    The frame's rows [first, last) are split at `middle`. `front` has a partial state for each suffix of the rows before
+    `middle`, and `back` is the running state of the rows from `middle` on. So one `combine` gives the state of the
+    frame.
+    """
 
     def __init__(self, spec: Any, inputs: Sequence[tuple[Datum, ...] | None]) -> None:
         self.spec = spec
@@ -212,7 +218,7 @@ class _Queue:
         self.plain = _RunningState(spec, inputs)
         self.base = self.middle = 0
         self.front: list[Any] = []
-        """States of [base + i, middle), from the last to the first."""
+        """The partial states of the rows before `middle`: entry i covers the last i + 1 of them."""
         self.back = _RunningState(spec, inputs)
 
     def over(self, spans: Spans) -> Any:
@@ -265,8 +271,10 @@ def _cume_dist(part: Partition, args: list[Row]) -> Values:
 
 
 def _ntile(part: Partition, args: list[Row]) -> Values:
-    """Divide the rows into equal buckets, of which the first may be one row larger. The first row gives their
-    number."""
+    """Compute ntile(n): number the rows by n buckets of equal size, the earlier ones getting any extra rows.
+
+    The argument n is taken from the partition's first row.
+    """
     count = args[0][0]
     if count is None:
         return iter([None] * len(part.rows))

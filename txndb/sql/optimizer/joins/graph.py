@@ -1,8 +1,8 @@
-"""A block of joins as a graph: its relations, the conditions between them, and the orders that are valid.
+"""The join graph: the relations of a block of joins, the conditions between them, and the valid join orders.
 
-A set of relations is a bit mask. Inner joins dissolve into the graph. The right side of a LEFT, semi or anti join is
-one relation, which can be joined to any set that has the relations that its conditions read. These identities allow
-that:
+A block is a tree of adjacent joins that are reordered together. A set of relations is a bit mask. Inner joins are
+flattened into the graph's relations and conditions. The right side of a LEFT, semi or anti join is one relation, which
+can be joined to any set that contains all relations that its conditions read. These identities allow that:
 
     (A ⋈ B) ⟕ C = (A ⟕ C) ⋈ B        (A ⟕ B) ⟕ C = (A ⟕ C) ⟕ B        if C's conditions do not read B
 
@@ -35,7 +35,10 @@ ROWS_MAX: Final = 1e30
 
 
 class Relation(msgspec.Struct, eq=False):
-    """One input of the block. Unless `kind` is INNER, it is the right side of a join that has its own conditions."""
+    """One input of a block of joins, such as a table or a subquery.
+
+    Unless `kind` is INNER, it is the right side of an outer, semi or anti join, and carries that join's conditions.
+    """
 
     node: lo.Logical
     plan: Physical
@@ -43,10 +46,10 @@ class Relation(msgspec.Struct, eq=False):
     row_bytes: float
     kind: JoinKind = JoinKind.INNER
     required: int = 0
-    """The relations that must be on the left of that join."""
+    """For the right side of an outer, semi or anti join: the mask of the relations that must already be on its left."""
     pairs: list[Pair] = []
     others: list[Expr] = []
-    """The conditions of that join: the sides of its equalities, and the rest."""
+    """The conditions of this relation's outer, semi or anti join, apart from the equalities, which are in `pairs`."""
     factor: float = 1.0
     """Joining the relation multiplies the number of rows by this, before the graph's conditions apply."""
 
@@ -69,7 +72,9 @@ class EquivalenceMember(msgspec.Struct, frozen=True, eq=False):
 
 
 class Step(msgspec.Struct, frozen=True, eq=False):
-    """The join of two sets of relations."""
+    """One join between two sets of relations: its kind, its equalities (`pairs`), other conditions, and
+    estimated rows.
+    """
 
     kind: JoinKind
     pairs: list[Pair]
@@ -87,7 +92,7 @@ def bits(mask: int) -> Iterator[int]:
 
 
 class JoinGraph:
-    """The relations and conditions of one block."""
+    """The relations of a tree of adjacent joins and the conditions between them, with row estimates for each subset."""
 
     def __init__(self, context: PlanContext, choose: Chooser, join: lo.Join) -> None:
         self._context = context
@@ -97,7 +102,7 @@ class JoinGraph:
         self._relation_of_column: dict[int, int] = {}
         self._written_conditions: list[tuple[Expr, int]] = []
         self.is_rigid = self._is_rigid(join)
-        """Whether the block is one join that stays as it was written."""
+        """Whether the graph is a single join whose inputs may not be reordered, such as a FULL join."""
         self.all = self._add_join(join)
         self.special = sum(bit for bit, relation in self.relations.items() if relation.kind != JoinKind.INNER)
         self.classes: list[list[EquivalenceMember]] = []
@@ -163,7 +168,10 @@ class JoinGraph:
         return mask | relation.bit
 
     def _required_relations(self, condition: Expr, scope: int) -> int:
-        """Return the relations that a condition needs. A volatile or constant one stays at the join that had it."""
+        """Return the mask of the relations that must be joined before a condition can be checked.
+
+        For a volatile or constant condition that is `scope`, all relations of the join where it was written.
+        """
         mask = 0
         for column in columns_of(condition):
             mask |= self._relation_of_column[column]
@@ -235,8 +243,12 @@ class JoinGraph:
         return matched if relation.kind == JoinKind.SEMI else max(SELECTIVITY_MIN, 1.0 - matched)
 
     def _composite_keys(self) -> Iterator[tuple[int, float]]:
-        """The columns of a composite foreign key are not independent. Yield the two relations of each join on a unique
-        key of several columns, with the factor that corrects its estimate."""
+        """Yield corrections to the row estimates of joins on a multi-column unique key, such as a composite foreign
+        key.
+
+        Treating the key's columns as independent would underestimate such a join. Each item is the mask of the two
+        relations, and the factor to multiply the estimate by.
+        """
         for relation in self.relations.values():
             if not isinstance(scan := relation.node, lo.Scan):
                 continue
@@ -301,7 +313,7 @@ class JoinGraph:
         ]
 
     def is_dependent(self, mask: int) -> bool:
-        """Whether the set is one right side of a LEFT, FULL, semi or anti join."""
+        """Whether the set consists of just the right side of a LEFT, FULL, semi or anti join."""
         return bool(mask & self.special) and mask in self.relations
 
     def may_join(self, left: int, right: int) -> bool:
@@ -346,7 +358,7 @@ class JoinGraph:
         return Step(JoinKind.INNER, pairs, others, [], self.rows(both))
 
     def equivalent(self, column_id: int, relation: Relation) -> int | None:
-        """Return the relation's column that equals the given one in the result of the block."""
+        """Return the id of a column of `relation` that the join conditions make equal to the given column, or None."""
         if self._relation_of_column.get(column_id) == relation.bit:
             return column_id
         members = next(

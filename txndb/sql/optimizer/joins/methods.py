@@ -1,4 +1,7 @@
-"""The methods for one join, with their costs. The search compares light `Path` values, and builds only the best."""
+"""The join algorithms (hash, merge, lookup, batched and nested loop) that can join two inputs, with their costs.
+
+The search compares lightweight `Path` values, and builds a physical plan only for the best.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ from txndb.sql.types.core import BOOL, array_of
 from txndb.sql.types.representations import ValueKind
 
 BATCHED_PLANS_MAX: Final = 40
-"""A statement plans at most this many inputs again for batched joins."""
+"""The most join inputs per statement that are planned a second time, as the right side of a batched join."""
 _REVERSED: Final[dict[JoinKind, JoinKind]] = {
     JoinKind.INNER: JoinKind.INNER,
     JoinKind.LEFT: JoinKind.RIGHT,
@@ -34,7 +37,10 @@ _REVERSED: Final[dict[JoinKind, JoinKind]] = {
 
 
 class Path(msgspec.Struct, eq=False):
-    """A plan for a set of relations. It has the first `ordered` keys of the wanted order."""
+    """A candidate plan for joining a set of relations, with its estimates. `make(*args)` builds the physical plan.
+
+    Its rows are sorted by the first `ordered` keys of the requested sort order.
+    """
 
     mask: int
     rows: float
@@ -93,7 +99,9 @@ class JoinMethods:
             )
 
     def reordering_paths(self, step: Step, left: Path, right: Path) -> Iterator[Path]:
-        """Yield the joins that the right input drives, and the merge join."""
+        """Yield the joins that do not keep the left input's order: the merge join, and those with the
+        inputs swapped.
+        """
         if step.kind == JoinKind.FULL:
             return
         if merge := self._merge_path(step, left, right):
@@ -142,7 +150,10 @@ class JoinMethods:
         make: Callable[..., ph.Physical],
         args: tuple[Any, ...],
     ) -> Path:
-        """Return a join that streams `left` and adds the costs `startup` and `run`. `make(*args)` builds its plan."""
+        """Return the `Path` of a join that streams `left`, adding `startup` and `run` to its costs.
+
+        `make(*args)` builds the join's physical plan.
+        """
         cost = left.cost + startup + run + step.rows * costs.ROW
         path = Path(
             mask=left.mask | mask,
@@ -267,8 +278,11 @@ class JoinMethods:
     def _lookup_scan(
         self, relation: Relation, conditions: list[Expr]
     ) -> tuple[ph.IndexScan, Sequence[Expr]] | None:
-        """Return the index scan for one outer row if the relation is a table. A lookup join checks the scan's filters
-        before its own conditions, so it may reach through a security barrier."""
+        """Return the index scan that finds the relation's rows for one outer row, and the conditions left for the join.
+
+        Return None unless the relation is a table with a suitable index. The table may be behind a security barrier,
+        because a lookup join checks the scan's filters before its own conditions.
+        """
         node = relation.node
         guarded = tuple[Expr, ...]()
         if isinstance(node, lo.Filter) and all(
@@ -289,7 +303,11 @@ class JoinMethods:
         return scan, (*guarded, *residual)
 
     def _batched_path(self, step: Step, left: Path, relation: Relation, wanted: Wanted) -> Path | None:
-        """Return a join that plans the relation again, for only the keys of a batch of left rows."""
+        """Return a batched join, or None if none applies.
+
+        It reruns the right input for each batch of left rows. That input is planned again with an added filter `key =
+        ANY (the batch's keys)`, so that it can use an index.
+        """
         node = relation.node
         rows = max(1.0, left.rows * min(1.0, wanted.fraction * costs.EARLY_STOP_RISK))
         if relation.bit in self._access_paths or isinstance(

@@ -26,15 +26,18 @@ from txndb.sql.plan.physical import Physical
 
 EXHAUSTIVE_RELATIONS: Final = 10
 EXHAUSTIVE_PAIRS: Final = 2500
-"""This admits a star of ten relations. Only a dense graph has more pairs."""
+"""The most pairs of sets that the exhaustive search tries. It suffices for a star join of ten relations.
+
+Only a densely connected graph has more, and is searched greedily.
+"""
 GREEDY_STEPS: Final = 300
 """The greedy sequences together have about this many steps."""
 GAIN_MIN: Final = 10.0
-"""A later path must save this much. So tiny inputs are joined in the order in which they were written."""
+"""The cost that a path must save to replace one found earlier. So tiny inputs are joined in the written order."""
 
 
 class JoinSearch:
-    """Plans one block of joins."""
+    """Finds the cheapest join order and join algorithms for a tree of adjacent joins."""
 
     def __init__(self, context: PlanContext, choose: Chooser, join: Join) -> None:
         self._context = context
@@ -77,7 +80,9 @@ class JoinSearch:
         return replace(best.build(), ordering=wanted.order[: best.ordered])
 
     def _best_streaming_path(self, wanted: Wanted) -> Path | None:
-        """Search again, for a pipeline whose first relation provides the order or can stop early."""
+        """Search again, for a join order whose first relation provides the wanted sort order or can stop early for a
+        LIMIT.
+        """
         graph = self._graph
         drivers = [graph.relations[1]] if graph.is_rigid else graph.relations.values()
         best = {

@@ -1,6 +1,7 @@
 """Rewrite rules over logical plans, each in its own module. Rules use neither statistics nor parameter values.
 
-`RULES` lists the rules in the order in which they run. A rule is skipped if the plan lacks the operator beside it.
+`RULES` lists the rules in the order in which they run. Each is paired with a type of plan node, and is skipped if the
+plan has no such node.
 """
 
 from collections.abc import Callable

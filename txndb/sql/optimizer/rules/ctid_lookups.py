@@ -1,4 +1,4 @@
-"""A condition on `ctid` becomes one on the primary key that it stands for, so that the primary index answers it.
+"""Rewrites a condition on `ctid` as one on the primary key of the row that it names, so that it can use the index.
 
 DELETE FROM t WHERE ctid = $1
 => DELETE FROM t WHERE id = ctid_key($1, …)
@@ -35,7 +35,7 @@ from txndb.sql.types.tid import usual_ctid
 
 
 def ctid_lookups(plan: lo.Logical) -> lo.Logical:
-    """Rewrite the conditions of filters and joins."""
+    """Replace conditions on `ctid` in filters and joins by conditions on the primary key."""
 
     def visit(node: lo.Logical) -> lo.Logical:
         if isinstance(node, lo.Filter | lo.Join):
@@ -97,7 +97,9 @@ def _in_array(ctid: Call, array: Expr, condition: Expr) -> list[Expr]:
 
 
 def _key_column(ctid: Call, position: int, tids: Expr) -> Call:
-    """Return one column of the key that a tid stands for, or of each key for an array."""
+    """Return an expression that converts a ctid to one column of its row's primary key, or an array of ctids to an
+    array.
+    """
     assert isinstance(ctid.fn, Ctid)
     table_id = ctid.fn.space.table_id
     type_ = ctid.args[position].type.base

@@ -20,7 +20,10 @@ from txndb.sql.types.core import BOOL
 from txndb.sql.types.representations import ValueKind
 
 IN_LIST_TERMS_MIN: Final = 32
-"""Shorter disjunctions are cheap as they are, and keep the form that partial indexes are matched by."""
+"""The fewest terms for which `a = 1 OR a = 2 OR …` becomes an IN list.
+
+A shorter OR is cheap as it is, and must keep its form in order to match the predicate of a partial index.
+"""
 
 
 def fold(expr: Expr) -> Expr:
@@ -46,7 +49,10 @@ def fold(expr: Expr) -> Expr:
 
 
 def _is_null(call: Call) -> bool:
-    """Whether a strict call has a NULL argument, and no argument with a side effect or a constant that may fail."""
+    """Whether a strict call can be folded to NULL: one argument is NULL, and skipping the others hides nothing.
+
+    The others may not contain a volatile call, or a call on constants, which may have stayed unfolded because it fails.
+    """
     return any(isinstance(arg, Const) and arg.value is None for arg in call.args) and not any(
         isinstance(node, Call) and (node.volatility == "v" or all(isinstance(a, Const) for a in node.args))
         for arg in call.args

@@ -18,7 +18,7 @@ from txndb.sql.plan.expr import Coalesce, Col, Const, Expr, is_volatile
 from txndb.sql.plan.logical import ApplyKind, JoinKind
 
 JOINS_MAX: Final = 20
-"""Further subqueries of a statement are left alone, which bounds the work of planning."""
+"""The most subqueries of one statement that are turned into joins. The limit bounds the planning time."""
 
 
 def lateral_joins(plan: lo.Logical) -> lo.Logical:
@@ -60,7 +60,12 @@ def _join(node: lo.Apply, kind: JoinKind, right: lo.Logical, conditions: list[Ex
 def _as_grouped_join(
     node: lo.Apply, projection: lo.Project, aggregation: lo.Aggregation
 ) -> lo.Logical | None:
-    """Join the input with the subquery's groups. A row without a group gets the aggregates of an empty input."""
+    """Turn a correlated aggregate subquery into a LEFT JOIN with the same aggregates, grouped by the correlation
+    columns.
+
+    An outer row without a matching group gets the aggregates of an empty input: 0 for count, and otherwise NULL. Return
+    None if the rewrite is not possible.
+    """
     correlation = Correlation(node)
     decorrelated = correlation.for_join(aggregation.input)
     if (

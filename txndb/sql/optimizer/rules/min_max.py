@@ -18,7 +18,7 @@ from txndb.sql.plan.logical import ApplyKind, JoinKind
 from txndb.sql.types.core import BOOL, BPCHAR, INT8
 
 AGGREGATES_MAX: Final = 8
-"""Each aggregate gets a scan of its own."""
+"""The most aggregates in a query for which this rule applies, because each gets a scan of its own."""
 
 
 def min_max(plan: lo.Logical) -> lo.Logical:
@@ -66,7 +66,10 @@ def _has_index(scan: lo.Scan, column: Col, fixed: set[int]) -> bool:
 
 
 def _without_aggregation(node: lo.Apply) -> lo.Logical:
-    """A scalar subquery is NULL without a row, as min and max are. So it needs no aggregation over the one row."""
+    """Simplify a scalar subquery that computes min or max over `LIMIT 1`, by dropping the aggregation.
+
+    The result is the same: without a row, the subquery gives NULL, as min and max do.
+    """
     match lo.as_projection(node.subplan):
         case lo.Project(
             columns=(result_column,),

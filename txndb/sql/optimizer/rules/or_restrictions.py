@@ -1,6 +1,9 @@
-"""An OR over both sides of a join also restricts each side, if every branch says something about that side alone.
+"""Derives a filter for each side of a join from an OR that spans both sides.
 
-SELECT e.name FROM emp e JOIN dept d ON e.dept = d.boss WHERE (d.id = 1 AND e.id = 2) OR (d.id = 3 AND e.id = 4)
+That is possible if every branch has a term on that side alone. Here it derives `d.id = 1 OR d.id = 3` and `e.id = 2 OR
+e.id = 4`:
+
+    SELECT e.name FROM emp e JOIN dept d ON e.dept = d.boss WHERE (d.id = 1 AND e.id = 2) OR (d.id = 3 AND e.id = 4)
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from txndb.sql.types.core import BOOL
 
 
 def or_restrictions(plan: Logical) -> Logical:
-    """Push the restrictions that join conditions imply. The conditions themselves stay."""
+    """Add to each join input the filters that the join's OR conditions imply for it. The join keeps its conditions."""
     inputs = plan.inputs()
     if isinstance(plan, Join) and plan.kind != JoinKind.FULL:
         left, right = inputs

@@ -1,7 +1,8 @@
-"""Projections move above joins, so that the tables of views and subqueries join the search for an order.
+"""Moves projections above joins, so that the tables inside views and subqueries take part in join reordering.
 
-On the nullable side of an outer join only plain columns move, because an expression must become NULL with its row. A
-correlated subquery moves too unless the join reads its value, and then runs only for the rows that the join keeps.
+From the nullable side of an outer join, only plain columns can move, because an expression there must become NULL for
+unmatched rows. A correlated subquery also moves above the join unless the join reads its value, and then runs only for
+the rows that the join keeps.
 
     SELECT x.label FROM (SELECT upper(name) AS label, id FROM emp) x JOIN dept d ON d.boss = x.id WHERE d.id = 1
 """

@@ -148,8 +148,10 @@ def _calls_volatile(plan: Logical) -> bool:
 
 
 def _treats_equals_alike(condition: Expr, keys: Collection[int]) -> bool:
-    """Whether the condition reads only the keys, and has one result for all rows of a group. For example, a cast to
-    text tells 1.0 from 1.00, and 'a' from 'A' in citext."""
+    """Whether the condition reads only grouping keys, and gives the same result for all rows of a group.
+
+    Equal keys can still differ: a cast to text tells 1.0 from 1.00, and 'a' from 'A' in citext.
+    """
     columns = columns_of(condition)
     if is_volatile(condition) or not all(i in keys for i in columns):
         return False
@@ -178,7 +180,11 @@ def _push_key_conditions(node: Window | Distinct, keys: Sequence[Expr], conditio
 
 
 def _push_into_branches(node: SetOp, conditions: list[Expr]) -> Logical:
-    """Push conditions into both branches. One that may fail must not meet the rows that INTERSECT or EXCEPT removes."""
+    """Push conditions into both inputs of a set operation, where that is safe.
+
+    A condition that may raise an error stays above INTERSECT and EXCEPT, so that it never sees the rows that they
+    remove.
+    """
     ids = {column.id for column in node.columns}
 
     def moves(condition: Expr) -> bool:

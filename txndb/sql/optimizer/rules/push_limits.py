@@ -1,8 +1,9 @@
-"""LIMIT, with its ORDER BY, moves below whatever keeps each row as one row: projections, subqueries in the select list,
-and a LEFT JOIN to a unique key. These then run only for the rows that are returned.
+"""Moves LIMIT, with its ORDER BY, below operators that emit exactly one row for each input row.
 
-Volatile expressions stay where they are, and so does whatever the sort needs. But a subquery that gives the vector of a
-nearest-neighbor search runs first, so that the scan can search for it.
+These are projections, subqueries in the select list, and a LEFT JOIN to a unique key. They then run only for the rows
+that are returned. The limit does not move below volatile expressions, or below a subquery or join whose result the sort
+needs. As an exception, a subquery that gives the query vector of a nearest-neighbor search is evaluated first, so that
+the scan can search for that vector.
 
     SELECT upper(e.name), d.title FROM emp e LEFT JOIN dept d ON d.id = e.dept ORDER BY e.hired LIMIT 3
 """
@@ -21,7 +22,10 @@ from txndb.sql.plan.expr import Param, columns_of, is_volatile, walk
 from txndb.sql.plan.logical import JoinKind
 
 KEY_NODES_MAX: Final = 200
-"""The size limit of sort keys, which may multiply with each projection that the sort moves below."""
+"""The most expression nodes that the sort keys may grow to.
+
+Moving a sort below a projection substitutes the projection's expressions into the keys, which can multiply their size.
+"""
 
 
 def push_limits(plan: lo.Logical) -> lo.Logical:

@@ -32,7 +32,7 @@ def _visit(node: lo.Logical, needed: set[int]) -> lo.Logical:
 
 
 def _reads_whole(node: lo.Logical, below: lo.Logical) -> bool:
-    """Whether the operator takes the columns of this input by position."""
+    """Whether the operator reads all columns of this input, by position, so that none of them may be removed."""
     return isinstance(node, lo.SetOp | lo.Shared | lo.Recursive) or (
         isinstance(node, lo.Apply) and below is node.subplan
     )

@@ -1,6 +1,7 @@
-"""EXISTS and IN become semi joins, and NOT EXISTS an anti join, where they are whole conditions of a filter.
+"""Turns EXISTS and IN subqueries into semi joins, and NOT EXISTS into an anti join.
 
-Either side of such a join can drive it. NOT IN stays a hashed subquery, because a NULL changes its result.
+The subquery must be a whole conjunct of a filter. The planner can then use either side as the join's outer input. NOT
+IN stays a hashed subquery, because a NULL changes its result.
 
     SELECT name FROM emp e WHERE EXISTS (SELECT FROM dept d WHERE d.boss = e.id AND d.id = 3)
 """
@@ -33,7 +34,7 @@ from txndb.sql.types.representations import ValueKind
 
 
 def semi_joins(plan: lo.Logical) -> lo.Logical:
-    """Turn subqueries into joins if only their condition reads their result."""
+    """Turn EXISTS and IN subqueries into joins, if their result is read only by one filter condition."""
     exprs = (expr for node in lo.walk_plan(plan) for expr in lo.exprs_of(node))
     reads = Counter(
         part.id for expr in (*exprs, *plan.columns) for part in walk(expr) if isinstance(part, Col)

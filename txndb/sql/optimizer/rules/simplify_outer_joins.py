@@ -36,7 +36,7 @@ def simplify_outer_joins(plan: lo.Logical) -> lo.Logical:
 
 
 def _reduce(node: lo.Logical, above: list[Expr]) -> lo.Logical:
-    """Rewrite a plan whose rows matter only if they satisfy the conditions `above`."""
+    """Reduce the outer joins in a plan, given that rows failing the conditions `above` are discarded further up."""
     below: list[list[Expr]] = [[] for _ in node.inputs()]
     if isinstance(node, lo.Filter):
         if (anti := _as_anti_join(node)) is not None:

@@ -56,7 +56,10 @@ def _already_constant(node: lo.Logical) -> set[int]:
 
 
 def _constants(node: lo.Logical) -> dict[int, Expr]:
-    """Return the value that a column has in all rows, by the column's id. The value can be computed above the plan."""
+    """Return the columns that have the same value in all rows of a plan, as a map from column id to expression.
+
+    Only expressions that are safe to evaluate elsewhere in the query are included.
+    """
     match node:
         case lo.Scan():
             return {
