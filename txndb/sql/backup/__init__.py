@@ -1,1 +1,1 @@
-"""BACKUP and RESTORE: versions of keys, copied to files and back (docs/guides/backup.md)."""
+"""BACKUP and RESTORE, which copy MVCC versions of keys to files and back (docs/guides/backup.md)."""

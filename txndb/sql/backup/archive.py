@@ -1,17 +1,16 @@
-"""The files of backups, formats 1 and 2.
+"""Reading and writing the files of backups, in formats 1 and 2.
 
-    NAME/started        written first by a job: a node that can read it may adopt the job
-    NAME/000000.data    pages of versions (`txndb.storage.history`), each tagged with its index
-    NAME/000001-2.data  the same, written by the job's second run
-    NAME.manifest       without it there is no backup
-    NAME/done           empty, written after the manifest: it tells a lost manifest from a backup that failed
+    NAME/started        written first; a node may take over the backup's job only if it can read this file
+    NAME/000000.data    pages of MVCC versions (`txndb.storage.history`), each tagged with its index
+    NAME/000001-2.data  a data file that the job's second run wrote, after an interruption
+    NAME.manifest       the metadata; the backup exists only once this is written
+    NAME/done           empty, written after the manifest, to tell a lost manifest from a backup that failed
 
-A name begins with the backup's time. A manifest is JSON, preceded by a line with its SHA-256. It lists the
-SHA-256 of each data file. A
-file is a msgpack list of pages, compressed by zlib. No data file is ever changed.
+NAME begins with the backup's time. A manifest is JSON, preceded by a line with its SHA-256, and it lists the SHA-256 of
+each data file. A data file is a msgpack list of pages, compressed by zlib, and is never changed.
 
 Format 2 adds the files of later runs, and encryption (`txndb.sql.backup.encryption`). An encrypted manifest is wrapped
-in an `Envelope`, and checksums are those of the encrypted bytes. A backup that needs neither has format 1.
+in an `Envelope`, and checksums are those of the encrypted bytes. A backup that needs neither feature has format 1.
 """
 
 from __future__ import annotations
@@ -51,7 +50,10 @@ _decode_file: Final = msgspec.msgpack.Decoder(list[tuple[Index, bytes]]).decode
 
 
 class Location(Protocol):
-    """A backup location is a directory or a bucket prefix. It raises 58P01 for a missing file, 53100 and 58030."""
+    """A place where backups are stored: a directory, or a prefix in a bucket.
+
+    Its methods raise 58P01 for a missing file, 53100 for a full disk and 58030 for other I/O errors.
+    """
 
     address: str
     """The canonical form of the address."""
@@ -73,17 +75,23 @@ class Location(Protocol):
 
 
 class DataFile(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One file, and the indexes that have pages in it."""
+    """A manifest's entry for one data file: its size, its checksum and the indexes whose data it holds."""
 
     size: int
     sha256: str
     indexes: list[Index]
     run: int = 1
-    """The run of the job that wrote the file. Each run has file names of its own (rule J3)."""
+    """Which run of the backup job wrote the file. The number is part of the file's name, so that a stale run cannot
+    overwrite a later run's files (rule J3).
+    """
 
 
 class BackupTarget(msgspec.Struct, frozen=True):
-    """The ids of the backed-up objects. `databases` contain `tables`, if any; both empty means the whole cluster."""
+    """The objects that a backup covers, by id.
+
+    A backup of tables lists them in `tables`, and their databases in `databases`. If both are empty, it covers the
+    whole cluster.
+    """
 
     text: str = "CLUSTER"
     databases: tuple[int, ...] = ()
@@ -91,7 +99,11 @@ class BackupTarget(msgspec.Struct, frozen=True):
 
 
 class Manifest(msgspec.Struct, kw_only=True):
-    """A backup's metadata. With its bases it restores any time from `since` to `at` (equal in a full backup)."""
+    """A backup's metadata.
+
+    Together with the backups that it builds on, it can restore any timestamp from `since` to `at`. In a full backup the
+    two are equal.
+    """
 
     format: int = 1
     cluster_version: int
@@ -103,9 +115,9 @@ class Manifest(msgspec.Struct, kw_only=True):
     since: int
     at: int
     whole: list[Index] = []
-    """The indexes for which the backup has the rows at `since` as well as the changes."""
+    """The indexes that are copied in full: their rows as of `since`, and all changes after that."""
     continued: list[Index] = []
-    """The indexes for which the backup has only the changes."""
+    """The indexes that the base backup already has, so that only their changes after `since` are copied."""
     files: list[DataFile] = []
     encryption: Derivation | None = None
     schedule: int = 0
@@ -167,9 +179,11 @@ class Archive:
         self.keyring = keyring
         self.progress = progress
         self.unfinished: list[str] = []
-        """The directories with neither a manifest nor a `done` file."""
+        """The names of backups that are still running or have failed: directories with neither a manifest nor a `done`
+        file.
+        """
         self.faults: dict[str, SqlError] = {}
-        """The reason why each skipped backup was skipped, by name."""
+        """The backups that were skipped as missing or damaged, by name, each with its error."""
 
     async def names(self) -> list[str]:
         """List the completed backups, oldest first. Some may have lost their manifest since."""
@@ -210,7 +224,9 @@ class Archive:
         return True
 
     async def note_broken_chains(self, backups: Sequence[Manifest]) -> None:
-        """Add to `faults` the increments that build on a manifest that cannot be read. The oldest comes first."""
+        """Record in `faults` each incremental backup that depends on an unreadable manifest. `backups` must be sorted
+        oldest first.
+        """
         listed = {backup.name for backup in backups}
         for backup in backups:
             if backup.base in self.faults:
@@ -266,7 +282,9 @@ class Archive:
         return pages
 
     async def verify(self, backups: list[Manifest]) -> None:
-        """Read all files, and raise for the first that is missing or damaged, including a skipped manifest."""
+        """Read all files of `backups`, and raise an error for the first that is missing or damaged. An error already
+        recorded in `faults` is raised first.
+        """
         for error in self.faults.values():
             raise error
         await self.verify_files(backups)

@@ -45,14 +45,19 @@ Ranges = Callable[[bytes, bytes], Awaitable[Sequence[Sequence[Any]]]]
 
 
 def is_described(target: BackupTarget, found: Descriptor) -> bool:
-    """Whether a backup includes a descriptor. It includes all of its databases' objects, as a table may need any."""
+    """Whether a backup includes this catalog descriptor. Even a backup of some tables includes the descriptors of their
+    whole database, because a table may depend on any of them.
+    """
     database = found.id if isinstance(found, DatabaseDesc) else getattr(found, "database_id", 0)
     return not target.databases or not database or database in target.databases
 
 
 def copied_tables(target: BackupTarget, descriptors: Iterable[Descriptor]) -> set[int]:
-    """Return the ids of the tables whose rows a backup has. There may be several versions of a descriptor, and a table
-    is copied if any of them descends from a table of the target."""
+    """Return the ids of the tables whose rows a backup copies: the tables in `target`, with their partitions and
+    children.
+
+    `descriptors` may hold several versions of a table. It is copied if it descends from a target table in any of them.
+    """
     tables = [table for table in descriptors if isinstance(table, TableDesc)]
     if not target.tables:
         return {table.id for table in tables if is_described(target, table)}
@@ -63,7 +68,9 @@ def copied_tables(target: BackupTarget, descriptors: Iterable[Descriptor]) -> se
 
 
 class Position(msgspec.Struct, frozen=True):
-    """The next version to copy: the newest one of `key` that is not above `first_at`, or else the next key's."""
+    """The point at which a backup's copy resumes: the newest version of `key` at or below the timestamp `first_at`, or
+    the next key if there is none.
+    """
 
     index: Index = CATALOG_INDEX
     key: bytes = b""
@@ -71,7 +78,11 @@ class Position(msgspec.Struct, frozen=True):
 
 
 class BackupCheckpoint(msgspec.Struct, frozen=True):
-    """A checkpoint that lists some of the written files. The last checkpoint has the position at which to resume."""
+    """A backup job's saved progress: a group of the files written so far, and the position reached.
+
+    A job may have several checkpoints. Together they list all its files, and the last one's position is where it
+    resumes.
+    """
 
     files: list[DataFile]
     position: Position
@@ -149,7 +160,10 @@ class BackupCopy:
                     await self._checkpoint(Position(first.index, *rest))
 
     async def _checkpoint(self, position: Position) -> None:
-        """End the file and save its place. A checkpoint is rewritten until it has `CHECKPOINT_FILES` files."""
+        """Finish the current data file, and save a checkpoint from which the copy can resume at `position`.
+
+        The same checkpoint row is overwritten until it lists `CHECKPOINT_FILES` files, and then a new one is begun.
+        """
         await self._writer.end_file()
         files = self._backup.files[self._first_file :]
         await self._save(BackupCheckpoint(files, position), self._checkpoint_number)

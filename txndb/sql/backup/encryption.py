@@ -82,7 +82,9 @@ def _derive(derivation: Derivation, secret: bytes) -> BackupKey:
 
 
 class Keyring:
-    """The secret that a statement was given, or the key that a job has stored. It may also be empty."""
+    """The source of backup encryption keys: the passphrase or key given in a statement, or a derived key that a job has
+    stored. It is empty if there is no encryption.
+    """
 
     def __init__(self, key: BackupKey | None = None) -> None:
         self._keys = {key.derivation: key} if key else {}
@@ -112,8 +114,11 @@ class Keyring:
         derivation: Derivation | None,
         run_blocking: Callable[[Callable[[], BackupKey]], Awaitable[BackupKey]],
     ) -> BackupKey | None:
-        """Return the key of a backup, or None if neither it nor the keyring has one. An unencrypted backup is refused
-        if there is a key, because anyone who can write to the location could have put it there."""
+        """Return the key for the backup `name`, or None if the backup is unencrypted and the keyring is empty.
+
+        An unencrypted backup is refused if the keyring has a secret, because anyone who can write to the location could
+        have put it there.
+        """
         if derivation is None:
             if self.function:
                 hint = "Leave the passphrase or key out, and give encrypted backups a location of their own."

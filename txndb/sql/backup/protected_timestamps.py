@@ -1,7 +1,8 @@
-"""Protected timestamps: an incremental backup needs all versions written since the previous backup.
+"""Protected timestamps, which keep garbage collection from removing the versions that the next incremental backup
+needs.
 
-Each is a row that leaders read before garbage collection. If one is missed or has expired, the range refuses the
-incremental backup, so no data is silently lost.
+Each is a row that leaders read before they collect garbage. If a leader misses one, or it has expired, the range
+refuses the incremental backup's read, so no data is silently lost.
 """
 
 from __future__ import annotations
@@ -26,7 +27,9 @@ class ProtectedTimestamp(msgspec.Struct, frozen=True):
     at: Timestamp
     spared: tuple[int, ...]
     job_id: int = 0
-    """The job that reads these versions, if any. Its timestamp does not expire, and ends with the job (rule J6)."""
+    """The id of the job that reads these versions, or 0. A job's protected timestamp never expires, and is removed when
+    the job ends (rule J6).
+    """
 
     def covers(self, start: bytes, end: bytes) -> bool:
         """Whether the span may contain protected versions."""
@@ -64,7 +67,9 @@ class ProtectedTimestamps:
         await run(self._kv, write)
 
     async def release(self, first: int, last: int, *, expired: int = 0) -> None:
-        """Release this location's timestamps from `first` to `last`, and any location's before `expired`."""
+        """Delete this location's protected timestamps from `first` to `last`. Also delete those of any location that
+        are older than `expired`, unless they belong to a job.
+        """
 
         async def delete(txn: Txn) -> None:
             async for page in txn.scan(HOLDS, prefix_end(HOLDS)):

@@ -1,6 +1,8 @@
-"""Restoring: rows are written at once under new ids, and are invisible until one DDL transaction adds the descriptors.
+"""Restores data from backups.
 
-The backups of a chain are written in order, so that a later backup's value of a key becomes the newer version.
+Rows are written directly under new table and index ids, where they are invisible until one DDL transaction adds the
+descriptors. A full backup and its incremental backups are applied oldest first, so that a later backup's value of a key
+becomes the newer version.
 """
 
 from __future__ import annotations
@@ -52,13 +54,16 @@ class _AsOf:
 
 
 class RestoreCheckpoint(msgspec.Struct, frozen=True):
-    """The next file to restore. The versions of `last_key` may continue in it, and must then be skipped."""
+    """A restore's saved progress: the next file to read, as the number of a backup in the chain and of a file in it.
+
+    `last_key` is the last key restored. Older versions of it may continue in the next file, and must be skipped.
+    """
 
     backup: int = 0
     file: int = 0
     last_key: bytes = b""
     sha256: str = ""
-    """The checksum of the file before, which tells whether the backup is still the same."""
+    """The checksum of the last file restored, which shows on resuming whether the backup has been replaced."""
 
 
 def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[Index, Index]:
@@ -70,7 +75,9 @@ def moved_indexes(selection: Selection, ids: Mapping[int, int]) -> dict[Index, I
 async def assign_ids(
     selection: Selection, assigned: Mapping[int, int], allocate: Callable[[int], Awaitable[int]]
 ) -> dict[int, int]:
-    """Map the backup's ids to new ones for the objects to create. Those that are `assigned` already stay."""
+    """Map the ids in the backup to newly allocated ids, for the objects that the restore creates. Entries that are
+    already in `assigned` are kept.
+    """
     used = {i for one in selection.made.values() for i in (one.id, *ids_in(one))}
     old = sorted(used - selection.standing.keys() - assigned.keys())
     first = await allocate(len(old)) if old else 0
@@ -78,7 +85,9 @@ async def assign_ids(
 
 
 class Restore:
-    """Restores the state at `at`, which the last backup of the chain covers."""
+    """A restore of the data as of timestamp `at` from `chain`: a full backup followed by its incremental backups, the
+    last of which covers `at`.
+    """
 
     def __init__(self, archive: Archive, chain: list[Manifest], at: int) -> None:
         self._archive = archive
@@ -121,7 +130,9 @@ class Restore:
         return min_rowid
 
     def _layers(self, indexes: Collection[Index]) -> list[tuple[Manifest, set[Index]]]:
-        """Return the indexes to read from each backup. An index is read from its last full copy onward."""
+        """Return each backup of the chain, oldest first, with the indexes to read from it. An index is read from the
+        last backup that has a full copy of it, and from all later ones.
+        """
         wanted = set(indexes)
         layers = []
         for backup in reversed(self._chain):
@@ -176,7 +187,11 @@ def _moved_rows(then: _AsOf, page: bytes, old: Index, new: Index) -> Writes:
 
 
 async def _check_collated_keys(c: DdlContext, table: TableDesc) -> None:
-    """Check a sample of each index whose backup does not say which ICU library made its keys."""
+    """Check that the restored index keys with ICU collations match those that this node's ICU library makes.
+
+    This samples each index whose backup does not record the library that made its keys, and marks the index if they
+    differ.
+    """
     for index in table.all_indexes:
         if needs_key_check(table, index) and not await StoredKeys(table, index).sample_matches(c.txn):
             table = table.with_index(with_local_keys_rejected(table, index))

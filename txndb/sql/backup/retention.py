@@ -1,4 +1,6 @@
-"""Deletion of a schedule's old backups (rule J8)."""
+"""Deletes a schedule's backups after their retention period, but keeps those that are still needed for a restore (rule
+J8).
+"""
 
 from __future__ import annotations
 
@@ -21,10 +23,14 @@ def expired_backups(
     cutoff: int,
     in_use: Sequence[str] = (),
 ) -> list[Manifest]:
-    """Choose the backups to delete from the schedule that wrote `newest`. A backup expires if it is older than the
-    schedule's last backup before `cutoff`, no other backup needs it, and it is not in `in_use`.
+    """Return the expired backups of the schedule that wrote `newest`, newest first.
 
-    A backup whose manifest is unreadable may be repaired, so the one before it, which is its likely base, stays."""
+    A backup has expired if it is older than the schedule's last backup before `cutoff`, no remaining backup builds on
+    it, and it is not in `in_use`.
+
+    A backup whose manifest is `unreadable` may yet be repaired, so the one before it, which it probably builds on, is
+    kept.
+    """
     by_name = {one.name: one for one in backups}
     own = {
         one.name: one.at
@@ -44,8 +50,11 @@ def expired_backups(
 async def delete_expired(
     archive: Archive, newest: Manifest, cutoff: int, fence: Callable[[], Awaitable[Sequence[str]]]
 ) -> None:
-    """Delete the expired backups and the files of the schedule's failed ones, but only after reading the whole chain
-    of `newest` back. `fence` returns the backups that jobs are using, and raises once this job must stop."""
+    """Delete a schedule's expired backups, and the leftover files of its failed ones.
+
+    An expired backup is deleted only after `newest` and the backups that it builds on were read back intact. `fence` is
+    called before each deletion. It returns the backups that jobs are using, and raises once this job must stop.
+    """
     backups: list[Manifest] = []
     for name in await archive.names():
         with suppress(OtherClusterKeyError):  # such a backup cannot build on one of this cluster

@@ -1,4 +1,4 @@
-"""Selects the objects that RESTORE creates, and the existing objects that replace others of the backup.
+"""Decides which objects of a backup RESTORE creates, and for which ones it uses an existing object instead.
 
 Nothing is overwritten. A database must be new or empty, and a table's name must be free. A schema, type, function or
 sequence that a table needs is created unless one of that name exists. Roles are matched by name.
@@ -43,7 +43,9 @@ class Selection:
         self.made: dict[int, Descriptor] = {}
         """The descriptors to create. They still have their ids from the backup."""
         self.standing = {role.id: own.id for role in source.roles() if (own := here.role(role.name))}
-        """Maps ids in the backup to the ids of the existing objects that replace them."""
+        """For each object of the backup that the cluster already has, such as a role of the same name: its id in the
+        backup, mapped to its id in the cluster.
+        """
         self.changed: list[Descriptor] = []
         """The existing descriptors that the restore changes."""
 
@@ -56,7 +58,9 @@ class Selection:
                 self.changed.append(replace(own, settings=role.settings))
 
     def add_named_roles(self) -> None:
-        """Add the owners and grantees that the cluster lacks, as NOLOGIN roles."""
+        """Add the roles that the restored objects name as owners or grantees, if the cluster lacks them. They are
+        created as NOLOGIN.
+        """
 
         def add(named: int) -> int:
             role = self._source.descriptors.get(named)

@@ -28,7 +28,9 @@ class TargetName(msgspec.Struct, frozen=True):
 
 
 class TargetNames(msgspec.Struct, frozen=True):
-    """The names, with the session's database and search path. `kind` is CLUSTER, DATABASE or TABLE."""
+    """The unresolved names in a BACKUP or RESTORE statement, with the session's database and search path for resolving
+    them. `kind` is CLUSTER, DATABASE or TABLE.
+    """
 
     kind: ObjectKind
     names: tuple[TargetName, ...]
@@ -50,7 +52,11 @@ class TargetNames(msgspec.Struct, frozen=True):
         return None
 
     def resolve(self, catalog: Catalog, base: BackupTarget | None) -> BackupTarget:
-        """Return a backup's target. An incremental backup also covers the objects of its base, even if dropped."""
+        """Resolve the names to the ids of the objects to back up.
+
+        For an incremental backup, `base` is the previous backup's target. Its objects stay included, and a name that no
+        longer exists is not an error.
+        """
         before = base or BackupTarget()
         databases = set(before.databases)
         tables = set(before.tables)
@@ -70,7 +76,11 @@ class TargetNames(msgspec.Struct, frozen=True):
         return BackupTarget(self.text, tuple(sorted(databases)), tuple(sorted(tables)))
 
     async def resolve_since(self, kv: KV, base: Manifest, at: Timestamp) -> BackupTarget:
-        """Return the target of `base`, with the objects that have taken one of the names between it and `at`."""
+        """Return the target of the backup `base`, plus every object that had one of the names at some time between
+        `base` and `at`.
+
+        This covers, for example, a table that was created and dropped again between two backups.
+        """
         target = base.target
         if not self.names:
             return target

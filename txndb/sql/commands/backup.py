@@ -1,5 +1,8 @@
-"""The statements BACKUP, RESTORE and SHOW BACKUPS. Each returns the backups that it wrote or read, or the id of its
-job if it is detached."""
+"""The statements BACKUP, RESTORE and SHOW BACKUPS.
+
+Each returns a row for every backup that it wrote or read. With the `detached` option it runs in the background, and
+returns the id of its job.
+"""
 
 from __future__ import annotations
 

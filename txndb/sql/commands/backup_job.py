@@ -1,6 +1,7 @@
-"""The job of BACKUP: it chooses a time and a base, copies the data, and writes the manifest.
+"""The job that runs a BACKUP: it chooses a timestamp and, if incremental, the backup to build on. It then copies the
+data and writes the manifest.
 
-A backup runs without a job before cluster version 9, and when the disk is too full for a job's record.
+A backup runs without a job before cluster version 9, and when the disk is too full to store a job's record.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class BackupPlan(msgspec.Struct):
 
     manifest: Manifest
     known: list[Index]
-    """The indexes that the base backup contains."""
+    """The indexes that are already in the base backup, which this incremental backup builds on."""
     spared: tuple[int, ...]
     """The tables that are not copied, and so need no protection from garbage collection."""
 
@@ -61,7 +62,7 @@ class BackupPlan(msgspec.Struct):
 
 
 class BackupDetails(LocationDetails, kw_only=True):
-    """The parameters of a backup job. A scheduled job makes its plan when it first runs."""
+    """The parameters of a backup job. For a scheduled backup, `plan` is None until the job first runs."""
 
     target: TargetNames
     is_incremental: bool
@@ -183,8 +184,11 @@ async def resume_backup(session: Session, claim: Claim, details: BackupDetails) 
 
 
 async def _check_target_exists(services: SqlServices, target: TargetNames, backup: Manifest) -> None:
-    """Fail a schedule's job if a name no longer exists. Its incremental backup is written first, because only that
-    covers the time just before the object was dropped."""
+    """Fail a scheduled backup's job if a table or database that the schedule names no longer exists.
+
+    This is checked after the incremental backup is written, because only that backup covers the time just before the
+    object was dropped.
+    """
     catalog = await load_catalog(services.kv.snapshot(Timestamp(backup.at)), 0)
     try:
         target.resolve(catalog, base=None)
@@ -195,7 +199,11 @@ async def _check_target_exists(services: SqlServices, target: TargetNames, backu
 async def _plan_scheduled(
     services: SqlServices, archive: Archive, details: BackupDetails, claim: Claim
 ) -> None:
-    """Plan the backup of a schedule. It is a full one if that is due, or if there is no base to build on."""
+    """Plan a scheduled backup, and store the plan with its job.
+
+    It is a full backup if the schedule calls for one, or if there is no usable earlier backup for an incremental one to
+    build on.
+    """
     schedule = await read_schedule(services.kv.snapshot(), claim.record.schedule_id)
     now_us = services.wall_us()
     may_be_incremental = details.is_incremental
@@ -220,7 +228,9 @@ async def _plan_scheduled(
 
 
 class _BackupUse(msgspec.Struct):
-    """The fields of any job's details that name a backup: the one that a restore reads, or an increment's base."""
+    """A partial decoding of any job's details, to find the backup that the job needs: the one that a restore reads, or
+    the one that an incremental backup builds on.
+    """
 
     backup: str = ""
     plan: BackupPlan | None = None
@@ -244,7 +254,7 @@ async def _apply_retention(services: SqlServices, archive: Archive, backup: Mani
 
 
 class _BackupRun:
-    """One run of a backup, from its last checkpoint to its manifest."""
+    """One run of a backup job. It resumes from the last checkpoint, if any, copies the data and writes the manifest."""
 
     def __init__(
         self, session: Session, archive: Archive, details: BackupDetails, claim: Claim | None

@@ -20,7 +20,11 @@ from txndb.sqlstate import SqlState
 async def run_routine(
     session: Session, node: CallProcedure | Do, source: Source, params: Sequence[Datum], block: Block | None
 ) -> Result:
-    """Run the routine in `block`, or in a transaction of its own that is retried until anything commits (rule K6)."""
+    """Run CALL or DO in `block`, or in a transaction of its own if `block` is None.
+
+    In the second case the whole call is retried after a conflict, but only if the routine has not yet committed
+    anything (rule K6).
+    """
     if block is not None:
         await session.runner.materialize(block)
         return await _run(session, node, source, params, block, may_commit=False)

@@ -18,7 +18,7 @@ from txndb.sqlstate import SqlState
 async def configure_zone(
     session: Session, node: ConfigureZone, _s: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
-    """ALTER TABLE or ALTER RANGE DEFAULT … CONFIGURE ZONE."""
+    """Run `ALTER TABLE ... CONFIGURE ZONE` or `ALTER RANGE DEFAULT CONFIGURE ZONE`."""
     _before_change(session, block, "CONFIGURE ZONE")
     options = dict(node.options)
     table_id = 0
@@ -71,7 +71,11 @@ async def alter_node(
 
 
 def _before_change(session: Session, block: Block | None, what: str) -> None:
-    """Check that a change is allowed. A transaction block is accepted, since migrations and most drivers use one."""
+    """Raise 25006 if the cluster command `what` is issued in a read-only transaction.
+
+    Inside a transaction block, send a notice that a rollback does not undo it. That is not an error, because migrations
+    and most drivers always open a block.
+    """
     if block.read_only if block is not None and block.explicit else session.context.reads_only:
         raise sql_error(
             SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {what} in a read-only transaction"

@@ -16,7 +16,7 @@ from txndb.txn.gather import gather
 
 
 class RestoreSteps(Protocol):
-    """The steps that a restore shares with the one that runs as a job (`restore_job`)."""
+    """The parts of a restore that are the same with and without a job. `restore_job` implements them."""
 
     restore: Restore
 

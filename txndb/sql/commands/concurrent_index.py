@@ -1,4 +1,6 @@
-"""CREATE INDEX CONCURRENTLY: the transactions in which a session runs the steps of `ddl.concurrent_index`."""
+"""The session's side of CREATE INDEX CONCURRENTLY: it runs each step of the build (`ddl.concurrent_index`) in a
+transaction of its own.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +73,7 @@ class _AlreadyBuiltError(Exception):
 
 
 class ConcurrentIndexBuild:
-    """The backfill and validation of one index that writers already maintain."""
+    """The backfill and validation of one new index, which concurrent writers already keep up to date."""
 
     def __init__(
         self, session: Session, table_id: int, index_id: int, claim: Claim | None, *, ends_job: bool
@@ -126,9 +128,12 @@ class ConcurrentIndexBuild:
         return await self._transactions.autocommit(end, lock_wait_us=lock_wait_us)
 
     async def _backfill_batch(self) -> bool:
-        """Backfill one batch, and return whether it was the last. The transaction has the priority of one younger
-        than every writer, so that it loses all conflicts. After a conflict the batch shrinks, and a single row queues
-        for locks normally."""
+        """Backfill one batch of rows, and return whether it was the last.
+
+        The transaction pretends to be younger than every writer, so that it loses all lock conflicts and never aborts
+        one. After a conflict the batch shrinks. A batch of one row runs with a normal priority, so that the build makes
+        progress.
+        """
         if self._rows == 1:
             done = await self._transactions.autocommit(self._step)
         else:

@@ -69,7 +69,7 @@ def _find(catalog: Catalog, info: SessionInfo, name: ast.Name, *, deferred: bool
 
 
 def _with_clones(tables: list[TableDesc], ids: list[int]) -> list[int]:
-    """Return these constraints together with their clones on partitions."""
+    """Return the constraint ids `ids`, plus the ids of the copies of those constraints on partitions."""
     stable_ids = {index.id: index.stable_id for table in tables for index in table.indexes}
     parts: list[Any] = [
         one for t in tables for some in (t.indexes, t.foreign_keys, t.triggers) for one in some

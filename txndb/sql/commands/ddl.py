@@ -70,7 +70,10 @@ async def _reindex_each_table(session: Session, node: ast.Reindex, source: Sourc
 async def _ddl_in_block(
     session: Session, node: ast.Statement, source: Source, block: Block, params: Sequence[Datum]
 ) -> Result:
-    """Run DDL that further statements of its transaction may follow."""
+    """Run a DDL statement inside an open transaction.
+
+    Under READ COMMITTED, TRUNCATE and DROP also lock the rows that they discard (see `lock_discarded_rows`).
+    """
     discards_rows = block.reads_committed and isinstance(node, ast.Truncate | ast.Drop)
     before = await block.tracking_catalog() if discards_rows else None
     outcome = await _ddl_in(session, node, source, block, params)

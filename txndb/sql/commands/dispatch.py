@@ -100,7 +100,7 @@ class UtilityStatements:
             raise
 
     def columns(self, session: Session, node: ast.Statement) -> tuple[ColumnInfo, ...] | None:
-        """The result columns of a statement that is not planned, for Describe."""
+        """Return the result columns of a utility statement for Describe, or None if it returns no rows."""
         match node:
             case ast.ShowParameter(name="all"):
                 return text_columns("name", "setting", "description")

@@ -113,7 +113,9 @@ class _Explainer(Destination[None]):
         measured.annotate(self.tree)
 
     async def _expected(self, chosen: Executable, x: ExecContext) -> Node:
-        """Describe the plan that would run now."""
+        """Return the EXPLAIN tree of the plan that would run, without running it. If the plan can use columnar copies,
+        check whether it would.
+        """
         root = shown = chosen.plan.root
         outcome: list[int] | str = chosen.plan.why_rows
         if isinstance(root, ColumnarChoice) and isinstance(chosen.operator, columnar.ColumnarChoice):
@@ -132,7 +134,10 @@ class _Explainer(Destination[None]):
 
 
 def _with_outcome(tree: Node, root: Root, outcome: list[int] | str) -> Node:
-    """Add to the output the nodes whose columnar copies the query used, or why it fell back to row execution."""
+    """Add to an EXPLAIN tree whether the query ran on columnar copies.
+
+    `outcome` is either the ids of the cluster nodes whose copies it used, or the reason why it ran on rows instead.
+    """
     if isinstance(outcome, str):
         tree.details["Columnar Not Used"] = outcome
     elif isinstance(root, ColumnarChoice):

@@ -1,8 +1,10 @@
-"""Running a job in a session: the one whose statement waits for it, or one that a node opened to adopt it.
+"""Runs a durable job (a backup, restore or index build) in a session.
 
-A job starts in its statement's session, so the session's timeouts, notices and progress views apply to it.
+A job starts in the session of its statement, so that session's timeouts, notices and progress views apply to it. The
+node holds a claim on the job, which is a lease that it renews. If the claim is released or expires, any node may adopt
+the job, that is, take it over and resume it in an internal session.
 
-| what happens to the run | the job | the statement |
+| event | the job | the statement |
 |---|---|---|
 | the work fails | fails | raises the error |
 | a cancel request or a timeout | is canceled | raises that error |
@@ -53,7 +55,7 @@ from txndb.txn.run import run
 from txndb.versions import Since
 
 RECORDING_S: Final = 2.0
-"""How long a statement that fails or is canceled waits until its job's record says so."""
+"""How long a failed or canceled statement waits for that status to be written to its job's record."""
 _POLL_S: Final = 0.25
 
 
@@ -62,7 +64,9 @@ class LocationDetails(msgspec.Struct, kw_only=True):
 
     location: str
     marker: str = ""
-    """The name of a file by which a node tells the job's location from another directory with the same path."""
+    """The name of a file that must exist at `location`. A node looks for it before it takes over the job, because the
+    same path may be a different directory on that node.
+    """
     key: BackupKey | None = None
 
     async def open_archive(self, services: SqlServices, phase: str) -> Archive:
@@ -123,8 +127,10 @@ def store_job(txn: Txn, record: JobRecord, details: msgspec.Struct) -> None:
 
 @asynccontextmanager
 async def attending(session: Session, claim: Claim) -> AsyncIterator[None]:
-    """Cancel the job if the statement is canceled inside the `with` block. If the session ends instead, release the
-    claim so that a node can adopt the job. The job may be created inside the block.
+    """Tie a job to the running statement for the duration of the `with` block.
+
+    If the statement is canceled or times out, the job is canceled too. If the session ends instead, this node's claim
+    (its lease on the job) is released, so that any node can resume the job. The job may be created inside the block.
     """
     try:
         yield
@@ -149,7 +155,11 @@ async def attending(session: Session, claim: Claim) -> AsyncIterator[None]:
 async def run_claimed(
     session: Session, claim: Claim, work: Callable[[], Awaitable[object]], *, is_adopted: bool = False
 ) -> bool:
-    """Do a job's work and end the job. Return False if the job goes on without this claim."""
+    """Run a job's `work` while renewing this node's claim (its lease on the job), and record success or failure.
+
+    Return False if the job is left unfinished for a later run, because the claim was lost or the error was transient.
+    `is_adopted` means that the job was taken over, so no statement is waiting for it.
+    """
     services = session.services
     try:
         async with claim.renewing():
@@ -186,8 +196,10 @@ def _prune_soon(services: SqlServices) -> None:
 
 
 def _is_transient(error: TxndbError, *, is_adopted: bool) -> bool:
-    """Whether the job should be retried after this error. A lock timeout or an unreachable location is retried only
-    for an adopted job, so that a waiting statement fails promptly.
+    """Whether the job should be retried after this error, instead of failing.
+
+    A lock timeout or an unreachable location is retried only if the job was taken over by a node (`is_adopted`). A job
+    that runs in its original statement fails, so that the client hears of the problem promptly.
     """
     if isinstance(error, LockTimeoutError | LocationUnreachableError):
         return is_adopted
@@ -227,7 +239,10 @@ async def wait_for_job(services: SqlServices, job_id: int) -> JobRecord | None:
 
 
 async def run_or_follow(session: Session, claim: Claim, work: Callable[[], Awaitable[object]]) -> bool:
-    """Run a statement's job, and wait for it if it goes on elsewhere. Return whether this session has finished it."""
+    """Run a statement's job in this session. If it is interrupted and left for another run, wait until it ends.
+
+    Return True if this session finished it, and False if another run did. Raise the job's error if it failed.
+    """
     if await run_claimed(session, claim, work):
         return True
     try:
@@ -252,8 +267,10 @@ async def submit(
     *,
     detached: bool,
 ) -> bool:
-    """Store a job by running the transaction `create`, and run or await it unless it is detached. Return whether this
-    session has finished it.
+    """Create a job by running the transaction `create`. Unless it is `detached` (run in the background), run it to its
+    end.
+
+    Return whether this session finished the job itself.
     """
     services = session.services
     claim = Claim(services.jobs, record) if detached else services.jobs.claim(record)

@@ -1,14 +1,17 @@
 """LOCK TABLE, implemented with the ordinary key locks of transactions.
 
+The weaker modes lock one of two marker keys in the table's key span, which belong to no row.
+
 | mode | locks | blocks |
 |---|---|---|
 | ACCESS SHARE | only the table's entry in the catalog (rule D9) | DDL |
-| ROW SHARE, ROW EXCLUSIVE | a key that no row has, shared | the last line's modes |
-| SHARE UPDATE EXCLUSIVE | another such key, exclusively | itself and the modes below |
-| SHARE | that key and all rows, shared | writers |
+| ROW SHARE, ROW EXCLUSIVE | the first marker key, shared | the modes in the last row |
+| SHARE UPDATE EXCLUSIVE | the second marker key, exclusively | itself and the modes below |
+| SHARE | the second marker key and all rows, shared | writers |
 | SHARE ROW EXCLUSIVE, EXCLUSIVE, ACCESS EXCLUSIVE | all of the table's keys, exclusively | every other lock |
 
-Snapshots never wait. As with any lock, an older transaction may take it away; the holder then cannot commit.
+Snapshot reads never wait for these locks. As with any lock, an older transaction may take it away by aborting the
+holder.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from txndb.txn.api import Txn
 from txndb.versions import Since
 
 _USERS, _MAINTAINER = 0, 1
-"""No index has these ids, so their keys serve only as locks."""
+"""The index ids of the two marker keys that the weaker lock modes lock. No real index has these ids."""
 
 
 async def lock_tables(

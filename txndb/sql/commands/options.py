@@ -1,4 +1,4 @@
-"""Options in parentheses, as EXPLAIN and VACUUM have them."""
+"""Validation of the parenthesized options of EXPLAIN and VACUUM, as in `EXPLAIN (ANALYZE, FORMAT json)`."""
 
 from __future__ import annotations
 

@@ -98,7 +98,10 @@ async def bind_arguments(
 async def _test_domains(
     session: Session, prepared: PreparedStatement, values: Sequence[Datum], block: Block | None
 ) -> None:
-    """Fail if an argument of EXECUTE violates its domain. A query does it, because a CHECK may call functions."""
+    """Raise an error if an argument of EXECUTE violates the constraints of its declared domain.
+
+    The arguments are cast in a SELECT, because a domain's CHECK may call functions, which need a running statement.
+    """
     with reading(session.services, block) as used:
         catalog = await used.tracking_catalog()
     tests = []

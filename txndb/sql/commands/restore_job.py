@@ -1,7 +1,9 @@
-"""The job of RESTORE: it reserves ids, copies the rows under them, and then creates the objects in one transaction.
+"""The job that runs a RESTORE: it reserves new object ids, copies the rows under those ids, and then creates the
+objects in one transaction.
 
-The objects are selected twice: at the start, to fail early, and in the last transaction, because the cluster's catalog
-may have changed meanwhile. Before cluster version 9 there is no job, and the whole restore is one transaction.
+The objects to restore are determined twice: at the start, to fail early, and again in the last transaction, because the
+cluster's catalog may have changed meanwhile. Before cluster version 9 there is no job, and the whole restore is one
+transaction.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ class RestoreDetails(LocationDetails, kw_only=True):
     """The parameters of a restore job."""
 
     backup: str
-    """The name of the last backup of the chain."""
+    """The name of the backup to restore. If it is incremental, the backups that it builds on are read too."""
     at: int
     target: TargetNames
     new_db_name: str

@@ -199,7 +199,10 @@ async def control_schedule(
 
 
 async def start_scheduled_job(services: SqlServices, schedule_id: int) -> None:
-    """Create a schedule's job if it is due. The same transaction sets the next time, so one node succeeds (rule J9)."""
+    """Create a schedule's backup job if it is due and its previous job has ended.
+
+    The same transaction advances the schedule's next run time, so only one node creates the job (rule J9).
+    """
 
     async def start(txn: Txn) -> None:
         schedule = await read_schedule(txn, schedule_id)

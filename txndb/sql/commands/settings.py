@@ -97,8 +97,10 @@ async def show_setting(
 async def alter_settings(
     session: Session, node: ast.AlterSettings, source: Source, _p: Sequence[Datum], block: Block | None
 ) -> Result:
-    """ALTER DATABASE or ROLE … SET or RESET. It affects the sessions that begin afterwards, and a tenant's
-    settings affect all."""
+    """Run `ALTER DATABASE` or `ALTER ROLE` with SET or RESET.
+
+    The change applies to sessions that begin afterwards. Admission control settings also apply to existing sessions.
+    """
     tag = "ALTER DATABASE" if node.role is None else "ALTER ROLE"
     name = node.change.name
     value = _set_value(node.change) if isinstance(node.change, ast.SetParameter) else None
@@ -130,7 +132,10 @@ async def alter_settings(
 
 
 def _owner(c: DdlContext, node: ast.AlterSettings) -> tuple[DatabaseDesc | RoleDesc, int]:
-    """Return the descriptor that stores the setting, and the role's id if a database stores it for one role."""
+    """Return the database or role in whose descriptor the setting is stored, after checking the user's permission.
+
+    The second value is the role's id for `ALTER ROLE ... IN DATABASE`, and 0 otherwise.
+    """
     role = find_role(c, node.role or "")
     if node.role is not None:
         must_not_be_reserved(role.name)

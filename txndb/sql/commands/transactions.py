@@ -47,7 +47,7 @@ def _check_in_block(session: Session, what: str, chain: bool) -> None:
 
 
 def _chain(transactions: Transactions, ended: Block) -> None:
-    """AND CHAIN: the next transaction begins at once, with the modes of the last."""
+    """Begin the next transaction for AND CHAIN, with the same modes as the one that has just ended."""
     age = transactions.take_age(ended.read_only)
     transactions.current = transactions.new_block(
         explicit=True, read_only=ended.read_only, age=age, isolation=ended.isolation

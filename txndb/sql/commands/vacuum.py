@@ -71,7 +71,9 @@ async def vacuum(
 def _targets(
     session: Session, catalog: Catalog, named: Sequence[ast.VacuumTarget], verb: str
 ) -> list[Target]:
-    """Return the tables to process, with the partitions of each. Those of other roles are skipped with a warning."""
+    """Return the tables to vacuum or analyze, including their partitions. Tables that the user does not own are skipped
+    with a warning, unless the user owns the database.
+    """
     info = session.context.info
     found: list[Target] = []
     if not named:
@@ -124,7 +126,11 @@ def _check_columns(table: TableDesc, names: Sequence[str]) -> None:
 async def _analyze(
     session: Session, writer: Block | None, named: TableDesc, names: Sequence[str], verbose: bool
 ) -> None:
-    """Analyze a table. If the open transaction `writer` has written, the statistics are stored only if it commits."""
+    """Analyze a table.
+
+    `writer` is the open transaction if it has written anything. The sample then includes its writes, and the statistics
+    are stored only if it commits.
+    """
     services = session.services
     statistics = session.services.statistics
     if writer is not None and writer.txn is not None:

@@ -1,8 +1,9 @@
-"""A node's claim on a job, through which the job's work saves checkpoints and finishes.
+"""Claims on jobs. A claim is a node's lease on a job, through which it saves checkpoints and finishes the job.
 
-A claim has a number, the job's `run`, and an expiry that its node renews. The expiry only decides when another node
-may adopt the job. Safety rests on the number: every change that a run makes reads the record in the same transaction,
-and fails if the job has been claimed again, paused or ended (rule J1).
+Each claim has a number, which is stored as the job's `run`, and an expiry time that its node keeps extending. The
+expiry only decides when another node may adopt (take over) the job. Safety rests on the number, which is a fencing
+token: every change that a run makes reads the job's record in the same transaction, and fails if the job has been
+claimed again, paused or ended (rule J1).
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _ADOPTION_WAIT_US: Final = 1_000_000
 
 
 class ClaimLostError(Exception):
-    """The job has been adopted by another node, paused or ended."""
+    """This node may no longer work on the job, because it was taken over by another node, paused or ended."""
 
 
 class JobHost(Protocol):
@@ -56,7 +57,7 @@ class JobHost(Protocol):
 
 
 class JobRegistry:
-    """The claims that one node holds."""
+    """A node's access to jobs: it acquires claims (leases on jobs) and tracks those that the node holds."""
 
     def __init__(self, kv: KV, host: JobHost, wall_us: Callable[[], int]) -> None:
         self.kv = kv
@@ -66,18 +67,23 @@ class JobRegistry:
         """The claims that are being renewed, by job id."""
         self.failed_count = 0
         self.poll_soon: Callable[[], None] = lambda: None
-        """Makes the node look for jobs to adopt and schedules to run."""
+        """A callback that makes the node look soon for jobs to take over and schedules that are due."""
 
     def metrics(self) -> dict[str, float]:
         return {"txndb_jobs_running": len(self.claims), "txndb_jobs_failed_total": self.failed_count}
 
     def is_adoptable(self, record: JobRecord) -> bool:
-        """Whether a job's claim has expired, or belongs to an earlier process of this node."""
+        """Whether this node may take over a running job: the lease on it has expired, or is left from before this node
+        restarted.
+        """
         is_stale = record.node == self.host.node and record.incarnation < self.host.incarnation
         return record.status is Status.RUNNING and (is_stale or record.expires_us <= self.wall_us())
 
     def claim(self, record: JobRecord) -> Claim:
-        """Give a record this node's claim, which is valid once the record has been written."""
+        """Assign the job to this node for a new run, and return the `Claim` (the lease on the job).
+
+        This changes `record` in memory only. The claim is valid once the caller has stored the record.
+        """
         record.run += 1
         record.node = self.host.node
         record.incarnation = self.host.incarnation
@@ -86,7 +92,10 @@ class JobRegistry:
         return Claim(self, record)
 
     async def adopt(self, job_id: int) -> Claim | None:
-        """Claim a job, unless it has stopped being adoptable."""
+        """Take over a job whose lease has expired, and return the new `Claim`.
+
+        Return None if the job is not available after all, or if it has used up `RUNS_MAX` runs and is marked as failed.
+        """
 
         async def take(txn: Txn) -> Claim | None:
             txn.waits.timeout_us = _ADOPTION_WAIT_US
@@ -119,7 +128,7 @@ class JobRegistry:
 
 
 class Claim:
-    """One run of a job on this node."""
+    """This node's lease on a job, for one run. The job's work saves checkpoints and ends the job through it."""
 
     def __init__(self, registry: JobRegistry, record: JobRecord) -> None:
         self._registry = registry
@@ -129,7 +138,9 @@ class Claim:
         self.id = record.id
         self.run = record.run
         self.progress: Callable[[], tuple[float | None, str]] = lambda: (record.fraction, "")
-        """Returns the fraction that is done and the running status, which are stored with each renewal."""
+        """A callback that returns the fraction done and a status text. Both are stored with each renewal of
+        the claim.
+        """
         self._is_lost = False
         self._scope: asyncio.Timeout | None = None
         self._committed_at = self._fenced_at = Timestamp(0)
@@ -148,8 +159,11 @@ class Claim:
         return self._must_hold(await read_active(txn, self.id))
 
     async def fenced_timestamp(self) -> Timestamp:
-        """Return a timestamp at which this claim held. It is above those of earlier checkpoints and below those of
-        all later runs, so they overwrite whatever is written with it, however late that arrives (rule J4)."""
+        """Return a timestamp at which this claim was still valid, for writing a job's data outside of transactions.
+
+        It is above the timestamps of earlier checkpoints and below those of all later runs. So a later run's data
+        supersedes whatever is written at it, however late that write arrives (rule J4).
+        """
         snapshot = self._kv.snapshot()
         if snapshot.fix() < self._committed_at:
             raise RetryError("the node's clock is behind the job's last checkpoint")
@@ -163,7 +177,9 @@ class Claim:
             raise ClaimLostError
 
     async def update(self, change: Callable[[Txn, JobRecord], Awaitable[None] | None]) -> None:
-        """Run a fenced transaction, which also renews the claim and stores the progress."""
+        """Apply `change` in a transaction that commits only while this claim holds. It also renews the claim and stores
+        the job's progress.
+        """
 
         async def write(txn: Txn) -> None:
             record = await self.fence(txn)
@@ -196,7 +212,9 @@ class Claim:
     # --- the end of a run
 
     async def succeed_in(self, txn: Txn) -> None:
-        """End the job in the transaction that publishes its result (rule J2)."""
+        """Mark the job as succeeded in `txn`, the transaction that makes its result visible, so that both happen
+        atomically (rule J2).
+        """
         await end_job(txn, await self.fence(txn), Status.SUCCEEDED, self._registry.wall_us(), None)
 
     async def end(self, error: TxndbError | None = None) -> None:
@@ -206,7 +224,9 @@ class Claim:
         self._registry.failed_count += error is not None
 
     async def release(self, error: TxndbError | None = None) -> None:
-        """Release the claim. After an error, adoption is delayed by a backoff that grows with the number of runs."""
+        """Give up the claim, so that any node can resume the job. After an error, that is delayed by a backoff that
+        grows with the number of runs.
+        """
 
         def clear(_txn: Txn, record: JobRecord) -> None:
             record.node = 0

@@ -2,12 +2,15 @@
 
     ACTIVE_JOBS + id            the record of a job that is running or paused
     FINISHED_JOBS + id          the record of a job that has ended
-    JOB_STATE + id + slot       what an active job needs to resume: its details and its checkpoints
+    JOB_STATE + id + slot       the state from which an active job resumes
+
+The slot is a number that tells the rows of one job's state apart: the indexes to delete if it fails, its details
+(parameters) and its checkpoints.
 
 Invariants:
 1. A job ends in one transaction, which moves its record, deletes its state and releases its protected timestamp. If the
    job did not succeed, that transaction also marks the rows that it has written as garbage (rule J5).
-2. Keys for encryption are stored only in a job's details, which no system table shows and no backup copies.
+2. Encryption keys are stored only in a job's details, which no system table shows and no backup copies.
 """
 
 from __future__ import annotations
@@ -36,13 +39,17 @@ _JOB_STATE: Final = JOBS + b"\x04"
 _NEXT_ID: Final = JOBS + b"\x05"
 
 GARBAGE_SLOT: Final = 0
-"""The slot of the (table id, index id) pairs whose rows are garbage unless the job succeeds."""
+"""The number of the job state row that lists the indexes, as (table id, index id), whose data must be deleted unless
+the job succeeds.
+"""
 DETAILS_SLOT: Final = 1
 FIRST_CHECKPOINT_SLOT: Final = 2
 
 FINISHED_KEPT_US: Final = 14 * 24 * 3600 * 1_000_000
 TEXT_CHARS_MAX: Final = 2000
-"""The most that a record keeps of a statement or an error, because SHOW JOBS reads all records."""
+"""The most characters of a statement or an error that a record keeps. It is limited because SHOW JOBS reads all
+records.
+"""
 _PRUNED_MAX: Final = 100
 _OLDEST: Final = Timestamp(1)
 
@@ -78,7 +85,9 @@ class JobError(msgspec.Struct, frozen=True):
 
 
 class JobOwner(msgspec.Struct, frozen=True):
-    """The session that created a job or a schedule. A node that adopts the job opens a session like it."""
+    """The user, database and search path of the session that created a job or a schedule. A node that takes the job
+    over opens a session with the same values.
+    """
 
     role_id: int
     user: str
@@ -100,12 +109,14 @@ class JobRecord(msgspec.Struct, kw_only=True):
     status: Status = Status.RUNNING
     schedule_id: int = 0
     run: int = 0
-    """The number of claims so far. It is the fencing token of the latest claim (rule J1)."""
+    """How many times a node has claimed (taken a lease on) this job. It is the fencing token of the latest claim (rule
+    J1).
+    """
     node: int = 0
-    """The node that holds the claim, or 0 if none does."""
+    """The node that holds the lease on the job, or 0 if none does."""
     incarnation: int = 0
     expires_us: int = 0
-    """The time from which any node may adopt the job."""
+    """The time at which the lease on the job expires, so that any node may take the job over."""
     fraction: float | None = None
     running_status: str = ""
     error: JobError | None = None
@@ -141,7 +152,7 @@ def put_job(txn: Txn, record: JobRecord) -> None:
 
 
 async def read_active(view: ReadView, job_id: int) -> JobRecord | None:
-    """Read the record of a job that has not ended. A transaction locks it."""
+    """Return the record of a running or paused job, or None. If `view` is a transaction, this locks the record."""
     (row,) = await view.get([id_key(ACTIVE_JOBS, job_id)], Lock.EXCLUSIVE)
     return None if row is None else decode_job(row)
 
@@ -174,7 +185,7 @@ def _is_expired(record: JobRecord, now_us: int) -> bool:
 
 
 async def prune_finished(kv: KV, now_us: int) -> None:
-    """Delete some of the oldest records, if they have been kept long enough."""
+    """Delete the records of finished jobs that are older than `FINISHED_KEPT_US`, a limited number per call."""
     oldest = kv.snapshot().scan(FINISHED_JOBS, prefix_end(FINISHED_JOBS), limit=_PRUNED_MAX)
     keys = [key async for page in oldest for key, row in page if _is_expired(decode_job(row), now_us)]
 
@@ -214,8 +225,9 @@ async def end_job(txn: Txn, record: JobRecord, status: Status, now_us: int, erro
 async def set_status(kv: KV, job_id: int, status: Status, now_us: int, reason: str) -> JobRecord | None:
     """Cancel, pause or resume a job, whichever node runs it, and return its record. A finished job stays as it is.
 
-    The transaction has the highest priority, so it aborts a last step of the job that is waiting with the record
-    locked."""
+    The transaction has the highest lock priority. So if the job's final transaction has locked the record and is
+    waiting for something, it is aborted and cannot block this call.
+    """
 
     async def change(txn: Txn) -> JobRecord | None:
         record = await read_active(txn, job_id)

@@ -34,15 +34,15 @@ class Schedule(msgspec.Struct, kw_only=True):
     owner: JobOwner
     created_us: int
     command: str
-    """The statement that it runs, without its key."""
+    """The text of the BACKUP statement that the schedule runs, with any encryption key redacted."""
     location: str
     details: bytes
-    """The details of its jobs, which include the key."""
+    """The encoded `BackupDetails` for the schedule's jobs, including any encryption key."""
     recurrence: str
     full_backup: str
     """The cron expression of the full backups, or `ALWAYS`."""
     retention_us: int
-    """How long a time stays restorable, or 0 if backups are never deleted."""
+    """How far into the past a restore must remain possible, or 0 if backups are never deleted."""
     next_run_us: int
     is_paused: bool = False
     last_job_id: int = 0
@@ -78,7 +78,10 @@ def next_time(expression: str, after_us: int) -> int:
 
 
 def default_full_backup(recurrence: str, now_us: int) -> str:
-    """Choose how often to take full backups, from the longest of the next intervals between two runs."""
+    """Return the default FULL BACKUP frequency for a schedule with this cron expression.
+
+    It is daily if the schedule runs at least hourly, weekly if it runs at least daily, and otherwise `ALWAYS`.
+    """
     at = next_time(recurrence, now_us)
     longest_us = 0
     for _ in range(24):
@@ -97,7 +100,7 @@ def delete_schedule(txn: Txn, schedule_id: int) -> None:
 
 
 async def read_schedule(view: ReadView, schedule_id: int) -> Schedule | None:
-    """Read a schedule. A transaction locks it."""
+    """Return a schedule, or None if there is none. If `view` is a transaction, this locks the schedule's row."""
     (row,) = await view.get([id_key(SCHEDULES, schedule_id)], Lock.EXCLUSIVE)
     return None if row is None else decode_schedule(row)
 

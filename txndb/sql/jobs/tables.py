@@ -1,4 +1,4 @@
-"""The rows of SHOW JOBS and SHOW SCHEDULES, which are also those of two tables in `txndb_internal`."""
+"""The rows of SHOW JOBS and SHOW SCHEDULES, and of the equivalent virtual tables in the schema `txndb_internal`."""
 
 from __future__ import annotations
 

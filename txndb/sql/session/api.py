@@ -45,26 +45,28 @@ class CopyIn(Protocol):
     """A running COPY FROM STDIN. It takes chunks of any size, followed by `finish` or `abort`."""
 
     then: Callable[[], Awaitable[None]] | None
-    """A final step that commits the transaction if this is its last statement."""
+    """A callback to await when the operation has completed. It is set if the transaction must commit after this
+    statement.
+    """
 
     binary: bool
     """Whether the data is in the binary format."""
 
     @property
     def column_count(self) -> int:
-        """Number of columns of a line."""
+        """The number of columns in each row."""
 
     def bound(self) -> tuple[float, TxndbError] | None:
         """Return the timeout in seconds for the next chunk and the error to raise, or None if there is no limit."""
 
     async def write(self, chunk: bytes) -> None:
-        """Take a chunk."""
+        """Accept the next chunk of COPY data from the client."""
 
     async def finish(self) -> str:
         """End the data and return the command tag."""
 
     async def abort(self, message: str) -> None:
-        """Raise 57014 with the message of a client that gave up."""
+        """Fail the COPY because the client sent CopyFail: raise 57014 (query_canceled) with the client's message."""
 
 
 class CopyOut(Protocol):
@@ -79,7 +81,7 @@ class CopyOut(Protocol):
 
     @property
     def column_count(self) -> int:
-        """Number of columns of a line."""
+        """The number of columns in each row."""
 
     def __aiter__(self) -> AsyncIterator[list[bytes]]:
         """Yield lists of lines, one per row (CSV may quote line breaks). `tag` is valid after the last list."""
@@ -92,7 +94,7 @@ class RowStream(Protocol):
     then: Callable[[], Awaitable[None]] | None
     """See `CopyIn.then`."""
     counts: StatementCounts
-    """The statistics to which the rows are added."""
+    """The statement's statistics, whose row count grows as rows are streamed."""
 
     def __aiter__(self) -> AsyncGenerator[list[tuple[Datum, ...]], None]:
         """Yield lists of rows. `tag` is valid after the last list."""
@@ -116,7 +118,9 @@ class Result(msgspec.Struct):
 
 
 Outcome = Result | Exception | None
-"""The outcome of a statement that was submitted to a batch. None means that the caller must run it unbatched."""
+"""The result or error of a statement that was submitted for batching with those of other sessions. None means that the
+caller must run the statement in a transaction of its own.
+"""
 
 
 def command_tag(kind: StatementKind, count: int) -> str:

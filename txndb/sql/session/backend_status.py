@@ -50,7 +50,7 @@ class BackendStatus:
         return self._context.job.tenant
 
     def update_tenant(self, catalog: Catalog) -> None:
-        """Apply the weights and limits of a new catalog."""
+        """Update the session's share and limits in admission control from a new version of the catalog."""
         assign_tenant(self._context, catalog)
 
     def _open_block(self) -> Block | None:
@@ -108,7 +108,11 @@ class BackendStatus:
         return {} if block is None or block.dead else block.shared_snapshots or {}
 
     def no_wound_request(self) -> tuple[bytes, int] | None:
-        """Return the lock request that the session is waiting on under READ COMMITTED, if any."""
+        """Return (transaction attempt id, request number) if the session is waiting for a lock under READ COMMITTED,
+        else None.
+
+        Such a transaction waits for a lock's holder instead of wounding (aborting) it, so it can be part of a deadlock.
+        """
         block = self._open_block()
         txn = block.txn if block is not None else None
         return (
@@ -122,7 +126,10 @@ class BackendStatus:
         self._guard.interrupt(error)
 
     def signal(self, *, terminate: bool) -> None:
-        """Cancel the statement or terminate the session. A commit in flight first learns its outcome (rule M7)."""
+        """Cancel the running statement, or terminate the session.
+
+        A commit that was already sent is not interrupted, because the client must be told its true outcome (rule M7).
+        """
         if not terminate:
             self._guard.cancel()
             return

@@ -44,11 +44,13 @@ from txndb.versions import Since
 WEAK_LEVELS = ("read committed", "read uncommitted")
 """The weak isolation levels. All other levels run with strict serializability."""
 ERRORS_WITHOUT_DATA = (RetryError, QueryCanceledError, UnavailableError)
-"""Errors that reveal nothing about the data read, so they can be reported without validation."""
+"""Errors that reveal nothing about the data read, so they can be reported without checking that the reads were
+consistent.
+"""
 
 
 class SavepointMark(msgspec.Struct, kw_only=True):
-    """One SAVEPOINT: the write buffer's mark and the other state that a rollback restores."""
+    """A savepoint: the position in the transaction's write buffer, and all other state that ROLLBACK TO restores."""
 
     name: str
     mark: int
@@ -66,12 +68,14 @@ class SavepointMark(msgspec.Struct, kw_only=True):
 
 
 class Block:
-    """One open transaction, explicit or implicit. Read-only ones have a snapshot, others a `Txn`.
+    """A session's open transaction, explicit or implicit. A read-only one reads through a `Snapshot`, any other through
+    a `Txn`.
 
     Invariants:
-    1. All statements use the catalog of one lease, apart from the transaction's own DDL (rule K6). A newer lease may
-       replace it if every object used so far is the same in both (rule D9).
-    2. Once the block is `dead` (a lock was lost), every statement but ROLLBACK fails with 40001 or 25P02 (rule K7).
+    1. All statements see the catalog version of one catalog lease, plus the transaction's own DDL (rule K6). A newer
+       lease may replace it if every object used so far is the same in both versions (rule D9).
+    2. Once the transaction is `dead` (it has lost a lock), every statement but ROLLBACK fails with 40001 or 25P02 (rule
+       K7).
     """
 
     __slots__ = (
@@ -126,23 +130,31 @@ class Block:
         self.failed = False
         self.dead = False
         self.writes_refused = False
-        """Whether the block became read-only when it already had a `txn`. Earlier writes are still committed."""
+        """Whether READ ONLY was set after the transaction had started as read-write. Its earlier writes are still
+        committed.
+        """
         self.lease: CatalogLease | None = None
         self.catalog: Catalog | None = None
         self.base: Catalog | None = None
         """The leased catalog. `catalog` is this plus the transaction's own DDL."""
         self.must_be_newest = False
-        """Whether the newest catalog is required, because an earlier attempt found its catalog outdated mid-run."""
+        """Whether the transaction must start with the newest catalog version, because it is the retry of one whose
+        catalog turned out to be outdated while a statement ran.
+        """
         self.own_ddl = False
         self.audited: tuple[str, ...] = ()
         """Audit lines to log after the commit."""
         self.savepoints: list[SavepointMark] = []
         self.garbage: list[tuple[int, int]] = []
-        """Indexes whose data the transaction's DDL left without a descriptor."""
+        """The indexes, as (table id, index id), that the transaction's DDL has dropped or replaced, and whose data must
+        be deleted.
+        """
         self.deferred = Deferred()
         """Deferred constraints, which are checked before the commit."""
         self.table_events: TransactionEvents = []
-        """The row counts and analyses that go into the statistics when the transaction commits."""
+        """The changed-row counts and ANALYZE results that are added to the table statistics when the transaction
+        commits.
+        """
         self.start_settings = dict(settings) if settings is not None else {}
         self.txn: Txn | None = None
         self.snapshot: Snapshot | None = None
@@ -159,7 +171,9 @@ class Block:
         """Whether the transaction has called nextval() or setval(), which do not read at its snapshot."""
         self.time_us = 0
         self.seen_s = 0.0
-        """The loop time at which the transaction timeout first checked this transaction's age."""
+        """The event loop's time when transaction_timeout first looked at this transaction. The timeout counts from
+        then.
+        """
         self.lock_wait_us = 0
         if read_only:
             self.snapshot = services.kv.snapshot(at)
@@ -169,7 +183,9 @@ class Block:
             self.view = self.txn
 
     def limit_waits(self, lock_wait_us: int, grace_us: int = 0) -> None:
-        """Set the lock timeout (0 selects the node's limit) and how long to wait before wounding a holder (rule K9)."""
+        """Set the lock timeout (0 selects the node's limit), and the grace period that this transaction waits before it
+        wounds (aborts) a younger holder of a lock that it needs (rule K9).
+        """
         self.lock_wait_us = lock_wait_us
         if self.txn is not None:
             self.txn.waits.timeout_us = lock_wait_us or self.services.kv.limits.lock_wait_us
@@ -177,7 +193,11 @@ class Block:
 
     @property
     def is_sealed(self) -> bool:
-        """Whether the deciding commit request was sent (rule M7), or only advisory locks are left to release."""
+        """Whether it is too late to interrupt the transaction.
+
+        That is so once it has sent a request that can commit it (rule M7), or once it has ended and is only waiting for
+        the release of its advisory locks.
+        """
         return (self.txn is not None and self.txn.sealed) or (
             self.releasing is not None and self.locks is None
         )
@@ -189,22 +209,32 @@ class Block:
 
     @property
     def started(self) -> bool:
-        """Whether any statement was bound in the transaction. Every read or write gets the catalog first, so no code
-        path has to set a flag."""
+        """Whether the transaction has run a statement that reads or writes.
+
+        Every such statement fetches the catalog first, so having a catalog shows this and no separate flag is needed.
+        """
         return self.catalog is not None
 
     def statement_view(self) -> ReadView:
-        """Return the view for a new statement."""
+        """Return the view through which a new statement reads: its own snapshot under READ COMMITTED, else the
+        transaction's view.
+        """
         return StatementView(self.txn) if self.reads_committed and self.txn is not None else self.view
 
     def must_lock_reads(self, plan: Plan) -> bool:
-        """Whether a statement reads a table whose definition this transaction has changed (rule D11)."""
+        """Whether the plan reads a table that this transaction has altered.
+
+        Such a statement must lock what it reads, because others still write under the old definition (rule D11).
+        """
         assert self.base is not None and self.catalog is not None
         altered = migrations.altered_tables(self.base, self.catalog)
         return bool(altered if plan.scanned_tables is None else altered & plan.scanned_tables)
 
     def is_uncommitted(self, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
-        """Whether other transactions may change the referenced rows without knowing this foreign key (rule D11)."""
+        """Whether this transaction's uncommitted DDL added the foreign key or changed the table that it references.
+
+        Other transactions may then change the referenced rows without knowing of the constraint (rule D11).
+        """
         if not self.own_ddl:
             return False
         assert self.base is not None and self.catalog is not None
@@ -274,7 +304,9 @@ class Block:
         return identifier
 
     def count_rows(self, table_id: int, old: int, new: int) -> None:
-        """Count `old` deleted rows, `new` inserted rows or, if both are given, updated rows."""
+        """Record row changes for the table's statistics: `old` rows deleted, `new` rows inserted or, if both are
+        nonzero, `old` rows updated.
+        """
         if old or new:
             self.add_table_event(table_id, Changes(0, old) if old and new else Changes(new, 0, old))
 
@@ -292,7 +324,11 @@ class Block:
             cache.on_altered(descriptor.id for descriptor in changed if isinstance(descriptor, TableDesc))
 
     async def current_catalog(self, *, past: bool = False) -> Catalog:
-        """Return the catalog to bind against: the leased one, or a private one after the transaction's own DDL."""
+        """Return the catalog that statements resolve names in, including the transaction's own DDL.
+
+        The first call takes a catalog lease. With `past`, that is the catalog as of the snapshot's timestamp, with
+        today's privileges.
+        """
         if self.catalog is None:
             leases = self.services.leases
             age = self.txn.age if self.txn is not None else None
@@ -317,11 +353,16 @@ class Block:
         return self.catalog
 
     def bound(self) -> Catalog | None:
-        """Return the current catalog, or None if that requires waiting or reapplying the transaction's own DDL."""
+        """Return what `current_catalog` would, without waiting. Return None if a lease must first be acquired, or if
+        the lease has moved to a newer catalog version.
+        """
         return self.catalog if self.lease is not None and self.lease.catalog is self.base else None
 
     async def catalog_for(self, *uses: LookupKey) -> Catalog:
-        """Return a catalog that is current for `uses`. Further look-ups in it are added to the read set."""
+        """Return a catalog in which the look-ups `uses` are up to date, renewing the lease if necessary.
+
+        Later look-ups in the returned catalog are recorded as dependencies of the transaction.
+        """
         while True:
             catalog = await self.current_catalog()
             try:
@@ -332,7 +373,10 @@ class Block:
                 return catalog.tracking(self.lease.noted) if self.lease is not None else catalog
 
     async def tracking_catalog(self) -> Catalog:
-        """Return the newest catalog and track its look-ups, for statements that may look up anything."""
+        """Return the newest catalog, which records each look-up as a dependency of the transaction.
+
+        This is for statements that cannot say in advance which objects they will look up.
+        """
         catalog = await self.current_catalog()
         if self.lease is None:
             return catalog
@@ -342,7 +386,9 @@ class Block:
         return catalog.tracking(self.lease.noted)
 
     async def renew(self) -> None:
-        """Switch to a newer lease. Raise `RetryError` if an object that was used has changed (D9)."""
+        """Switch to a lease on a newer catalog version. Raise `RetryError` if an object that the transaction has used
+        is different there (rule D9).
+        """
         lease = self.lease
         assert lease is not None
         leases = self.services.leases
@@ -372,7 +418,10 @@ class Block:
         self.catalog = self.catalog.rebased(before, catalog)
 
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
-        """Return whether a plan with this read set is still valid, and if so add the set to the lease (D9)."""
+        """Return whether a plan that depends on the catalog look-ups `uses` is valid under the current lease.
+
+        If so, record them in the lease, so that DDL on those objects conflicts with this transaction (rule D9).
+        """
         lease = self.lease
         if lease is not None and (uses not in lease.planned or lease.catalog is not self.base):
             if lease.catalog is not self.base or not lease.may_use(uses):
@@ -381,8 +430,10 @@ class Block:
         return True
 
     def may_read_catalog(self) -> bool:
-        """Return whether a statement may read the catalog beyond its read set, which requires the newest catalog. If
-        so, fix the snapshot's timestamp, so that the transaction keeps seeing this catalog (rule D10).
+        """Return whether a statement may read arbitrary catalog objects, as a query on pg_class does.
+
+        That requires the newest catalog version. If the answer is yes, this also fixes the snapshot's timestamp, so
+        that the transaction keeps seeing this version (rule D10).
         """
         if self.lease is not None and not self.lease.is_newest():
             return False
@@ -391,8 +442,10 @@ class Block:
         return True
 
     def use(self, uses: frozenset[LookupKey]) -> None:
-        """Record the read set of a plan that is about to run, or that failed to bind. Raise `CatalogOutdatedError` if
-        the caller must `renew` and plan again."""
+        """Record the catalog look-ups of a plan that is about to run, or of a statement whose planning failed.
+
+        Raise `CatalogOutdatedError` if they may be out of date. The caller must then call `renew` and plan again.
+        """
         if not self.may_use(uses):
             raise CatalogOutdatedError("the catalog changed before the statement ran")
 
@@ -405,7 +458,11 @@ class Block:
             raise LockTimeoutError(detail="It waited for the catalog, which is being changed.") from None
 
     def check_lease(self) -> None:
-        """Check, before returning any data, that a snapshot's timestamp lies within its lease (rules D1, S2)."""
+        """Raise a retryable error unless the catalog lease covers the data that was read. Call this before returning
+        any data.
+
+        A snapshot's timestamp must lie within the lease, or the rows could belong to another schema (rules D1, S2).
+        """
         if self.lease is None:
             return
         # RESTART or DROP may have deleted a sequence's counter meanwhile.
@@ -423,10 +480,12 @@ class Block:
         self.lease.note_use(snapshot_ts)
 
     def check_not_ended(self) -> None:
-        """Raise `RetryError` if the lease allows no more timestamps. The transaction then cannot commit, and the data
-        it read may belong to a later catalog or have been dropped (D1, K4). Both the clock and the timestamps read are
-        checked: a clock may lag by more than its error bound, but data is only dropped above the lease's end
-        (T5, D4)."""
+        """Raise `RetryError` if the transaction's catalog lease has ended.
+
+        The transaction then cannot commit, and the data that it read may belong to a later schema or have been dropped
+        (rules D1, K4). The clock alone cannot be trusted, because it may lag by more than its error bound. So the
+        newest timestamp that was read is checked too, since data is only dropped above the lease's end (rules T5, D4).
+        """
         if self.lease is None:
             return
         newest = self.txn.newest if self.txn is not None else Timestamp(0)
@@ -434,8 +493,11 @@ class Block:
             raise RetryError("the transaction outlived its catalog lease", hint="Retry the transaction.")
 
     async def error_to_report(self, error: TxndbError) -> TxndbError:
-        """Return the error to report for `error`, which may stem from an inconsistent view (rule K4). This is
-        `RetryError` if a lock or the catalog lease was lost, and `UnavailableError` if that cannot be determined."""
+        """Return the error that the client should see when a statement has failed with `error`.
+
+        If the transaction has lost a lock or its catalog lease, `error` may be the result of inconsistent reads, so
+        `RetryError` is returned in its place (rule K4). `UnavailableError` is returned if that cannot be determined.
+        """
         if isinstance(error, ERRORS_WITHOUT_DATA) or self.dead or self.failed:
             return error
         try:
@@ -465,7 +527,10 @@ class Block:
             self.releasing = None
 
     async def commit(self) -> None:
-        """Commit; DDL revokes the leases first, as its last step (rule D2)."""
+        """Commit the transaction, then write its audit lines and send its notifications.
+
+        If it ran DDL, its last step before the commit is to revoke the catalog leases that the DDL outdates (rule D2).
+        """
         try:
             if self.txn is not None:
                 if self.lease is not None:
@@ -509,9 +574,10 @@ class Block:
         await self.released()
 
     async def _split_buckets(self) -> None:
-        """After the commit, split each bucket of a new hash-sharded index into its own range. A split before the
-        commit could restart this transaction, and a rollback would not undo it. The leader of range 1 retries splits
-        that fail here.
+        """After the commit, split each bucket of a new hash-sharded index into its own range.
+
+        A split before the commit could restart this transaction, and a rollback would not undo it. The leader of range
+        1 retries splits that fail here.
         """
         assert self.base is not None and self.catalog is not None
         keys = new_bucket_starts(self.base, self.catalog)

@@ -10,7 +10,7 @@ from txndb.sql.parse.ast.cluster import NodeAction
 
 
 class RangeShape(NamedTuple):
-    """A range and its replicas, which are given by node id."""
+    """The key span and placement of one range. Its leaseholder and replicas are given as node ids."""
 
     range_id: int
     start: bytes
@@ -23,7 +23,10 @@ class RangeShape(NamedTuple):
 
 
 class ClusterControl(Protocol):
-    """Cluster controls. Changes apply at once, outside the session's transaction. A text of None means the default."""
+    """The operations with which SQL statements change cluster settings, zones, nodes and ranges.
+
+    Changes apply at once, outside the session's transaction. Passing None as a value resets it to its default.
+    """
 
     def settings(self, name: str = "") -> list[tuple[str, str]]:
         """Return (name, value) for the named setting, or for all settings."""
@@ -32,7 +35,10 @@ class ClusterControl(Protocol):
         """Change a cluster setting."""
 
     async def configure_zone(self, table_id: int, options: Mapping[str, str | None]) -> str:
-        """Configure a table's zone, or the default zone for id 0. No options resets it. Return a warning, if any."""
+        """Set a table's replica placement options (its zone), or the cluster's defaults for table id 0.
+
+        Empty `options` reset the zone. Return a warning for the client, if there is one.
+        """
 
     async def alter_node(self, node: int, action: NodeAction) -> None:
         """Start to drain, decommission or recommission a node."""
@@ -44,4 +50,4 @@ class ClusterControl(Protocol):
         """Return a timestamp that is closed on followers."""
 
     async def newest_follower_ts(self, spans: Iterable[tuple[bytes, bytes]]) -> Timestamp:
-        """The newest timestamp at which these keys can be read without a leaseholder."""
+        """Return the newest timestamp at which followers can serve these key spans, without asking a leaseholder."""

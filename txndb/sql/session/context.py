@@ -44,7 +44,9 @@ from txndb.txn.api import ReadView
 
 
 class BatchMember(PointTxn, SessionTransaction, Protocol):
-    """A statement of a batch, which stands in for its own transaction (`batching.member.Member`)."""
+    """A batched statement as the executor sees it: a stand-in for a transaction. `batching.member.Member` implements
+    it.
+    """
 
 
 class SessionContext:
@@ -55,7 +57,9 @@ class SessionContext:
         self.info = info
         self.settings = settings
         self.job = Job(services.scheduler.background)
-        """The session's place in the scheduler. `tenants.assign_tenant` gives it its tenant."""
+        """The session's entry in the admission control scheduler. `tenants.assign_tenant` sets the role or database
+        that its processor time is charged to.
+        """
         self.sequences = SequenceState(services.sequences, info)
         self.locks = AdvisoryLocks(
             services.locks, services.notifications, info, lambda: self.timeouts.lock_us
@@ -92,7 +96,7 @@ class SessionContext:
         self.isolation = ""
         """The default isolation level."""
         self.reads_committed = False
-        """Whether that level is READ COMMITTED."""
+        """Whether the default isolation level is READ COMMITTED or READ UNCOMMITTED."""
         self.may_batch = False
         """Whether the settings allow autocommit statements to join batches."""
         self._tracking_catalog = self.functions.catalog
@@ -105,7 +109,10 @@ class SessionContext:
         self.apply_settings()
 
     def use_catalog(self, catalog: Catalog, block: Block) -> Catalog:
-        """Point functions at `catalog`, and track their look-ups in the read set of `block` (D9)."""
+        """Make SQL functions use `catalog`, and return it in a form that records each look-up in the lease of `block`.
+
+        DDL on the objects looked up then conflicts with the transaction (rule D9).
+        """
         lease = block.lease
         tracking = self._tracking_catalog
         read_set = lease.noted if lease is not None else None
@@ -119,7 +126,10 @@ class SessionContext:
 
     @asynccontextmanager
     async def using_newest_catalog(self, block: Block | None) -> AsyncIterator[Catalog]:
-        """Call `use_catalog` with the newest catalog, without starting the transaction."""
+        """Make SQL functions use the newest catalog, and yield it.
+
+        If `block` has run no statement yet, a temporary transaction is used, so that `block` does not count as started.
+        """
         with reading(self.services, block if block is not None and block.started else None) as reader:
             yield self.use_catalog(await reader.tracking_catalog(), reader)
 
@@ -151,8 +161,11 @@ class SessionContext:
     def exec_context(
         self, block: Block, catalog: Catalog, params: Sequence[Datum], *, reuse: bool = False
     ) -> ExecContext:
-        """Return the execution context for a statement in `block`. `reuse` is for a statement by key that is not
-        streamed."""
+        """Return the execution context for a statement in `block`.
+
+        `reuse` allows one cached context to be used again. It is for statements that access rows only by key and do not
+        stream their results.
+        """
         env = self.env
         self.info.running = block
         if env.routines is not None and routines_of(env).call_stack.places:
@@ -183,7 +196,9 @@ class SessionContext:
         return exec_context
 
     def batch_context(self, member: BatchMember, catalog: Catalog) -> ExecContext:
-        """Return the execution context of a statement that has no batch yet. The member stands for its transaction."""
+        """Return the execution context for a statement that is about to be batched. `member` stands in for its
+        transaction.
+        """
         env = self.env
         tracking = self._tracking_catalog
         if tracking.stamp is catalog.stamp:
@@ -201,7 +216,10 @@ class SessionContext:
         return exec_context
 
     def join_batch(self, block: Block) -> None:
-        """Add the statement's catalog look-ups, past and future, to the read set of its batch (rule B4)."""
+        """Attach the session's statement to the transaction of its batch, `block`.
+
+        The statement's catalog look-ups, past and future, are recorded in the batch's catalog lease (rule B4).
+        """
         assert block.lease is not None
         read_set = block.lease.noted
         tracking = self._tracking_catalog
@@ -220,7 +238,9 @@ class SessionContext:
         )
 
     def _nested_exec_context(self, block: Block, catalog: Catalog, params: Sequence[Datum]) -> ExecContext:
-        """Build the context of a nested statement, which shares the outer one's time and reports its writes to it."""
+        """Build the context of a statement that runs inside a function or trigger. It keeps the outer statement's start
+        time, and reports its writes to that statement.
+        """
         if block.txn is not None:
             self.env.txn_time_us = physical_us(block.txn.start) - UNIX_EPOCH_US
         exec_context = self._new_exec_context(block, self.use_catalog(catalog, block), params)

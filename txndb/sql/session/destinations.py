@@ -14,13 +14,13 @@ from txndb.sql.types.context import USUAL_STYLES
 
 
 class ToResult(Destination[Result]):
-    """Returns the rows in a `Result`."""
+    """A destination that returns a statement's rows in a `Result`, or streams them if the caller allows that."""
 
     def __init__(self, guard: Guard, *, streams: bool = False) -> None:
         self.streams = streams
         """Whether the caller accepts streamed results (`Result.rest`)."""
         self.takes_arrow = False
-        """Whether it also accepts `ArrowRows` as the rows of a result."""
+        """Whether the caller also accepts rows in Arrow's columnar format (`ArrowRows`)."""
         self._guard = guard
 
     async def receive(self, execution: Execution) -> Result:
@@ -44,8 +44,10 @@ def _sends_exact_text(context: SessionContext) -> bool:
 
 
 class ToPortal(Destination[None]):
-    """Lets a portal read rows on demand. If `only_rows` is given, the client fetches only once, at most that many
-    rows, and the statement's transaction then ends.
+    """A destination that lets a portal read a statement's rows on demand.
+
+    If `only_rows` is given, the client fetches only once, at most that many rows, and the statement's transaction then
+    ends.
     """
 
     reads_on_demand = True
@@ -71,7 +73,7 @@ class ToPortal(Destination[None]):
 
 
 class ToCursor(Destination[Cursor]):
-    """Returns the cursor of a DECLARE, positioned before the first row."""
+    """A destination that creates the cursor for a DECLARE, positioned before the first row."""
 
     reads_on_demand = True
 

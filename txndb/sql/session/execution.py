@@ -1,10 +1,11 @@
-"""One execution of a plan in a transaction: the steps that are the same wherever the statement comes from.
+"""One execution of a plan in a transaction. Simple queries, portals, cursors and routines all share these steps.
 
 Invariants:
 1. A statement that locks or writes is refused in a read-only transaction before it runs.
 2. A statement that reads a table which its transaction has altered locks all its reads (rule D11).
-3. A restart repeats the whole statement. It keeps the row locks, and undoes everything else that a savepoint would, as
-   well as notices and session-level advisory locks. No row leaves a statement that can still restart (rule K11).
+3. When a statement restarts, as after a conflict under READ COMMITTED, all of it runs again. It keeps its row locks.
+   Everything else that ROLLBACK TO would undo is undone, as are notices and session-level advisory locks. No row is
+   returned while the statement can still restart (rule K11).
 4. The catalog lease is checked before each row batch is returned, and after the last one (rule D1).
 """
 
@@ -38,7 +39,7 @@ class Destination(ABC, Generic[T]):
 
     @abstractmethod
     async def receive(self, execution: Execution) -> T:
-        """Take the statement's rows. This is called again if its transaction is retried."""
+        """Run `execution` and consume its rows. This is called again if the transaction is retried."""
 
 
 class Execution:
@@ -117,8 +118,10 @@ class Execution:
                 self.exec_context.view.restart()
 
     def keep_open(self) -> None:
-        """Let the destination go on reading `batches` after `receive` has returned. If the statement has its own
-        snapshot, that ends after the last row. A statement with its own read-write transaction cannot stay open.
+        """Allow the destination to keep reading from `batches` after its `receive` has returned.
+
+        An autocommit query's snapshot then stays open until the last row. An autocommit statement with a read-write
+        transaction must not call this.
         """
         if self.owns_block and not self._is_exhausted:
             assert self.block.txn is None

@@ -1,17 +1,18 @@
-"""Admission, cancellation and timeouts for a session's statements. A commit that was sent is never interrupted.
+"""Admission control, cancellation and timeouts for a session's statements.
 
-One statement runs at a time, in the caller's task. To interrupt it, the guard records the reason and cancels the task,
-then raises the reason in place of the cancellation. A separate commit inside a statement, such as a sequence
-allocation, ignores cancellation while its outcome is open, so the guard cancels repeatedly. A statement in a batch has
-no task, and is interrupted through its batch.
+One statement runs at a time, in the caller's task. To interrupt it, the guard records an error and cancels the task,
+then raises that error in place of the `CancelledError`. A separate commit inside a statement, such as a sequence
+allocation, ignores cancellation until it knows its outcome, so the guard cancels repeatedly. A statement that is
+batched with those of other sessions has no task, and is interrupted through its batch.
 
 Invariants:
-1. Nothing is interrupted once the deciding commit request is sent: the caller learns the recorded outcome (rule M7).
-2. A reason that ends the session leaves no transaction behind.
+1. Nothing is interrupted once a request that can commit the transaction is sent: the caller learns the recorded outcome
+   (rule M7).
+2. An error that ends the session leaves no open transaction behind.
 3. A cancel ends the statement that it was meant for, or none. It also applies between two chunks of a COPY, and between
    two statements of a query string.
-4. A statement is refused only before its first step (rule Q3), and only if it is the first query or DML of its
-   transaction (rule Q4).
+4. Under overload, a statement is refused only before it has done any work (rule Q3), and only if it is the first query
+   or DML of its transaction (rule Q4).
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Guard:
         self._interrupt_reason: TxndbError | None = None
         """The reason for interrupting the running statement."""
         self._task_was_cancelled = False
-        """Whether the task was cancelled for that reason."""
+        """Whether the guard has called `cancel` on the statement's task because of `_interrupt_reason`."""
         self._cancel_count_at_start = 0
         """The task's cancellation count before the statement began."""
         self._pending_cancel: TxndbError | None = None
@@ -54,7 +55,7 @@ class Guard:
         """The function that interrupts the statement while it is in a batch, where it has no task to cancel."""
         self._batched_timer: asyncio.TimerHandle | None = None
         self.batched_since_s = 0.0
-        """The loop time at which that statement began, if it has a timeout."""
+        """The event loop's time when the batched statement began, or 0 if it has no statement timeout."""
         self._wall_us = self._context.services.wall_us
         self.began_us = self.ended_us = 0
         """The start and end times of the latest statement."""
@@ -70,7 +71,9 @@ class Guard:
         return self._termination is not None
 
     def begin_batched(self, interrupt: Callable[[TxndbError], None]) -> None:
-        """Begin a statement in a batch, which `interrupt` can end."""
+        """Note that a statement is starting in a batch, and start its timeout. A cancel or a timeout will call
+        `interrupt`.
+        """
         self._pending_cancel = None
         self.began_us = self._wall_us()
         self._interrupt_batched = interrupt
@@ -97,12 +100,14 @@ class Guard:
         new: Source | None = None,
         ends: bool = False,
     ) -> T:
-        """Run a statement in its tenant's turn, so that `cancel` and the timeouts can end it.
+        """Await `work`, which is a statement or part of one, under admission control. `cancel` and the timeouts can end
+        it.
 
-        If `work` resumes a statement, `since_s` is the statement's start in loop time. `is_continuation` means that
-        the client's request began earlier, as for the second statement of a query string. `new` is the statement that
-        `work` begins, which may be refused under overload. `ends` means that `work` is part of ending a transaction,
-        so it never waits for its turn.
+        - `since_s` is the statement's start in the event loop's time, if `work` resumes a statement.
+        - `is_continuation` means that the client's request began earlier, as for the second statement of a query
+          string.
+        - `new` is the statement that `work` begins, which may be refused under overload.
+        - `ends` means that `work` is part of ending a transaction, so it never waits in the admission queue.
         """
         pending_error = self._pending_cancel
         self._pending_cancel = None
@@ -175,8 +180,11 @@ class Guard:
         return self._job.holds_locks() or (block is not None and block.started)
 
     def _may_refuse(self, source: Source) -> bool:
-        """Whether a statement is the first query or DML of its transaction. Others always wait: a client may send
-        BEGIN or SET together with the next statement, which must not run without them."""
+        """Whether a statement may be rejected under overload: only the first query or DML of a transaction may.
+
+        Other statements always wait, because a client may send BEGIN or SET together with the next statement, which
+        must not run without them.
+        """
         block = self._transactions.current
         if self._has_started() or (block is not None and block.failed):
             return False
@@ -210,7 +218,9 @@ class Guard:
         return now_s - block.seen_s
 
     def cancel(self, *, client_gone: bool = False) -> None:
-        """Cancel the running statement with 57014 from another task, unless a commit in flight succeeds."""
+        """Cancel the running statement with 57014. Called from another task. A commit that was already sent may still
+        succeed.
+        """
         error_class = ClientGoneError if client_gone else QueryCanceledError
         error = error_class("canceling statement due to user request")
         if not self.runs:
@@ -246,8 +256,11 @@ class Guard:
             self._cancel_repeatedly(self._task, error)
 
     def _cancel_repeatedly(self, task: asyncio.Task[Any], error: TxndbError) -> None:
-        """Cancel the statement's task repeatedly until it ends. A commit in flight, its own or a separate one, defers
-        the cancellation (M7); if that commit fails, the statement would otherwise be retried."""
+        """Cancel the statement's task, and do so again at intervals until it ends.
+
+        A task that is committing, either its own transaction or a separate one, cannot be canceled until it knows the
+        outcome (rule M7). If that commit fails, the statement would be retried unless it is canceled again.
+        """
         if self._task is not task or self._interrupt_reason is not error:
             return
         if not self._transactions.is_sealed and task.cancelling() <= self._cancel_count_at_start:

@@ -1,10 +1,10 @@
 """A session's identity: the login role, the session user, and the current user, whose privileges apply.
 
-SET SESSION AUTHORIZATION and SET ROLE are settings, so that transactions, savepoints and functions undo them.
+SET SESSION AUTHORIZATION and SET ROLE are stored as settings, so that transactions, savepoints and functions undo them.
 
 Invariants:
-1. A name in those two settings has passed `permit`, and means the role that it meant then.
-2. Neither setting changes inside `acting_as`.
+1. A role name in either setting has been checked by `permit`, and keeps meaning the role that had this name then.
+2. Neither setting changes while `acting_as` has switched the user, as in a SECURITY DEFINER function.
 """
 
 from __future__ import annotations

@@ -16,7 +16,11 @@ from txndb.txn.api import Txn
 
 
 def altered_tables(committed: Catalog, own: Catalog) -> frozenset[int]:
-    """Return the ids of the existing permanent tables that differ in `own`, and of their partitions and children."""
+    """Return the ids of the existing permanent tables that a transaction's DDL has changed, with their partitions and
+    children.
+
+    `own` is the transaction's catalog, and `committed` is the catalog that it started from.
+    """
     cache_key = "altered tables", committed.version
     cached = own.derived.get(cache_key)
     if isinstance(cached, frozenset):
@@ -36,7 +40,9 @@ def altered_tables(committed: Catalog, own: Catalog) -> frozenset[int]:
 
 
 def is_uncommitted(committed: Catalog, own: Catalog, table: TableDesc, foreign_key: ForeignKeyDesc) -> bool:
-    """Whether a foreign key is new, or refers to a table that has changed, such as by getting a partition."""
+    """Whether the transaction's catalog, `own`, has added this foreign key, or has changed the table that it
+    references, for example by adding a partition.
+    """
     before = committed.descriptors.get(table.id)
     if not isinstance(before, TableDesc) or all(key.id != foreign_key.id for key in before.foreign_keys):
         return True
@@ -46,8 +52,11 @@ def is_uncommitted(committed: Catalog, own: Catalog, table: TableDesc, foreign_k
 
 
 async def lock_discarded_rows(txn: Txn, old: Catalog, new: Catalog) -> None:
-    """Shut out the writers of the tables that a statement has truncated or dropped. The transaction may go on to
-    rebuild them from a snapshot of other tables, and would then discard newer rows without replacing them."""
+    """Lock all rows of the tables that a statement has truncated or dropped, to block their writers.
+
+    The transaction may go on to refill such a table from a snapshot of other tables. Without the lock, rows that were
+    written after that snapshot would be discarded and not replaced.
+    """
     for before, after in new.changes_since(old):
         if not isinstance(before, TableDesc) or old.tracking(None).is_temporary(before):
             continue

@@ -32,7 +32,10 @@ async def open_block(
 
 
 def _note_deferrable(transactions: Transactions, deferrable: bool | None) -> None:
-    """Record DEFERRABLE for SHOW only, because every snapshot is safe at once."""
+    """Remember DEFERRABLE so that SHOW can report it.
+
+    It has no other effect, because a read-only transaction never has to wait for a safe snapshot.
+    """
     if deferrable is not None:
         transactions.context.settings.set_for("transaction_deferrable", str(deferrable), local=True)
 
@@ -53,7 +56,9 @@ def _new_block(transactions: Transactions, modes: ast.TransactionModes, params: 
 
 
 async def _load_historical_catalog(block: Block) -> None:
-    """Bind a historical transaction to the catalog as of its timestamp, from its first statement (rule S2)."""
+    """If the transaction reads at a past timestamp, load the catalog as of that time for all its statements
+    (rule S2).
+    """
     if block.snapshot is not None and block.snapshot.timestamp is not None:
         await block.current_catalog(past=True)
 
@@ -82,7 +87,9 @@ async def set_modes(
 
 
 async def import_snapshot(transactions: Transactions, block: Block, identifier: str) -> None:
-    """Run SET TRANSACTION SNAPSHOT. The transaction becomes a historical one, and so read-only."""
+    """Run SET TRANSACTION SNAPSHOT. The transaction then reads at the exported snapshot's timestamp, and is
+    read-only.
+    """
     if block.started or block.savepoints:
         raise sql_error(
             SqlState.ACTIVE_SQL_TRANSACTION, "SET TRANSACTION SNAPSHOT must be called before any query"

@@ -100,7 +100,9 @@ class Inbox:
         self.info = info
         self.channels: dict[str, None] = {}
         self.waiting: list[Notification] = []
-        """Received notifications, which the caller removes."""
+        """The received notifications that have not been sent to the client yet. The connection removes them as it sends
+        them.
+        """
         self.lost = 0
         """The number of notifications dropped because `waiting` was full."""
         self.on_arrival: Callable[[], None] | None = None
@@ -194,12 +196,14 @@ class PendingNotifies:
         del self._actions[count:]
 
     def apply(self) -> None:
-        """Apply the actions after the commit. LISTEN and UNLISTEN go first, so they cover the whole transaction."""
+        """Apply the actions after the commit. LISTEN and UNLISTEN go first, so they affect every NOTIFY of the same
+        transaction.
+        """
         self._inbox.apply(sorted(self._actions, key=lambda action: action[0] == "notify"))
 
 
 class HasPendingNotifies(Protocol):
-    """A transaction that can hold pending actions."""
+    """A transaction that can hold LISTEN, UNLISTEN and NOTIFY actions until it commits."""
 
     pending_notifies: PendingNotifies | None
 

@@ -23,7 +23,7 @@ class FunctionParameters:
         self._context = transactions.context
 
     def show(self, name: str) -> str:
-        """The value as SHOW prints it."""
+        """Return a parameter's value as SHOW prints it."""
         context = self._context
         key = name.lower()
         if key in ("server_version", "session_authorization", "is_superuser"):
@@ -65,7 +65,9 @@ class FunctionParameters:
         return settings.show(key)
 
     def _set_mode(self, key: str, value: str) -> str:
-        """Set a mode of the calling transaction, which has already started."""
+        """Set a transaction mode, such as `transaction_read_only`, from set_config(). The calling statement has already
+        started the transaction, so only some changes are allowed.
+        """
         checked = self._context.settings.check(key, value)
         block = self._transactions.current
         if block is not None and key == "transaction_read_only":

@@ -1,4 +1,7 @@
-"""Redaction of statements for logs and other sessions. The tokenizer is not used, as the text may be cut or invalid."""
+"""Removes constants and secrets from statement text before it is logged or shown to other sessions.
+
+This uses regular expressions instead of the SQL tokenizer, because the text may be truncated or invalid.
+"""
 
 from __future__ import annotations
 

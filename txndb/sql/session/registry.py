@@ -35,19 +35,21 @@ class RegisteredSession(Protocol):
 
     @property
     def tenant(self) -> Tenant:
-        """The tenant that its statements are charged to."""
+        """The tenant (role or database) to which admission control charges the session's processor time."""
 
     def update_tenant(self, catalog: Catalog) -> None:
-        """Apply the weights and limits of a new catalog."""
+        """Update the session's share and limits in admission control from a new version of the catalog."""
 
     def state(self) -> SessionState:
         """Report the session's current activity."""
 
     def shared_snapshots(self) -> dict[str, int]:
-        """Return the session's `SessionState.snapshots`."""
+        """Return the timestamps of the snapshots that the open transaction has exported or imported, by identifier."""
 
     def no_wound_request(self) -> tuple[bytes, int] | None:
-        """Return the lock request that the session is waiting on under READ COMMITTED, if any."""
+        """Return (transaction attempt id, request number) if the session is waiting for a lock under READ COMMITTED,
+        else None.
+        """
 
     def interrupt(self, error: TxndbError) -> None:
         """End the running statement with `error`."""
@@ -57,7 +59,7 @@ class RegisteredSession(Protocol):
 
 
 class Peers(Protocol):
-    """The rest of the cluster."""
+    """Access to the sessions on the other nodes of the cluster."""
 
     async def survey(self) -> ClusterActivity:
         """Collect the activity of all nodes that respond, including this one."""
@@ -76,7 +78,9 @@ class Sessions:
         self._tenants_version = 0
 
     def update_tenants(self, catalog: Catalog | None) -> None:
-        """Apply the weights and limits of the node's catalog to all sessions, if it has changed."""
+        """If the catalog's version has changed, update every session's share and limits in admission
+        control from it.
+        """
         if catalog is not None and catalog.version != self._tenants_version:
             self._tenants_version = catalog.version
             for session in self.here:
@@ -107,13 +111,18 @@ class Sessions:
         return self.peers is not None and await self.peers.signal(process_id, terminate=terminate)
 
     def has_stuck_request(self) -> bool:
-        """Return whether a READ COMMITTED lock request has waited since the last call, about a second ago."""
+        """Return whether a READ COMMITTED session still waits for the same lock request as at the last call, about a
+        second ago. If so, it may be deadlocked.
+        """
         before = self._waiting
         self._waiting = {session: request for session in self.here if (request := session.no_wound_request())}
         return any(before.get(session) == request for session, request in self._waiting.items())
 
     async def end_deadlocks(self) -> None:
-        """Raise 40P01 in the local deadlock victims that still wait on the same request."""
+        """Look for deadlocks across the cluster, and fail the chosen victims on this node with 40P01.
+
+        A victim is spared if its lock wait has ended in the meantime.
+        """
         waiting = self._waiting
         survey = await self.survey()
         victims = survey.deadlocked()

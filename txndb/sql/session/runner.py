@@ -1,8 +1,8 @@
 """Plans queries and DML, and chooses the transaction in which they run.
 
-| statement | transaction |
+| statement | runs in |
 |---|---|
-| in a block, or in an implicit transaction | that one |
+| any statement while an explicit or implicit transaction is open | that transaction |
 | a query that neither locks nor may write | a snapshot of its own, which takes no locks |
 | any other | a read-write transaction of its own, which commits before the client gets a row |
 | a query AS OF SYSTEM TIME | a historical snapshot of its own, with the catalog as of that time (rule S2) |
@@ -45,7 +45,9 @@ T = TypeVar("T")
 
 
 class _NeedsWriteTransactionError(Exception):
-    """A query that was begun at a snapshot has turned out to lock or write. It has not run yet."""
+    """Raised when planning shows that a query started on a read-only snapshot locks or writes. The query has not run
+    yet, and is started again in a read-write transaction.
+    """
 
 
 class QueryRunner:
@@ -88,8 +90,11 @@ class QueryRunner:
         owns_block: bool = False,
         historical: tuple[Catalog, Executable] | None = None,
     ) -> T:
-        """Run a statement in `block`. `owns_block` means that the block exists for this statement alone. If the block
-        is the snapshot of AS OF SYSTEM TIME, `historical` has the catalog and the plan as of that time.
+        """Plan and run a statement in the transaction `block`. `owns_block` means that the transaction exists for this
+        statement alone.
+
+        For a query AS OF SYSTEM TIME, `block` is the past snapshot, and `historical` holds the catalog and the plan as
+        of that time.
         """
         context = self._context
         try:
@@ -133,7 +138,9 @@ class QueryRunner:
     # --- historical queries
 
     def _as_of_expression(self, source: Source) -> ast.Expr | None:
-        """The statement's AS OF SYSTEM TIME, by its syntax alone."""
+        """Return the statement's AS OF SYSTEM TIME expression, or None. This reads the syntax tree, so it works even if
+        planning has failed.
+        """
         node = self._planner.node(source)
         return node.body.as_of if isinstance(node, ast.Query) and isinstance(node.body, ast.Select) else None
 
@@ -168,7 +175,11 @@ class QueryRunner:
         return await self._transactions.run_once(block, work)
 
     async def _describe_as_of(self, source: Source, error: SqlError) -> Executable:
-        """Plan a historical query that names objects dropped since. For any other query, raise `error`."""
+        """Plan an AS OF SYSTEM TIME query in the catalog of that time, after planning it in the current catalog failed
+        with `error`.
+
+        Its tables may have been dropped since. Raise `error` if the query has no AS OF SYSTEM TIME with a literal.
+        """
         as_of = self._as_of_expression(source)
         if not isinstance(as_of, ast.Literal):
             raise error
@@ -203,14 +214,21 @@ class QueryRunner:
                 self._planner.cache_plan(source, executable)  # the plan is the same for the inferred types
 
     async def open_portal(self, portal: Portal, block: Block | None, max_rows: int = 0) -> None:
-        """Start a portal's statement. Without a block it runs only until it has `max_rows` rows, as a Sync follows."""
+        """Start a portal's statement, so that its rows can be read on demand.
+
+        If `block` is None, a Sync follows and ends the portal, so the statement runs only until it has `max_rows` rows.
+        """
         portal.done = True  # Otherwise `materialize` would start it too.
         destination = ToPortal(portal, max_rows if block is None else None)
         await self.run(portal.prepared.source, portal.params, block, destination)
 
     async def materialize(self, block: Block) -> None:
-        """Materialize portals and cursors before `block` writes, so that they do not see the write. Queries that were
-        bound but not yet run start here, except those that write or lock, which wait for Execute."""
+        """Read the remaining rows of all portals and cursors into memory before `block` writes, so that they do not see
+        the write.
+
+        Queries that were bound but not yet executed start here, except those that write or lock, which wait for
+        Execute.
+        """
         if block is self._transactions.current:
             for portal in self._queries.portals.values():
                 source = portal.prepared.source
@@ -230,7 +248,7 @@ def _as_of_in_block_error(as_of: ast.Expr) -> FeatureNotSupportedError:
 
 
 def inner_source(node: ast.DeclareCursor | ast.Explain, source: Source) -> Source:
-    """Return the statement within a DECLARE or an EXPLAIN as a source of its own."""
+    """Return a `Source` for the statement nested in a DECLARE or an EXPLAIN, so that it can be planned by itself."""
     statement = node.statement if isinstance(node, ast.Explain) else node.query
     if isinstance(statement, ast.DeclareCursor | ast.CreateTableAs):
         statement = statement.query

@@ -40,9 +40,11 @@ PROCESSES_MAX: Final = (1 << 20) - 1
 PROCESS_ID_NODES: Final = 1 << 11
 PLANS_CACHED: Final = 1024
 PLANS_TEXT_MAX: Final = 2 * 1024 * 1024
-"""The total length of the texts whose plans are cached. A plan with many parameters is 100 times as large."""
+"""The limit on the total length of the statements whose plans are cached. It bounds memory, since a plan with many
+parameters is about 100 times as large as its text.
+"""
 PLAN_TEXT_LIGHT: Final = 1024
-"""Plans of shorter texts are bounded by their number alone."""
+"""Statements up to this length do not count toward `PLANS_TEXT_MAX`. Only `PLANS_CACHED` limits them."""
 SYNTAX_CACHE_SIZE: Final = 512
 SYNTAX_TEXT_MAX: Final = 2048
 
@@ -64,7 +66,7 @@ class Admin(Protocol):
 
     @property
     def control(self) -> ClusterControl:
-        """Zones, settings and nodes."""
+        """The interface for changing zones, cluster settings and the state of nodes."""
 
     @property
     def cluster_name(self) -> str:
@@ -181,7 +183,9 @@ class SqlServices:
         self.jobs = JobRegistry(kv, self.host, wall_us)
         self._shared: dict[type, object] = {}
         self.swept: set[int] = set()
-        """The databases that have no temporary tables left from this node's earlier processes."""
+        """The ids of the databases in which this process has already dropped the temporary tables left from before the
+        node restarted.
+        """
         self._sessions_begun = 0
 
     def shared(self, kind: type[T]) -> T:

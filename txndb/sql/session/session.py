@@ -1,16 +1,18 @@
 """A connection's session, which runs statements for the simple and extended query protocols.
 
-| part | holds |
+A `Session` is made of these parts:
+
+| class | responsible for |
 |---|---|
 | `SessionContext` | settings, user, time, sequences |
 | `PreparedStatements`, `OpenQueries` | prepared statements; portals and cursors |
-| `Transactions` | the transaction that statements run in, what begins and ends with it |
-| `Guard` | the running statement: its admission, and the cancel or timeout that ends it |
-| `Submitter` | the statement that is in a batch with those of other sessions |
-| `BackendStatus` | what other sessions see of it |
-| `Planner`, `QueryRunner` | no state: they plan and run queries and DML using the other parts |
+| `Transactions` | the current transaction, and the state that begins and ends with it |
+| `Guard` | admission control, cancellation and timeouts of the running statement |
+| `Submitter` | running a statement in a batch with those of other sessions |
+| `BackendStatus` | the status that other sessions see, as in pg_stat_activity |
+| `Planner`, `QueryRunner` | planning and running queries and DML; they have no state |
 
-All other statements are utility statements. Their handlers (`utilities`) receive the session itself.
+Statements other than queries and DML are utility statements. Their handlers (`utilities`) receive the session itself.
 
 One caller at a time drives a session (the wire server, the embedded driver, the simulator); only `cancel` may be called
 concurrently.
@@ -90,7 +92,7 @@ class Session:
         self.planner = Planner(context)
         self.runner = QueryRunner(self.planner, self.transactions)
         self.to_client = ToResult(self.guard)
-        """The destination of the statements that the session's caller sends."""
+        """The `Destination` that receives the rows of the client's statements and returns them in a `Result`."""
         self._submitter = Submitter(self.planner, self.transactions, self.guard)
         self.env = context.env
         """The context for parsing and formatting values, such as the time zone and object names."""
@@ -99,7 +101,7 @@ class Session:
         self.inbox = context.inbox
         """The session's channels and received notifications."""
         self.notices = context.notices
-        """Notices for the client, which the caller removes."""
+        """Notices that are waiting to be sent to the client. The connection removes them as it sends them."""
         self.temporary = TemporaryTables(context.info, self.run_text)
         context.info.cursors = self.queries.rows
         context.info.prepared = self.prepared.rows
@@ -150,8 +152,10 @@ class Session:
         return self.guard.idle_timeout()
 
     def cancel(self, *, client_gone: bool = False) -> None:
-        """Cancel the running statement with 57014 from another task, unless its commit was already sent. If the reason
-        is that the client is gone, the statement's job goes on."""
+        """Cancel the running statement with 57014, unless its commit was already sent. Called from another task.
+
+        With `client_gone`, a background job that the statement started, such as a backup, keeps running.
+        """
         self.guard.cancel(client_gone=client_gone)
 
     def attach(self, connection: Connection, on_end: Callable[[], None]) -> None:
@@ -160,12 +164,15 @@ class Session:
         self.backend_status.on_end = on_end
 
     def enable_streaming(self) -> None:
-        """Enable streamed results. A `Result` may then have a `rest`, which the caller must read to the end or close
-        before its next request."""
+        """Allow results to be streamed. The caller must then read `Result.rest`, the stream of remaining rows, to its
+        end or close it before the next request.
+        """
         self.to_client.streams = True
 
     def enable_arrow(self) -> None:
-        """Let the rows of a `Result` be `ArrowRows`, if columnar copies have computed all of it."""
+        """Allow a `Result` to hold its rows in Arrow format (`ArrowRows`), if the whole query ran on the tables'
+        columnar copies in DuckDB.
+        """
         self.to_client.takes_arrow = True
 
     def charge_for(self, work: Awaitable[None]) -> Awaitable[None]:
@@ -191,7 +198,9 @@ class Session:
     # --- one statement
 
     async def execute(self, sql: str, params: Sequence[Datum] = ()) -> Result:
-        """Run one statement with parameters in internal representation. Outside a block it autocommits."""
+        """Run one statement, whose `params` are already decoded values. Outside a transaction it commits
+        automatically.
+        """
         self.backend_status.query = sql
         source = make_source(self.services, sql, lift=not params)
         if self._submitter.accepts(source) and (result := await self._submitter.run(params)):
@@ -199,7 +208,9 @@ class Session:
         return await self._run_guarded(self._run(source, params), source)
 
     def can_batch(self, prepared_name: str) -> bool:
-        """Whether a prepared statement may run in a batch. If so, `submit` starts it."""
+        """Whether a prepared statement may run in a batch with other sessions' statements. If so, the caller starts it
+        with `submit`.
+        """
         prepared = self.prepared.by_message.get(prepared_name)
         if prepared is None:
             return False
@@ -217,12 +228,18 @@ class Session:
             return False
 
     def submit(self, params: Sequence[Datum], on_done: Callable[[Outcome], None]) -> bool:
-        """Start the statement that `can_batch` has just accepted, and call `on_done` later. If this returns False, or
-        the outcome is None, the caller's next request must be to run the statement as usual."""
+        """Start the statement that `can_batch` or `can_batch_query` has just accepted. `on_done` is called later with
+        its outcome.
+
+        If this returns False, or the outcome is None, the statement was not run. The caller's next request must then be
+        to run it in the ordinary way.
+        """
         return self._submitter.submit(params, on_done)
 
     def can_run_in_block(self, prepared_name: str) -> bool:
-        """Whether `run_in_block` can run a prepared statement."""
+        """Whether a prepared statement qualifies for the fast path `run_in_block`: BEGIN, or a COMMIT or a statement
+        with a cached plan inside a transaction block.
+        """
         prepared = self.prepared.by_message.get(prepared_name)
         return prepared is not None and self._is_step_of_block(prepared.source)
 
@@ -256,7 +273,10 @@ class Session:
                 queries.finished = prepared, result
 
     def query_in_block(self, sql: str) -> Awaitable[Result] | None:
-        """Return the execution of a simple query that `run_in_block` could run, and otherwise None."""
+        """Start a simple query on the fast path for transaction blocks, and return an awaitable for its result.
+
+        Return None if it does not qualify. The conditions are those of `can_run_in_block`.
+        """
         if len(sql) > NORMALIZED_CHARS or not (self.transactions.current or sql[:5].upper() == "BEGIN"):
             return None
         try:
@@ -271,7 +291,10 @@ class Session:
     def _run_guarded(
         self, work: Coroutine[Any, Any, Result], source: Source, since_s: float = 0.0
     ) -> Awaitable[Result]:
-        """Run a statement under the guard. If it has left a batch, it keeps its start time and age."""
+        """Run a statement under admission control, cancellation and timeouts.
+
+        A statement that a batch has handed back keeps its start time and its wound-wait priority.
+        """
         if self._submitter.unbatched is None:
             return self.guard.run(work, since_s, new=source)
         return self._submitter.run_alone(work)
@@ -298,7 +321,7 @@ class Session:
             self._record_statistics(source, began_us, result)
 
     def _record_statistics(self, source: Source, began_us: int, result: Result | None) -> None:
-        """Record a statement in the node's statistics. It has no result if it failed."""
+        """Record a finished statement in the node's statistics. `result` is None if it failed."""
         counts = self.context.end_statement(
             source.text, source.plan, self.services.wall_us() - began_us, failed=result is None
         )
@@ -384,7 +407,9 @@ class Session:
         return result
 
     def _parse_simple(self, sql: str) -> tuple[Source, list[ast.Statement] | None]:
-        """Return a query string's source and parsed statements. The statements are None if a plan is cached."""
+        """Normalize and parse a query string. Return its `Source` and its statements, or None for the statements if a
+        cached plan makes parsing unnecessary.
+        """
         source = make_source(self.services, sql, lift=True)
         return source, self.planner.parse(source) if self.services.plans.get(source.text) is None else None
 
@@ -413,7 +438,9 @@ class Session:
     # --- the extended protocol: prepared statements
 
     async def prepare(self, name: str, sql: str, param_oids: Sequence[int] = ()) -> PreparedStatement:
-        """Parse and plan a statement under a name ("" is replaced each time)."""
+        """Parse and plan a statement, and store it under `name`. The unnamed statement ("") is replaced by each new
+        one.
+        """
         try:
             ends = len(sql) < 12 and sql.rstrip("; ").upper() in ("COMMIT", "END", "ROLLBACK")
             prepared = await self.guard.run(self._prepare(name, sql, param_oids), ends=ends)
@@ -473,17 +500,21 @@ class Session:
         return prepared
 
     def is_prepared(self, name: str) -> bool:
-        """Whether there is a prepared statement of that name; DEALLOCATE and DISCARD end them, too."""
+        """Whether a Parse message has prepared a statement of this name that still exists. DEALLOCATE and DISCARD can
+        remove it, as Close does.
+        """
         return name in self.prepared.by_message
 
     def close_prepared(self, name: str) -> None:
-        """Forget a prepared statement; no error if there is none."""
+        """Remove the prepared statement with this name, if there is one."""
         self.prepared.by_message.pop(name, None)
 
     # --- the extended protocol: portals
 
     def current_names(self) -> AbstractAsyncContextManager[object]:
-        """Return a context in which `env` looks up names in the catalog that the next statement would use."""
+        """Return a context manager within which `env` resolves object names, as for a regclass value, in the catalog
+        that the next statement would use.
+        """
         return self.context.using_newest_catalog(self.transactions.current)
 
     def bind(self, portal: str, prepared_name: str, params: Sequence[Datum] = ()) -> Portal:
@@ -511,12 +542,14 @@ class Session:
         return new_portal
 
     def cursor(self, name: str) -> Cursor | None:
-        """A cursor of DECLARE, or a portal that FETCH has read."""
+        """Return the cursor with this name, or None. A portal becomes a cursor once FETCH has read from it."""
         return self.queries.cursors.get(name)
 
     async def run_portal(self, portal: str, max_rows: int = 0, *, final: bool = False) -> Result:
-        """Run or resume a portal. `final` means that a Sync follows at once, so the only statement of a pipeline can
-        commit and be retried here. Any other statement joins the pipeline's implicit transaction.
+        """Run or resume a portal, for an Execute message.
+
+        `final` means that a Sync follows at once. If no transaction is open, the statement then autocommits, so the
+        server can retry it. Otherwise it joins the implicit transaction that lasts until Sync.
         """
         open_portal = self.queries.portal(portal)
         if open_portal is None and portal in self.queries.cursors:
@@ -602,7 +635,7 @@ class Session:
         return portal.answer(max_rows)
 
     def close_portal(self, name: str) -> None:
-        """Forget a portal; no error if there is none."""
+        """Close the portal with this name, if there is one."""
         self.queries.close_portal(name)
 
     async def sync(self) -> None:

@@ -1,4 +1,6 @@
-"""Session parameters for SET, SHOW and RESET, named as in PostgreSQL. Its server-level parameters are read-only."""
+"""Session parameters for SET, SHOW and RESET, named as in PostgreSQL. Parameters that PostgreSQL sets only for the
+whole server are read-only.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +101,9 @@ _NORMALIZERS: Final[dict[str, Callable[[str], str | None]]] = {
     "txndb.disabled_rules": _rule_names,
     **dict.fromkeys(_LOCALES, lambda name: None if locale_encoding(name) is None else name),
 }
-"""The checks that a parameter's type does not express. Each returns the value to store, or None if it is invalid."""
+"""Additional validation for some parameters, beyond their type. Each function returns the value to store, or None if
+the value is invalid.
+"""
 _UNSUPPORTED: Final = (
     ("intervalstyle", "sql_standard"),
     ("standard_conforming_strings", "off"),
@@ -117,11 +121,13 @@ GUARDED: Final = (
 )
 """The parameters that need a permission check."""
 TENANT_SETTINGS: Final = tuple(key for key, parameter in SETTINGS.items() if "tenant" in parameter.context)
-"""The weights and limits of roles and databases (`tenants`)."""
+"""The admission control parameters, such as processor weight and limit, that are set for a role or database (see
+`tenants`).
+"""
 
 
 def must_be_session_setting(key: str) -> None:
-    """Raise 55P02 for a setting that all sessions of a tenant share."""
+    """Raise 55P02 for an admission control parameter, which can be set only for a whole role or database."""
     if key in TENANT_SETTINGS:
         hint = "A superuser sets it with ALTER ROLE or ALTER DATABASE."
         raise sql_error(
@@ -130,7 +136,9 @@ def must_be_session_setting(key: str) -> None:
 
 
 def warn_if_misleading(name: str, value: str | None, warn: Callable[[str], None]) -> None:
-    """Warn about a valid value whose effect the user would wrongly rely on."""
+    """Warn about a value that is accepted but does not have its PostgreSQL effect, such as
+    `password_encryption = md5`.
+    """
     key = name.lower()
     text = (value or "").lower()
     if (key, text) == ("password_encryption", "md5"):
@@ -140,7 +148,10 @@ def warn_if_misleading(name: str, value: str | None, warn: Callable[[str], None]
 
 
 def _settable_parameter(name: str) -> Parameter | None:
-    """Return a parameter that sessions may set, or None for a custom one, whose name has a dot."""
+    """Return the definition of a parameter that a session wants to set, or None for a custom one, whose name has a dot.
+
+    Raise an error if the parameter is unknown or read-only.
+    """
     parameter = SETTINGS.get(name.lower())
     if parameter is None and "." not in name:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f'unrecognized configuration parameter "{name}"')
@@ -205,7 +216,7 @@ class Settings:
         return Styles(date, order, self.get("intervalstyle"), self.get("bytea_output"), min(digits, 1))
 
     def set(self, name: str, value: str | None) -> None:
-        """Set, or with None reset to the default."""
+        """Validate and set a parameter. A value of None resets it to its default."""
         key = name.lower()
         if key in GUARDED:
             must_be_session_setting(key)
@@ -256,6 +267,6 @@ class Settings:
 
 
 def display_name(name: str) -> str:
-    """A parameter's name as SHOW heads its column."""
+    """Return a parameter's name in its canonical spelling, such as "TimeZone", which SHOW uses as the column name."""
     parameter = SETTINGS.get(name.lower())
     return parameter.name if parameter is not None else name

@@ -47,6 +47,9 @@ def runs_alone(node: ast.Statement) -> str:
 
 
 def opens_no_implicit_block(node: ast.Statement) -> bool:
-    """Return whether a statement opens no implicit transaction: it controls transactions, needs a block, or runs
-    alone."""
+    """Whether a statement must not be wrapped in an implicit transaction.
+
+    That holds for transaction control, for statements that require an explicit transaction (DECLARE, LOCK), and for
+    those that cannot run in one (VACUUM).
+    """
     return isinstance(node, _NEED_NO_TRANSACTION) or bool(runs_alone(node))

@@ -1,4 +1,7 @@
-"""Per-node statement statistics. A duration runs until the first rows, or until a COPY begins."""
+"""Per-node statement statistics, for pg_stat_statements and metrics.
+
+A statement's duration is measured until it returns its first rows, or until its COPY begins.
+"""
 
 from __future__ import annotations
 
@@ -57,7 +60,7 @@ class Statements:
         self.traces: deque[StatementTrace] = deque(maxlen=TRACES_MAX)
         self.log: Callable[[str], None] = lambda line: None
         self.peers: ClusterStatements | None = None
-        """The other nodes."""
+        """Access to the statement statistics of the other nodes."""
         self._slow_us = slow_us
         self._wall_us = wall_us
         self._total_us = 0

@@ -36,7 +36,7 @@ class StreamingResult:
         self.tag = ""
         """The command tag, which is valid after the last row."""
         self.then: Callable[[], Awaitable[None]] | None = None
-        """A final step that commits the transaction if this is its last statement."""
+        """A callback to await after the last row. It is set if the transaction must commit after this statement."""
         self.counts = StatementCounts()
         self._since_s = asyncio.get_running_loop().time()
         self._execution = execution

@@ -1,7 +1,8 @@
-"""The tenant of a session, and its weight and limits, which are settings of roles and databases.
+"""Assigns each session to a tenant: the group of sessions to which admission control gives one share of processor time.
 
-The sessions of a login role are one tenant. If a database has such settings, its sessions are a tenant of their own,
-except those of roles that have such settings too: these are one tenant for each role.
+A tenant's weight and limits are settings of roles and databases. By default, all sessions of a login role form one
+tenant. If a database has such settings, all its sessions form one tenant, except that each role with such settings of
+its own is a separate tenant within that database.
 """
 
 from __future__ import annotations

@@ -29,7 +29,7 @@ MS: Final = 1000
 
 
 class Timeouts:
-    """A session's timeouts, in seconds except for those that the key-value layer takes. Zero means no limit."""
+    """A session's timeout settings, as numbers. Each attribute's suffix gives its unit, and zero means no limit."""
 
     def __init__(self, settings: Settings) -> None:
         self.statement_s = int(settings.get("statement_timeout")) / MS

@@ -31,7 +31,7 @@ from txndb.sql.session.timeouts import RetryDeadline
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 50
 UNNAMED: Final = ""
-"""The name of the savepoints that the server opens. A client cannot use it."""
+"""The name of the savepoints that the server opens internally. It is empty, so no client can refer to them."""
 
 
 class Transactions:
@@ -42,14 +42,20 @@ class Transactions:
         self.queries = queries
         self.current: Block | None = None
         self.retry_age: Age | None = None
-        """The age of a transaction that lost a conflict. The next read-write transaction inherits it (rule K3)."""
+        """The age (wound-wait priority) of a transaction that lost a conflict. The next read-write transaction inherits
+        it, so that a client's retry is not starved (rule K3).
+        """
         self.inherited_age: Age | None = None
-        """The age that the running statement had in the batch that it has left."""
+        """The age (wound-wait priority) for the next autocommit transaction, such as the age that its statement had in
+        a batch.
+        """
         self._stream_block: Block | None = None
-        """The transaction of the last COPY or streamed result that had one of its own."""
+        """The autocommit transaction of the latest COPY or streamed result. It is kept so that it can be rolled back if
+        the session ends first.
+        """
         self._committing: Block | None = None
         self.before_commit: Callable[[Block], Awaitable[None]] | None = None
-        """The last step of each transaction in a session with temporary tables."""
+        """A callback that runs just before each commit, to apply the ON COMMIT actions of temporary tables."""
 
     @property
     def in_block(self) -> bool:
@@ -63,8 +69,9 @@ class Transactions:
 
     @property
     def is_sealed(self) -> bool:
-        """Whether the deciding commit request was sent. Nothing cancels the commit after that, because the client must
-        learn the recorded outcome (rule M7)."""
+        """Whether a request that can commit the transaction was sent. The commit cannot be canceled after that, because
+        the client must learn its true outcome (rule M7).
+        """
         return self._committing is not None and self._committing.is_sealed
 
     def holds_locks(self) -> bool:
@@ -126,8 +133,11 @@ class Transactions:
         return block
 
     def open_copy(self) -> Block:
-        """Open the transaction of a standalone COPY FROM. Its data may stop in many ways, so it ends with the session
-        at the latest; otherwise DDL would wait for it forever (D2)."""
+        """Open the transaction for a COPY FROM that is not inside one.
+
+        The client may abandon the COPY at any point, so the transaction is rolled back when the session ends at the
+        latest. Otherwise DDL would wait forever for its catalog lease (rule D2).
+        """
         self._stream_block = self.new_block()
         return self._stream_block
 
@@ -159,7 +169,9 @@ class Transactions:
             }
 
     async def commit(self, block: Block) -> None:
-        """Commit a transaction that is not the current one."""
+        """Commit `block`, after its deferred constraints and ON COMMIT actions. It must already be detached from
+        `current`, or never have been current.
+        """
         self._committing = block
         try:
             if self.before_commit is not None or block.deferred.waiting:
@@ -204,7 +216,9 @@ class Transactions:
             await self.commit_or_keep_age(self.leave(keep_settings=True))
 
     async def commit_or_keep_age(self, block: Block) -> None:
-        """Commit a transaction that the server cannot retry by itself."""
+        """Commit a transaction that only the client can retry. After a conflict, save its age (wound-wait priority) for
+        that retry.
+        """
         try:
             await self.commit(block)
         except RetryError:
@@ -226,15 +240,22 @@ class Transactions:
         self.current = self._stream_block = None
 
     async def failed(self, error: TxndbError) -> TxndbError:
-        """Fail the current transaction, if any, and return the error to send, which may be a lost conflict (K4)."""
+        """Mark the current transaction, if any, as failed, and return the error to send to the client.
+
+        That is a retryable error in place of `error` if the transaction has lost a lock, since its reads may then have
+        been inconsistent (rule K4).
+        """
         if self.current is not None:
             error = await self.current.error_to_report(error)
             await self.fail(error)
         return error
 
     async def fail(self, error: TxndbError) -> None:
-        """Fail the current transaction, if any, so that it no longer blocks others. Its locks are not validated, so
-        this is for errors that reveal no data."""
+        """Mark the current transaction, if any, as failed, and roll it back unless a savepoint could still rescue it.
+
+        Unlike `failed`, this does not check that the transaction still held its locks, so it is for errors that reveal
+        no data.
+        """
         block = self.current
         if block is None:
             return
@@ -254,7 +275,7 @@ class Transactions:
     # --- settings
 
     def settings_changed(self) -> None:
-        """Apply changed settings to all that follows, including the current transaction's lock waits."""
+        """Put changed settings into effect, including the lock timeouts of the current transaction."""
         self.context.apply_settings()
         if self.current is not None:
             self.current.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
@@ -303,12 +324,15 @@ class Transactions:
     async def retrying(
         self, attempt: Callable[[Block], Awaitable[T]], *, read_only: bool = False, lock_wait_us: int = 0
     ) -> T:
-        """Give `attempt` a new transaction, which it must end. After a lost conflict, retry with the same age until
-        `lock_wait_us` has passed in total (0: no limit).
+        """Call `attempt` with a new transaction, which it must commit or roll back, and call it again after each
+        conflict.
 
-        The client has received nothing yet, so the server can retry by itself (rule K6). This differs from `txn.run`: a
-        block also has a catalog lease, an error may stem from an inconsistent view (K4), and the deciding commit
-        request must not be interrupted (M7).
+        Retries keep the transaction's wound-wait priority. They stop after `ATTEMPTS_MAX` tries, or once `lock_wait_us`
+        has passed in total (0 means no limit). The client has received nothing yet, so the server can retry by itself
+        (rule K6).
+
+        `txn.run` would not do here: a SQL transaction also holds a catalog lease, its errors may stem from inconsistent
+        reads (rule K4), and its commit must not be interrupted once it is sent (rule M7).
         """
         age = self.inherited_age
         self.inherited_age = None
@@ -333,7 +357,9 @@ class Transactions:
         raise AssertionError("unreachable")
 
     async def run_once(self, block: Block, work: Callable[[Block], Awaitable[T]]) -> T:
-        """Run `work` in `block` and commit. If `work` lends a snapshot to a reader, the reader ends it."""
+        """Run `work` in `block` and commit, without retries. If `work` has left a snapshot open to stream its rows
+        (`lend`), the reader of those rows ends it.
+        """
         result = await self._run_or_roll_back(block, work(block))
         if block.txn is not None:
             await self.commit(block)
@@ -342,7 +368,9 @@ class Transactions:
         return result
 
     async def _run_or_roll_back(self, block: Block, work: Awaitable[T]) -> T:
-        """Await `work`. If it fails, roll back and check whether it saw an inconsistent view (rule K4)."""
+        """Await `work`, and roll `block` back if it fails. If the error may stem from inconsistent reads, raise a
+        retryable error in its place (rule K4).
+        """
         try:
             return await work
         except TxndbError as error:

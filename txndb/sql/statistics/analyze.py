@@ -27,12 +27,16 @@ from txndb.sql.statistics.sampling import Sample
 from txndb.txn.api import ReadView
 
 ROWS_PER_TARGET: Final = 300
-"""The size of the sample for each entry of a histogram, as in PostgreSQL."""
+"""The number of rows to sample per unit of the statistics target (the number of histogram buckets), as in
+PostgreSQL.
+"""
 SAMPLE_ROWS_MAX: Final = 120_000
 SAMPLE_VALUES_MAX: Final = 3_000_000
 """The limit on the values in a sample. It reduces the sampled rows of a table with very many columns."""
 RECORDS_BYTES_MAX: Final = 512 * 1024
-"""A table's lists of values are shortened to about this size."""
+"""The approximate size limit for one table's column statistics. Histograms and lists of common values are shortened to
+fit.
+"""
 
 
 class Analysis(NamedTuple):
@@ -102,7 +106,11 @@ class _Analyzer:
                 self._columns.append((key, column, default_target if target < 0 else target))
 
     async def run(self, storage_tables: list[TableDesc], distinct_option: str) -> _Result:
-        """Sample the rows of `storage_tables`, which are the table or its descendants."""
+        """Sample the rows of `storage_tables`, which are the table or its descendants, and compute each column's
+        statistics.
+
+        `distinct_option` names the column option, such as `n_distinct`, that overrides the estimate of distinct values.
+        """
         wanted = ROWS_PER_TARGET * max((target for _, _, target in self._columns), default=1)
         sample = Sample(min(wanted, SAMPLE_ROWS_MAX, SAMPLE_VALUES_MAX // max(1, self._table.next_position)))
         for storage_table in storage_tables:
@@ -127,7 +135,9 @@ class _Analyzer:
         return records
 
     def _values(self, column: ColumnDesc, storage_table: TableDesc, rows: list[Row]) -> list[Datum]:
-        """Return a column's values in rows of the table or of a descendant, which may lack a hidden column."""
+        """Return a column's values in the sampled rows of `storage_table`, which is the analyzed table or a descendant.
+        The result is empty if a descendant lacks the column.
+        """
         own = column if storage_table is self._table else storage_table.column(column.name)
         if own is None or own.type_oid != column.type_oid:
             return []

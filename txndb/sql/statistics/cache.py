@@ -1,12 +1,15 @@
-"""The statistics that a node has in memory: the stored ones, and its own events that are not stored yet.
+"""A node's in-memory table statistics: the stored ones, plus the node's own events that are not stored yet.
 
-Nothing here waits. `refresh.Refresher` stores the events, loads what other nodes have stored, and measures tables.
+An event (`summary.Event`) is a change to a table's statistics, such as "3 rows inserted" or the result of an ANALYZE.
+This module does no I/O. `refresh.Refresher` stores the events, loads what other nodes have stored, and measures tables.
 
 Invariants:
-1. A table's current summary is its entry in `summaries`, after the events in `storing` and then those in `pending`.
-2. Events of open transactions are `provisional`. They affect plans, but no view of another transaction shows them.
-3. An object that `of` has returned is replaced only after an analysis, or when the number of rows has changed by a
-   factor of about 2, because each replacement makes the node plan the table's queries again.
+1. A table's current summary is its entry in `summaries`, with the events in `storing` and then those in `pending`
+   applied.
+2. Analyses and bulk inserts of open transactions are provisional. They affect plans, but other transactions do not see
+   them in views such as pg_stats.
+3. The statistics that `of` gives the planner are replaced only after an analysis, or when the number of rows has
+   changed by a factor of about 2, because each replacement makes the node plan the table's queries again.
 """
 
 from __future__ import annotations
@@ -40,11 +43,11 @@ LAYOUTS_MAX: Final = 4
 NO_SUMMARY: Final = TableSummary()
 
 TransactionEvents = list[tuple[int, Event]]
-"""The events of an open transaction, each with the id of its table."""
+"""The changes to table statistics that an open transaction has made, as (table id, event)."""
 
 
 def differ_much(rows: float, other_rows: float) -> bool:
-    """Return whether two row counts differ by a factor of about 2."""
+    """Return whether two row counts differ by more than a factor of about 2."""
     return not 0.5 <= (rows + ROWS_SLACK) / (other_rows + ROWS_SLACK) <= 2
 
 
@@ -73,7 +76,9 @@ class StatisticsCache(StatisticsSource):
         self.storing: dict[int, list[Event]] = {}
         self.pending: dict[int, list[Event]] = {}
         self.to_examine: dict[int, None] = {}
-        """The tables that may need to be counted, analyzed or forgotten."""
+        """The ids of the tables that the next background refresh must check, because they may need a row count or an
+        ANALYZE, or may have been dropped.
+        """
         self._provisional: dict[int, list[tuple[TransactionEvents, Event]]] = {}
         self._served: dict[int, _Served] = {}
         self._wall_us = wall_us
@@ -99,7 +104,11 @@ class StatisticsCache(StatisticsSource):
         return served.last
 
     def _events(self, table_id: int, reader: object = None) -> list[Event]:
-        """Return the events that are not stored yet, with the analyses in the transaction whose events are `reader`."""
+        """Return a table's statistics events that are not stored yet.
+
+        `reader` is the event list of the calling transaction, if any. That transaction's uncommitted ANALYZE results
+        are included.
+        """
         own = [
             e
             for owner, e in self._provisional.get(table_id, ())
@@ -129,13 +138,14 @@ class StatisticsCache(StatisticsSource):
     # --- changing
 
     def add(self, table_id: int, event: Event) -> None:
-        """Queue an event to be stored."""
+        """Apply a change to a table's statistics on this node, and queue it to be stored."""
         self.pending.setdefault(table_id, []).append(event)
         self.on_changed(table_id)
 
     def add_count(self, table_id: int, counted: Counted) -> None:
-        """Queue a row count. A new table's count of zero stays in memory, because every node can cheaply count it
-        again.
+        """Record the result of counting a table's rows, and queue it to be stored.
+
+        A count of zero for a new table is kept only in memory, because every node can cheaply count it again.
         """
         if counted.size.rows or self.summaries.get(table_id, NO_SUMMARY).sequence or self._events(table_id):
             self.add(table_id, counted)
@@ -144,7 +154,9 @@ class StatisticsCache(StatisticsSource):
             self.on_changed(table_id)
 
     def on_changed(self, table_id: int) -> None:
-        """Replace the statistics that `of` returns for a table, if they have changed enough."""
+        """Note that a table's statistics have changed. If the change is large enough, invalidate the statistics that
+        the planner has, so that the table's queries are planned again.
+        """
         self.revision += 1
         served = self._served.get(table_id)
         if served is not None:
@@ -173,7 +185,11 @@ class StatisticsCache(StatisticsSource):
     def add_uncommitted(
         self, events: TransactionEvents, table_id: int, event: Event, *, may_merge: bool
     ) -> None:
-        """Add an event to those of an open transaction. `may_merge` is false if a savepoint could undo it alone."""
+        """Append a statistics event to `events`, the list of an open transaction.
+
+        With `may_merge`, small row counts are added to the previous event instead. It must be false if a savepoint was
+        set after that event, because ROLLBACK TO could then not separate them.
+        """
         if _is_provisional(event):
             events.append((table_id, event))
             self._provisional.setdefault(table_id, []).append((events, event))
@@ -197,7 +213,7 @@ class StatisticsCache(StatisticsSource):
                 self._replan(table_id)
 
     def commit(self, events: TransactionEvents) -> None:
-        """Queue the events of a transaction that has committed."""
+        """Queue the statistics events of a committed transaction to be stored."""
         now_us = self._wall_us()
         for table_id, event in events:
             queued = self.pending.setdefault(table_id, [])
@@ -214,7 +230,7 @@ class StatisticsCache(StatisticsSource):
         self.discard(events)
 
     def discard(self, events: TransactionEvents, first: int = 0) -> None:
-        """Remove a transaction's events from `first` on."""
+        """Remove a transaction's statistics events from index `first` on, and undo their effect on planning."""
         if self._provisional:
             ended = {id(event): table_id for table_id, event in events[first:] if _is_provisional(event)}
             for table_id in dict.fromkeys(ended.values()):

@@ -1,4 +1,4 @@
-"""The stored form of column statistics, and how it is matched with the columns that a table has now."""
+"""The stored form of column statistics, and their mapping to a table's current columns."""
 
 from __future__ import annotations
 
@@ -14,12 +14,15 @@ from txndb.sql.catalog.statistics import ColumnStatistics
 from txndb.sql.executor.composites import with_composites
 
 ColumnKey = tuple[int, int]
-"""(0, position) for a stored column. The position of a virtual column can change, so its key is the id of its index and
-its place among the inputs of that index."""
+"""Identifies a column in stored statistics.
+
+It is (0, position) for a stored column. A virtual column, which holds an index expression, can change its position, so
+its key is (index id, its number among that index's inputs).
+"""
 
 
 class ColumnRecord(msgspec.Struct, frozen=True):
-    """`ColumnStatistics` with each value encoded as a row of one column."""
+    """The stored form of `ColumnStatistics`. Each common value and histogram bound is encoded as a one-column row."""
 
     key: ColumnKey
     type_oid: int
@@ -47,7 +50,9 @@ def decode_distributions(data: bytes) -> Distributions:
 
 
 def keyed_columns(table: TableDesc) -> dict[ColumnKey, ColumnDesc]:
-    """Return the columns that can have statistics. The expressions of an unfinished index have no values yet."""
+    """Return the columns that can have statistics, by their `ColumnKey`. The expressions of an index that is still
+    being built are left out, because they have no values yet.
+    """
     found = {(0, column.position): column for column in table.columns if not column.virtual}
     for index in table.indexes:
         for place, column in enumerate(map(table.column_at, index.inputs)):
@@ -63,7 +68,9 @@ def value_codec(column: ColumnDesc) -> tuple[Callable[[Datum], bytes], Callable[
 
 
 def column_statistics(table: TableDesc, records: Iterable[ColumnRecord]) -> dict[int, ColumnStatistics]:
-    """Decode the records, by position, of those columns that still exist and still have the same type."""
+    """Decode stored column statistics into a map by column position. Columns that were dropped or have changed their
+    type are left out.
+    """
     columns = keyed_columns(table)
     found = {}
     for record in records:

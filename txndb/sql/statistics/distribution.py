@@ -28,7 +28,7 @@ T = TypeVar("T")
 WIDTH_MAX: Final = 1024
 """Values wider than this are assumed to be distinct, and are left out of the common values and the histogram."""
 EXAMPLES_MAX: Final = 100
-"""The most values that are stored in place of a histogram."""
+"""The most example values to store for a type that cannot have a histogram."""
 NESTED_VALUES_MAX: Final = 3000
 """Arrays, records and documents are slow to compare, so only this many of them are looked at."""
 PIECE_VALUES: Final = 1000
@@ -38,8 +38,12 @@ PIECE_VALUES: Final = 1000
 def distribution(
     key: ColumnKey, column: ColumnDesc, sample: Sequence[Datum], rows: int, target: int, bytes_max: int
 ) -> ColumnRecord:
-    """Describe a column from a sample, in primary key order, of its `rows` values. Each list has at most about `target`
-    entries, and together they take at most about `bytes_max`."""
+    """Compute a column's statistics from `sample`, which is in primary key order and was drawn from a table of `rows`
+    rows.
+
+    The list of common values and the histogram have at most about `target` entries each, and take at most about
+    `bytes_max` together.
+    """
     type_ = column_type(column)
     (encode, _) = value_codec(column)
     if not has_histogram(type_):
@@ -86,7 +90,9 @@ def _evenly(values: Sequence[T], count: int) -> Sequence[T]:
 
 
 def _narrow_values(column: ColumnDesc, values: list[Datum]) -> tuple[list[Datum], int, int]:
-    """Return the values that are not too wide, the average width of all, and the width of the widest that is left."""
+    """Return the values that are at most `WIDTH_MAX` bytes wide, the average width of all values, and the greatest
+    width, capped at `WIDTH_MAX`.
+    """
     length = column_type(column).length
     if length > 0:
         return values, length, length
@@ -125,7 +131,11 @@ def _sorted_places(keys: list[Any]) -> list[int]:
 
 
 def _distinct(counts: list[int], sampled: int, total: float) -> float:
-    """Estimate the distinct values among `total` from a sample of size `sampled`. `counts` omits wide values."""
+    """Estimate the number of distinct values in a column of `total` values, from a sample of `sampled` values.
+
+    `counts` says how often each distinct value occurs in the sample. It omits very wide values, which are assumed to be
+    unique.
+    """
     wide = sampled - sum(counts)
     seen = len(counts) + wide
     once = counts.count(1) + wide
@@ -157,7 +167,9 @@ def _common(
 
 
 def _bounds(ascending: list[Any], counts: Counter[Any], target: int) -> list[Any]:
-    """Return the keys that divide the values into at most `target` groups of equal size."""
+    """Return the bounds of an equal-depth histogram with at most `target` buckets. `ascending` holds the distinct
+    values in order, and `counts` their frequencies.
+    """
     groups = min(target, len(ascending) - 1)
     if groups < 1:
         return []
@@ -166,7 +178,9 @@ def _bounds(ascending: list[Any], counts: Counter[Any], target: int) -> list[Any
 
 
 def _correlation(order: list[int]) -> float | None:
-    """Return the correlation between the places of the values in the table and their ranks."""
+    """Return the correlation between the values' order in the table and their sorted order, as in
+    `pg_stats.correlation`. `order` lists their positions in sorted order.
+    """
     count = len(order)
     if count < 2:
         return None

@@ -4,12 +4,13 @@ A node looks at the tables that it has written, altered, or planned without know
 one that is new, truncated or rewritten, and analyzes one that has changed enough. A node without such tables sends no
 request at all.
 
+The node calls `Refresher.on_time` about once a second, which starts a round of this work if there is any.
+
 Invariants:
 1. At most one round runs at a time.
 2. Over time, counting and analyzing take at most `SHARE` of the node's time.
-3. A node claims a large table in the stored statistics before it analyzes it, so that no other node does the same.
-
-`on_time` drives it, about once a second.
+3. Before a node analyzes a large table, it reserves the table in the stored statistics, so that no other node does the
+   same.
 """
 
 from __future__ import annotations
@@ -33,10 +34,13 @@ SCALE_FACTOR: Final = 0.1
 """These two are the defaults of `autovacuum_analyze_threshold` and `autovacuum_analyze_scale_factor`."""
 SHARE: Final = 0.05
 CREDIT_US_MAX: Final = 15_000_000
-"""A node that has been idle may work this long at once, as after a bulk load of several tables."""
+"""The most unused time that the refresh can save up. After an idle period it may work this long without a pause, as
+after a bulk load of several tables.
+"""
 INTERVAL_US_MIN: Final = 5_000_000
 INTERVAL_US_MAX: Final = 60_000_000
-"""The time between automatic analyses of a table doubles from `INTERVAL_US_MIN` up to this, except after a bulk load.
+"""The longest enforced gap between automatic analyses of a table. The gap starts at `INTERVAL_US_MIN` and doubles with
+each analysis. It is skipped after a bulk load.
 """
 BULK_ROWS: Final = 1000
 QUIET_US: Final = 500_000
@@ -92,7 +96,9 @@ class Refresher:
         self._postponed: dict[int, _Postponed] = {}
 
     def on_time(self) -> None:
-        """Start a round if there is work."""
+        """Start a background round of storing, counting and analyzing, if there is work and none is running. Called
+        about once a second.
+        """
         now_us = self._now_us()
         if self._running or now_us < self._retry_us:
             return
@@ -209,7 +215,9 @@ class Refresher:
             cache.on_altered(parent.id for parent in ancestors_of(reading.catalog, table))
 
     def _changed(self, catalog: Catalog, table: TableDesc, summary: TableSummary) -> int:
-        """Return the rows that have changed since the last analysis. A partitioned table has no counters of its own."""
+        """Return the number of rows that have changed since the table's last analysis. For a partitioned table, which
+        has no counters of its own, it is estimated from the partitions.
+        """
         if not table.strategy:
             return summary.changed
         child_summaries = [self._cache.summary(one.id) for one in storage_tables_of(catalog, table)]

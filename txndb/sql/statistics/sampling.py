@@ -50,7 +50,7 @@ class Sample:
         return 0 if self._share == 1 else int(log(self._uniform()) / log(1 - self._share))
 
     async def scan(self, view: ReadView, codec: TableCodec) -> None:
-        """Offer all rows of a table to the sample."""
+        """Scan a table, and add randomly chosen rows of it to the sample."""
         async for page in _pages(view, codec):
             self.rows_seen += len(page)
             at = self._skip

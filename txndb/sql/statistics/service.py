@@ -47,14 +47,16 @@ class StatisticsService:
         self.cache = StatisticsCache(wall_us)
         self.range_sizes = range_sizes
         self.on_stored: Callable[[bool], None] = lambda only_counts: None
-        """Tells the other nodes to catch up."""
+        """A callback that tells the other nodes to load newly stored statistics. Its argument says whether only row
+        counters changed.
+        """
         self.analyzing: list[int] = []
         """The tables that this node is sampling now."""
         self._kv = kv
         self._leases = leases
         self.wall_us = wall_us
         self._sequence = 0
-        """The last entry of the stored log that the cache has."""
+        """The sequence number of the last stored change to statistics that this node's cache has loaded."""
         self._lock = asyncio.Lock()
 
     @property
@@ -95,7 +97,9 @@ class StatisticsService:
         return sizes
 
     async def index_bytes(self, txn: Txn | None, table: TableDesc, index: IndexDesc) -> tuple[int, int]:
-        """Return the bytes of an index's keys and those of its values, with the transaction's own writes."""
+        """Return the total size in bytes of an index's keys and that of its values, including the uncommitted writes of
+        `txn`.
+        """
         view = self._kv.snapshot() if txn is None else txn.unlocked_view()
         summary = self.cache.summary(table.id)
         is_known = summary.index_id == table.primary.id and summary.rows >= COUNTED_ROWS_MAX
@@ -134,7 +138,11 @@ class StatisticsService:
         return Analyzed(size, reading.at_us, changed, found.columns, automatic), found.sampled
 
     def _changes_since(self, before: TableSummary, table: TableDesc) -> tuple[int, int]:
-        """Return the growth of a table during a scan, and the number of its changes."""
+        """Return how much a table's row count has grown, and how many rows have changed, since the summary `before` was
+        taken.
+
+        Callers use this to correct the result of a scan for the writes that happened during it.
+        """
         now = self.cache.summary(table.id)
         if now.counted_us != before.counted_us:
             return 0, 0
@@ -143,9 +151,12 @@ class StatisticsService:
     # --- storing and loading
 
     async def store(self, table_ids: Collection[int]) -> None:
-        """Store the pending events of these tables, and remove the statistics of those that were dropped. After a
-        failure the events stay queued, so one whose commit had an unknown outcome may be counted twice. A full disk is
-        no error, because this node can plan with the queued events until there is room."""
+        """Store this node's queued changes to the statistics of these tables, and remove the statistics of those that
+        were dropped.
+
+        After a failure the changes stay queued, so they may be counted twice if the commit's outcome was unknown. A
+        full disk is not an error, because this node can plan with the queued changes until there is room.
+        """
         cache = self.cache
         async with self._lock:
             for table_id in table_ids:
@@ -220,7 +231,9 @@ class StatisticsService:
 
 
 def _entries_per_row(table: TableDesc, index: IndexDesc) -> int:
-    """Return the number of index entries per row. The values of index expressions take a second entry."""
+    """Return the number of index entries per row: 2 if the index has expressions, whose values are stored in a second
+    entry, and otherwise 1.
+    """
     return 2 if virtual_inputs(table, index) else 1
 
 

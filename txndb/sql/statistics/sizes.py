@@ -1,8 +1,8 @@
-"""Measures the size of an index without reading all of it.
+"""Estimates the size of an index without reading all of it.
 
-A range may also hold other tables, and its size on disk includes old versions and is compressed. So the entries of the
-first and the last range are counted. Of the ranges between them, the largest is counted, and the others are taken to
-have as many entries per byte.
+A range's size on disk does not give the number of entries, because it is compressed and includes old versions, and the
+index's first and last ranges may also hold other tables. So the entries in those two ranges are counted. Of the ranges
+between them only the largest is counted, and the others are assumed to have as many entries per byte.
 """
 
 from __future__ import annotations
@@ -52,7 +52,9 @@ def index_span(table: TableDesc, index: IndexDesc) -> tuple[bytes, bytes]:
 async def measure(
     view: ReadView, range_sizes: RangeSizes, table: TableDesc, index: IndexDesc, entries: int | None = None
 ) -> IndexSize:
-    """Return the size of an index. Unless `entries` is given they are counted, exactly if there are up to 3 ranges."""
+    """Return the size of an index. If `entries` is not given, the entries are counted: exactly for an index of up to 3
+    ranges, and by extrapolation for a larger one.
+    """
     start, end = index_span(table, index)
     first = [pair async for batch in view.scan(start, end, limit=FIRST_ENTRIES) for pair in batch]
     if not first:
@@ -78,7 +80,10 @@ async def measure(
 
 
 async def _count(view: ReadView, codec: TableCodec, start: bytes, end: bytes) -> int:
-    """Count the entries in a span. The program decodes no value, so it serves every index of the table."""
+    """Count the index entries in a key span, by pushing `count(*)` down to the ranges where possible.
+
+    The pushed-down program is built for the primary index, but it decodes no values, so it works for any index.
+    """
     count = Aggregate(INT8, "count", (), resolve_aggregate("count", []))
     program = make_program(codec, codec.primary, {}, (), Codegen({}, 0), Groups((), (count,)))
     if program is None or not view.can_push_down(start, end):

@@ -1,7 +1,8 @@
-"""The stored statistics, from cluster version 6 on. Only the transactions in this module read or write their keys.
+"""Table statistics as stored in the cluster, from cluster version 6 on. Only this module reads or writes their keys.
 
-Each table has a summary and its distributions. Every change takes the next sequence number, and moves the table's entry
-in a log to that number. So one scan from the last number that a node has seen finds all that has changed since.
+Each table has a summary (its size and counters) and column distributions. There is also a log with one entry per table.
+Every change takes the next sequence number and moves the table's log entry to that number. So one scan from the last
+number that a node has seen finds everything that has changed since.
 """
 
 from __future__ import annotations
@@ -48,7 +49,10 @@ async def read_columns(view: ReadView, table_ids: Sequence[int]) -> list[bytes |
 
 
 async def store_events(kv: KV, events: Mapping[int, list[Event]]) -> None:
-    """Apply events to the stored statistics of their tables. A table without events is removed."""
+    """Apply events, such as row changes or an analysis, to the stored statistics of their tables, in one transaction.
+
+    An empty list of events deletes that table's statistics.
+    """
 
     async def write(txn: Txn) -> None:
         (last,) = await txn.get([_SEQUENCE_KEY], Lock.EXCLUSIVE)

@@ -1,7 +1,7 @@
-"""A table's size and counters, and the events that change them.
+"""The events that change a table's summary statistics (its size and counters), such as written rows or an ANALYZE.
 
-A node queues events, and later applies them to the stored summary in a transaction of its own. So the nodes' counts add
-up, and no statement of a user waits for a counter.
+A node queues events, and later applies them to the stored summary in a transaction of its own. So the counts of all
+nodes add up, and no user statement waits for a counter.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from txndb.sql.catalog.statistics import TableSummary
 
 
 class TableSize(msgspec.Struct, frozen=True):
-    """The size of a table. The fields are those of `TableSummary`."""
+    """The measured size of a table. Its fields are copied into the fields of the same names in `TableSummary`."""
 
     index_id: int
     rows: int
@@ -23,7 +23,7 @@ class TableSize(msgspec.Struct, frozen=True):
 
 
 class Changes(msgspec.Struct, gc=False):
-    """Rows were written. `last_us` is the time at which the last of them committed."""
+    """An event that counts the rows written to a table. `last_us` is the time at which the last of them committed."""
 
     inserted: int = 0
     updated: int = 0
@@ -52,7 +52,9 @@ class Changes(msgspec.Struct, gc=False):
 
 
 class Counted(msgspec.Struct, frozen=True):
-    """The rows were counted as of `at_us`. `changed` is the number of changes that no analysis has seen."""
+    """An event that records a table's size as counted at `at_us`. `changed` is the number of row changes since its last
+    analysis.
+    """
 
     size: TableSize
     at_us: int
@@ -64,7 +66,7 @@ class Counted(msgspec.Struct, frozen=True):
 
 
 class Analyzed(Counted, frozen=True):
-    """The table was analyzed. `columns` are the encoded distributions (`columns.Distributions`)."""
+    """An event that records the result of ANALYZE. `columns` holds the encoded `columns.Distributions`."""
 
     columns: bytes
     automatic: bool
@@ -77,7 +79,7 @@ class Analyzed(Counted, frozen=True):
 
 
 class Vacuumed(msgspec.Struct, frozen=True):
-    """VACUUM was run on the table."""
+    """An event that records that VACUUM was run on the table."""
 
     at_us: int
 
@@ -86,8 +88,9 @@ class Vacuumed(msgspec.Struct, frozen=True):
 
 
 class Claimed(msgspec.Struct, frozen=True):
-    """A node's claim to analyze the table. It succeeds unless another claim is in force or the analysis is already
-    done.
+    """An event by which a node reserves a table until `until_us`, so that no other node analyzes it at the same time.
+
+    It has no effect if another reservation is in force, or if the table has been analyzed since the node looked.
     """
 
     node: int

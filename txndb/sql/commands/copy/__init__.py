@@ -1,1 +1,1 @@
-"""COPY: rows from and to the client, as text or CSV."""
+"""COPY: transfers rows from and to the client in text, CSV or binary format."""

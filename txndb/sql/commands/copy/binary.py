@@ -71,7 +71,10 @@ class BinaryReader:
         """The name of the column being read."""
 
     def feed(self, piece: bytes, batch: RowBuffer, *, last: bool = False) -> None:
-        """Add the rows that a piece completes to the batch. An error comes after the rows before it were added."""
+        """Decode the next chunk of COPY data, and append the rows that it completes to `batch`.
+
+        If the data is malformed, the rows before the bad one are appended first, and then the error is raised.
+        """
         if self._ended:
             if piece:
                 raise self._add_context(_format_error("received copy data after EOF marker"), batch)

@@ -39,8 +39,11 @@ class BulkLoader:
 
 
 async def bulk_loader_for(block: Block, target: ResultRelation) -> BulkLoader | None:
-    """Return a bulk loader if the table qualifies. It does not if there is a savepoint, which could not undo the rows,
-    or an end-of-statement check, which could not see the rows in flight."""
+    """Return a bulk loader for a COPY into `target`, or None if the ordinary INSERT path must be used.
+
+    The table must be unpartitioned, empty, and created or truncated by this transaction. There must be no savepoint,
+    which could not undo the rows, and no end-of-statement check, which could not see rows that are still being sent.
+    """
     kv = block.services.kv
     txn = block.txn
     table = target.table

@@ -1,7 +1,8 @@
-"""Input functions for whole columns: texts of the usual form are converted in bulk, all others one by one.
+"""Fast conversion of COPY fields from text to values, a whole column at a time.
 
-Each bulk parser returns the same values as the type's input function, or None unless all the texts have the form that
-it knows.
+Texts in a type's usual form, such as `2024-01-31` for a date, are converted in bulk. A bulk parser returns the same
+values as the type's input function. If any text has another form it returns None, and the column is converted field by
+field.
 """
 
 from __future__ import annotations
@@ -50,7 +51,9 @@ def column_parser(column_type: types.SqlType, parse: Parser) -> ColumnParser:
 
 
 def _integers(bits: int) -> Callable[[list[str]], list[Datum] | None]:
-    """Return a bulk parser for integers as JSON writes them, which msgspec reads several times as fast as `int`."""
+    """Return a bulk parser for `bits`-bit integers. It decodes the texts as one JSON array, which msgspec does several
+    times as fast as calling `int` on each.
+    """
     bounds = msgspec.Meta(ge=-(1 << bits - 1), le=(1 << bits - 1) - 1)
     decode = msgspec.json.Decoder(list[Annotated[int, bounds]]).decode
 
@@ -102,7 +105,9 @@ def _numerics(precision: int, scale: int) -> Callable[[list[str]], list[Datum] |
 
 
 def _all_match(lines: re.Pattern[str], texts: list[str]) -> bool:
-    """Whether every text matches one line of `lines`, a pattern of repeated lines."""
+    """Whether every text has the expected form, tested with one regex call. `lines` must match any number of such
+    texts, each followed by a newline.
+    """
     joined = "\n".join([*texts, ""])
     return lines.fullmatch(joined) is not None and joined.count("\n") == len(texts)
 

@@ -72,7 +72,9 @@ class CopyTo:
         self.then: Callable[[], Awaitable[None]] | None = None
         self.tag = "COPY 0"
         self.error: TxndbError | None = None
-        """An error among the first rows. As in PostgreSQL, the client gets it after the COPY has begun."""
+        """An error that occurred while the first rows were read. As in PostgreSQL, the client gets it after the COPY
+        has begun.
+        """
         self._guard = session.guard
         self._since_s = asyncio.get_running_loop().time()
         self._count = 0

@@ -1,7 +1,7 @@
-"""Splitting of COPY records into fields. A field is a str, or None for NULL.
+"""Splitting of COPY records (lines of input) into fields. A field is a str, or None for NULL.
 
-`columns` splits many records at once and returns one column per field, or None if any record has the wrong number of
-fields. `fields` splits one record, and raises an error if it is malformed.
+Each splitter has two methods. `columns` splits many records at once and returns one list per column, or None if any
+record has the wrong number of fields. `fields` splits one record, and raises an error if it is malformed.
 """
 
 from __future__ import annotations
@@ -30,13 +30,15 @@ class FieldSplitter(Protocol):
     """The interface of the field splitters for the text and CSV formats."""
 
     def columns(self, records: list[str], width: int) -> list[Column] | None:
-        """The fields of many records, by column."""
+        """Split many records and return one list of fields per column, or None unless each record has
+        `width` fields.
+        """
 
     def fields(self, record: str) -> list[Field]:
-        """The fields of one record."""
+        """Split one record into its fields, or raise an error if it is malformed."""
 
     def names(self, record: str) -> list[Field]:
-        """The fields of a header line, to which the FORCE options do not apply."""
+        """Split a header line into its fields. FORCE_NULL and FORCE_NOT_NULL do not apply to it."""
 
 
 def _by_column(rows: Sequence[Sequence[Any]], width: int) -> list[Sequence[Any]] | None:
@@ -44,7 +46,10 @@ def _by_column(rows: Sequence[Sequence[Any]], width: int) -> list[Sequence[Any]]
 
 
 def _split_by_column(records: list[str], delimiter: str, width: int) -> list[Sequence[Any]] | None:
-    """Split records at every delimiter, without making a list for each."""
+    """Split records that have no quoting into `width` columns, or return None if one has another number of fields.
+
+    All records are split in one call, which avoids building a list for each.
+    """
     if set(map(str.count, records, repeat(delimiter))) != {width - 1}:
         return None
     fields = delimiter.join(records).split(delimiter)
@@ -57,7 +62,10 @@ def _with_null(column: Column, null: str) -> Column:
 
 
 class TextFields:
-    """Splits records of the text format. Each escape stands for one byte, so several may form one character."""
+    r"""Splits records of COPY's text format into fields, and decodes their backslash escapes.
+
+    An escape such as `\303` stands for one byte, so several escapes may form one character.
+    """
 
     def __init__(self, layout: Layout) -> None:
         self._delimiter = layout.delimiter
@@ -166,8 +174,11 @@ class CsvFields:
         ]
 
     def _rows(self, records: list[str]) -> list[list[Field]]:
-        """Split records that contain quotes. Python's csv reader is right for fields that are quoted as a whole and
-        contain no quote, but it cannot distinguish a quoted NULL string from an unquoted one."""
+        """Split CSV records, some of which contain quotes, into a list of fields each.
+
+        Python's faster csv reader is used where it is right: for fields that are quoted as a whole and contain no
+        quote. It cannot tell a quoted NULL string from an unquoted one, so such records are split by `_split_quoted`.
+        """
         quote = self._quote
         null = self._null
         read: list[list[str]] = []
@@ -186,12 +197,15 @@ class CsvFields:
         ]
 
     def _split_quoted(self, record: str) -> list[Field]:
-        """The fields of a record with quotes in it."""
+        """Split one CSV record, which may contain quotes, into its fields."""
         return self._split_doubled(record) if self._quote == self._escape else self._split_escaped(record)
 
     def _split_doubled(self, record: str) -> list[Field]:
-        """Split a record in which a quote is escaped by doubling it. Every second part between quotes is quoted, and an
-        empty unquoted part stands for a quote."""
+        """Split a CSV record in which a quote is escaped by doubling it.
+
+        The record is first cut at every quote character. The pieces then alternate between unquoted and quoted text,
+        and an empty unquoted piece between two quoted ones stands for a literal quote.
+        """
         null = self._null
         quote = self._quote
         delimiter = self._delimiter

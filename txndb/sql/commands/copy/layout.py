@@ -15,7 +15,10 @@ from txndb.sqlstate import SqlState
 
 
 class Layout(msgspec.Struct, frozen=True):
-    """COPY's format. Delimiter, quote and escape are single ASCII characters. There is a flag per copied column."""
+    """The data format of one COPY.
+
+    `delimiter`, `quote` and `escape` are single ASCII characters. Each `force_*` tuple has one flag per copied column.
+    """
 
     csv: bool
     delimiter: str
@@ -31,8 +34,10 @@ class Layout(msgspec.Struct, frozen=True):
 
 
 def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], table: Sequence[str]) -> Layout:
-    """Return the format of a statement. `columns` are the copied columns, and `table` lists all columns of the
-    table."""
+    """Return the data format of a COPY statement, with defaults for the options that it omits.
+
+    `columns` names the copied columns, and `table` names all columns of the table.
+    """
     options = node.options
     csv = options.format == "csv"
     encoding = find_encoding(options.encoding if options.encoding is not None else client_encoding)
@@ -86,7 +91,9 @@ def layout_of(node: ast.Copy, client_encoding: str, columns: Sequence[str], tabl
 
 
 def copied_columns(table: TableDesc, node: ast.Copy) -> tuple[str, ...]:
-    """The columns of the data: those named, or all that are not generated."""
+    """Return the names of the columns that a COPY transfers: those it lists, or else all visible columns that are not
+    generated.
+    """
     for name in node.columns:
         column = table.column(name)
         if column is not None and column.generated is not None:

@@ -1,11 +1,11 @@
-"""Incremental splitting of COPY data into records, which are its lines without their line ends.
+r"""Incremental splitting of COPY data into records, which are its lines without their line ends.
 
 A file's first line end decides how all its lines end: LF, CR or CRLF. A different one outside of escapes and quotes is
-an error, as is anything after the end marker on its line. A piece of input is split as a whole, and is examined line by
-line only if it has special characters. Nothing is scanned again when more of a long record arrives.
+an error, as is anything that follows the end marker `\.` on its line. Each chunk of input is split in one call, and is
+examined line by line only if it has special characters. Nothing is scanned again when more of a long record arrives.
 
-Both splitters return the records that a piece completes. `error` is an error that follows those records, and `ended`
-says that the end marker followed them. In both cases no more input may be fed.
+A splitter's `feed` returns the records that a chunk completes. If an error follows those records it sets `error`, and
+if the end marker follows them it sets `ended`. In both cases no more input may be fed.
 """
 
 from __future__ import annotations
@@ -19,7 +19,9 @@ from txndb.sqlstate import SqlState
 
 LINE_END: Final = re.compile(r"\r\n|\r|\n")
 _EVENT: Final = re.compile(r"\\.|\r\n|\r|\n", re.DOTALL)
-"""This matches a line end of the text format, or an escape, which may hide one."""
+"""Matches a line end in the text format, or a backslash escape, so that an escaped line end is not taken for a real
+one.
+"""
 _END_STYLE: Final = "end-of-copy marker does not match previous newline style"
 
 
@@ -31,8 +33,11 @@ class RecordSplitter(Protocol):
     error: SqlError | None
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
-        """Return the records that `text` completes; with `last`, also a final one without a line end. `broken` says
-        that the following input cannot be decoded, so an earlier error in the open record must be found first."""
+        """Take the next chunk of input, and return the records that it completes.
+
+        `last` marks the end of the input, so a final record without a line end is returned too. `broken` means that the
+        bytes after `text` cannot be decoded. The unfinished record is then checked, because an error in it comes first.
+        """
 
     def unfinished(self) -> str:
         """Return the text read so far of the record that is incomplete or has the error."""
@@ -58,23 +63,25 @@ def _has_other_line_end(text: str, end: str, ends: int) -> bool:
 
 
 def _other_style(rest: str, end: str) -> bool:
-    """Whether an end marker is followed by another line end than the file's."""
+    """Whether `rest`, the text after an end marker, starts with a line end in a different style than the
+    file's, `end`.
+    """
     return rest[:2] == "\r\r" if end == "\r\n" else rest[:1] in ("\r", "\n")
 
 
 class TextSplitter:
-    """The text format: a backslash before a line end makes it data, and `\\.` ends the data."""
+    r"""Splits COPY's text format into records. A line end after a backslash is data, and `\.` ends the data."""
 
     def __init__(self) -> None:
         self.ended = False
         self.error: SqlError | None = None
         self.line_end = ""
         self._held = ""
-        """The start of an escape or of CRLF."""
+        """The end of the last chunk, held back because it may be the start of an escape or of a CRLF."""
         self._open: list[str] = []
         """The pieces of the record that is not complete."""
         self._special = False
-        """Whether those pieces may contain an end marker or a line end of another style."""
+        """Whether the unfinished record may contain an end marker or a line end of another style."""
 
     def feed(self, text: str, *, last: bool = False, broken: bool = False) -> list[str]:
         text = self._held + text
@@ -105,7 +112,9 @@ class TextSplitter:
         return "".join(self._open)
 
     def _join_lines(self, lines: list[str], escaped: bool) -> list[str]:
-        """Return the complete records. The text after the last one starts the open record."""
+        """Turn lines into complete records, joining those whose line end is escaped. The last, unterminated line is
+        kept as the start of the next record.
+        """
         rest = lines.pop()
         if escaped:
             records = []
@@ -126,7 +135,9 @@ class TextSplitter:
         return records
 
     def _valid_prefix(self, records: list[str], closed: bool = True) -> list[str]:
-        """The records before the end marker or an error."""
+        """Return the records that precede the end marker or the first error, and set `ended` or `error` if there is
+        one.
+        """
         for at, record in enumerate(records):
             if "\\." not in record and "\r" not in record and "\n" not in record:
                 continue
@@ -162,7 +173,7 @@ def _whole_escapes(text: str) -> int:
 
 
 class CsvSplitter:
-    """The csv format: line ends within quotes are data, and `\\.` ends it where it is a whole line."""
+    r"""Splits CSV data into records. A line end within quotes is data, and a line that is just `\.` ends the data."""
 
     def __init__(self, layout: Layout) -> None:
         self.ended = False
@@ -246,7 +257,7 @@ class CsvSplitter:
         records += complete
 
     def _read(self, text: str) -> None:
-        """Append text that ends no record to the open record, and update the quoting state."""
+        """Append `text` to the unfinished record, and track whether it ends inside quotes."""
         if not text:
             return
         self._open.append(text)
@@ -277,7 +288,9 @@ class CsvSplitter:
         self._state = state
 
     def _valid_prefix(self, records: list[str]) -> list[str]:
-        """The records before the end marker or an error."""
+        """Return the records that precede the end marker or the first error, and set `ended` or `error` if there is
+        one.
+        """
         for at, record in enumerate(records):
             if record == "\\.":
                 self.ended = True
@@ -305,7 +318,7 @@ def within_quotes(layout: Layout) -> re.Pattern[str]:
 
 
 def quoted_part(layout: Layout) -> str:
-    """A quoted part of a field, as a regular expression; its group is what stands between the quotes."""
+    """Return a regular expression for a quoted part of a CSV field. Its group captures the text between the quotes."""
     quote = re.escape(layout.quote)
     escape = re.escape(layout.escape)
     if quote == escape:

@@ -28,7 +28,7 @@ class RowBuffer:
     def __init__(self, table: str, *, binary: bool = False) -> None:
         self.table = table
         self.binary = binary
-        """Whether the records have no text to show."""
+        """Whether the COPY is in binary format, so that error messages cannot quote a row's text."""
         self.rows: list[Row] = []
         self.records: list[str] = []
         self.lines_before = 0
@@ -40,7 +40,7 @@ class RowBuffer:
         del self.rows[:count], self.records[:count]
 
     def _line(self, at: int) -> int:
-        """The number of the last line of a row's record."""
+        """Return the input line number on which the buffered row at index `at` ends."""
         return self.lines_before + at + 1 + "".join(self.records[: at + 1]).count(self.line_break)
 
     def context_of(self, at: int) -> str:
@@ -56,7 +56,7 @@ class RowBuffer:
         )
 
     def context_of_next(self, record: str) -> str:
-        """Return the error context for the record that follows the batch."""
+        """Return the error context, with table and line number, for the record that follows the buffered rows."""
         line = self._line(len(self.records) - 1) + 1 + record.count(self.line_break)
         return f"COPY {self.table}, line {line}"
 
@@ -90,7 +90,10 @@ class RowReader:
         self._header = bool(layout.header)
 
     def feed(self, piece: bytes, batch: RowBuffer, *, last: bool = False) -> None:
-        """Add the rows that a piece completes to the batch. An error comes after the rows before it were added."""
+        """Decode the next chunk of COPY data, and append the rows that it completes to `batch`.
+
+        If the data is malformed, the rows before the bad one are appended first, and then the error is raised.
+        """
         decoder = self._decoder
         splitter = self._splitter
         if splitter.ended:

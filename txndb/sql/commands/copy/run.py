@@ -130,7 +130,7 @@ class CopyFrom:
         self.reader = reader
         self.batch = batch
         self.column_count = column_count
-        """Number of columns of a line."""
+        """The number of columns in each row."""
         self.binary = batch.binary
         assert isinstance(found.operator, ModifyTable)
         self.insert = found.operator
@@ -143,7 +143,9 @@ class CopyFrom:
             or table.ancestor_is_referenced
             or found.calls
         )
-        """Whether checks wait for the end of the data: a row may refer to a later one, and AFTER triggers see all."""
+        """Whether foreign key checks and AFTER triggers must wait for the end of the data, instead of running after
+        each batch. A row may reference a later one, and AFTER triggers must see all rows.
+        """
         self.count = 0
         self.loader: BulkLoader | None = None
         assert block.catalog is not None
@@ -184,7 +186,9 @@ class CopyFrom:
             raise await self._fail(error) from None
 
     async def _check(self) -> None:
-        """Check the constraints of the rows before a malformed one, because their errors come first."""
+        """Check the constraints of the buffered rows after a malformed line was found, so that the error of the
+        earliest bad row is the one reported.
+        """
         rows = self.batch.rows
         if rows and (
             bad := await self.insert.target.constraints.first_violation(

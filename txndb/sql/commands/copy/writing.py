@@ -75,7 +75,9 @@ def _csv_column(layout: Layout, force: bool, single: bool) -> ColumnWriter:
     escape = layout.escape
     special = re.compile("[\r\n" + re.escape(layout.delimiter) + re.escape(quote) + "]")
     alone = {null, "\\."} if single else {null}
-    """Texts that mean something else without quotes: NULL, and on a line of its own the end of the data."""
+    """The values that must be quoted although they have no special character: the NULL string and, in a one-column
+    file, the end-of-data marker.
+    """
 
     def quoted(text: str) -> str:
         if escape != quote:

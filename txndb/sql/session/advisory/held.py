@@ -22,7 +22,9 @@ from txndb.sql.session.notifications import NO_DATABASE, Notification, Notificat
 from txndb.sqlstate import SqlState
 
 POLL_INTERVAL_S: Final = 1.0
-"""How often a waiter polls for what no notification reports: a dead holder or a deadlock."""
+"""How often a session that waits for a lock checks for a dead holder or a deadlock, since neither sends a
+notification.
+"""
 HELD_MAX: Final = 10_000
 
 
@@ -56,16 +58,18 @@ class AdvisoryLocks:
         self._info = info
         self.warn: Callable[[str], None] = lambda text: None
         self._session_locks: SessionCounts = {}
-        """The count of unreleased session-level acquisitions of each (name, shared)."""
+        """How many times the session holds each session-level lock, by (lock name, whether it is shared)."""
         self._transaction_locks: dict[tuple[bytes, bool], None] = {}
         """The locks that the transaction holds, in the order in which it first took them."""
         self.advisory_lease: SessionLease | None = None
         """The lease under which the session holds its locks."""
         self._session_id: SessionId | None = None
         self._acquisition_numbers: dict[tuple[bytes, bool], int] = {}
-        """The acquisition number of each stored lock."""
+        """The id under which each held lock is stored in the cluster. A release names this id, so that it cannot remove
+        a later acquisition of the same lock.
+        """
         self._commit_needs_lease = False
-        """Whether the open transaction still needs the lease for its commit."""
+        """Whether the open transaction has released a lock, and so must keep the lease until it commits."""
         self.wanted: tuple[bytes, bool] | None = None
         """The lock that the session is waiting for."""
 
@@ -85,7 +89,11 @@ class AdvisoryLocks:
         return self._session_locks.copy()
 
     async def restore_session_counts(self, counts: SessionCounts) -> None:
-        """Undo the lock calls of a statement that will run again. A lock that it fully released stays released."""
+        """Reset the session-level lock counts to `counts`, which were saved before a statement that is about to be
+        retried.
+
+        Locks that the statement acquired are released. A lock that it fully released is not acquired again.
+        """
         for name, shared in list(self._session_locks):
             self._session_locks[name, shared] = counts.get((name, shared), 1)
             if (name, shared) not in counts:
@@ -200,7 +208,11 @@ class AdvisoryLocks:
         return ""
 
     def _keep_commit_deadline(self) -> None:
-        """Make the open transaction commit within the lease, although it is releasing a lock."""
+        """Keep the advisory lock lease until the open transaction ends, so that it must commit before that lease
+        expires.
+
+        This is called when a lock is released in mid-transaction: the work done so far still relied on the lock.
+        """
         block = self._info.running
         if block is not None and block.txn is not None and block.lease is not None:
             block.locks = self
@@ -222,17 +234,21 @@ class AdvisoryLocks:
             self._table.leave()
 
     def mark(self) -> int:
-        """Return a savepoint mark for the transaction's locks."""
+        """Return the number of transaction-level locks held, which a savepoint stores and later passes to
+        `rollback_to`.
+        """
         return len(self._transaction_locks)
 
     def rollback_to(self, mark: int) -> Awaitable[object] | None:
-        """Release the locks that the transaction has taken since `mark`. Returns what to await until they are free."""
+        """Release the transaction-level locks taken since `mark`. Return an awaitable for the release, or None if no
+        lock becomes free.
+        """
         undone = [self._transaction_locks.popitem()[0] for _ in range(len(self._transaction_locks) - mark)]
         held = [lock for lock in undone if lock not in self._session_locks]
         return self._release_locks(held) if held else None
 
     def end_transaction(self) -> Awaitable[object] | None:
-        """Release all of the transaction's locks. Returns what to await until they are free."""
+        """Release all transaction-level locks. Return an awaitable for the release, or None if no lock becomes free."""
         self._commit_needs_lease = False
         self._release_lease()
         return self.rollback_to(0)

@@ -41,7 +41,9 @@ WAITS: Final = CLUSTER + b"advisory\0wait\0"
 LEASE_US: Final = 12_000_000
 RENEW_S: Final = 3.0
 JOINING_LEFT_US: Final = 8_000_000
-"""A lease with less time left is renewed before use, because it is not renewed while no lock is held."""
+"""When a session starts to use the node's lease, the lease is renewed first if it has less than this time left. That
+can happen because it is not renewed while no lock is held.
+"""
 RELEASE_RETRY_S: Final = 0.5
 DEADLOCK_SEARCH_STEPS_MAX: Final = 100
 """The most locks that deadlock detection visits."""
@@ -65,7 +67,9 @@ class SessionHost(Protocol):
 
 
 class SessionId(NamedTuple):
-    """The identity of a session under one lease."""
+    """The cluster-wide id of a session that uses advisory locks: its node, the number of that node's lease, and its
+    pid.
+    """
 
     node: int
     lease_number: int
@@ -78,9 +82,11 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
     session: SessionId
     shared: bool
     number: int = 0
-    """The acquisition number, which stops a late release from removing a later acquisition."""
+    """An id for this acquisition of the lock, which stops a delayed release from removing a later acquisition."""
     incarnation: int = 0
-    """The node's incarnation. Acquisition numbers restart with each incarnation."""
+    """The number that identifies this start of the node's process. It is needed because `number` begins again at 1
+    after a restart.
+    """
 
 
 class LockRow(msgspec.Struct, frozen=True, array_like=True):
@@ -89,7 +95,9 @@ class LockRow(msgspec.Struct, frozen=True, array_like=True):
     holders: tuple[Holder, ...] = ()
     wanted: bool = False
     queue: tuple[Holder, ...] = ()
-    """The waiting sessions, oldest first. Earlier releases ignore this field, so it is used from cluster version 4."""
+    """The waiting sessions, oldest first. Older txndb versions ignore this field, so it is filled only from cluster
+    version 4.
+    """
 
 
 class SessionLeaseRow(msgspec.Struct, frozen=True, array_like=True):
@@ -110,7 +118,10 @@ def session_key(session: SessionId) -> bytes:
 
 
 class SessionLease:
-    """The period in which this node's sessions hold their locks. It is a `Validity` for their commits."""
+    """The period in which the advisory locks of this node's sessions are valid.
+
+    It implements `Validity`, the interval in which a transaction's commit timestamp must fall.
+    """
 
     __slots__ = ("not_after", "not_before", "number")
 
@@ -121,7 +132,7 @@ class SessionLease:
 
 
 class CommitDeadline:
-    """The valid commit timestamps under both a catalog lease and the session's advisory lock lease."""
+    """The interval in which a transaction may commit: the overlap of its catalog lease and its advisory lock lease."""
 
     __slots__ = ("_lease", "_session_lease")
 
@@ -227,14 +238,16 @@ class AdvisoryLockTable:
     # --- locks
 
     def new_number(self) -> int:
-        """Allocate an acquisition number."""
+        """Return a new id, unique within this process, for the acquisition or the release of a lock."""
         return next(self._numbers)
 
     async def take(
         self, name: bytes, holder: Holder, *, waits: bool, waited: bool = False
     ) -> list[SessionId]:
-        """Acquire a lock, or return the sessions that block it. With `waits`, record that this session is waiting;
-        `waited` means that this is already recorded."""
+        """Try to acquire a lock. Return the sessions that block it, or an empty list on success.
+
+        With `waits`, a blocked session is stored as a waiter. `waited` says that an earlier call has already done that.
+        """
         key = LOCKS + name
         own_id = holder.session
 
@@ -278,8 +291,11 @@ class AdvisoryLockTable:
         return await run(self._kv, take)
 
     async def _expire_holders(self, txn: Txn, holders: Sequence[Holder]) -> list[Holder]:
-        """Return the holders whose lease has expired. Also end the lease, or a node with a slow clock could renew
-        it."""
+        """Return the holders whose node's lease has expired.
+
+        Each expired lease is also marked as ended in `txn`, so that a node with a slow clock cannot renew it
+        afterwards.
+        """
         expired: list[Holder] = []
         for node in sorted({holder.session.node for holder in holders}):
             key = LEASE_PREFIX + node.to_bytes(4, "big")

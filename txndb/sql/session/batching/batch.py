@@ -1,7 +1,11 @@
-"""The run of one batch: its members read in rounds, with one request for each round and range, and commit once.
+"""Execution of a batch: autocommit statements of different sessions (its "members") that share one transaction or
+snapshot.
 
-In a write batch the members take effect in the order in which they finish. A member sees the writes of those that have
-finished, and starts again if one of them changes a key that it has read.
+The members run in rounds. Each round collects the keys that they need next and reads them with one request per range.
+The batch commits once, at the end.
+
+In a write batch the members take effect in the order in which they finish. A member sees the writes of members that
+have finished, and starts again if one of them changes a key that it has read.
 
 Invariants:
 1. The members are fixed before the batch takes its timestamp or its first lock (rule B1).
@@ -33,9 +37,11 @@ from txndb.txn.api import Lock, Txn
 from txndb.versions import Since
 
 ATTEMPTS_MAX: Final = 3
-"""A member whose batches have failed this often runs alone."""
+"""A statement runs in a transaction of its own after this many batches that contained it have failed."""
 READ_FIRST_RUNS: Final = 64
-"""After an INSERT has met an existing key, this many executions of its plan read their keys before they commit."""
+"""A batched INSERT normally assumes that its keys are new, and lets the commit check that. After a duplicate key has
+failed a commit, this many executions of the same plan read their keys first.
+"""
 
 
 class Queue(Protocol):
@@ -43,7 +49,7 @@ class Queue(Protocol):
 
     services: SqlServices
     busy_key: bytes
-    """The contended key whose lock the members wait for, or b"" for the queue of a range."""
+    """The contended key whose lock this queue's statements wait for. It is b"" in the ordinary queue of a range."""
 
     def add(self, member: Member) -> None:
         """Queue a member for a later batch."""
@@ -66,7 +72,10 @@ class Batch(ABC):
             member.holder = self
 
     async def run(self) -> int:
-        """Run the batch, finish or requeue each member, and return how many members got their answer."""
+        """Run the batch, and return how many of its statements completed in it.
+
+        Every other statement is failed, queued for another batch, or sent back to run in its own transaction.
+        """
         try:
             try:
                 await self._admit()
@@ -98,7 +107,9 @@ class Batch(ABC):
         return 0
 
     async def _admit(self) -> None:
-        """Take one catalog lease for all members. A member whose plan is not valid under it runs alone."""
+        """Take one catalog lease for the whole batch, and remove the statements whose plans are not valid under that
+        lease. They run in their own transactions.
+        """
         block = self._block
         lease = block.lease = block.services.leases.cached(None if block.txn is None else block.txn.age)
         if lease is None:
@@ -116,7 +127,7 @@ class Batch(ABC):
 
     @abstractmethod
     async def _execute(self) -> None:
-        """Run the members until each has finished or left."""
+        """Run the statements until each has finished or has been removed from the batch."""
 
     @abstractmethod
     async def _commit(self) -> None:
@@ -144,7 +155,11 @@ class Batch(ABC):
             member.on_end(member, is_final=True)
 
     def _retry(self, *, alone: bool) -> None:
-        """Requeue the members of a batch that had no effect, or let them run alone."""
+        """Queue the statements of a failed batch for another batch.
+
+        A statement runs in its own transaction instead if `alone` is set, if it was interrupted, or if it has failed
+        too often.
+        """
         for member in list(self._members):
             member.attempts += 1
             if alone or member.interruption is not None or member.attempts >= ATTEMPTS_MAX:
@@ -158,7 +173,10 @@ class Batch(ABC):
         self.stop()
 
     def stop(self, *, dissolve: bool = False) -> None:
-        """Abort the batch, unless its commit was sent (rule M7). With `dissolve` its members then run alone."""
+        """Abort the batch, unless its commit was already sent and may succeed (rule M7).
+
+        With `dissolve`, each statement then runs in its own transaction instead of joining another batch.
+        """
         self._dissolving |= dissolve
         if self._task is not None and not self._stopping and not self._block.is_sealed:
             self._stopping = True
@@ -205,12 +223,16 @@ class WriteBatch(Batch):
         self._txn.waits.no_wound = members[0].no_wound
         self._txn.is_batch = len(members) > 1 and queue.services.kv.version_in_use >= Since.LOCKS_WITH_COMMIT
         self._values: dict[bytes, bytes | None] = {}
-        """The values of the keys that were read, after the writes of the members that have finished."""
+        """The current value of each key that the batch has read, including the writes of its finished statements."""
         self._locks: dict[bytes, Lock] = {}
         self._unlocked: dict[Member, Values] = {}
-        """The answers to the last round's reads without locks. They are not shared, because they may be outdated."""
+        """The values that each statement read without locks in the last round. They are kept out of `_values`, which
+        all statements share, because they may be outdated.
+        """
         self._assuming_absent: list[Member] = []
-        """The members that assume that their new keys are absent."""
+        """The INSERT statements that did not read their keys, and rely on the commit to check that the keys do not
+        exist.
+        """
 
     async def _execute(self) -> None:
         if key := self._queue.busy_key:
@@ -250,7 +272,10 @@ class WriteBatch(Batch):
         return any(self._values[key] is not value for key, value in member.reads.items())
 
     def _assume_absent(self, member: Member, keys: Sequence[bytes]) -> bool:
-        """Let a plain INSERT go on without reading its keys. The commit checks them."""
+        """Try to let a plain INSERT skip reading `keys`, by assuming that they do not exist. Return whether it may.
+
+        The commit checks the assumption.
+        """
         executable = member.executable
         if not executable.only_inserts or member.mode is not Lock.EXCLUSIVE or member.attempts:
             return False

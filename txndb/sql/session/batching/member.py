@@ -1,6 +1,7 @@
-"""One statement of a batch. It runs on the ordinary executor, to which it looks like a transaction of its own.
+"""One statement in a batch of autocommit statements, called a member of the batch.
 
-A member has no task. Its coroutine runs until it needs keys, and its batch resumes it with their values. Its writes
+The statement runs on the ordinary executor, for which the `Member` object stands in as the transaction. It has no
+asyncio task: its coroutine runs until it needs to read keys, and the batch resumes it with their values. Its writes
 stay in its own buffer until it has succeeded, so a member that fails writes nothing (rule B3).
 """
 
@@ -25,14 +26,18 @@ from txndb.txn.api import Lock, LockMark, existence_key_of
 
 KEYS_MAX: Final = 128
 WRITE_BYTES_MAX: Final = 64 * 1024
-"""A statement that reads or writes more gains nothing from a batch, and would delay the others."""
+"""A statement that exceeds either limit runs unbatched, because it would gain nothing and delay the rest of
+its batch.
+"""
 
 Values = list[bytes | None]
 P = ParamSpec("P")
 
 
 def _awaitable(method: Callable[P, Generator[Member, Values, Values]]) -> Callable[P, Awaitable[Values]]:
-    """Apply `types.coroutine`. If that is the decorator, mypy does not match the method with a protocol."""
+    """Make a generator method awaitable. This wraps `types.coroutine`, because mypy does not match a method with a
+    protocol if that decorator is used directly.
+    """
     return coroutine(method)
 
 
@@ -44,18 +49,23 @@ class Holder(Protocol):
     """The queue or the batch that a member is in."""
 
     def interrupt(self, member: Member) -> None:
-        """End the member with its `interruption`, unless its commit was sent."""
+        """Stop a statement that was canceled or timed out (see `Member.interruption`), unless its commit was already
+        sent.
+        """
 
 
 class EndCallback(Protocol):
-    """Called once, when a member leaves batching."""
+    """The callback that tells a session, once, that its statement has finished in a batch or must run unbatched."""
 
     def __call__(self, member: Member, is_final: bool) -> None:
         """`is_final` means that the member's result or error goes to the client. Otherwise it must run alone."""
 
 
 class Member:
-    """A statement and the state of its current run. Once `wanted` is None, it has a `result` or an `error`."""
+    """A statement in a batch, with the state of its current execution.
+
+    `wanted` holds the keys that it is waiting to read. Once that is None, the statement has a `result` or an `error`.
+    """
 
     __slots__ = (
         "_coroutine",
@@ -99,12 +109,16 @@ class Member:
         self.no_wound = context.reads_committed
         self.holder: Holder | None = None
         self.age: Age | None = None
-        """The age of its first transaction, which later ones keep (rule K3)."""
+        """The statement's wound-wait priority, taken from the first batch that it was removed from. Its retries keep
+        this priority, so that they do not lose their place in lock queues (rule K3).
+        """
         self.attempts = 0
         self.interruption: TxndbError | None = None
         self.wanted: Sequence[bytes] | None = None
         self.mode = Lock.NONE
-        """The lock that the `wanted` keys need. In a statement that writes, NONE asks for a current value."""
+        """The lock mode for the `wanted` keys. In a statement that writes, NONE means to read the latest values without
+        a lock.
+        """
         self._coroutine: Coroutine[Any, Any, tuple[int, Rows]] | None = None
         self._notice_count = len(context.notices)
 
@@ -148,7 +162,9 @@ class Member:
             self.error = error
 
     def undo(self) -> None:
-        """Undo the run's effects on its session. The next run draws the same values from sequences."""
+        """Abandon the current execution: drop its notices, and rewind its sequence calls so that a retry gets the same
+        values.
+        """
         if self.wanted is not None:
             assert self._coroutine is not None
             self.wanted = None
@@ -165,7 +181,9 @@ class Member:
 
     @_awaitable
     def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> Generator[Member, Values, Values]:
-        """Return the values of keys, when the batch has read them."""
+        """Suspend the statement until the batch has read `keys`, and return their values with its own
+        writes applied.
+        """
         if len(keys) + len(self.reads) > KEYS_MAX:
             raise MustRunAloneError
         if lock >= Lock.EXCLUSIVE:
@@ -192,7 +210,11 @@ class Member:
         return LockMark()
 
     async def try_lock(self, keys: Sequence[bytes]) -> bool:
-        """Lock the keys. Waiting is safe here, because a batch that waits too long is dissolved and unlocks."""
+        """Lock the keys and return True.
+
+        Although this is a "try", it may wait. That is safe, because a batch that waits too long is aborted and releases
+        its locks.
+        """
         await self.lock(keys)
         return True
 
@@ -217,7 +239,10 @@ class Member:
 
 
 class _UnlockedView:
-    """Current values without locks, for the parents of foreign keys. The batch commits above their timestamp."""
+    """A batched statement's way to read the latest values without locks, used for the rows that foreign keys reference.
+
+    The batch commits at a later timestamp than these reads.
+    """
 
     timestamp = None
 

@@ -1,5 +1,7 @@
-"""The queues in which statements gather. A tenant has one for the reads and one for the writes of each range, and one
-for each row whose lock is contended.
+"""The queues in which autocommit statements wait to be grouped into batches.
+
+Each tenant (the role or database that admission control charges) has a read queue and a write queue per range, and one
+more queue for each row whose lock is contended.
 
 A queue has one batch in flight, and the statements that arrive meanwhile form the next. So batches grow with the load,
 and a lone client never waits.
@@ -18,13 +20,17 @@ from txndb.sql.session.services import SqlServices
 
 MEMBERS_MAX: Final = 128
 SHARED_MEMBERS_MAX: Final = 16
-"""Batches are smaller while several tenants are active, because a step of a batch delays all of them."""
+"""The maximum batch size while several tenants are active. It is smaller because other tenants cannot run while a batch
+computes.
+"""
 GATHER_S: Final = 0.001
-"""After a write batch of several clients, the next one waits this long at most for those clients to come back."""
+"""After a write batch of several clients, the longest that the next batch waits for those clients' next statements."""
 SLOW_S: Final = 0.02
 """If a batch has run for this long, the next one starts without waiting for it."""
 PATIENCE_S: Final = 0.5
-"""A batch that has not sent its commit by then is dissolved. Its members wait alone, each under its own timeouts."""
+"""A batch that has not sent its commit after this long is aborted. Each of its statements then runs in its own
+transaction, under its own timeouts.
+"""
 
 
 class BatchQueues(dict[Hashable, "BatchQueue"]):
@@ -32,7 +38,9 @@ class BatchQueues(dict[Hashable, "BatchQueue"]):
 
 
 def enqueue(services: SqlServices, queues: BatchQueues, member: Member) -> None:
-    """Put a member that has started into the queue of its first key."""
+    """Queue a statement for batching, after `Member.start` has run it up to its first read. The first key that it needs
+    selects the queue.
+    """
     key = member.wanted[0] if member.wanted else next(iter(member.writes), b"")
     tenant = member.context.job.tenant
     writes = not member.executable.read_only
@@ -60,7 +68,9 @@ class BatchQueue:
         self._loop = asyncio.get_running_loop()
         self._waiting: list[Member] = []
         self._is_busy = False
-        """Whether a batch is about to start, or is in flight and not slow."""
+        """Whether new statements must wait: a batch is about to start, or is running and has not yet been
+        found slow.
+        """
         self._expected_members = 0
         """The number of members that the next batch waits for, until `_gather_timer` fires."""
         self._gather_timer: asyncio.TimerHandle | None = None

@@ -1,4 +1,6 @@
-"""A session's side of batching: whether a statement may join a batch, and how it goes on when it has left one."""
+"""A session's side of statement batching: decides whether a statement may join a batch, submits it, and runs it in its
+own transaction if the batch hands it back.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +39,7 @@ class Submitter:
         self._on_done: Callable[[Outcome], None]
         self._ended: asyncio.Future[None] | None = None
         self.unbatched: Member | None = None
-        """The statement that has left its batch, until the session's caller runs it again."""
+        """The statement that a batch has handed back unfinished. It is kept here until `run_alone` runs it."""
 
     def accepts(self, source: Source) -> bool:
         """Return whether a statement may run in a batch, and if so keep it for `submit`."""
@@ -70,7 +72,9 @@ class Submitter:
         return not self._guard.is_ending
 
     def submit(self, params: Sequence[Datum], on_done: Callable[[Outcome], None]) -> bool:
-        """Start the accepted statement, or return False if it has to run alone after all."""
+        """Start the statement that `accepts` approved, and pass its outcome to `on_done` later. Return False if it
+        turns out that it cannot be batched.
+        """
         scheduler = self._services.scheduler
         job = self._context.job
         may_run = scheduler.may_run(job.tenant)
@@ -153,7 +157,10 @@ class Submitter:
         self._on_done(error)
 
     async def run_alone(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run the statement that has left its batch. It keeps its start time, its age and its sequence values."""
+        """Await `work`, which runs the statement that a batch has handed back in a transaction of its own.
+
+        The statement keeps its start time, its wound-wait priority and the sequence values that it has drawn.
+        """
         member = self.unbatched
         self.unbatched = None
         assert member is not None
@@ -164,13 +171,15 @@ class Submitter:
             self.forget()
 
     def forget(self) -> None:
-        """Forget the statement that has left its batch."""
+        """Discard the state that was kept for rerunning a statement that a batch handed back."""
         self.unbatched = None
         self._transactions.inherited_age = None
         self._context.sequences.stop_recording()
 
     async def run(self, params: Sequence[Datum]) -> Result | None:
-        """Run the accepted statement in a batch, or return None if it has to run alone."""
+        """Run the statement that `accepts` approved in a batch. Return None if it must run in its own transaction
+        instead.
+        """
         done: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         if not self.submit(params, lambda outcome: None if done.done() else done.set_result(outcome)):
             return None
@@ -184,7 +193,10 @@ class Submitter:
         return outcome
 
     async def close(self) -> None:
-        """End the statement that is in a batch. If its commit was sent, wait for the outcome (rule M7)."""
+        """Interrupt the session's batched statement, if any, and wait for it to end.
+
+        If its commit was already sent, this waits until the outcome is known (rule M7).
+        """
         self._interrupt(ShutdownError("terminating connection due to administrator command"))
         if self._member is not None:
             self._ended = asyncio.get_running_loop().create_future()

@@ -25,8 +25,11 @@ from txndb.sqlstate import SqlState
 def as_of_timestamp(
     services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Datum]
 ) -> Timestamp:
-    """Evaluate an interval relative to now ('-10s'), a timestamp with time zone, a number of microseconds since 1970,
-    or one of the two follower read functions."""
+    """Return the timestamp that an AS OF SYSTEM TIME expression names.
+
+    It may be an interval relative to now ('-10s'), a timestamp with time zone, a number of microseconds since 1970,
+    `follower_read_timestamp()` or `with_max_staleness(...)`.
+    """
     if _is_call(node, "follower_read_timestamp", 0):
         return services.admin.control.follower_timestamp()
     if (oldest := _oldest_allowed(services, env, node, params)) is not None:
@@ -73,7 +76,9 @@ async def query_timestamp(
 
 
 def allows_later_timestamp(node: ast.Expr) -> bool:
-    """Whether the expression also allows any later timestamp (`with_max_staleness`)."""
+    """Whether the expression is `with_max_staleness(...)`, which sets only a lower bound, so the query may also read at
+    a later timestamp.
+    """
     return _is_call(node, "with_max_staleness", 1)
 
 
@@ -93,7 +98,11 @@ def trusted_now_us(services: SqlServices) -> int:
 
 
 def _follower_ts_or_now(oldest: Timestamp, follower_ts: Timestamp, services: SqlServices) -> Timestamp:
-    """Return `follower_ts`, or the present if that is too old, because the leaseholders must then be asked anyway."""
+    """Return `follower_ts`, the newest timestamp that followers can serve, or the current time if it is before
+    `oldest`.
+
+    In that case leaseholders must serve the read anyway, so it might as well see current data.
+    """
     return follower_ts if follower_ts >= oldest else make_timestamp(trusted_now_us(services))
 
 

@@ -1,8 +1,8 @@
-"""From a statement's text to a compiled plan, through the node's caches.
+"""Turns a statement's text into a compiled plan, using the node's caches of syntax trees and plans.
 
-Plans are cached by their text, their parameters' types, and the session's database, role and search path. A plan is
-used for as long as all that it has read of the catalog is unchanged. Parsing, planning and compiling are interruptible
-(`sql.bridge`).
+Plans are cached by their text, their parameters' types, and the session's database, role and search path. A plan stays
+valid while the catalog objects that it looked up are unchanged. Parsing, planning and compiling can be canceled (see
+`sql.bridge`).
 """
 
 from __future__ import annotations
@@ -65,7 +65,9 @@ def check_described_columns(executable: Executable, source: Source) -> tuple[Col
 
 
 def single_statement(source: Source, statements: list[ast.Statement]) -> ast.Statement:
-    """The only statement of a source's text."""
+    """Return the only one of the parsed `statements` and cache it in `source`. Raise a syntax error unless there is
+    exactly one.
+    """
     if len(statements) != 1:
         if not statements:
             raise sql_error(SqlState.SYNTAX_ERROR, "syntax error at end of input")
@@ -75,7 +77,9 @@ def single_statement(source: Source, statements: list[ast.Statement]) -> ast.Sta
 
 
 def may_run(executable: Executable, block: Block) -> bool:
-    """Return whether a valid plan may run without a newer lease, and if so add its read set to the block's."""
+    """Return whether a plan may run under the transaction's current catalog lease. If so, record the plan's catalog
+    look-ups as dependencies of the transaction.
+    """
     return block.may_use(executable.uses) and (not executable.reads_catalog or block.may_read_catalog())
 
 
@@ -88,7 +92,9 @@ class Planner:
         self._functions = context.functions
 
     def parse(self, source: Source) -> list[ast.Statement]:
-        """Parse a source's text, and add the position to a syntax error."""
+        """Parse a statement's text into syntax trees. A syntax error gets its position in the client's
+        original text.
+        """
         if source.node is not None:
             return [source.node]
         try:
@@ -101,7 +107,9 @@ class Planner:
         return statements
 
     def node(self, source: Source) -> ast.Statement:
-        """The only statement of a source's text."""
+        """Return the statement's syntax tree, parsing it if necessary. Raise a syntax error unless the text is exactly
+        one statement.
+        """
         return (
             source.node
             if source.node is not None
@@ -109,7 +117,9 @@ class Planner:
         )
 
     def locate(self, source: Source, error: TxndbError) -> None:
-        """Add the position in the client's text to an error, and the table to a conflict."""
+        """Complete an error for the client: map its position back to the client's original text and, for a transaction
+        conflict, name the table and key.
+        """
         if error.position:
             error.position = source.original_position(error.position)
         if isinstance(error, RetryError) and error.key and not error.table:
@@ -139,7 +149,9 @@ class Planner:
         )
 
     def cached_plan(self, source: Source, block: Block) -> tuple[Catalog, Executable] | None:
-        """Return the catalog and the cached plan of a statement, or None if it would have to plan or wait."""
+        """Return the catalog and the statement's cached plan, or None if the statement must first be planned or a
+        catalog lease acquired.
+        """
         catalog = block.bound()
         executable = self.valid_plan(catalog, source) if catalog is not None else None
         if (
@@ -153,7 +165,9 @@ class Planner:
         return catalog, executable
 
     def describable_plan(self, source: Source, block: Block | None) -> Executable | None:
-        """Return a cached plan from which a statement can be described at once, in `block` or outside one."""
+        """Return a cached plan that can answer a Describe without waiting, or None. `block` is the open transaction, if
+        any.
+        """
         if block is not None:
             cached = self.cached_plan(source, block)
             return None if cached is None else cached[1]
@@ -179,8 +193,11 @@ class Planner:
                 await block.renew()
 
     def executable(self, catalog: Catalog, source: Source, block: Block) -> Executable:
-        """Return the cached or newly compiled plan of a query or DML statement, and add its read set to `block`. Raises
-        `CatalogOutdatedError` if the block's lease no longer allows that."""
+        """Return the cached or newly compiled plan of a query or DML statement.
+
+        The plan's catalog look-ups are recorded as dependencies of the transaction `block`. Raise
+        `CatalogOutdatedError` if they may be out of date under its catalog lease.
+        """
         executable = self.valid_plan(catalog, source)
         if executable is None:
             plan, uses, bind_context = self._plan(catalog, source, block)
@@ -215,14 +232,18 @@ class Planner:
                 self._services.plans.put(source.text, executable.read_only)
 
     async def plan_for_describe(self, source: Source, block: Block) -> Plan:
-        """Plan a statement only to describe it. It may be prepared before the role that runs it is set."""
+        """Plan a statement only to learn its parameter and result types.
+
+        Privileges are not checked, because a client may prepare a statement before it switches to the role that runs
+        it.
+        """
         catalog = await block.tracking_catalog()
         return (await interruptible(partial(self._plan, catalog, source, block, to_run=False)))[0]
 
     def _plan(
         self, catalog: Catalog, source: Source, block: Block, *, to_run: bool = True
     ) -> tuple[Plan, frozenset[LookupKey], BindContext]:
-        """Return the plan, its catalog read set, and the context that it was bound in."""
+        """Plan a statement. Return the plan, the catalog look-ups that it depends on, and its `BindContext`."""
         context = self._context
         uses: set[LookupKey] = set()
         self._functions.catalog = tracking = catalog.recording(uses)

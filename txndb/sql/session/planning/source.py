@@ -1,4 +1,8 @@
-"""A statement's text, normalised for the plan cache by turning its literals into parameters."""
+"""A statement's text, normalized for the plan cache by turning its literals into parameters.
+
+For example, `SELECT * FROM t WHERE id = 7` becomes `SELECT * FROM t WHERE id = $1`. The code calls this lifting the
+literals.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +30,14 @@ _LITERAL_TYPES = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": Non
 
 
 NORMALIZED_CHARS: Final = 2048
-"""Longer texts are normalised each time."""
+"""The longest text whose normalized form is cached."""
 
 
 class Source(msgspec.Struct, eq=False):
-    """A statement to plan. `text` is the input of the parser and the key of cached plans."""
+    """A statement to plan, with the literals that were replaced by parameters in it.
+
+    `text` is the normalized text, which the parser reads and which cached plans are looked up by.
+    """
 
     text: str
     node: ast.Statement | None = None
@@ -41,15 +48,21 @@ class Source(msgspec.Struct, eq=False):
     plan: Plan | None = None
     """The plan with which the statement last ran."""
     absent_params: int = 0
-    """The number of parameters in the text that have no value. The simple protocol allows none."""
+    """How many parameter numbers, from $1 up, have no value, so that using one is an error. This applies to the simple
+    query protocol, which cannot supply parameters.
+    """
     client_params: bool = False
-    """Whether parameters come from a client, so that each must get a type."""
+    """Whether the client supplies the parameters, as in the extended protocol. Planning must then infer a type for
+    each.
+    """
     kinds: tuple[Hashable, ...] = ()
     param_types: tuple[SqlType | None, ...] = ()
     variables: Variables | None = None
-    """The variables of a function's statement, whose plan only the function caches."""
+    """For a statement inside a function, the function's variables. The function caches such a plan itself, so the
+    node's plan cache is not used.
+    """
     sql: str = ""
-    """The client's original text, if literals were lifted from it."""
+    """The client's original text, if literals in it were replaced by parameters."""
     described_columns: tuple[ColumnInfo, ...] | None = None
     """The result columns that were described to the client, if any."""
     batch_plan: tuple[object, int, Executable] | None = None
@@ -58,8 +71,12 @@ class Source(msgspec.Struct, eq=False):
     def values(
         self, executable: Executable, params: Sequence[Datum], env: types.EvalContext
     ) -> Sequence[Datum]:
-        """Return the client's parameters, followed by the literals lifted from the text, parsed as their inferred
-        types. The statement's context must already exist, because 'now' is its time."""
+        """Return the values for the plan's parameters: the client's, then the literals that were extracted from the
+        text.
+
+        String literals are parsed as the types that planning inferred. The statement's execution context must already
+        exist, because a literal such as 'now' needs the statement's time.
+        """
         if not self.literals:
             if len(params) < len(executable.param_types):
                 raise sql_error(
@@ -88,12 +105,14 @@ class Source(msgspec.Struct, eq=False):
         return values
 
     def fits(self, columns: tuple[ColumnInfo, ...] | None) -> bool:
-        """Whether these are the result columns that were described to the client, if any were."""
+        """Whether `columns` match the result columns that were described to the client. True if none were described."""
         described = self.described_columns
         return described is None or described is columns or described == columns
 
     def restore_literals(self, services: SqlServices) -> None:
-        """Put the lifted literals back into the statement, for this and later executions."""
+        """Undo the replacement of literals by parameters, for this and later executions, because the planner needs
+        their values.
+        """
         with_literals = make_source(services, self.sql, lift=False)
         if len(self.sql) <= NORMALIZED_CHARS:
             services.normalized.put(self.sql, Normalized(self.sql, 0, ()))
@@ -112,7 +131,7 @@ class Source(msgspec.Struct, eq=False):
         return position + self.offset
 
     def placeholder_position(self, index: int) -> int:
-        """Where the i-th lifted literal's placeholder is in `text` (errors are located in `text`)."""
+        """Return the position in `text` of the `$n` that replaced literal number `index`, for use in an error."""
         if self.normalized is None:
             return 0
         shift = 0
@@ -126,7 +145,9 @@ class Source(msgspec.Struct, eq=False):
 
 
 def make_source(services: SqlServices, sql: str, *, lift: bool) -> Source:
-    """The source of a text; with `lift` constants become parameters, so that statements share plans."""
+    """Return a `Source` for SQL text. With `lift`, its literals become parameters, so that statements that differ only
+    in their constants share a plan.
+    """
     if not lift:
         return Source(sql)
     normalized: Normalized | None = services.normalized.get(sql)

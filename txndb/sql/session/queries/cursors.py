@@ -38,7 +38,11 @@ READ_AHEAD_ROWS: Final = 1000
 
 
 class Cursor(msgspec.Struct, eq=False):
-    """One cursor. `position` is numbered as in the diagram above, and `rows[0]` is row number `first`."""
+    """An open cursor.
+
+    `position` is 0 before the first row, 1 to n on a row, and n + 1 after the last. `rows` holds the rows kept in
+    memory, starting with row number `first`.
+    """
 
     block: Block
     stream: AsyncIterator[Rows] | None
@@ -53,7 +57,9 @@ class Cursor(msgspec.Struct, eq=False):
     broken: bool = False
     """Whether the query failed or was interrupted, so that only CLOSE is allowed."""
     binary: bool = False
-    """Whether rows travel in binary where the client cannot choose."""
+    """Whether this is a BINARY cursor, whose rows are sent in binary format unless a Bind message chooses
+    the format.
+    """
     text: str = ""
     created_us: int = 0
     position: int = 0
@@ -166,11 +172,15 @@ class Cursor(msgspec.Struct, eq=False):
                 )
 
     async def materialize(self) -> None:
-        """Materialize the remaining rows before the transaction writes (invariant 1)."""
+        """Read all remaining rows into memory. This is done before the transaction writes, so that the cursor does not
+        see the write.
+        """
         await self._read(None)
 
     async def read_ahead(self) -> None:
-        """Read the first rows now. A short result then no longer depends on how long old versions are kept."""
+        """Read the first rows now, so that a short result stays available even if garbage collection removes its
+        snapshot's data.
+        """
         await self._read(READ_AHEAD_ROWS)
 
     async def persist(self) -> None:

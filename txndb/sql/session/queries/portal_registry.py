@@ -21,7 +21,9 @@ class OpenQueries:
         self.portals: dict[str, Portal] = {}
         self.cursors: dict[str, Cursor] = {}
         self.finished: tuple[PreparedStatement, Result | None] | None = None
-        """The last statement that ran in place of the unnamed portal, and its result unless it failed."""
+        """The last statement that ran on the fast path, which creates no unnamed portal, and its result (None if it
+        failed). `portal` builds the portal from this if the client refers to it.
+        """
 
     def portal(self, name: str) -> Portal | None:
         """Return a portal. If the fast path skipped the unnamed portal, create it now from the finished statement."""
@@ -36,11 +38,13 @@ class OpenQueries:
 
     @property
     def any_unfinished(self) -> bool:
-        """Whether a query can go on. It may have locked rows that it has not returned yet."""
+        """Whether a cursor or a readable portal is open. Its query may have locked rows that it has not
+        returned yet.
+        """
         return bool(self.cursors) or any(portal.readable for portal in self.portals.values())
 
     def close_portal(self, name: str) -> None:
-        """Forget a portal, or a cursor; no error if there is none."""
+        """Close the portal or cursor with this name, if there is one."""
         if not name:
             self.finished = None
         cursor = self.cursors.pop(name, None)

@@ -1,10 +1,11 @@
 """Portals: statements bound to their parameters.
 
-Rows of a portal with a row limit come from the store when they are asked for, as a cursor's do (`cursors`).
+If Execute has a row limit, the portal reads its rows from storage only as the client asks for them, as a cursor does
+(see `cursors`).
 
 Invariants:
-1. A query's portal shows its transaction as it was when it was bound: before the transaction writes, the rows still to
-   come are read (`materialize`), at most `CURSOR_ROWS_MAX` of them.
+1. A query's portal shows the data as it was when the portal was bound. So before the transaction writes, the remaining
+   rows are read into memory (`materialize`), at most `CURSOR_ROWS_MAX` of them.
 2. A portal ends with its transaction, or with the savepoint after which it was bound.
 """
 
@@ -40,7 +41,7 @@ class Portal(msgspec.Struct, eq=False):
     """A list with the row that was returned last. It is empty before the first row and after the last."""
     done: bool = False
     readable: bool = False
-    """Whether its query runs, or has run to its end and left rows."""
+    """Whether rows can be fetched: the query has started, and has neither failed nor been closed."""
     block: Block | None = None
     _rows_ahead: int = 1
     """How many rows to read ahead to learn whether there are more. It is 0 for a query with side effects."""
@@ -80,7 +81,7 @@ class Portal(msgspec.Struct, eq=False):
         self.buffer = []
 
     async def read(self, max_rows: int) -> None:
-        """Read until there are more rows than asked for, or no more at all (0: all)."""
+        """Fill the buffer with `max_rows` rows (0 means all), plus any read-ahead, or until the query ends."""
         try:
             while not self.done and (not max_rows or len(self.buffer) < max_rows + self._rows_ahead):
                 assert self.stream is not None
@@ -117,8 +118,10 @@ class Portal(msgspec.Struct, eq=False):
         return cursor
 
     async def materialize(self) -> None:
-        """Materialize the remaining rows before the transaction writes (invariant 1). An error in the query does not
-        fail the write; it is raised if the client reads that far."""
+        """Read all remaining rows into memory before the transaction writes, so that the portal does not see the write.
+
+        An error in the query does not fail the write. It is raised later, if the client reads that far.
+        """
         stream = self.stream
         if stream is None or self.done:
             return

@@ -84,6 +84,6 @@ class PreparedStatements:
             )
 
     def clear(self) -> None:
-        """DEALLOCATE ALL."""
+        """Deallocate all prepared statements, for DEALLOCATE ALL."""
         self.by_statement.clear()
         self.by_message.clear()
