@@ -1,4 +1,7 @@
-"""Measures on one node how much columnar copies slow transactions, and how quickly a report can be cancelled."""
+"""Benchmarks the side effects of columnar copies (the DuckDB copies of tables for analytics) on one node.
+
+It measures how much they slow down transactions, and how quickly a long analytical query can be canceled.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ def connect(node: LocalNode) -> psycopg.Connection[tuple[object, ...]]:
 
 
 def latency_during_reports(node: LocalNode) -> None:
-    """Print the latency of point statements while a report runs in a loop."""
+    """Print the p99 latency of single-row SELECTs and UPDATEs while another session repeats an analytical query."""
     stop, reports = threading.Event(), []
 
     def report() -> None:
@@ -77,7 +80,9 @@ def write_overhead(node: LocalNode, plain: LocalNode) -> None:
 def time_to_interrupt(
     node: LocalNode, name: str, end: Callable[[psycopg.Connection[tuple[object, ...]]], object]
 ) -> None:
-    """Print how long a running report takes to fail after `end` has been called."""
+    """Start a very long analytical query, call `end` a second later, and print how long the query then
+    takes to fail.
+    """
     with connect(node) as connection:
         timer = threading.Timer(1.0, end, [connection])
         began_s = time.monotonic()

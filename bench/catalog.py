@@ -31,7 +31,7 @@ QUERY = "SELECT a.name, sum(b.amount) FROM t0 a JOIN t1 b USING (id) WHERE a.id 
 TITLES = ("CREATE TABLE", "CREATE TEMP TABLE and the next query")
 
 Costs = dict[tuple[str, int], float]
-"""Milliseconds by title and number of tables."""
+"""The processor time of each measurement in milliseconds, keyed by its entry in `TITLES` and the number of tables."""
 
 
 def postgresql_pids(connection: psycopg.Connection) -> list[int]:

@@ -38,7 +38,11 @@ def drained(query: str) -> str:
 
 
 class Step(NamedTuple):
-    """An operation to measure. `off` lists the planner settings to disable."""
+    """One executor operation whose cost is measured.
+
+    `query` performs the operation `count` times, and `baseline` does the same work without it. `off` lists the planner
+    settings to disable in order to get the intended plan.
+    """
 
     title: str
     count: int

@@ -1,7 +1,7 @@
-"""Runs a node for `ledger.py` with counters that the product does not have.
+"""Runs a node with extra instrumentation for `ledger.py`: it counts the messages and frames sent, and Python calls.
 
 `counted_node.py FILE python -m txndb.server start …` runs that command in this process. SIGUSR1 writes the counters to
-FILE. SIGUSR2 switches the profiler on or off, and then does the same; the profile goes to FILE.prof.
+FILE. SIGUSR2 switches the profiler on or off, and also writes the counters. The profile goes to FILE.prof.
 """
 
 from __future__ import annotations

@@ -40,7 +40,10 @@ TIMEOUT_S = 60
 
 @contextmanager
 def counted_cluster(source: Path) -> Iterator[list[LocalNode]]:
-    """Run three nodes from a source tree, in the order of `ROLES`."""
+    """Run three instrumented nodes (see `counted_node.py`) from the checkout `source`, and yield them.
+
+    They are in the order of `ROLES`: the first one holds all leases.
+    """
     with tempfile.TemporaryDirectory(prefix="txndb-ledger-") as directory:
         cluster = LocalCluster(Path(directory), 0)
         for number, role in enumerate(ROLES, 1):

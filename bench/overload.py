@@ -76,7 +76,7 @@ def per_second(running: list[subprocess.Popen[str]], clients: int) -> float:
 
 
 def throughput(nodes: list[LocalNode], name: str, options: argparse.Namespace) -> str:
-    """Run a workload at each number of clients, in several rounds, and return its line of the table."""
+    """Measure a workload's throughput at each client count, and return a Markdown table row with the medians."""
     workload, lost = WORKLOADS[name], leases_lost(nodes)
     with tempfile.TemporaryDirectory() as directory:
         rounds = [
@@ -101,7 +101,10 @@ def pgbench(workload: Workload, directory: Path, name: str) -> list[str]:
 
 
 def quiet_ms(node: LocalNode, workload: Workload, seconds: int) -> tuple[float, float]:
-    """Return the median and 99th percentile of the quiet tenant's latency, excluding the warm-up."""
+    """Run one rate-limited client as the role "quiet", and return its median and p99 latency in milliseconds.
+
+    Transactions during the warm-up are left out.
+    """
     skipped_s = warm_up_s(GREEDY_CLIENTS) + 1
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
@@ -119,7 +122,10 @@ def quiet_ms(node: LocalNode, workload: Workload, seconds: int) -> tuple[float, 
 
 
 def isolation(nodes: list[LocalNode], pair: str, seconds: int) -> str:
-    """Measure a quiet tenant with and without a greedy tenant, and return the table row."""
+    """Measure how much many busy clients of one role slow down a light client of another, and return the table row.
+
+    `pair` names their workloads as "QUIET:GREEDY". The light client is measured alone, and then beside the busy ones.
+    """
     quiet, greedy = (WORKLOADS[name] for name in pair.split(":"))
     alone = quiet_ms(nodes[0], quiet, seconds)
     with tempfile.TemporaryDirectory() as name:

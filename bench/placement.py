@@ -105,7 +105,11 @@ def grow(cluster: LocalCluster) -> Lines:
     first, lines = cluster.nodes[0], []
 
     def measure_change(demo: Demo, action: Callable[[], object]) -> tuple[float, float]:
-        """Run `action`. Return its duration, and the lowest throughput during it relative to the median before it."""
+        """Run `action`, a change of the cluster's size, and measure its effect on the running bank transfers.
+
+        Return its duration in seconds, and the lowest throughput during it as a fraction of the median throughput
+        before it.
+        """
 
         def window() -> int:
             before = demo.tally.transfers

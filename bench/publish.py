@@ -1,4 +1,4 @@
-"""Writes a benchmark's table into the manual, without the goals and rounded to two significant digits."""
+"""Writes a benchmark's result table into the documentation, rounded and without the columns of performance goals."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ def _two_digits(match: re.Match[str]) -> str:
 
 
 def for_manual(text: str) -> str:
-    """Return the text with its tables rounded to two digits, and without their goals."""
+    """Return Markdown text with the numbers in its tables rounded to two significant digits.
+
+    The columns of performance goals and the "missed" marks are removed.
+    """
     lines, header = [], []
     for line in text.replace(" **missed**", "").splitlines():
         if not line.startswith("|"):

@@ -29,7 +29,10 @@ SUITES = {"shop": (shop, 1.0), "tpch": (tpch, 0.1)}
 """Each suite with its default scale."""
 ROUNDS = 3
 ROUND_S = 0.1
-"""A short query is repeated for this long, because the kernel updates a thread's processor time only periodically."""
+"""The minimum length of a measurement round, in seconds.
+
+A short query is repeated for this long, because the kernel updates a thread's processor time only periodically.
+"""
 IDLE_SHARE = 0.1
 SETTLE_S_MAX = 120
 POSTGRES_SETTINGS = ("max_parallel_workers_per_gather = 0", "jit = off", "work_mem = '64MB'")
@@ -87,7 +90,10 @@ class Server:
 
 
 def run(suite: Suite, sizes: Sequence[int], columnar: str, changed_percent: int) -> tuple[str, bool]:
-    """Return the table for clusters of these sizes, and whether all answers were equal."""
+    """Run a suite on PostgreSQL and on a txndb cluster of each size in `sizes`.
+
+    Return a Markdown table of the processor times, and whether txndb's answers all matched PostgreSQL's.
+    """
     with temporary_postgres() as url:
         peer = Server(url)
         peer.load(suite)

@@ -27,7 +27,7 @@ from txndb.tools.localcluster import LocalCluster, LocalNode, wait_replicated
 
 CLIENTS = 18
 STEADY_MIN = 0.9
-"""The goal for the throughput after a long load, as a share of a new cluster's."""
+"""The goal for a cluster's throughput after a long-running workload, as a fraction of a new cluster's throughput."""
 TURN_S = 3
 
 
@@ -70,7 +70,10 @@ def prepare(nodes: list[LocalNode], name: str) -> None:
 
 
 def compare(case: Case, urls: list[str], peer: str, options: argparse.Namespace) -> str:
-    """Measure a case on both systems, and return the table row. A single client uses another gateway in each round."""
+    """Measure a workload's throughput on txndb (`urls`) and on PostgreSQL (`peer`), and return the table row.
+
+    The txndb nodes are rotated between rounds, so that a single client connects to a different node each time.
+    """
     workload, rounds = WORKLOADS[case.workload], []
     for turn in range(options.rounds):
         first = turn % len(urls)

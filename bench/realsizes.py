@@ -31,7 +31,7 @@ from txndb.tools.localcluster import LocalCluster, wait_replicated
 ROWS = 300_000
 MANY_ROWS = 1_000_000
 PAUSE_S = 0.005
-"""The pause between two queries of a probe."""
+"""The pause between two queries of a `Probe`, the background client whose latency is measured."""
 INSERT_S = 0.1
 """The goal for the 99th percentile of insert latency during a bulk load or an index build."""
 HEADING = (
@@ -77,7 +77,10 @@ class Probe:
 
 @contextmanager
 def running_probes(urls: list[str], table: str) -> Iterator[list[Probe]]:
-    """Run the three probes for the duration of the `with` block."""
+    """Run three background clients that measure latency for the duration of the `with` block.
+
+    They repeat `SELECT 1`, an insert into an unrelated table, and a read of one row of `table`.
+    """
     queries = (
         "SELECT 1",
         "INSERT INTO beside (at) VALUES (now())",
@@ -98,7 +101,11 @@ def running_probes(urls: list[str], table: str) -> Iterator[list[Probe]]:
 
 @dataclass(frozen=True)
 class Statement:
-    """A statement to measure. `floor` is its goal in seconds, or a multiple of PostgreSQL's time if `times` is set."""
+    """A statement to benchmark, with its performance goal.
+
+    `floor` is the longest acceptable time in seconds, or 0 for no goal. If `times` is set, it is a multiple of
+    PostgreSQL's time instead.
+    """
 
     title: str
     run: Callable[[str], None]
@@ -106,7 +113,10 @@ class Statement:
     table: str = "real"
     times: bool = False
     rows: int = 0
-    """If not zero, the result is reported in rows per second, and `floor` is the minimum rate."""
+    """The number of rows that the statement loads, or 0.
+
+    If it is set, the result is reported in rows per second, and `floor` is the lowest acceptable rate.
+    """
     insert_s: float = 0
     """If not zero, the goal for the 99th percentile of the latency of concurrent inserts."""
 
@@ -184,7 +194,10 @@ def leases_lost(cluster: LocalCluster | None) -> int:
 def measure(
     statement: Statement, urls: list[str], cluster: LocalCluster | None
 ) -> tuple[float, list[Probe], int]:
-    """Run a statement, and return its duration in seconds, the probes, and the number of elections."""
+    """Run a statement while background clients measure their latency.
+
+    Return its duration in seconds, those clients, and the number of Raft elections that happened meanwhile.
+    """
     before = leases_lost(cluster)
     with running_probes(urls, statement.table) as probes:
         began_s = time.perf_counter()

@@ -69,7 +69,7 @@ def table(rows: list[Row], heading: str) -> str:
 
 
 def failover_row(seconds: float) -> Row:
-    """Run the demo to measure the time from killing the leader to the next commit."""
+    """Measure the time from killing a leader to the next commit by running `txndb demo`, and return the table row."""
     command = [sys.executable, "-m", "txndb.server", "demo", "--json", "--seconds", str(seconds)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode not in (0, 1) or not done.stdout:

@@ -33,7 +33,7 @@ SIZES = (3, 10, 30, 100)
 RANGES_PER_NODE = 3
 ROWS_PER_RANGE = 100
 TRANSACTIONS_PER_SECOND = 20
-"""The rate of each node's client."""
+"""The number of transactions per simulated second that each node's one client starts."""
 MEASURED_S = 12
 SETTLED_S = 12
 
@@ -63,7 +63,7 @@ class Costs(NamedTuple):
 
 
 class Cluster:
-    """A simulated cluster without faults, whose table is spread evenly."""
+    """A simulated cluster without faults, with one table whose ranges are spread evenly over the nodes."""
 
     def __init__(self, size: int) -> None:
         self.loop, self.meter, self.rng = VirtualLoop(), Meter(), Random(size)

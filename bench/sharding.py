@@ -41,7 +41,7 @@ def applied(conn: txndb.Connection) -> Counter[tuple[int, int]]:
 
 
 def spread(conn: txndb.Connection, table: str) -> str:
-    """Insert 1,000 rows one by one, and return the shares that went to the busiest range and the busiest node."""
+    """Insert 1,000 rows one by one, and return the percentages that the busiest range and the busiest node received."""
     own = {
         row[0]
         for row in conn.execute(

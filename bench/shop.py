@@ -1,4 +1,7 @@
-"""A shop's skewed tables with typical ORM and dashboard queries. Scale 1 has 100,000 users and 200,000 orders."""
+"""The "shop" benchmark suite: an online shop's tables with skewed data, and typical ORM and dashboard queries.
+
+Scale 1 has 100,000 users and 200,000 orders.
+"""
 
 from __future__ import annotations
 
@@ -108,7 +111,7 @@ def price(rng: Random, cents: int) -> str:
 
 
 def csv_chunks(name: str, count: int, row: Callable[[Random, int], Row]) -> Iterator[bytes]:
-    """Yield a table as CSV."""
+    """Generate `count` rows of a table with the function `row`, and yield them as chunks of CSV."""
     rng = Random(name)
     for first in range(1, count + 1, 5000):
         text = io.StringIO()

@@ -26,4 +26,6 @@ class Suite(NamedTuple):
     """Statements that run after the tables are loaded."""
     queries: list[Query]
     changes: tuple[str, ...] = ()
-    """Statements that change `{percent}` of the rows of the large tables."""
+    """UPDATE statements that modify some rows of the large tables. The caller fills in `{percent}`, the share to
+    change.
+    """

@@ -28,7 +28,9 @@ class Workload(NamedTuple):
     builtin: str = ""
     sysbench: str = ""
     split: bool = False
-    """Whether `SPLIT` must run before the workload."""
+    """Whether the accounts table must be split into two ranges (with the statement `SPLIT`) before the
+    workload runs.
+    """
     isolation: str = ""
     """The isolation level for both systems. If empty, each system uses its default."""
 
@@ -120,7 +122,7 @@ def start(command: list[str], isolation: str = "") -> subprocess.Popen[str]:
 
 
 def finish(process: subprocess.Popen[str]) -> str:
-    """Return a program's output, or exit with it if the program failed."""
+    """Wait for a program and return its output. If it failed, exit the benchmark with that output as the message."""
     output = process.communicate()[0]
     if process.returncode:
         raise SystemExit(f"{process.args} failed:\n{output}")

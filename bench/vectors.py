@@ -36,7 +36,7 @@ def load(connection: psycopg.Connection[Any], vectors: Any) -> None:
 def measure(
     connection: psycopg.Connection[Any], title: str, operator: str, vectors: Any, queries: Any
 ) -> None:
-    """Print a row of the table."""
+    """Run a nearest-neighbor search for each query vector, and print the recall and median latency as a table row."""
     if operator == "<=>":
         vectors = vectors / np.linalg.norm(vectors, axis=1, keepdims=True)
     squares, times, found = (vectors * vectors).sum(axis=1), [], 0

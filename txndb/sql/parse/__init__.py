@@ -1,5 +1,8 @@
-"""The SQL parser: text to tokens (`tokens`), tokens to syntax trees (`parser`, `ast`), text to a plan-cache key
-(`normalize`)."""
+"""The SQL parser.
+
+`tokens` splits text into tokens, and `parser` turns them into the syntax trees of `ast`. `normalize` computes a
+statement's plan cache key from its text.
+"""
 
 from __future__ import annotations
 

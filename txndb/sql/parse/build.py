@@ -1,10 +1,11 @@
-"""`python -m txndb.sql.parse.build` converts Lark's LALR tables to `tables.Tables` and writes `grammar.tables`.
+"""The generator of the parse tables: `python -m txndb.sql.parse.build` writes `grammar.tables`.
 
-Run it after every change of the grammar (a test compares the hashes). States become numbers, and each rule records
-which of its children are passed to its action.
+It converts Lark's LALR tables to `tables.Tables`: states become numbers, and each rule records which of its children
+are passed to its action. Run it after every change of the grammar. A test checks that the stored tables carry the hash
+of the current grammar.
 
-Lark resolves shift/reduce conflicts by shifting and refuses reduce/reduce ones; the shifts this grammar relies on are
-listed in the tests.
+Lark resolves shift/reduce conflicts by shifting, and rejects reduce/reduce conflicts. The tests list the shift/reduce
+conflicts that this grammar relies on.
 """
 
 from __future__ import annotations
@@ -61,7 +62,10 @@ def _terminal(symbol: str) -> str:
 
 
 def _with_terminals(grammar: str) -> str:
-    """Declare the key words that are used as named terminals, so that the grammar need not list them."""
+    """Return the grammar with a terminal definition appended for each upper-case name that it uses without defining.
+
+    This saves the grammar file from listing every keyword.
+    """
     rules = re.sub(r"//.*", "", grammar)
     declared = set(re.findall(r"^([A-Z_]+):", rules, re.MULTILINE))
     for line in re.findall(r"^%declare (.*)$", rules, re.MULTILINE):
@@ -71,7 +75,11 @@ def _with_terminals(grammar: str) -> str:
 
 
 def _rule(rule: Any) -> Rule:
-    """Encode as data what Lark's tree builder would do: drop filtered tokens and pass None for absent optionals."""
+    """Convert a Lark rule to a `Rule`, which records the rule's action and which children the action receives.
+
+    The children are chosen as Lark's tree builder would choose them: filtered tokens are dropped, and an absent
+    optional part is passed as None.
+    """
     options = rule.options
     empties = options.empty_indices or ()
     gaps = [len(run) for run in "".join(str(int(e)) for e in empties).split("0")] if empties else []

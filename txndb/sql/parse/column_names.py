@@ -11,11 +11,11 @@ def output_name(node: ast.Expr) -> str:
 
 
 def _figured_name(node: ast.Expr) -> tuple[str, bool]:
-    """Return an expression's output column name, and whether it overrides the default name of an enclosing cast or
-    CASE.
+    """Return the output column name that an expression suggests ("" if none), and whether that name is strong.
 
-    A cast takes a strong name from its argument, and a CASE from its ELSE. Otherwise they get a weak name: the type's
-    name, or "case".
+    The name of a column or a function is strong, which means that it survives an enclosing cast, or a CASE whose ELSE
+    it is: `a::int` is named "a". Without a strong name to inherit, a cast is named after its type and a CASE is named
+    "case". These two names are weak.
     """
     match node:
         case ast.ColumnRef():

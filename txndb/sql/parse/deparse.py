@@ -1,6 +1,6 @@
-"""The deparser: prints syntax as SQL, for pg_get_viewdef and its relatives, for pg_dump and for EXPLAIN.
+"""The deparser, which prints syntax trees as SQL for functions such as pg_get_viewdef, for pg_dump and for EXPLAIN.
 
-As in PostgreSQL, every operator stands in parentheses, unless the output is `pretty`.
+As in PostgreSQL, every operator expression is put in parentheses, unless the output is `pretty`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _PRECEDENCE: Final = {
 
 
 def quote_literal(text: str) -> str:
-    """Return a string constant."""
+    """Return `text` as a SQL string literal: in single quotes, with embedded quotes doubled."""
     return "'" + text.replace("'", "''") + "'"
 
 
@@ -33,7 +33,10 @@ def deparse(node: ast.Node, *, pretty: bool = False) -> str:
 
 
 def deparse_element(expr: ast.Expr, *, pretty: bool = False) -> str:
-    """Return an expression as an element of an index or of a partition key."""
+    """Return the SQL of one key of an index or a partitioned table.
+
+    It is put in parentheses unless it is a column or a function call, as the grammar requires.
+    """
     text = deparse(expr, pretty=pretty)
     return text if isinstance(expr, ast.ColumnRef | ast.FunctionCall) else f"({text})"
 
@@ -70,7 +73,7 @@ class _Deparser:
         return ", ".join(map(self.sql, nodes))
 
     def _after(self, words: str, part: ast.Node | Sequence[ast.Node] | None) -> str:
-        """Print an optional clause."""
+        """Return the keywords `words` followed by the SQL of `part`, as in `WHERE a > 1`, or "" if `part` is absent."""
         return f"{words} {self.sql(part) if isinstance(part, ast.Node) else self._list(part)}" if part else ""
 
     def _operator(self, n: Any) -> tuple[str, int] | None:
@@ -163,7 +166,11 @@ class _Deparser:
         return ""
 
     def _indirection(self, n: ast.Expr, *, enclose: bool) -> str:
-        """Print subscripts and fields. The target of an assignment has them without parentheses."""
+        """Return the SQL of a chain of subscripts, slices and field accesses.
+
+        With `enclose`, the base is parenthesized where an expression needs it, as in `(a).f`. The target of an
+        assignment is printed without `enclose`, as `a.f`.
+        """
         if not isinstance(n, ast.Subscript | ast.Slice | ast.FieldSelect):
             return self.sql(n)
         base = self._indirection(n.base, enclose=enclose)

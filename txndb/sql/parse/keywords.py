@@ -1,7 +1,8 @@
-"""The key words of the grammar and their PostgreSQL categories (manual, appendix C "SQL Key Words").
+"""The keywords of the grammar, in PostgreSQL's categories (see appendix C of its manual, "SQL Key Words").
 
-`RESERVED` can only be a label after AS or a part after a dot; `TYPE_OR_FUNCTION` only names a function (before a
-parenthesis) or a type; every other key word is an identifier wherever the grammar has no use for it as a key word.
+A `RESERVED` word can serve as a name only after AS or after a dot. A `TYPE_OR_FUNCTION` word can also name a function
+(before a parenthesis) or a type. Every other keyword is an identifier wherever the grammar has no use for it as a
+keyword.
 """
 
 from __future__ import annotations

@@ -1,20 +1,22 @@
-"""The LALR(1) driver: tokens to a syntax tree by the tables Lark computes from `grammar.lark`.
+"""The LALR(1) driver, which turns tokens into a syntax tree using the tables that Lark computes from `grammar.lark`.
 
 Lark (`Lark(grammar, parser="lalr")`) checks the grammar and computes the tables, which takes seconds. The tables are
 therefore stored in `grammar.tables` (`python -m txndb.sql.parse.build` writes it), and are recomputed if the hash
-stored with them is not that of the grammar. The driver is ours because a word is a key word only where the grammar can
-use it: distinguishing PostgreSQL's 400 key words from identifiers needs the parser's state.
+stored with them is not that of the grammar. Lark's own driver is not used, because a word is a keyword only where the
+grammar can use it: distinguishing PostgreSQL's 400 keywords from identifiers needs the parser's state.
 
 Invariants
- 1. A key word is shifted as such if the state has an action for it (and, where an identifier would do too, if what
-    follows fits: `_NEEDS_NEXT`); else as IDENT or LABEL if its category allows that here.
- 2. An action is called as `action(ctx, pos, *children)`: `pos` the 1-based position of the rule's first token.
+ 1. A word is read as a keyword if the current state has an action for that keyword. Where an identifier would fit too,
+    the next token can decide (`_NEEDS_NEXT`). Otherwise the word is read as IDENT or LABEL, if its keyword category
+    allows that.
+ 2. An action is called as `action(ctx, pos, *children)`, where `pos` is the 1-based position of the rule's first token.
  3. The stacks are lists, so nesting costs no Python recursion.
  4. A rule whose action is `unsupported_…` ends the parse with its error as soon as its tokens are read.
- 5. A constant that is a whole list element becomes an expression at once, without the ten reductions in between: long
-    VALUES lists are what is parsed most.
+ 5. A constant followed by a comma or a closing parenthesis becomes an expression in one step, which skips about ten
+    reductions. This matters because long VALUES lists make up most of the parsed text.
 
-Reference: DeRemer & Pennello, "Efficient Computation of LALR(1) Look-Ahead Sets", 1982 (what Lark implements).
+Reference: DeRemer & Pennello, "Efficient Computation of LALR(1) Look-Ahead Sets", 1982 (the algorithm that Lark
+implements).
 """
 
 from __future__ import annotations
@@ -92,8 +94,11 @@ _LOOKAHEAD_TOKENS: Final[dict[str, tuple[frozenset[str], str]]] = {
     "RETURNS": (frozenset(("NULL",)), "RETURNS_LA"),
     "AS": (frozenset(("OF",)), "AS_LA"),
 }
-"""The next word decides what these words mean, as in PostgreSQL's base_yylex. AS OF also needs SYSTEM, and
-WITH TIME needs ZONE."""
+"""Keywords that become a different token when certain words follow, as in PostgreSQL's base_yylex.
+
+Each entry gives those words and the new token kind. For example, NOT before BETWEEN becomes NOT_LA. AS OF must also be
+followed by SYSTEM, and WITH TIME by ZONE.
+"""
 
 
 Action = Callable[..., Any]
@@ -111,9 +116,12 @@ class Parser:
         self._shortcuts = self._find_shortcuts()
 
     def _find_shortcuts(self) -> dict[int, dict[str, tuple[Action, bool, int]]]:
-        """Find the shortcuts of invariant 5. For each state that can start an expression and each kind of constant with
-        a single reduction there, return its action, whether that takes the token, and the state after the
-        expression."""
+        """Precompute the shortcuts that turn a constant into an expression in one step (module invariant 5).
+
+        The result is keyed by a state in which an expression can start, and then by the constant's token kind. Each
+        entry holds the action that builds the node, whether that action takes the token, and the state after the
+        expression. There is an entry only if a single reduction can follow the constant.
+        """
         found: dict[int, dict[str, tuple[Action, bool, int]]] = {}
         for state, goto in enumerate(self._tables.gotos):
             if "expr" not in goto:
@@ -128,7 +136,9 @@ class Parser:
         return found
 
     def parse(self, sql: str, tokens: list[Token], ctx: ParseContext) -> Any:
-        """The value of the start rule for one statement's tokens (the last is EOF or SEMICOLON)."""
+        """Parse one statement's tokens, which end with EOF or SEMICOLON, and return the value built for the
+        start rule.
+        """
         tables = self._tables
         rules = self._rules
         action_rows = tables.actions
@@ -194,7 +204,11 @@ class Parser:
     def _raise_if_unsupported(
         self, row: dict[str, int], starts: list[int], ctx: ParseContext, token: Token
     ) -> None:
-        """Raise the error of an `unsupported_…` rule that is complete in this state, whatever follows (invariant 4)."""
+        """Raise "not supported" instead of a syntax error, if the tokens read so far complete an `unsupported_…` rule.
+
+        The grammar has such rules for features that txndb lacks, and the rest of the statement does not matter (module
+        invariant 4).
+        """
         for act in row.values():
             if act < 0 and self._tables.rules[~act].action.startswith("unsupported_"):
                 _origin, size, action, _keep = self._rules[~act]
@@ -217,7 +231,11 @@ def resolve_lookaheads(tokens: list[Token]) -> list[Token]:
 
 
 def _kind(tokens: list[Token], at: int, row: dict[str, int]) -> str:
-    """Return the terminal that a key word stands for in a state whose actions are `row` (invariant 1)."""
+    """Decide whether the keyword `tokens[at]` acts as a keyword or as a name, and return its terminal.
+
+    `row` holds the actions of the parser's current state. The result is the keyword itself, IDENT or LABEL (module
+    invariant 1).
+    """
     kind = tokens[at][0]
     identifier = "IDENT" in row
     if kind in row:

@@ -1,24 +1,31 @@
-"""The plan cache's key: a statement's text with its constants lifted out as parameters.
+"""Statement normalization, which computes the plan cache key by replacing constants with parameters.
 
-`normalize("SELECT a FROM t WHERE b = 7")` is `SELECT a FROM t WHERE b = $1` and the constant 7: statements that differ
-only in such constants share a plan, and a hot one is never parsed twice. The scan is one regular expression over the
-text; it knows clauses, not grammar, and skips any constant that it is unsure about. Leaving a constant in place is
-always correct, only slower. Statements that differ only in lifted constants are scanned once (`_Template`).
+A constant that is replaced is said to be *lifted*. `normalize("SELECT a FROM t WHERE b = 7")` returns `SELECT a FROM t
+WHERE b = $1` and the constant 7. Statements that differ only in such constants share a plan, so a frequent statement is
+parsed only once.
+
+The text is scanned with one regular expression, without parsing. The scan tracks only which clause it is in, and skips
+any constant that it is unsure about. Leaving a constant in place is always correct, only slower. The scan's result is
+cached too (`_Template`).
 
 Invariants
- 1. The normalised statement means what the statement means, with the values bound: a constant is lifted only where
-    the grammar takes any expression and the binder asks for no constant. Never lifted: constants in ORDER BY and
-    GROUP BY (positions); in the select list or HAVING of a statement with GROUP BY, DISTINCT or a constant within an
-    expression of ORDER BY (expressions are compared); modifiers of types; after a type's name (`date '…'`); NULL, TRUE,
-    FALSE; anything outside SELECT, INSERT, UPDATE, DELETE, VALUES.
+ 1. With the lifted values bound to its parameters, the normalized statement means the same as the original. A constant
+    is lifted only where the grammar takes any expression and the binder does not require a constant. These are never
+    lifted:
+    - constants in ORDER BY and GROUP BY, which may be column positions;
+    - constants in the select list or HAVING, if the statement has GROUP BY, DISTINCT or an ORDER BY expression with a
+      constant in it, because the binder matches the expressions of those clauses against each other;
+    - type modifiers, and strings after a type name (`date '…'`);
+    - NULL, TRUE and FALSE;
+    - constants in statements other than SELECT, INSERT, UPDATE, DELETE and VALUES.
  2. Lifted constants continue the numbering of the statement's own parameters.
- 3. `kind` says what the constant's type is: integer constants are int4, int8 or numeric by their size, strings are
-    unknown. It belongs to the key: the same text may plan differently for another type.
- 4. The binder refuses a lifted string that one parameter cannot stand for (`LiteralNeededError`), and the statement is
-    then planned with its constants in place.
- 5. A statement that does not tokenise is returned as it is; the parser reports the error.
+ 3. `kind` is the constant's type: int4, int8 or numeric for a number, depending on its size, and unknown for a string.
+    It is part of the cache key, because the same text may be planned differently for another type.
+ 4. If a parameter cannot replace a lifted string, the binder raises `LiteralNeededError`, and the statement is planned
+    with its constants in place.
+ 5. A statement that cannot be tokenized is returned unchanged, and the parser reports the error.
 
-Errors found while planning the normalised text have positions in it; `original_position` maps them back.
+The position of an error found during planning refers to the normalized text. `original_position` maps it back.
 """
 
 from __future__ import annotations
@@ -46,7 +53,11 @@ from txndb.sql.types.numeric.decimals import normalize as normalize_numeric
 
 
 class Lifted(NamedTuple):
-    """A lifted constant. `kind` is int4, int8, numeric or unknown (a string), and `pos` is its 1-based position."""
+    """A constant that normalization replaces with a parameter.
+
+    `kind` is its type: int4, int8, numeric, or unknown for a string. `pos` is its 1-based position in the original
+    text.
+    """
 
     kind: str
     value: int | Decimal | str
@@ -114,7 +125,7 @@ _CLOSED: Final = {
     "conflict": words("do"),
     "closed": frozenset[str](),
 }
-"""Clauses in which nothing is lifted, not even inside parentheses, and the words that end each."""
+"""The clauses in which no constant becomes a parameter, even inside parentheses, and the words that end each."""
 _BEFORE_CONSTANT: Final = words(
     """operator where and or not like ilike between then else when case in select having limit offset by returning
     all values on"""
@@ -132,7 +143,10 @@ _JOINED_TO_STRING: Final = re.compile(f"{CONTINUATION}|{IN_WORD}")
 
 
 class _Scan:
-    """One pass over a statement. `section` is the current clause; `stack` has the clauses of enclosing parentheses."""
+    """One pass over a statement's text that collects the constants which can be replaced with parameters.
+
+    `section` is the current clause, and `stack` holds the clause in which each open parenthesis began.
+    """
 
     def __init__(self, sql: str) -> None:
         self.sql = sql
@@ -140,12 +154,19 @@ class _Scan:
         self.section = ""
         self.stack: list[str] = []
         self.before = ""
-        """The last token: a word, a mark, "operator", "constant", "name", or "" at the start."""
+        """The previous token: a keyword, a punctuation mark, or a category such as "operator" or "name".
+
+        It is empty at the start.
+        """
         self.compared = False
         self.in_type = False
         self.parameter_max = 0
         self.lifted: list[tuple[bool, Lifted]] = []
-        """Each constant has a flag that says whether it may be lifted even if the statement compares expressions."""
+        """The constants found so far, each with a flag that says whether replacing it is always safe.
+
+        Those without the flag stay in place if `compared` ends up true. That happens in a statement such as `SELECT a +
+        1 … GROUP BY a + 1`, whose expressions must still match each other after normalization.
+        """
 
     def run(self) -> bool:
         """Scan the text, and return whether all of it was understood."""
@@ -292,7 +313,11 @@ def _number(text: str) -> tuple[str, int | Decimal]:
 
 
 def normalize(sql: str) -> Normalized:
-    """`sql` with its constants lifted; unchanged if there are none or the text is not one plain statement."""
+    """Replace the constants of `sql` with parameters where that is safe, and return the new text with the constants.
+
+    The text is unchanged if it has no such constants, or is not a single SELECT, INSERT, UPDATE, DELETE or VALUES
+    statement.
+    """
     if len(sql) > TEMPLATE_CHARS_MAX:
         return _normalize(sql)
     pieces = _CONSTANT.split(sql)
@@ -315,7 +340,10 @@ TEMPLATES_MAX: Final = 512
 
 
 def _constants(pieces: list[str]) -> list[Lifted]:
-    """Return the candidate constants of a text that `_CONSTANT` has split into pieces."""
+    """Return the type, value and position of each string and number in a statement.
+
+    `pieces` is the result of `_CONSTANT.split`, in which other text and constants alternate.
+    """
     found = []
     end = 0
     for at in range(1, len(pieces), 2):
@@ -328,7 +356,10 @@ def _constants(pieces: list[str]) -> list[Lifted]:
 
 
 class _Template:
-    """A statement's scan, which is reused for statements that differ only in the values of their lifted constants."""
+    """The cached normalization of one statement, which lets similar statements skip the scan.
+
+    It applies to a statement that differs only in the values of the constants that were replaced with parameters.
+    """
 
     def __init__(self, example: Normalized, pieces: list[str], constants: list[Lifted]) -> None:
         self._example = example
@@ -336,7 +367,7 @@ class _Template:
             (one.kind, "") if one in example.literals else ("", text)
             for one, text in zip(constants, pieces[1::2], strict=True)
         ]
-        """For each constant, its kind if it is lifted, and otherwise its text."""
+        """For each constant, (type, "") if it becomes a parameter, or ("", text) if it stays in place."""
 
     def filled(self, pieces: list[str], constants: list[Lifted]) -> Normalized | None:
         lifted = []

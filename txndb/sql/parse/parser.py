@@ -51,7 +51,10 @@ def _parser() -> lalr.Parser:
 
 
 def parse(sql: str) -> list[ast.Statement]:
-    """The statements of `sql`, in order, empty ones left out. Each has its span in `pos` and `end`."""
+    """Parse the statements of `sql` and return them in order, without the empty ones.
+
+    Each statement's `pos` and `end` give its place in the text.
+    """
     check_length(sql)
     tokens = tokenize(sql)
     if _ATOMIC.search(sql):
@@ -85,7 +88,11 @@ def _with_atomic_bodies(sql: str, tokens: list[Token]) -> list[Token]:
 
 
 def parse_one(sql: str) -> ast.Statement:
-    """Parse exactly one statement. Several raise PostgreSQL's extended-protocol error, and none a syntax error."""
+    """Parse a text that must hold exactly one statement.
+
+    An empty text is a syntax error. Several statements raise PostgreSQL's error "cannot insert multiple commands into a
+    prepared statement".
+    """
     statements = parse(sql)
     if len(statements) != 1:
         if statements:
@@ -98,7 +105,7 @@ def parse_one(sql: str) -> ast.Statement:
 
 @lru_cache(maxsize=1024)
 def parse_type_name(text: str) -> ast.TypeName:
-    """Parse the name of a type, as regtype takes it."""
+    """Parse a type name given as text, such as the `numeric(10,2)[]` in `'numeric(10,2)[]'::regtype`."""
     depth = accumulate((token.kind == "LPAR") - (token.kind == "RPAR") for token in tokenize(text))
     try:
         if min(depth) >= 0:
@@ -135,7 +142,11 @@ def _statement(sql: str, tokens: list[Token]) -> ast.Statement:
 
 
 def _with_aggregate_arguments(tokens: list[Token]) -> list[Token]:
-    """Insert `(*)` into old-style CREATE AGGREGATE, whose options look like arguments with one token of look-ahead."""
+    """Insert a dummy argument list `(*)` into the old syntax `CREATE AGGREGATE name (basetype = …, …)`.
+
+    That syntax has options but no argument list, and with one token of look-ahead the parser cannot tell the two apart.
+    The tokens of any other statement are returned unchanged.
+    """
     kinds = [token.kind for token in tokens[:12]]
     if kinds[3 if kinds[1:3] == ["OR", "REPLACE"] else 1] != "AGGREGATE" or "LPAR" not in kinds:
         return tokens
@@ -158,7 +169,7 @@ def _rewrite_select_into(tree: ast.Statement) -> ast.Statement:
 
 
 def check_depth(tree: ast.Node) -> None:
-    """Raise 54001 if a tree is deeper than the limit. The check does not recurse."""
+    """Raise 54001 if a syntax tree is deeper than `STATEMENT_DEPTH_MAX`. The check itself uses no recursion."""
     stack: list[tuple[object, int]] = [(tree, 1)]
     seen = 0
     while stack:
@@ -188,7 +199,7 @@ def _reject_unsupported_statement(tokens: list[Token]) -> None:
 
 
 def _in_grammar(sql: str, prefix: list[Token], end: Token) -> bool:
-    """Whether some statement begins with these tokens."""
+    """Return whether the grammar has a statement that begins with the tokens `prefix`. `end` is the closing token."""
     try:
         _parser().parse(sql, [*prefix, end], ParseContext(sql))
     except SqlError as error:
@@ -197,7 +208,10 @@ def _in_grammar(sql: str, prefix: list[Token], end: Token) -> bool:
 
 
 def _reject_unsupported_object(sql: str, tokens: list[Token]) -> None:
-    """Raise 0A000 instead of a syntax error if the grammar lacks this DDL for a kind of object that PostgreSQL has."""
+    """Raise 0A000 if a statement that failed to parse is DDL for an unsupported kind of object, such as CREATE RULE.
+
+    The user then sees "not supported yet" instead of a syntax error.
+    """
     first = tokens[0]
     word = tokens[0].value
     if first.kind.lower() not in _DDL_VERBS:
@@ -228,11 +242,17 @@ _UNSUPPORTED_ACTIONS: Final = frozenset(
         *("attach", "detach", "replica", "force", "of", "not"),
     )
 )
-"""These words start ALTER TABLE actions of which PostgreSQL has forms that txndb does not support."""
+"""The first words of the ALTER TABLE actions that txndb does not support in all of PostgreSQL's forms.
+
+A syntax error at one of these words is reported as "not supported yet".
+"""
 
 
 def _is_mixed_with_split(tokens: list[Token], at: Token) -> bool:
-    """Whether `at` begins a further action in an ALTER TABLE that also has SPLIT AT."""
+    """Return whether the token `at` follows a comma in an ALTER TABLE that contains SPLIT.
+
+    This suggests that SPLIT AT is combined with another action, which is not supported.
+    """
     before = tokens[max(tokens.index(at) - 1, 0)]
     return before.kind == "COMMA" and any(t.value.lower() == "split" for t in tokens)
 

@@ -1,16 +1,16 @@
-"""Operator precedence: a flat chain of operands and operators to an expression tree (manual 4.1.6).
+"""Operator precedence: turns a flat chain of operands and operators into an expression tree.
 
-The grammar reads `a + b IS NULL AND c` as a chain; here it becomes a tree by precedence climbing (Pratt, "Top Down
-Operator Precedence", 1973) over PostgreSQL's levels, lowest first:
+The grammar reads `a + b IS NULL AND c` as a flat list. This module builds its tree by precedence climbing (Pratt, "Top
+Down Operator Precedence", 1973). The levels are those of section 4.1.6 of the PostgreSQL manual, lowest first:
 
     OR · AND · NOT · IS ISNULL NOTNULL · < > = <= >= <> · BETWEEN IN LIKE ILIKE SIMILAR · any other operator · + - ·
     * / % · ^ · AT TIME ZONE · COLLATE · unary + - · ::
 
 Invariants
- 1. IS DISTINCT FROM, the comparisons and the LIKE level do not associate: a second operator of the same level after
-    the right operand is a syntax error at that operator, as with yacc's %nonassoc.
- 2. A chain of ANDs (ORs) written without parentheses is one BoolOp.
- 3. `-` before a number gives a negative constant, so the least bigint can be written.
+ 1. IS DISTINCT FROM, the comparisons and the operators at the level of LIKE do not associate, as with yacc's %nonassoc.
+    So `a < b < c` is a syntax error at the second operator.
+ 2. A chain of ANDs, or of ORs, that is written without parentheses is one BoolOp.
+ 3. `-` before a number gives a negative constant, so that the smallest bigint can be written.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from txndb.sqlstate import SqlState
 
 OR, AND, NOT, IS, COMPARISON, LIKE, OPERATOR, ADD, MULTIPLY, POWER, AT, COLLATE, SIGN, CAST = range(1, 15)
 _NEVER: Final = 0
-"""The level of ESCAPE, which only LIKE itself consumes."""
+"""The precedence level given to ESCAPE. It never acts as an operator by itself, and is only valid as part of LIKE."""
 
 
 class Prefix(NamedTuple):
@@ -73,7 +73,10 @@ def infix(op: str, pos: int) -> Infix:
 
 
 def resolve(items: list[Item], fail: Callable[[int | None], SqlError]) -> ast.Expr:
-    """Build the tree of a chain. `fail(pos)` makes a syntax error at `pos`, or after the chain if `pos` is None."""
+    """Build an expression tree from a flat list of operands and operators, according to their precedence.
+
+    `fail(pos)` must return a syntax error at `pos`, or at the token after the list if `pos` is None.
+    """
     if len(items) == 3:
         # Fast path for the most common chain, which has one infix operator: `a = b`.
         left, op, right = items

@@ -1,7 +1,7 @@
-"""The LALR(1) tables of the grammar as values, and as the file `grammar.tables` beside it.
+"""The data types of the LALR(1) parse tables, and their encoding in the file `grammar.tables`.
 
-The builder (`build`) computes the tables and the driver (`lalr`) runs on them; neither needs the other. The file
-carries a hash of the grammar that it was built from, so that stale tables are detected.
+The module `build` computes the tables and the parser in `lalr` uses them. The file carries a hash of the grammar that
+it was built from, so that stale tables are detected.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ class Rule(NamedTuple):
 class Tables(NamedTuple):
     start: int
     end: int
-    """The state in which EOF accepts."""
+    """The accepting state: the parse succeeds if the input ends in this state."""
     rules: tuple[Rule, ...]
     actions: tuple[dict[str, int], ...]
-    """By state: terminal -> state to shift to, or ~rule to reduce."""
+    """The action table. For each state, it maps a terminal to the state to shift to, or to `~n` to reduce by rule n."""
     gotos: tuple[dict[str, int], ...]
 
 
@@ -54,7 +54,10 @@ def decode(stored: dict[str, Any]) -> Tables:
 
 
 def encode(grammar: str, tables: Tables) -> bytes:
-    """Return the content of `grammar.tables`. Many rows are equal, and each is stored once."""
+    """Serialize the parse tables as compressed JSON, the content of `grammar.tables`.
+
+    Many states have identical action or goto rows, so each distinct row is stored once.
+    """
     rows: dict[str, int] = {}
 
     def row_id(row: dict[str, int]) -> int:

@@ -109,7 +109,7 @@ _new = tuple.__new__
 
 
 def fold(word: str) -> str:
-    """An unquoted identifier's name: ASCII letters in lower case, at most 63 bytes."""
+    """Return the name that an unquoted identifier stands for: ASCII letters in lower case, cut to 63 bytes."""
     if word.isascii():
         word = word.lower()
     else:
@@ -142,7 +142,10 @@ _PLAIN_TOKENS: Final = re.compile(
     r"""(?:\s*+(?>[\d.]+[eE][+-]\d+|[\w.]++(?![$'&])|\$\d+|[(),;\[\]]|(?:[+*<>=~!@#%^|?:]|-(?!-)|/(?!\*))+"""
     rf"|{STRING_PART}(?!{CONTINUATION})|{QUOTED_IDENTIFIER})){{1000}}"
 )
-"""This matches at least 1,000 common tokens: it may count adjacent tokens as one, but never one token as two."""
+"""A pattern that skips at least 1,000 common tokens in one match, so that `check_length` can count quickly.
+
+It may count adjacent tokens as one, but never one token as two, so the count is a lower bound.
+"""
 
 
 def _too_many_tokens() -> SqlError:
@@ -154,7 +157,10 @@ def _too_many_tokens() -> SqlError:
 
 
 def check_length(sql: str) -> None:
-    """Raise 54000 for a text that is plainly over a limit, in a fraction of the time that scanning it would take."""
+    """Raise 54000 if `sql` is too long, or if a quick count shows that it has too many tokens.
+
+    This takes a fraction of the time of tokenizing. The count may be too low, so `tokenize` checks the limit again.
+    """
     if len(sql) > limits.STATEMENT_BYTES_MAX:
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED, f"statement is longer than {limits.STATEMENT_BYTES_MAX} bytes"
@@ -172,7 +178,10 @@ def check_length(sql: str) -> None:
 
 
 def tokenize(sql: str) -> list[Token]:
-    """All tokens of `sql` without white space and comments, then EOF. Raises 42601 (and others) like PostgreSQL."""
+    """Return the tokens of `sql`, without white space and comments, followed by an EOF token.
+
+    Malformed text raises the same error as in PostgreSQL, usually 42601.
+    """
     tokens: list[Token] = []
     add = tokens.append
     turn = limits.STATEMENT_TURN_STEPS
@@ -236,7 +245,10 @@ def _string(sql: str, start: int, end: int) -> Token:
 
 
 def _string_parts(sql: str, start: int, what: str = "quoted string") -> tuple[list[str], int]:
-    """Return the undecoded parts of a string that may continue over line breaks (4.1.2.1), and its end."""
+    """Scan a quoted string, and return the undecoded text of its parts and the offset after it.
+
+    A string has several parts if quoted pieces are separated by a line break (PostgreSQL manual, 4.1.2.1).
+    """
     match = _ESCAPE_STRING_PART_RE.match if sql[start] in "eE" else _STRING_PART_RE.match
     parts = []
     at = sql.index("'", start)
@@ -251,7 +263,10 @@ def _string_parts(sql: str, start: int, what: str = "quoted string") -> tuple[li
 
 
 def _uncommon_token(sql: str, group: int, start: int, end: int) -> Token:
-    """Build a less common token, given the group of the master expression that matched it."""
+    """Build a token of a kind that the callers do not handle inline, such as a number or an operator.
+
+    `group` is the group of the `_MASTER` pattern that matched `sql[start:end]`.
+    """
     text = sql[start:end]
     if group == 8:
         return _operator(text, start)
@@ -269,7 +284,11 @@ def _uncommon_token(sql: str, group: int, start: int, end: int) -> Token:
 
 
 def _operator(text: str, start: int) -> Token:
-    """Build an operator token. Trailing + and - are left out unless it has a non-standard character (manual 4.1.3)."""
+    """Build an operator token from a run of operator characters.
+
+    Trailing + and - are left for the next token, so that `a=-1` means `a = -1`. They stay if the run contains a
+    character that standard SQL operators lack, such as `@` (PostgreSQL manual, 4.1.3).
+    """
     if len(text) > 1 and text[-1] in "+-" and _SPECIAL_OPERATOR_CHARS.isdisjoint(text):
         text = text.rstrip("+-") or text[0]
         # "=-" yields the part before the signs; "+-" yields only the first sign
@@ -326,7 +345,10 @@ _ESCAPE_RE: Final = re.compile(
 
 
 def _escape_string(sql: str, start: int) -> Token:
-    """E'…' (4.1.2.2). Octal and hex escapes are bytes, which together must be UTF-8."""
+    """Scan an escape string, E'…', and decode its backslash escapes (PostgreSQL manual, 4.1.2.2).
+
+    Octal and hexadecimal escapes give single bytes, and the result must be valid UTF-8.
+    """
     parts, end = _string_parts(sql, start)
     out = bytearray()
     for part in parts:
@@ -405,7 +427,10 @@ _UNICODE_RE: Final = re.compile(r"\\(?:\\|([0-9A-Fa-f]{4})|\+([0-9A-Fa-f]{6})|)"
 
 
 def _unicode_token(sql: str, start: int) -> Token:
-    """U&'…' and U&"…" with the default escape character (UESCAPE is not read)."""
+    """Scan a Unicode string U&'…' or identifier U&"…", and decode its escapes.
+
+    The escape character is always the backslash, because the UESCAPE clause is not supported.
+    """
     quote = sql[start + 2 : start + 3]
     if quote == "'":
         parts, end = _string_parts(sql, start)

@@ -1,4 +1,4 @@
-"""Walking and rebuilding syntax trees of any shape."""
+"""Generic functions that traverse and rewrite syntax trees, whatever their node types."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ N = TypeVar("N")
 
 
 def nodes_in(tree: object) -> Iterator[ast.Node]:
-    """The nodes of a tree, or of a tuple of trees."""
+    """Yield all nodes of a syntax tree, or of a tuple of trees, each parent before its children."""
     stack = [tree]
     while stack:
         node = stack.pop()

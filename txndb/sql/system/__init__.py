@@ -1,14 +1,16 @@
 """pg_catalog and information_schema: virtual tables and functions that describe the catalog as PostgreSQL 15 does.
 
-Clients (psql, drivers, object mappers) ask these relations what exists. Every relation PostgreSQL 15 has is here with
-its columns; those about what is not supported are empty, as are those in `without_effect.toml`.
-Rows come from the statement's catalog, the session and the node's statistics. Only the size functions read storage.
+Clients (psql, drivers, ORMs) query these relations to learn which objects exist. Every system relation of PostgreSQL 15
+is here with its columns. The relations that describe unsupported features are empty, as are those in
+`without_effect.toml`.
+
+Rows come from the statement's catalog, the session and the node's statistics. Only the size functions read storage. The
+planner finds the tables and functions in a registry, which `system_schemas` creates once for each node.
 
 Invariants
-1. Oids of types, system relations and operator classes are PostgreSQL's; those of stored objects are their ids.
-2. Rows do not depend on the node that makes them.
+1. Built-in types, system relations and operator classes have PostgreSQL's oids. The oid of a stored object is its id.
+2. Rows do not depend on the node that computes them.
 
-Driven by the planner, which finds tables and functions in the registry that `system_schemas` makes, once a node.
 Reference: PostgreSQL 15 documentation, chapters 37 and 54.
 """
 
@@ -68,14 +70,17 @@ _MODULES: Final = (
     views,
 )
 _WAITING: Final = (statements, table_statistics)
-"""The rows of these modules are made for each scan, and may take long or have to wait."""
+"""The modules whose relations are computed anew for each scan, which may take long or have to wait."""
 _MAKERS: Final[dict[str, Maker]] = {
     name.removeprefix("info_"): make
     for module in (*_MODULES, *_WAITING, information_schema, routines, statistics, triggers)
     for name, make in vars(module).items()
     if name.startswith(("pg_", "info_"))
 }
-"""The function `pg_x` makes the rows of pg_catalog.pg_x, and `info_x` those of information_schema.x."""
+"""The function that produces the rows of each system relation, by the relation's name.
+
+They are found by naming convention: `pg_x` produces pg_catalog.pg_x, and `info_x` produces information_schema.x.
+"""
 _OF_SESSION: Final = words(
     "pg_cursors pg_sequences pg_settings pg_timezone_abbrevs pg_timezone_names pg_prepared_statements"
 )
@@ -83,7 +88,10 @@ _OF_SESSION: Final = words(
 
 
 def catalog_functions() -> list[CatalogFunction]:
-    """Return all catalog functions except those that describe the built-in ones."""
+    """Return the SQL functions that read the catalog or the session, except those of `function_functions`.
+
+    Those are added later, because they describe built-in functions and so need this list first.
+    """
     found = [*general_functions(), *comments.comment_functions(), *partitions.partition_functions()]
     return [
         *found,

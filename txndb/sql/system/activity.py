@@ -97,7 +97,11 @@ def _holder(one: SessionState) -> dict[str, object]:
 
 
 def _advisory(one: SessionState, lock: AdvisoryLock, *, granted: bool) -> Row:
-    """Build an advisory lock's row. Its name is the key count, then the database and each key in eight bytes."""
+    """Return the pg_locks row of an advisory lock.
+
+    The lock's keys are decoded from its binary name: one byte for the number of keys, then eight bytes for the database
+    and for each key.
+    """
     name, shared = lock
     return _holder(one) | {
         "locktype": "advisory",

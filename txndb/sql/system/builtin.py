@@ -1,7 +1,8 @@
 """pg_type, pg_proc, pg_operator, pg_cast and the other catalogs of built-in objects.
 
-Types and operator classes have PostgreSQL's oids, since clients know them. Rows may store the oid of a function as a
-regproc, so it depends only on the function's name and argument types (`function_oid`).
+Types and operator classes have PostgreSQL's oids, since clients know them. A function's oid must stay stable, because
+user tables may store it in a regproc column. It therefore depends only on the function's name and argument types
+(`function_oid`).
 """
 
 from __future__ import annotations
@@ -242,7 +243,10 @@ def _type_functions() -> Iterator[Function]:
 
 @lru_cache(maxsize=1)
 def _assigned_oids() -> dict[str, int]:
-    """Read functions.tables, where each line has an oid and the signatures that are numbered from it."""
+    """Read functions.tables, and return the fixed oid of each built-in function signature.
+
+    Each line has an oid followed by signatures, which get consecutive oids starting from that one.
+    """
     lines = Path(__file__).with_name("functions.tables").read_text("utf-8").splitlines()
     rows = [line.split() for line in lines if not line.startswith("#")]
     return {signature: oid for first, *rest in rows for oid, signature in enumerate(rest, int(first))}
@@ -268,7 +272,7 @@ def number_functions(more: Iterable[Function] = ()) -> tuple[Function, ...]:
 
 
 class Builtins:
-    """Produces the system catalogs of built-in objects from one numbered list of functions."""
+    """The numbered list of all built-in functions, and the rows of pg_proc, pg_aggregate and pg_type that need it."""
 
     def __init__(self, more: Iterable[Function] = ()) -> None:
         self.functions = number_functions(more)
@@ -287,8 +291,10 @@ class Builtins:
         return (f for f in self.functions if f.extension not in unlisted)
 
     def pg_proc(self, view: View | None = None) -> Iterator[Row]:
-        """List the functions of pg_catalog. Given a `View`, list the functions of extensions instead, in their
-        schemas.
+        """Yield the pg_proc rows of built-in functions.
+
+        Without `view`, these are the functions of pg_catalog, whose rows never change. With it, they are the functions
+        that belong to extensions, whose schemas depend on the database.
         """
         for f in (f for f in self._listed(view) if bool(f.extension) == bool(view)):
             yield {
@@ -312,7 +318,9 @@ class Builtins:
             }
 
     def pg_aggregate(self, view: View) -> Iterator[Row]:
-        """List the built-in aggregates, whose state has no SQL type."""
+        """Yield the pg_aggregate rows of the built-in aggregates. They name no state type, as their state is no SQL
+        value.
+        """
         for f in self._listed(view):
             if f.kind == "a":
                 yield {"aggfnoid": f.oid, "aggkind": "n", "aggfinalmodify": "r", "aggmfinalmodify": "r"}
@@ -353,7 +361,9 @@ class Builtins:
         }
 
     def built_in_types(self, relations: Iterable[Relation]) -> Iterator[Row]:
-        """List the types that belong to no extension."""
+        """Yield the pg_type rows that never change: built-in types and row types of system relations, except
+        extensions'.
+        """
         for one in all_types():
             if not type_extension(one.oid):
                 yield self._type_row(one.oid, one.name, PG_CATALOG_OID)
@@ -367,7 +377,9 @@ class Builtins:
                 yield {**row, "oid": oid, "typrelid": relation.oid, "typarray": 0}
 
     def pg_type(self, view: View) -> Iterator[Row]:
-        """List the types of extensions and of users."""
+        """Yield the pg_type rows that depend on the database: extension types, user-defined types and tables' row
+        types.
+        """
         unlisted = view.unlisted
         for one in all_types():
             if (extension := type_extension(one.oid)) and extension not in unlisted:
@@ -389,7 +401,7 @@ class Builtins:
             yield self._type_row(stored.oid + 1, f"_{stored.name}", stored.schema_id, stored.owner_id)
 
     def _domain_columns(self, view: View, stored: TypeDesc) -> Row:
-        """Return the columns in which a domain differs from its base type."""
+        """Return the pg_type columns in which a domain's row differs from the row of its base type."""
         default = stored.default and definition_sql(view.context, stored.default)
         return {
             **dict.fromkeys(("typelem", "typmodin", "typmodout", "typsubscript"), 0),
@@ -433,7 +445,10 @@ def pg_enum(view: View) -> Iterator[Row]:
 
 
 def operator_oid(operator: Operator) -> int:
-    """Return a hash of the operator's symbol and operand types. It is above the oids of stored objects and types."""
+    """Return the oid of a built-in operator, which is a hash of its symbol and operand types.
+
+    The top bit is set, which keeps it above the oids of stored objects and types.
+    """
     return 1 << 31 | zlib.crc32(f"{operator.name}{operator.args}".encode()) >> 1
 
 
@@ -477,7 +492,7 @@ def pg_cast(view: View) -> Iterator[Row]:
 
 
 def pg_opclass(view: View) -> Iterator[Row]:
-    """List the default operator classes of ordered types, and the classes of the other methods."""
+    """List the operator classes: each type's default B-tree class, the pattern classes, and those of other methods."""
     rows = [
         (oid, "btree", name, family, type_oid, True, "")
         for oid, name, family, type_oid, _ in OPERATOR_CLASSES

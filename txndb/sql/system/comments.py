@@ -29,14 +29,17 @@ from txndb.sql.types.core import INT4, NAME, OID, TEXT
 
 
 def _comments(catalog: Catalog, database_id: int) -> Iterator[tuple[Location, str]]:
-    """Yield the comments on a database's objects and on their parts."""
+    """Yield the location and the comment of each object of a database, and of its columns, indexes, constraints, etc.
+
+    The comment is empty if there is none.
+    """
     objects: list[SchemaObject | SchemaDesc] = [
         *catalog.contents(database_id),
         *catalog.schemas(database_id),
         *catalog.extensions(database_id),
     ]
     for found in {one.id: one for one in objects}.values():
-        # Without PostgreSQL's default comment on public, restoring a dump there would remove it.
+        # `public` gets PostgreSQL's default comment, or restoring a dump into PostgreSQL would remove it.
         yield locate(found), found.comment or "standard public schema" * (found.id == PUBLIC_SCHEMA_ID)
         for column in getattr(found, "columns", ()):
             yield ("pg_class", found.id, column.position + 1), column.comment
@@ -70,7 +73,10 @@ def _of_object(context: CatalogContext, oid: int, catalog_name: str | None = Non
 
 
 def _by_oid(catalog: Catalog, database_id: int) -> dict[int, dict[str, str]]:
-    """Index the comments on whole objects once per catalog, because clients ask for each table that they list."""
+    """Return the comments on a database's objects (not on columns), keyed by oid and then by system catalog name.
+
+    The result is cached with the catalog, because clients call obj_description for every table that they list.
+    """
     key = ("pgcatalog comments", database_id)
     kept: Any = catalog.derived.get(key)
     if kept is None:

@@ -51,7 +51,7 @@ def pg_rewrite(view: View) -> Iterator[Row]:
 
 
 Location = tuple[str, int, int]
-"""The name of a system catalog, an oid in it, and the number of a column."""
+"""An object's address as pg_depend gives it: (system catalog name, oid, column number or 0 for the whole object)."""
 
 
 def locate(found: SchemaObject | SchemaDesc) -> Location:
@@ -101,7 +101,11 @@ def _members(builtins: Builtins) -> Iterator[tuple[str, str, int]]:
 
 
 def pg_depend(builtins: Builtins, view: View) -> Iterator[Row]:
-    """List the edges of the dependency graph, and the internal dependencies that PostgreSQL has besides."""
+    """List the dependencies between the objects of the current database.
+
+    These are the dependencies that txndb's catalog tracks, plus those that PostgreSQL also records, such as that of an
+    object on its schema or of an array type on its element type.
+    """
     catalog = view.catalog
     here = view.info.database_id
     installed = {}

@@ -16,7 +16,10 @@ def extension_oid(found: ExtensionDesc) -> int:
 
 
 def member_namespace(view: View, extension: str) -> int:
-    """Return the schema of a built-in object. The members of an extension that is not installed are in pg_catalog."""
+    """Return the oid of the schema that holds the built-in objects of `extension`.
+
+    This is pg_catalog if `extension` is empty or is not installed in the current database.
+    """
     found = view.catalog.extension(view.info.database_id, extension) if extension else None
     return found.schema_id if found else PG_CATALOG_OID
 

@@ -99,8 +99,11 @@ def _relation(context: CatalogContext, oid: int) -> Relation | None:
 
 
 def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
-    """Map oids to the schema and name of every relation, index and system relation of the session's database. The
-    caller adds the oid that it looks up to the read set."""
+    """Map oids to the schema and name of every relation, index and system relation of the session's database.
+
+    This does not record a dependency on the catalog. The caller must pass the oid that it looks up to `catalog.note`,
+    so that DDL on that relation is seen as a conflict.
+    """
     catalog = context.catalog.tracking(None)
     database_id = context.info.database_id
     key = ("pgcatalog relations", database_id)
@@ -120,7 +123,10 @@ def relations_by_oid(context: CatalogContext) -> dict[int, Relation]:
 
 
 def table_is_visible(context: CatalogContext, oid: int) -> bool | None:
-    """Whether the relation's unqualified name resolves to it."""
+    """Implement pg_table_is_visible: return whether the search path finds this relation by its unqualified name.
+
+    Return None if no relation has this oid.
+    """
     found = _relation(context, oid)
     if found is None:
         return None
@@ -231,7 +237,7 @@ def _text_itself(env: EvalContext, expression: str, relation: int, pretty: bool 
         return None if match else expression
     try:
         return _stored_expression(session_of(env), owner, match[1], int(match[3]), pretty)
-    except (LookupError, AttributeError):  # the object has changed since the handle was read
+    except (LookupError, AttributeError):  # the object has changed since `expression` was read
         return None
 
 
@@ -377,7 +383,10 @@ def size_of_text(text: str) -> int:
 
 
 def size_text(size: int) -> str:
-    """pg_size_pretty: the largest unit that leaves fewer than 10240, rounded half away from zero."""
+    """Implement pg_size_pretty: format a number of bytes as text such as "12 MB".
+
+    It uses the smallest unit in which the number is below 10240, and rounds half away from zero.
+    """
     magnitude = abs(size)
     sign = "-" if size < 0 else ""
     for name, unit in _SIZES:
@@ -408,7 +417,10 @@ _VISIBLE_KINDS: Final = {
         "ts_template": "tmpl",
     },
 }
-"""The kinds of objects in the names of pg_*_is_visible, with the prefix of the columns of their catalogs."""
+"""The object kinds that have a generic `pg_<kind>_is_visible` function.
+
+Each maps to the prefix of the column names in its system catalog, such as "opr" for pg_operator.oprname.
+"""
 
 
 def _described() -> Rows:
@@ -453,7 +465,10 @@ def _publishable(context: CatalogContext, oid: int) -> bool | None:
 
 
 def _endpoint(side: str, part: int, context: CatalogContext) -> str | int | None:
-    """Return the address (0) or the port (1) of one side of the session's TCP connection."""
+    """Implement inet_client_addr, inet_server_port and their relatives.
+
+    `side` is "client" or "server". `part` is 0 for the address of that end of the TCP connection, and 1 for its port.
+    """
     found = getattr(context.info.connection, side)
     return found and (found[1] if part else parse_inet(found[0].partition("%")[0]))
 
@@ -579,7 +594,7 @@ def general_functions() -> list[CatalogFunction]:
 
 
 def function_functions(builtins: Builtins) -> list[CatalogFunction]:
-    """Return the catalog functions that describe functions."""
+    """Return the SQL functions that describe a built-in function, such as pg_get_function_arguments."""
 
     def result(context: CatalogContext, oid: int) -> str | None:
         found = builtins.by_oid.get(oid)

@@ -1,6 +1,7 @@
-"""information_schema: the SQL standard's view of the same catalog.
+"""The main views of information_schema, the SQL standard's description of schemas, tables, columns and constraints.
 
 System schemas are listed too, as in PostgreSQL.
+
 Reference: ISO/IEC 9075-11.
 """
 
@@ -141,7 +142,9 @@ def size_columns(type_oid: int, typmod: int) -> dict[str, Datum]:
 
 
 def collation_columns(view: View, column: ColumnDesc) -> Row:
-    """Return the columns that name a collation, unless it is the default."""
+    """Return the collation_catalog, _schema and _name fields for a column, or nothing if it has the default
+    collation.
+    """
     schema, name = collation_name(view.catalog, collation_of(view.catalog, column)) or ("", "default")
     if name != "default":
         return {
@@ -189,7 +192,10 @@ def _system_columns(relations: tuple[Relation, ...], database: str) -> list[Row]
 
 
 def _type_names(view: View, column: ColumnDesc) -> Row:
-    """Return the columns that name a column's type. A domain is shown beside its base type."""
+    """Return the information_schema fields that name a column's type.
+
+    For a domain, the domain_* fields name the domain, and the other fields describe its base type.
+    """
     domain = view.catalog.by_id(column.domain_id) if column.domain_id else None
     if not isinstance(domain, TypeDesc) or domain.base_oid != column.type_oid:
         return data_type_columns(view, column)
@@ -353,7 +359,7 @@ def info_key_column_usage(view: View) -> Iterator[Row]:
 
 
 def info_constraint_column_usage(view: View) -> Iterator[Row]:
-    """Columns that constraints name."""
+    """List the columns that each key or CHECK constraint uses. For a foreign key, these are the referenced columns."""
     for table in view.catalog.tables(view.info.database_id):
         for name, kind, numbers in _constraints(table):
             if kind == "FOREIGN KEY" or (kind == "CHECK" and name.endswith("_not_null")):
@@ -371,7 +377,7 @@ def info_constraint_column_usage(view: View) -> Iterator[Row]:
 
 
 def info_constraint_table_usage(view: View) -> Iterator[Row]:
-    """Tables that keys belong to, or refer to."""
+    """List the table of each primary key and unique constraint, and the referenced table of each foreign key."""
     for table in view.catalog.tables(view.info.database_id):
         for name, kind, _ in _constraints(table):
             if kind not in ("CHECK", "FOREIGN KEY"):

@@ -109,7 +109,7 @@ MAKERS: Final[dict[str, Maker]] = {
 
 
 def _subject(view: View, row: Row) -> Owned | None:
-    """The stored object that a row is about."""
+    """Return the function, relation or schema that an information_schema row describes, or None if it is not stored."""
     catalog = view.catalog
     here = view.info.database_id
     if "specific_name" in row:
@@ -137,6 +137,9 @@ def _is_shown(view: View, may: AclChecker, row: Row) -> bool:
 
 
 def accessible(make: Maker, view: View) -> Iterable[Row]:
-    """Return the rows of `make` about objects that the current user owns or has any privilege on."""
+    """Produce the rows of an information_schema view with `make`, and keep those that the current user may see.
+
+    The user may see rows about the objects that it owns or has any privilege on. A superuser sees all rows.
+    """
     may = view.info.acl_checker(view.catalog)
     return make(view) if may.superuser else [row for row in make(view) if _is_shown(view, may, row)]

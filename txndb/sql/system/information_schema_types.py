@@ -27,7 +27,7 @@ def _types(view: View) -> list[TypeDesc]:
 
 
 def _value_of(domain: TypeDesc) -> ColumnDesc:
-    """Describe a domain's values as a column of its base type."""
+    """Return a stand-in column with a domain's base type and collation, so that code for columns can describe it."""
     collation = tuple(("attcollation", oid) for oid in recorded(domain).values())
     return ColumnDesc(
         0,
@@ -132,7 +132,11 @@ def character_sets(view: View) -> Iterator[Row]:
 
 
 def _projection(source: Maker, prefixes: tuple[str, ...], view: View) -> Iterator[Row]:
-    """Yield another view's columns that start with `prefixes`. Skip rows in which `<first prefix>name` is empty."""
+    """Derive an information_schema view from the rows of `source`, keeping the columns that start with `prefixes`.
+
+    A row is skipped if the name column of the first prefix is empty. For example, column_domain_usage has only those
+    rows of `columns` that have a `domain_name`.
+    """
     for row in source(view):
         if row.get(f"{prefixes[0]}name"):
             yield {name: value for name, value in row.items() if name.startswith(prefixes)}

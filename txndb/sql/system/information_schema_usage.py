@@ -13,7 +13,11 @@ from txndb.sql.system.relations import Maker, Row, View
 
 
 def _usage(of_routines: bool, kind: str, view: View) -> Iterator[Row]:
-    """List the objects of one kind that views or routines use. Only their owners see them, as in PostgreSQL."""
+    """Yield the rows of a usage view such as view_table_usage, which lists the objects that each view uses.
+
+    With `of_routines`, it lists those that each routine uses instead. `kind` is the kind of the used objects: "table",
+    "column", "routine" or "sequence". As in PostgreSQL, a row is shown only to the owner of the used object.
+    """
     catalog = view.catalog
     here = view.info.database_id
     may = view.info.acl_checker(view.catalog)

@@ -12,8 +12,11 @@ from txndb.sql.system.relations import Row
 
 
 def rows_by(context: CatalogContext, relation: str, *key: str) -> dict[Datum, Row]:
-    """Return the rows of a relation of pg_catalog by the columns `key`, or else by oid. Only the columns that depend on
-    nothing but the catalog may be used, because the result is cached with it."""
+    """Return the rows of a pg_catalog relation, indexed by the columns `key`, or by oid if none are given.
+
+    The result is cached with the catalog version, so callers must not use columns whose values depend on anything else,
+    such as session settings.
+    """
     cache_key = ("pgcatalog rows", context.info.database_id, relation, key)
     found: Any = context.catalog.derived.get(cache_key)
     if found is None:
@@ -38,7 +41,11 @@ def full_path(context: CatalogContext) -> tuple[str, ...]:
 
 
 def is_visible(relation: str, prefix: str, context: CatalogContext, oid: int) -> bool | None:
-    """Whether an object is visible on the search path. `prefix` is the column prefix of its catalog, such as "opr"."""
+    """Return whether the search path finds an object by its unqualified name, or None if the oid is unknown.
+
+    `relation` is the object's system catalog, and `prefix` is the prefix of that catalog's column names, such as "opr"
+    for pg_operator.
+    """
     row = rows_by(context, relation).get(oid)
     if row is None:
         return None

@@ -1,4 +1,4 @@
-"""Names of functions, operators and relations for the reg* types."""
+"""Conversion between oids and the names of functions, operators and relations, for regproc and similar types."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from txndb.sqlstate import SqlState
 
 
 class BuiltinNames:
-    """`NameSource` over the built-in functions."""
+    """Converts between names and oids for regproc, regoper and similar types. It implements `NameSource`."""
 
     def __init__(self, builtins: Builtins) -> None:
         self._builtins = builtins
@@ -49,7 +49,11 @@ class BuiltinNames:
         ]
 
     def name_of(self, context: CatalogContext, kind: str, oid: int) -> str | None:
-        """The name of a relation (qualified where it must be) or function; None when there is none."""
+        """Return the text of `oid` as a value of the type `kind`, such as "regclass", or None if there is no such
+        object.
+
+        The object is a relation, a function or an operator. Its name is qualified with the schema where necessary.
+        """
         if kind == "regclass":
             return relation_name(context, oid)
         if kind in ("regoper", "regoperator"):

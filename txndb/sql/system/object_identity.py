@@ -24,7 +24,10 @@ from txndb.sqlstate import SqlState
 
 
 class Identity(NamedTuple):
-    """The names of an object. `description` is for people, and depends on the search path; the others do not."""
+    """All the ways to name one object, as pg_describe_object and the pg_identify_object functions return them.
+
+    `description` is meant for people, and depends on the search path. The other fields do not.
+    """
 
     type: str
     description: str
@@ -53,7 +56,7 @@ def _shown(context: CatalogContext, kind: str, oid: int) -> str:
 
 
 def _qualified_type(context: CatalogContext, oid: int) -> str:
-    """Return a type's name with its schema, unless it is a key word of SQL."""
+    """Return a type's schema-qualified name, or its plain SQL spelling if it has one, such as `integer`."""
     if (row := rows_by(context, "pg_type").get(oid)) is None:
         raise sql_error(SqlState.UNDEFINED_OBJECT, f"type with OID {oid} does not exist")
     if row["typelem"] and not row["typarray"]:
@@ -187,8 +190,10 @@ def _default_acl(context: CatalogContext, row: Row) -> Identity:
 
 
 class _Catalog(NamedTuple):
-    """A system catalog: the function that identifies a row, and its object types. A missing object gets the first
-    type.
+    """How to name the objects of one system catalog.
+
+    `identify` builds the `Identity` for one of its rows. `types` lists the object types that it holds, such as "table"
+    and "index" for pg_class. The first is the generic type, which is reported for an object that does not exist.
     """
 
     identify: Callable[[CatalogContext, Row], Identity]
@@ -242,7 +247,10 @@ def _rows(context: CatalogContext, relation: str) -> dict[int, Row]:
 
 
 def _identify(context: CatalogContext, class_oid: int, oid: int, number: int) -> Identity | str:
-    """Return the identity of the object at an address or, if there is none, the type that it would have."""
+    """Return the `Identity` of the object with the address (catalog oid, object oid, column number).
+
+    If the object does not exist, return only the name of its object type, such as "relation".
+    """
     relation = next((one.name for one in read_relations() if one.oid == class_oid), None)
     if relation is None:
         raise sql_error(SqlState.INTERNAL_ERROR, f"unrecognized object class: {class_oid}")
@@ -318,7 +326,7 @@ def _address(
 
 
 def _addresses(context: CatalogContext, relation: str) -> dict[tuple[str, ...], int]:
-    """Return the oids of a system catalog by the type, names and arguments of their objects."""
+    """Return an index of one system catalog for pg_get_object_address: (type, *names, "", *arguments) to oid."""
     key = ("pgcatalog addresses", context.info.database_id, relation)
     found: Any = context.catalog.derived.get(key)
     if found is None:

@@ -58,7 +58,10 @@ from txndb.sql.types.core import INT4, ROW_TYPES, format_type
 from txndb.sql.types.text.strings import quote_ident, quote_literal
 
 BOUND_OF: Final = "bound of "
-"""A partition's `relpartbound` is this prefix and its id, which pg_get_expr expands."""
+"""The prefix of the placeholder in pg_class.relpartbound, which is followed by the partition's id.
+
+pg_get_expr turns the placeholder into the partition's FOR VALUES clause.
+"""
 HEAP: Final = 2
 DEFAULT_TABLESPACE: Final = 1663
 UTF8: Final = 6
@@ -92,13 +95,13 @@ _EQUALITY: Final = {
     1700: 1752,
     2950: 2972,
 }
-"""Oids of `=` by type."""
+"""Maps a type's oid to PostgreSQL's oid of its `=` operator, for the foreign key columns of pg_constraint."""
 _PLACES: Final = 2048
 _PLACE_MASK: Final = (1 << 30) - 1
 
 
 def check_oid(table: TableDesc | TypeDesc, place: int) -> int:
-    """The oid of a table's or a domain's CHECK constraint."""
+    """Return the oid of a table's or a domain's CHECK constraint. `place` is its index in `table.checks`."""
     return _MADE_OIDS | ((table.id * _PLACES + place) & _PLACE_MASK)
 
 
@@ -209,7 +212,7 @@ def _other_classes(view: View) -> Iterator[Row]:
 
 
 def _attribute_count(table: TableDesc) -> int:
-    """The highest attnum so far; hidden columns at the end do not count."""
+    """Return a table's pg_class.relnatts: the highest attnum ever used, not counting hidden columns at the end."""
     hidden = {column.position for column in table.columns if column.hidden}
     return next((count for count in range(table.next_position, 0, -1) if count - 1 not in hidden), 0)
 
@@ -224,7 +227,7 @@ def dropped_attributes(relid: int, columns: tuple[ColumnDesc, ...], count: int) 
 
 
 def _column(view: View, relid: int, column: ColumnDesc) -> Row:
-    """Describe a stored column. It shows the domain that it was declared with, if it has one."""
+    """Return the pg_attribute row of a stored column. If it was declared with a domain, atttypid is that domain."""
     declared = argument_oid(view.catalog, column), -1 if column.domain_id else column.typmod
     return _attribute(column.type_oid, relid, column.name, column.position + 1, *declared) | {
         "atthasdef": has_default(column),
@@ -271,7 +274,10 @@ def system_attributes(relations: Iterable[SystemRelation]) -> Iterator[Row]:
 
 
 def pg_attribute(view: View) -> Iterator[Row]:
-    """List the columns of the relations of extensions and of users, without hidden row ids."""
+    """List the columns of user relations and of extensions' views, without hidden columns such as the row id.
+
+    The columns of the other system relations never change, and come from `system_attributes`.
+    """
     yield from system_attributes(one for one in view.relations if one.extension)
     for table in view.catalog.tables(view.info.database_id):
         for column in visible_columns(table).values():
@@ -338,7 +344,10 @@ def pg_attrdef(view: View) -> Iterator[Row]:
 
 
 def _key_option(table: TableDesc, index: IndexDesc, name: str, at: int) -> int:
-    """Return the oid of the collation or operator class that an index gives a column, or 0 for the default."""
+    """Return the oid of the collation or operator class declared for key column `at` of an index, or 0 if none is.
+
+    `name` chooses which: "indcollation" or "indclass".
+    """
     oids = recorded(index).get(name)
     return oids[at] if oids and type_facts(table.column_at(index.columns[at]).type_oid).collation else 0
 
@@ -424,7 +433,7 @@ def _key_options(context: CatalogContext, table: TableDesc, index: IndexDesc, at
 
 
 def _class(context: CatalogContext, index: IndexDesc, at: int) -> str:
-    """Return a column's operator class, unless it is the default for its type."""
+    """Return the operator class of an index column as SQL with a leading space, or "" if it is the type's default."""
     if not index.opclasses or (found := index.classes[at]).is_default:
         return ""
     return f" {member_prefix(context, found.extension) if found.extension else ''}{found.name}"
@@ -438,14 +447,19 @@ def _nulls(index: IndexDesc, at: int) -> str:
 
 
 def held_text(context: CatalogContext, table: TableDesc, position: int, pretty: bool = False) -> str:
-    """Return the index expression or predicate that a hidden column holds."""
+    """Return the SQL of an index expression or of a partial index's predicate.
+
+    txndb stores each of these as a hidden generated column of the table, and `position` identifies that column.
+    """
     return definition_sql(context, table.column_at(position).generated or ALWAYS_NULL, table, pretty)
 
 
 def element_text(
     context: CatalogContext, table: TableDesc, expression: Definition, pretty: bool = False
 ) -> str:
-    """Return an expression as an element of an index or of a partition key."""
+    """Return the SQL of an expression that is an index key or partition key, in parentheses where the syntax needs
+    them.
+    """
     if expression.tree is None:
         return f"({expression.text})"
     return deparse_element(SqlRestorer(context, table).syntax(expression), pretty=pretty)
@@ -462,7 +476,10 @@ def index_column(
 
 
 def _copy_of(parent_id: int, table: TableDesc) -> dict[str, Datum]:
-    """Return the pg_constraint inheritance columns of a unique or foreign key."""
+    """Return the pg_constraint columns that say whether a key constraint is inherited, such as conparentid.
+
+    `parent_id` is the matching constraint of the parent table, or 0 if there is none.
+    """
     return {
         "conparentid": parent_id,
         "conislocal": not parent_id,
@@ -580,8 +597,10 @@ def _key_definition(context: CatalogContext, key: ForeignKeyDesc, table: TableDe
 def constraint_definition(
     context: CatalogContext, table: TableDesc, oid: int, name_of: Callable[[int], str | None], pretty: bool
 ) -> str | None:
-    """Format a table's constraint as pg_get_constraintdef does; `pretty` omits needless parentheses. `name_of` spells
-    the name of another table."""
+    """Return the SQL of the constraint `oid` of a table, as pg_get_constraintdef does, or None if it has no such one.
+
+    `pretty` omits needless parentheses. `name_of` returns a table's name from its oid, for the REFERENCES clause.
+    """
     for key in table.foreign_keys:
         if key.id == oid:
             return _key_definition(context, key, table, name_of(key.table_id))
@@ -656,7 +675,10 @@ def schema_name(view: View, oid: int) -> str:
 
 
 def qualified_name(view: View, prefix: str, found: SchemaObject, name: str = "") -> dict[str, Datum]:
-    """Return the three columns with which information_schema names an object, or its part `name`."""
+    """Return the `<prefix>_catalog`, `<prefix>_schema` and `<prefix>_name` columns of information_schema for an object.
+
+    If `name` is given, it replaces the object's own name. This names a constraint of a table, for example.
+    """
     return {
         f"{prefix}_catalog": view.info.database,
         f"{prefix}_schema": schema_name(view, found.schema_id),

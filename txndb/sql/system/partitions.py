@@ -83,7 +83,10 @@ def _literal(env: EvalContext, type_: SqlType, datum: BoundDatum) -> str:
 
 
 def bound_definition(env: EvalContext, oid: int) -> str | None:
-    """A partition's FOR VALUES, in the session's time zone."""
+    """Return the FOR VALUES clause of a partition, or None if `oid` is not a partition.
+
+    Times are printed in the session's time zone.
+    """
     table = by_oid(session_of(env), oid)
     if not isinstance(table, TableDesc) or table.bound is None:
         return None
@@ -102,7 +105,10 @@ def bound_definition(env: EvalContext, oid: int) -> str | None:
 
 
 def _constraint_definition(env: EvalContext, oid: int) -> str | None:
-    """Return the partition constraint, which combines the bounds of all levels."""
+    """Implement pg_get_partition_constraintdef: return the condition that all rows of a partition satisfy.
+
+    It combines the partition's own bound with the bounds of its ancestors.
+    """
     table = by_oid(session_of(env), oid)
     found = list[str]()
     if not isinstance(table, TableDesc) or table.bound is None:

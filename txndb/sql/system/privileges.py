@@ -41,7 +41,11 @@ def _role_id(context: CatalogContext, role: Datum) -> int:
 
 
 def _acl_checker(context: CatalogContext, args: tuple[Datum, ...], count: int) -> AclChecker:
-    """Return the checker for the role argument that precedes the last `count` arguments, if there is one."""
+    """Return the privilege checker for the role that a has_*_privilege call asks about.
+
+    The role is an optional first argument, which is present if there are more than `count` arguments. It defaults to
+    the current user.
+    """
     if not all(isinstance(arg, int | str) for arg in args):
         raise sql_error(SqlState.UNDEFINED_FUNCTION, "roles and objects must be given by name or by OID")
     may = context.info.acl_checker(context.catalog)
@@ -60,7 +64,11 @@ def _asked(text: str, known: Callable[[str], bool]) -> list[tuple[str, bool]]:
 
 
 def _find(context: CatalogContext, kind: str, given: Datum) -> Owned | str | None:
-    """Find a stored object. For a system object, return the privileges of PUBLIC instead."""
+    """Find the object that a has_*_privilege call asks about, given its name or oid.
+
+    Return its descriptor, or None for an unknown oid. A system object has no descriptor, so the result is then a string
+    with the letters of the privileges that PUBLIC has on it.
+    """
     names = CatalogNames(context)
     catalog = context.catalog
     if kind not in ALL:

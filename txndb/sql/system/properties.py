@@ -1,4 +1,7 @@
-"""Functions that tell what an index can do, and which changes a relation accepts."""
+"""SQL functions that report what an index supports, and whether a relation is updatable.
+
+Examples are pg_index_has_property and pg_relation_is_updatable.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ _PROPERTIES: Final = {
     "gin": words("can_multi_col bitmap_scan"),
     "brin": words("can_multi_col bitmap_scan search_nulls"),
 }
-"""The properties that PostgreSQL's access methods have. Those of pgvector have `_OF_VECTORS`."""
+"""The properties that are true for each of PostgreSQL's access methods. pgvector's methods use `_OF_VECTORS`."""
 _OF_VECTORS: Final = words("index_scan distance_orderable")
 _EVENT_BITS: Final = {"UPDATE": 4, "INSERT": 8, "DELETE": 16}
 
@@ -68,7 +71,10 @@ def _of_column(context: CatalogContext, oid: int, number: int, name: str) -> boo
 def _accepted_events(
     context: CatalogContext, oid: int, with_triggers: bool, column: int | None = None
 ) -> int:
-    """Return the bits of the statements that can change a relation, or one of its columns."""
+    """Implement pg_relation_is_updatable: return a bit mask of the statements (`_EVENT_BITS`) that a relation accepts.
+
+    With `column`, the answer is for that column alone. `with_triggers` also counts a view's INSTEAD OF triggers.
+    """
     found = by_oid(context, oid)
     if not isinstance(found, ViewDesc):
         return sum(_EVENT_BITS.values()) * (isinstance(found, TableDesc) and not found.query)
@@ -81,7 +87,7 @@ def _accepted_events(
 
 
 def _source_id(context: CatalogContext, view: ViewDesc) -> int:
-    """Return the id of the stored relation whose rows a view maps one to one, or 0."""
+    """Return the id of the table or view that a simple (automatically updatable) view selects from, or else 0."""
     st = BindContext(
         context.catalog, replace(context.info, role_id=ROOT_ROLE_ID), context.virtual, [], DEFAULT_CONTEXT
     )

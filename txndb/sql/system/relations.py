@@ -41,7 +41,7 @@ _NOTHING: Final[dict[str, Datum]] = {
 
 
 class Relation(msgspec.Struct, frozen=True):
-    """A system relation: `kind` is its relkind."""
+    """The definition of a system catalog or system view. `kind` is its pg_class.relkind."""
 
     schema: str
     name: str
@@ -52,7 +52,10 @@ class Relation(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True, eq=False):
-    """The input of a row generator: the statement's catalog, the session and all system relation definitions."""
+    """The argument of every function that generates the rows of a system relation. It is not a SQL view.
+
+    It holds the statement's catalog, the session and the definitions of all system relations.
+    """
 
     catalog: Catalog
     info: SessionInfo
@@ -69,12 +72,18 @@ class View(msgspec.Struct, frozen=True, eq=False):
 
     @property
     def unlisted(self) -> set[str]:
-        """Return the extensions whose members have no rows."""
+        """Return the extensions whose types, functions and operators are left out of this database's system
+        catalogs.
+        """
         return unlisted_extensions(self.catalog, self.info.database_id)
 
     @property
     def context(self) -> CatalogContext:
-        """Return the context for printing definitions. Rows that use it hold only for sessions with these settings."""
+        """Return the context that is needed to print stored views and expressions as SQL.
+
+        That SQL depends on search_path and timezone. Reading this property records the dependency, so that the
+        generated rows are reused only by sessions with the same settings.
+        """
         self.settings_used.update(("search_path", "timezone"))
         return CatalogContext(self.catalog, self.info)
 
@@ -85,7 +94,7 @@ Maker = Callable[[View], Iterable[Row]]
 
 @lru_cache(maxsize=1)
 def read_relations() -> tuple[Relation, ...]:
-    """All relations of the data file."""
+    """Read the definitions of all system relations from the file `relations.tables`."""
     types = {t.name: t.oid for t in all_types()}
     found: list[Relation] = []
     head: list[str] = []
@@ -147,8 +156,11 @@ def virtual_table(
     per_session: bool = False,
     built_in: Callable[[], Iterable[Row]] = tuple,
 ) -> VirtualTable:
-    """The relation as a virtual table; without a maker it is empty. `per_session` rows are made for each scan.
-    `built_in` rows come first; they are the same in every version of the catalog, and are made once."""
+    """Build the virtual table for a system relation, whose rows `maker` generates. Without a maker it is empty.
+
+    The rows are cached with the catalog version, unless `per_session` is set: then they are generated for each scan.
+    The rows of `built_in` come first. They are the same in every catalog version, and are generated only once.
+    """
     columns = (*relation.columns, _TABLEOID) if relation.kind == "r" else relation.columns
     if maker is None:
         return VirtualTable(relation.name, relation.schema, columns, no_rows, relation.oid)
@@ -177,5 +189,9 @@ def virtual_table(
 
 
 def handle(kind: str, object_id: int, key: int) -> str:
-    """Return the value of a pg_node_tree column. It says where the tree is stored, and pg_get_expr prints that."""
+    """Return the placeholder that txndb shows in a pg_node_tree column, such as `{DEFAULT 16384 2}` in
+    pg_attrdef.adbin.
+
+    It identifies an expression in the catalog, which pg_get_expr then looks up and prints as SQL.
+    """
     return f"{{{kind} {object_id} {key}}}"

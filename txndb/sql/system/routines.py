@@ -225,7 +225,11 @@ _OF_STORED: Final[dict[str, Callable[[CatalogContext, FunctionDesc], Datum]]] = 
 
 
 def with_user_functions(function: CatalogFunction) -> CatalogFunction:
-    """Wrap a function that describes built-in functions so that it also handles user-defined ones."""
+    """Extend a SQL function such as pg_get_function_arguments so that it also describes user-defined functions.
+
+    `function` itself handles only the oids of built-in functions. It is returned unchanged if it is not listed in
+    `_OF_STORED`.
+    """
     of_stored = _OF_STORED.get(function.name)
     if of_stored is None:
         return function

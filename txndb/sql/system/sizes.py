@@ -1,7 +1,8 @@
-"""The functions that measure tables, indexes and databases.
+"""The SQL functions that return the sizes of tables, indexes and databases, such as pg_relation_size.
 
-A size is that of the current keys and values of one replica, without compression or old versions. A table is stored in
-its primary index: the rows count for the table, and the keys for the index of its primary key.
+A size counts the current keys and values of one replica, without compression or old versions. A table is stored in its
+primary index, so the bytes of that index are divided: its values count as the table's size, and its keys as the size of
+the primary key's index.
 """
 
 from __future__ import annotations
@@ -56,12 +57,18 @@ def _total_bytes(context: CatalogContext, table: TableDesc) -> int:
 
 
 def _untracked(context: CatalogContext) -> CatalogContext:
-    """Return a context whose look-ups stay out of the read set, so that measuring conflicts with no DDL."""
+    """Return a copy of `context` that does not record its catalog look-ups as dependencies of the transaction.
+
+    A size query then never conflicts with concurrent DDL.
+    """
     return CatalogContext(context.catalog.tracking(None), context.info, virtual=context.virtual)
 
 
 def _size(part: str, context: CatalogContext, oid: int, fork: str = "main") -> int | None:
-    """Return the size of a relation's "table", "indexes" or "total", or None if there is no such relation."""
+    """Return the size of a relation in bytes, or None if there is no such relation.
+
+    `part` says what to count: "table" for the relation itself, "indexes" for its indexes, or "total" for both.
+    """
     context = _untracked(context)
     catalog = context.catalog
     here = context.info.database_id

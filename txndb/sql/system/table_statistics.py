@@ -34,7 +34,10 @@ _COUNTERS: Final = {
 
 
 def _reader(info: SessionInfo) -> object:
-    """Return the transaction's uncommitted statistics events, which let it see its own ANALYZE results, or None."""
+    """Return the current transaction's uncommitted changes to table statistics, or None if it has none.
+
+    Statistics look-ups take this value so that a transaction sees the results of its own ANALYZE.
+    """
     return (info.running and info.running.table_events) or None
 
 
@@ -83,7 +86,10 @@ def _lists(view: View, one: _Attribute) -> tuple[list[str] | None, list[float] |
 
 
 def pg_stats(view: View) -> Iterator[Row]:
-    """List the columns that the role may read, of tables in which no policy hides rows from it."""
+    """List the statistics of the columns that the current role may read.
+
+    Tables on which row-level security applies to that role are left out.
+    """
     may = view.info.acl_checker(view.catalog)
     for one in _attributes(view):
         table = one.table
@@ -186,7 +192,10 @@ def _sizes(table: TableDesc, summary: TableSummary) -> Iterator[tuple[int, tuple
 
 
 def with_sizes(pg_class: Relation, rows: Rows) -> Rows:
-    """Wrap the rows of pg_class, which are cached with the catalog, so that they have `relpages` and `reltuples`."""
+    """Wrap the row function of pg_class so that it fills in `relpages` and `reltuples` from the table statistics.
+
+    The other columns are cached with the catalog version, but these two can change while the catalog does not.
+    """
     at = [column.name for column in pg_class.columns].index("relpages")
 
     def sized(catalog: Catalog, info: SessionInfo) -> Iterable[tuple[Datum, ...]]:

@@ -1,4 +1,4 @@
-"""Functions about the running transaction: its number, and the export of its snapshot."""
+"""SQL functions about the current transaction: txid_current, pg_current_xact_id and pg_export_snapshot."""
 
 from __future__ import annotations
 
@@ -13,13 +13,19 @@ from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
 
 def _number(env: EvalContext) -> int:
-    """Number the transaction by its start in microseconds, so that later ones are larger. This is not an xid."""
+    """Implement txid_current: return the transaction's start time in microseconds, so later ones get larger numbers.
+
+    The number is not a real transaction id.
+    """
     number = session_of(env).info.numbered = env.now_us() + UNIX_EPOCH_US
     return number
 
 
 def _assigned_number(env: EvalContext) -> int | None:
-    """Return the transaction's number if it has written, or has already been asked for its number."""
+    """Implement txid_current_if_assigned: return the same number as txid_current, or else None.
+
+    The number counts as assigned once the transaction has written something or has called txid_current.
+    """
     info = session_of(env).info
     number = env.now_us() + UNIX_EPOCH_US
     txn = info.running and info.running.txn

@@ -57,7 +57,10 @@ def _disabled_keys(source: View | CatalogContext) -> Iterator[tuple[int, TableDe
 
 
 def pg_trigger(view: View) -> Iterator[Row]:
-    """List the user-defined triggers. A foreign key has a row only where it is disabled, so that psql shows that."""
+    """List the user-defined triggers, plus one internal trigger for each foreign key that is disabled on a table.
+
+    Foreign keys otherwise have no rows here. The extra rows let psql show that they are disabled.
+    """
     for oid, table, key in _disabled_keys(view):
         yield {
             "oid": oid,

@@ -1,6 +1,8 @@
-"""The parser actions build the syntax tree: one action per alias of the grammar, one module per subject.
+"""The parser actions: callables that build the syntax tree as the parser reduces grammar rules.
 
-An action is called with the `ParseContext`, the rule's position and the children that the grammar does not filter out.
-Tokens are passed as `Token`s and lists as lists. A rule that only fills in a node has a `NodeBuilder`,
-except in the commonest statements, where a function is faster.
+Each alias in the grammar (the name after `->`) has an action of the same name. The modules group them by subject.
+
+An action is called with the `ParseContext`, the rule's position in the text and the children that the grammar does not
+filter out. Tokens are passed as `Token`s and lists as lists. If a rule only copies its children into the fields of a
+node, its action is a `NodeBuilder`. The commonest statements use plain functions even then, because they are faster.
 """

@@ -33,7 +33,11 @@ def default_zone(ctx: ParseContext, pos: int, options: Options) -> ConfigureZone
 
 
 def cluster_setting(ctx: ParseContext, pos: int, word: str, name: str = "") -> str:
-    """Return the setting's name. CLUSTER is parsed as a parameter name, since a parameter may begin with that word."""
+    """Check that `word`, the word before SETTING or SETTINGS, is CLUSTER, and return the setting's name.
+
+    The grammar accepts any parameter name in place of CLUSTER, because the name of an ordinary parameter may also begin
+    with that word.
+    """
     if word != "cluster":
         raise ctx.fail(pos)
     return name

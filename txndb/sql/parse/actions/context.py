@@ -19,7 +19,11 @@ class ParseContext:
         self.sql = sql
         self.lookahead = Token("EOF", "", len(sql), len(sql))
         self.set_operations: list[ast.SetOperation] = []
-        """The operands of these nodes are lists until the parse ends, so that a chain grows in linear time."""
+        """The UNION, INTERSECT and EXCEPT nodes built so far.
+
+        Their operands are mutable lists until the parse ends, so that a long `a UNION b UNION c ...` is built in linear
+        time.
+        """
 
     def fail(self, pos: int | None) -> SqlError:
         """Return a syntax error at the token that starts at `pos`, or at the look-ahead if `pos` is None."""
@@ -34,14 +38,18 @@ def unsupported(what: str, pos: int) -> NoReturn:
 
 
 def pairs_of(options: list[ast.StorageParameter] | None) -> tuple[tuple[str, str], ...]:
-    """Return the names and values of WITH (…). A name without a value means true."""
+    """Return the options of a `WITH (name = value, ...)` clause as pairs. A missing value becomes "true"."""
     return tuple((option.name, "true" if option.value is None else option.value) for option in options or ())
 
 
 def index_storage(
     using_hash: bool | None, options: list[ast.StorageParameter] | None, tablespace: str | None
 ) -> ast.Storage:
-    """Return the storage clauses of an index or a key. USING HASH after its columns implies a `bucket_count`."""
+    """Combine the WITH and TABLESPACE clauses of an index or a key constraint into one node.
+
+    USING HASH after the column list asks for a hash-sharded index, so it adds the default `bucket_count` option unless
+    one is given.
+    """
     pairs = pairs_of(options)
     if using_hash and BUCKET_COUNT not in dict(pairs):
         pairs += ((BUCKET_COUNT, str(DEFAULT_BUCKETS)),)
@@ -49,11 +57,13 @@ def index_storage(
 
 
 class NodeBuilder(Generic[N]):
-    """The action of a rule whose children are the fields of one node.
+    """A parser action that builds one syntax node by copying the rule's children into the node's fields.
 
-    `children` names the field of each child in order, and a leading `_` ignores the child. A token is stored as its
-    value and a list as a tuple. A field whose child is absent takes its value from `fixed`, then from the node's
-    default, and is otherwise None.
+    `children` names the field of each child in order, and a leading `_` ignores the child. For example,
+    `NodeBuilder(ast.RenameColumn, "old new")` stores the first child in `old` and the second in `new`.
+
+    A token is stored as its value and a list as a tuple. A field whose child is absent takes its value from `fixed`,
+    then from the node's default, and is otherwise None.
     """
 
     def __init__(self, node: type[N], children: str = "", **fixed: object) -> None:

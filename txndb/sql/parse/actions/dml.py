@@ -12,7 +12,10 @@ from txndb.sql.parse.tokens import Token
 from txndb.sqlstate import SqlState
 
 Place = Callable[[ast.Expr], ast.Expr]
-"""Applies a subscript, a slice or a field to the target of an assignment."""
+"""A function that wraps an assignment's target in one subscript, slice or field access.
+
+For example, the `[1]` of `SET a[1] = 0` becomes a function that turns the expression `a` into `a[1]`.
+"""
 
 
 class _Part(ast.Name, frozen=True, eq=False, kw_only=True):

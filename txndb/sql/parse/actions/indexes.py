@@ -53,7 +53,10 @@ def create_index(
 
 
 def operator_class(ctx: ParseContext, pos: int, name: list[str], options: Any) -> list[str]:
-    """Validate the parameters of an operator class. Only GiST's signature length, `siglen`, is accepted."""
+    """Validate the parameters of an index column's operator class, and return the name of the class.
+
+    The only accepted parameter is GiST's signature length, `siglen`.
+    """
     for option in options or ():
         if option.name != "siglen" or not name[-1].startswith(("gist_", "tsvector_")):
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized parameter "{option.name}"')

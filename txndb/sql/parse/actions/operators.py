@@ -28,7 +28,7 @@ def chain_infix(
     ctx: ParseContext, pos: int, items: list[Item], infix: Infix, operand: list[Item]
 ) -> list[Item]:
     items.append(infix)
-    # a chain of prefixes was collected from the inside out
+    # The operand's prefix operators were collected innermost first, so the list is in reverse order.
     items.extend(reversed(operand))
     return items
 

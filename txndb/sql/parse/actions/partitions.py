@@ -43,7 +43,10 @@ def create_partition(
 
 
 def column_options(ctx: ParseContext, pos: int, name: Token, items: list[Any] | None) -> ast.ColumnDef:
-    """Build a column of a partition. Its type is a placeholder for the type of the parent's column."""
+    """Build a column definition of CREATE TABLE ... PARTITION OF, which has constraints but no type.
+
+    The node gets `text` as a placeholder, because the real type is that of the parent's column.
+    """
     made = column_def(ctx, pos, name, ast.TypeName(("text",)), items)
     if any(isinstance(one, ast.Generated) for one in made.constraints):
         unsupported("identity and generated columns defined on a partition are", pos)

@@ -92,7 +92,11 @@ def set_operation(
 
 
 def _extend_chain(ctx: ParseContext, pair: ast.SetOperation) -> ast.SetOperation:
-    """Append the right operand to the left one if that is a chain of the same operator."""
+    """Flatten repeated set operations, so that `a UNION b UNION c` becomes one node with three operands.
+
+    If the left operand of `pair` is the same kind of set operation, append the right operand to it and return it.
+    Otherwise return `pair`, as the start of a new chain.
+    """
     left, right = pair.operands
     if isinstance(left, ast.SetOperation) and (left.op, left.all) == (pair.op, pair.all):
         cast(list[ast.QueryBody], left.operands).append(right)

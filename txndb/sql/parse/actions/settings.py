@@ -1,4 +1,7 @@
-"""Parser actions for SET, RESET and SHOW. A text option is a str; DEFAULT is None."""
+"""Parser actions for SET, RESET, SHOW, BACKUP and RESTORE.
+
+The value of a setting is passed between actions as a string, or as None for DEFAULT.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,11 @@ def set_time_zone(ctx: ParseContext, pos: int, local: bool | None, zone: str | N
 
 
 def zone_interval(ctx: ParseContext, pos: int, text: Token, fields: tuple[str, Token | None] | None) -> str:
-    """Return the interval as a number of hours east. Its text would be read as a POSIX zone, which counts west."""
+    """Convert the interval of `SET TIME ZONE INTERVAL '...'` to a number of hours east of UTC, as text.
+
+    The interval's own text, such as '+02:00', cannot be used as the setting: it would be read as a POSIX time zone, in
+    which positive offsets are west of UTC.
+    """
     span = parse_interval(text.value, fields_typmod(fields[0]) if fields else -1)
     if span.months or span.days:
         raise sql_error(

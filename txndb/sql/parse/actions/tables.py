@@ -31,7 +31,7 @@ class TableOption(NamedTuple):
 
 
 class Collation(NamedTuple):
-    """COLLATE among a column's constraints."""
+    """A COLLATE clause in a column definition, which the grammar parses as one of the column's constraints."""
 
     name: ast.Name
 

@@ -57,7 +57,10 @@ def plain_type(
 
 
 def _float(ctx: ParseContext, pos: int, modifiers: Sequence[ast.Expr]) -> ast.TypeName:
-    """Resolve float(p), where p is the minimum precision in bits (manual 8.1.3)."""
+    """Return the type that `float(p)` means: float4 up to 24 bits of precision, and otherwise float8.
+
+    See section 8.1.3 of the PostgreSQL manual.
+    """
     if not modifiers:
         return ast.TypeName(("float8",), pos=pos)
     bits = modifiers[0].value if isinstance(modifiers[0], ast.Literal) else None
@@ -109,7 +112,10 @@ def interval_two(
 
 
 def _fields(ctx: ParseContext, fields: str, last: Token, precision: Token | None) -> tuple[str, Token | None]:
-    """The fields of an INTERVAL, and the precision of its seconds."""
+    """Validate the fields of an INTERVAL type, such as "day to second", and return them with the precision.
+
+    A precision is allowed only if the last field is SECOND.
+    """
     if fields not in INTERVAL_FIELDS or (precision is not None and last.value != "second"):
         raise sql_error(
             SqlState.SYNTAX_ERROR, f'syntax error at or near "{last.value}"', position=last.start + 1

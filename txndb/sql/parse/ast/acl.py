@@ -10,12 +10,18 @@ from txndb.sql.parse.ast.routines import Signature
 
 CURRENT_USER: Final = ""
 SESSION_USER: Final = "\0"
-"""These placeholders stand where a role name is expected. No identifier can equal them."""
+"""Placeholders for the keywords CURRENT_USER and SESSION_USER in fields that hold a role name.
+
+No identifier can equal them.
+"""
 
 
 class RoleOption(ast.Node, frozen=True, eq=False):
-    """A role option. `name` is an attribute of `RoleDesc`, "password", or a list of roles: "in", "members",
-    "admins"."""
+    """One option of CREATE ROLE or ALTER ROLE.
+
+    `name` is an attribute of `RoleDesc` such as "login", or "password". It can also be "in", "members" or "admins", for
+    the clauses IN ROLE, ROLE and ADMIN, whose `value` is a tuple of role names.
+    """
 
     name: str
     value: Any
@@ -84,7 +90,10 @@ class ChangeOwned(ast.Statement, frozen=True, eq=False):
 
 
 class Policy(ast.Statement, frozen=True, eq=False):
-    """A statement on a policy. `verb` is CREATE, ALTER or DROP, or RENAME or COMMENT with the value in `text`."""
+    """A statement on a row-level security policy.
+
+    `verb` is CREATE, ALTER, DROP, RENAME or COMMENT. `text` holds the new name for RENAME, and the comment for COMMENT.
+    """
 
     verb: str
     name: str
@@ -99,7 +108,7 @@ class Policy(ast.Statement, frozen=True, eq=False):
 
 
 class RowSecurity(ast.AlterAction, frozen=True, eq=False):
-    """ENABLE or DISABLE ROW LEVEL SECURITY; with `force`, FORCE or NO FORCE."""
+    """ENABLE or DISABLE ROW LEVEL SECURITY, or if `force` is set, FORCE or NO FORCE ROW LEVEL SECURITY."""
 
     on: bool
     force: bool = False

@@ -1,4 +1,7 @@
-"""The syntax of statements about the cluster itself. A value of None is DEFAULT."""
+"""Syntax tree nodes for statements on zones, cluster settings and nodes.
+
+Where a setting or a zone option has the value None, the statement resets it to its default.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,10 @@ from txndb.sql.parse.ast.queries import Name, Statement
 
 
 class ConfigureZone(Statement, frozen=True, eq=False):
-    """CONFIGURE ZONE for a table, or for the default zone if `table` is None. No options means DISCARD."""
+    """CONFIGURE ZONE, which sets the replica placement of a table, or the default placement if `table` is None.
+
+    Empty `options` stand for CONFIGURE ZONE DISCARD.
+    """
 
     table: Name | None
     options: tuple[tuple[str, str | None], ...]

@@ -21,7 +21,10 @@ class ControlJob(Statement, frozen=True, eq=False):
 
 
 class CreateSchedule(Statement, frozen=True, eq=False):
-    """CREATE SCHEDULE. `full_backup` is a cron expression, ALWAYS, or None for the default."""
+    """CREATE SCHEDULE, which runs `backup` at the times given by the cron expression `recurrence`.
+
+    `full_backup` says when to take a full backup. It is a cron expression, ALWAYS, or None for the default.
+    """
 
     label: str
     backup: BackupStatement

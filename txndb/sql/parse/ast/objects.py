@@ -139,7 +139,10 @@ class AlterSequence(Statement, frozen=True, eq=False):
 
 
 class Rename(Statement, frozen=True, eq=False):
-    """ALTER … RENAME TO for objects other than tables, or with `schema` ALTER … SET SCHEMA, also for tables."""
+    """ALTER … RENAME TO `new`, or if `schema` is set, ALTER … SET SCHEMA `new`.
+
+    SET SCHEMA uses this node for tables too, but renaming a table is the ALTER TABLE action `RenameTable`.
+    """
 
     kind: ObjectKind
     name: Name

@@ -11,7 +11,11 @@ class PartitionBy(Node, frozen=True, eq=False):
 
 
 class ForValues(Node, frozen=True, eq=False):
-    """A partition bound. An empty `strategy` means DEFAULT. `values` is the list after IN or FROM."""
+    """The FOR VALUES clause of a partition.
+
+    `strategy` is "list", "range" or "hash", or empty for the DEFAULT partition. `values` is the list after IN or FROM,
+    and `upper` is the list after TO.
+    """
 
     strategy: str
     values: tuple[Expr, ...] = ()

@@ -50,7 +50,10 @@ class Name(Node, frozen=True, eq=False):
     only: bool = False
     """Whether ONLY excludes the table's children."""
     oid: int = 0
-    """In syntax that is restored from a stored definition, the id of the object. The binder then ignores the name."""
+    """The object's id, if this node was rebuilt from a view or expression stored in the catalog, and otherwise 0.
+
+    When it is set, the binder finds the object by id and ignores the name.
+    """
 
     @property
     def name(self) -> str:
@@ -69,9 +72,15 @@ class Name(Node, frozen=True, eq=False):
 
 
 class TypeName(Node, frozen=True, eq=False):
-    """A type as written. `parts` holds PostgreSQL's canonical name for standard spellings: `integer` and `int` give
-    ("int4",), `double precision` ("float8",), `character varying` ("varchar",), `char` ("bpchar",) with modifier 1 if
-    none, `timestamp with time zone` ("timestamptz",), `decimal` ("numeric",); others are as written, folded."""
+    """The name of a type, with its modifiers and array dimensions.
+
+    For the SQL standard's spellings, `parts` holds PostgreSQL's canonical name. Other names are kept as written,
+    case-folded.
+
+    - `integer` and `int` give ("int4",), `double precision` gives ("float8",), and `decimal` gives ("numeric",).
+    - `character varying` gives ("varchar",), and `char` gives ("bpchar",), with the modifier 1 if it has none.
+    - `timestamp with time zone` gives ("timestamptz",).
+    """
 
     parts: tuple[str, ...]
     modifiers: tuple[Expr, ...] = ()
@@ -80,8 +89,9 @@ class TypeName(Node, frozen=True, eq=False):
     """The fields of an interval: "year", "day to second", …"""
     oid: int = 0
     typmod: int = -1
-    """`oid` and `typmod` are set only in syntax that is restored from a stored definition. The name of a built-in
-    type is then its whole SQL spelling.
+    """`oid` and `typmod` are set only if this node was rebuilt from a view or expression stored in the catalog.
+
+    For a built-in type, `parts` then holds the complete SQL spelling, which the deparser prints without quoting.
     """
 
     @property
@@ -93,8 +103,15 @@ class TypeName(Node, frozen=True, eq=False):
 
 
 class Literal(Expr, frozen=True, eq=False):
-    """A constant. `integer` (fits int8) has an int, `numeric` a Decimal, `string` and `bit` (digits of b'…', x'…'
-    expanded) a str, `boolean` a bool, `null` None. An untyped `string` is of type unknown, as in PostgreSQL."""
+    """A constant. The Python type of `value` depends on `kind`:
+
+    - `integer`: an int that fits in int8.
+    - `numeric`: a Decimal.
+    - `string`: a str. Unless it is cast, its SQL type is unknown, as in PostgreSQL.
+    - `bit`: a str of binary digits, from b'…' or expanded from x'…'.
+    - `boolean`: a bool.
+    - `null`: None.
+    """
 
     kind: Lit["integer", "numeric", "string", "bit", "boolean", "null"]
     value: int | Decimal | str | bool | None
@@ -109,7 +126,7 @@ class Literal(Expr, frozen=True, eq=False):
 
 
 class Param(Expr, frozen=True, eq=False):
-    """`$index`, from 1."""
+    """A parameter reference such as `$1`. `index` counts from 1."""
 
     index: int
 
@@ -119,7 +136,9 @@ class ColumnRef(Expr, frozen=True, eq=False):
 
     parts: tuple[str, ...]
     nth: int = 0
-    """In syntax restored from a stored definition, this selects among a FROM item's columns of the same name, from 1.
+    """Which column is meant, counting from 1, if a FROM item has several columns of this name.
+
+    It is set only if this node was rebuilt from a view or expression stored in the catalog.
     """
 
 
@@ -180,7 +199,7 @@ class IsTest(Expr, frozen=True, eq=False):
 
 
 class IsDistinct(Expr, frozen=True, eq=False):
-    """`left IS DISTINCT FROM right`; negated: IS NOT DISTINCT FROM."""
+    """`left IS DISTINCT FROM right`, or IS NOT DISTINCT FROM if `negated` is set."""
 
     left: Expr
     right: Expr
@@ -263,7 +282,10 @@ class Subscript(Expr, frozen=True, eq=False):
     base: Expr
     index: Expr
     enclosed: bool = False
-    """Whether it stands in parentheses. Further brackets then access its value, and add no dimension to it."""
+    """Whether the expression is in parentheses, like the `a[1]` in `(a[1])[2]`.
+
+    The `[2]` then subscripts the result of `a[1]`, whereas `a[1][2]` is one access to a two-dimensional array.
+    """
 
 
 class Slice(Expr, frozen=True, eq=False):
@@ -283,7 +305,11 @@ class FieldSelect(Expr, frozen=True, eq=False):
 
 
 class RowExpr(Expr, frozen=True, eq=False):
-    """`ROW(…)` or `(a, b, …)`. Only a stored definition has `names` for the fields, in the row of a join."""
+    """A row constructor: `ROW(…)` or `(a, b, …)`.
+
+    `names` holds the field names. The parser leaves it empty: it is set only for a whole-row reference to a join in a
+    view or expression that is stored in the catalog.
+    """
 
     items: tuple[Expr, ...]
     names: tuple[str, ...] = ()
@@ -337,7 +363,11 @@ class Frame(Node, frozen=True, eq=False):
 
 
 class WindowSpec(Node, frozen=True, eq=False):
-    """The definition after OVER or in WINDOW. It extends the window `base`, or with `named` just refers to it."""
+    """A window definition, after OVER or in the WINDOW clause.
+
+    `base` names an existing window that it extends, as in `OVER (w ORDER BY a)`. `named` is set for a plain reference
+    without parentheses, as in `OVER w`.
+    """
 
     base: str | None = None
     partition_by: tuple[Expr, ...] = ()
@@ -347,14 +377,17 @@ class WindowSpec(Node, frozen=True, eq=False):
 
 
 class NamedWindow(Node, frozen=True, eq=False):
-    """An item of WINDOW."""
+    """One `name AS (…)` entry of the WINDOW clause."""
 
     name: str
     spec: WindowSpec
 
 
 class FunctionCall(Expr, frozen=True, eq=False):
-    """A call, aggregate or not (`count(*)` has `star`). COALESCE, NULLIF, GREATEST and LEAST are calls by that name."""
+    """A call of a function or an aggregate. `star` is set for `count(*)`.
+
+    COALESCE, NULLIF, GREATEST and LEAST are also represented as calls.
+    """
 
     name: tuple[str, ...]
     args: tuple[Expr, ...] = ()
@@ -367,7 +400,10 @@ class FunctionCall(Expr, frozen=True, eq=False):
     within: tuple[SortKey, ...] = ()
     """WITHIN GROUP (ORDER BY …)"""
     oid: int = 0
-    """In syntax restored from a stored definition, the id of a user-defined function, or `BUILT_IN`."""
+    """The id of a user-defined function, or `BUILT_IN`.
+
+    It is set only if this node was rebuilt from a view or expression stored in the catalog, and is otherwise 0.
+    """
 
 
 class GroupingSet(Expr, frozen=True, eq=False):
@@ -381,8 +417,11 @@ class GroupingSet(Expr, frozen=True, eq=False):
 
 
 class SqlValueFunction(Expr, frozen=True, eq=False):
-    """`current_date`, `current_time`, `current_timestamp`, `localtime`, `localtimestamp`, `current_user`, `user`,
-    `session_user`, `system_user`, `current_role`, `current_catalog`, `current_schema`: names in lower case."""
+    """A function that SQL writes as a keyword, without an argument list. `name` is in lower case.
+
+    These are `current_date`, `current_time`, `current_timestamp`, `localtime`, `localtimestamp`, `current_user`,
+    `user`, `session_user`, `system_user`, `current_role`, `current_catalog` and `current_schema`.
+    """
 
     name: str
     precision: int | None = None
@@ -443,14 +482,17 @@ class ColumnType(Node, frozen=True, eq=False):
 
 
 class FunctionRef(FromItem, frozen=True, eq=False):
-    """`generate_series(1, 3) AS g(n)`; `ordinality`: WITH ORDINALITY."""
+    """A function call in FROM, such as `generate_series(1, 3) AS g(n)`. `ordinality` stands for WITH ORDINALITY."""
 
     call: FunctionCall | SqlValueFunction
     alias: Alias | None = None
     lateral: bool = False
     ordinality: bool = False
     more_calls: tuple[FunctionCall, ...] = ()
-    """Further functions that advance together with the first. Shorter results are padded with NULL."""
+    """The calls after the first in `ROWS FROM (f(), g(), …)`.
+
+    Their results are placed side by side, and shorter ones are padded with NULL.
+    """
     definitions: tuple[ColumnType, ...] = ()
     """The column definition list, as in `AS x(a int, b text)`."""
 
@@ -468,7 +510,7 @@ class Join(FromItem, frozen=True, eq=False):
     natural: bool = False
     alias: Alias | None = None
     using_alias: str | None = None
-    """`USING (…) AS name`: a table of the merged columns."""
+    """The name in `USING (…) AS name`, which serves as a table alias for the join columns."""
 
 
 class Locking(Node, frozen=True, eq=False):
@@ -516,7 +558,10 @@ class Into(Node, frozen=True, eq=False):
 
 
 class Select(Node, frozen=True, eq=False):
-    """A SELECT without the clauses that belong to the whole `Query`. For a plain DISTINCT, `distinct_on` is empty."""
+    """A SELECT without WITH, ORDER BY, LIMIT, OFFSET and locking clauses, which are stored in the enclosing `Query`.
+
+    For a plain DISTINCT, `distinct_on` is empty.
+    """
 
     targets: tuple[Target, ...]
     from_: tuple[FromItem, ...] = ()
@@ -529,7 +574,7 @@ class Select(Node, frozen=True, eq=False):
     """AS OF SYSTEM TIME, after FROM."""
     windows: tuple[NamedWindow, ...] = ()
     into: Into | None = None
-    """Allowed only in a top-level SELECT, which the parser turns into CREATE TABLE AS."""
+    """The INTO clause. It is allowed only in a top-level SELECT, which the parser turns into CREATE TABLE AS."""
 
 
 class Values(Node, frozen=True, eq=False):
@@ -549,7 +594,7 @@ class SetOperation(Node, frozen=True, eq=False):
 
     @property
     def left(self) -> QueryBody:
-        """Everything before the last operator."""
+        """The left operand of the last operator: for `a UNION b UNION c`, this is `a UNION b`."""
         before = self.operands[:-1]
         return before[0] if len(before) == 1 else msgspec.structs.replace(self, operands=before)
 
@@ -586,11 +631,11 @@ class Assignment(Node, frozen=True, eq=False):
     multiple: bool = False
     """Whether the columns are written in parentheses, as in `(a, b) = …`."""
     target: Expr | None = None
-    """In `a[1] = e`, the part of the column that is assigned."""
+    """The target expression if only an element or field is assigned, such as `a[1]` in `SET a[1] = e`."""
 
 
 class IndexElement(Node, frozen=True, eq=False):
-    """A column of an index or of a conflict target (`ColumnRef`), or an expression."""
+    """A key of an index or of an ON CONFLICT target. `expr` is a `ColumnRef` for a plain column."""
 
     expr: Expr
     descending: bool = False
@@ -625,7 +670,10 @@ class Insert(Statement, frozen=True, eq=False):
     with_: tuple[CommonTable, ...] = ()
     overriding: Lit["SYSTEM", "USER"] | None = None
     parts: tuple[Expr | None, ...] = ()
-    """If any column is written as `a[1]` or `a.f`, the assigned part of each column."""
+    """For each entry of `columns`, the element or field that it assigns (`a[1]`, `a.f`), or None for a whole column.
+
+    The tuple is empty if all entries are whole columns.
+    """
 
 
 class Update(Statement, frozen=True, eq=False):
@@ -648,7 +696,10 @@ class Delete(Statement, frozen=True, eq=False):
 
 
 class MergeWhen(Node, frozen=True, eq=False):
-    """One WHEN of a MERGE. The action names no table; None is DO NOTHING."""
+    """One WHEN [NOT] MATCHED clause of MERGE.
+
+    `action` is an INSERT, UPDATE or DELETE node with an empty table name, or None for DO NOTHING.
+    """
 
     matched: bool
     condition: Expr | None

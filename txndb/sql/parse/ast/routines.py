@@ -16,7 +16,7 @@ class TypeOfColumn(ast.Node, frozen=True, eq=False):
 
 
 class Formal(ast.Node, frozen=True, eq=False):
-    """A parameter as it is declared. `mode` is a letter of pg_proc.proargmodes."""
+    """A parameter in the declaration of a function or procedure. `mode` is a letter of pg_proc.proargmodes."""
 
     name: str
     type: ast.TypeName | TypeOfColumn
@@ -25,15 +25,21 @@ class Formal(ast.Node, frozen=True, eq=False):
 
 
 class RoutineOption(ast.Node, frozen=True, eq=False):
-    """An option such as LANGUAGE or STRICT. The value of "set" is (name, values): () resets, None is FROM CURRENT."""
+    """An option of a function, procedure or aggregate, such as LANGUAGE or STRICT.
+
+    A SET or RESET clause has the name "set" and the value (parameter name, values). The values are () for RESET, and
+    None for SET … FROM CURRENT.
+    """
 
     name: str
     value: Any
 
 
 class Body(ast.Node, frozen=True, eq=False):
-    """The body of a routine. `pos` is the position of its first character, or 0 if quoting makes positions
-    unreliable.
+    """The source text of a function, procedure or DO block.
+
+    `pos` is the position of the text's first character in the statement. It is 0 if the text does not appear there
+    verbatim, for example because its quotes are doubled.
     """
 
     text: str
@@ -51,7 +57,10 @@ class CreateRoutine(ast.Statement, frozen=True, eq=False):
 
 
 class Signature(ast.Node, frozen=True, eq=False):
-    """A routine as ALTER and DROP name it. If `formals` is None, the name must be unique."""
+    """The name and parameter list that identify a function or procedure, for example in ALTER and DROP.
+
+    `formals` is None if the list is omitted. Only one routine may then have that name.
+    """
 
     name: ast.Name
     formals: tuple[Formal, ...] | None
@@ -90,7 +99,10 @@ class Do(ast.Statement, frozen=True, eq=False):
 
 
 class CreateTrigger(ast.Statement, frozen=True, eq=False, kw_only=True):
-    """CREATE TRIGGER. `timing` is BEFORE, AFTER or INSTEAD. Each transition is ("old" or "new", the table's name)."""
+    """CREATE TRIGGER. `timing` is BEFORE, AFTER or INSTEAD.
+
+    `transitions` holds the transition tables of the REFERENCING clause, each as ("old" or "new", its name).
+    """
 
     name: str
     table: ast.Name
@@ -128,7 +140,7 @@ class EnableTrigger(ast.AlterAction, frozen=True, eq=False):
     name: str | None
     state: str
     foreign_keys: bool = False
-    """Whether foreign keys are switched too, as by ALL."""
+    """Whether the table's foreign key checks are enabled or disabled too, as ENABLE or DISABLE TRIGGER ALL does."""
 
 
 class CreateComposite(ast.Statement, frozen=True, eq=False):
@@ -159,7 +171,10 @@ class AlterView(ast.Statement, frozen=True, eq=False):
 
 
 class WithPart(ast.Expr, frozen=True, eq=False):
-    """The value of a variable after `target := value`, where the target is one of its elements or fields."""
+    """An expression for a copy of a variable in which one element or field, `target`, is replaced by `value`.
+
+    It represents a PL/pgSQL assignment such as `a[1] := 5`.
+    """
 
     target: ast.Expr
     value: ast.Expr

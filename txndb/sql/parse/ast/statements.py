@@ -58,7 +58,10 @@ class Unique(Constraint, frozen=True, eq=False):
 
 
 class Exclude(Constraint, frozen=True, eq=False):
-    """EXCLUDE. The table name in `index` is empty."""
+    """An EXCLUDE constraint: the index that backs it, and one operator for each index column.
+
+    The table name in `index` is left empty, because the enclosing statement names the table.
+    """
 
     index: CreateIndex
     operators: tuple[str, ...]
@@ -87,7 +90,10 @@ class ForeignKey(Constraint, frozen=True, eq=False):
 
 
 class Generated(Constraint, frozen=True, eq=False):
-    """GENERATED ALWAYS|BY DEFAULT AS IDENTITY (`expr` None) or ALWAYS AS (expr) STORED."""
+    """An identity column or a generated column.
+
+    `expr` is None for GENERATED {ALWAYS | BY DEFAULT} AS IDENTITY, and is set for GENERATED ALWAYS AS (expr) STORED.
+    """
 
     always: bool
     expr: Expr | None = None
@@ -152,7 +158,10 @@ class Reindex(Statement, frozen=True, eq=False):
     name: Name
     concurrently: bool = False
     table_id: int = 0
-    """A schema or database is reindexed by one copy of the statement for each table, which this identifies."""
+    """The id of the table to reindex, or 0 as parsed.
+
+    REINDEX SCHEMA and REINDEX DATABASE run as one copy of the statement for each table, with this field set.
+    """
 
     @property
     def is_for_many_tables(self) -> bool:
@@ -355,11 +364,14 @@ class Inherit(AlterAction, frozen=True, eq=False):
 
 
 class SplitAt(AlterAction, frozen=True, eq=False):
-    """SPLIT AT VALUES (…), …. Each row is a prefix of the columns of the primary key or index."""
+    """SPLIT AT VALUES, which splits the ranges of a table or an index at the given keys.
+
+    Each row holds values for the leading columns of the primary key or index.
+    """
 
     rows: tuple[tuple[Expr, ...], ...]
     undo: bool = False
-    """True for UNSPLIT. Without rows, it applies to all range boundaries."""
+    """True for UNSPLIT. UNSPLIT ALL has no `rows`, and applies to all range boundaries of the table or index."""
 
 
 class AlterTable(Statement, frozen=True, eq=False):
@@ -384,7 +396,7 @@ class TransactionModes(Node, frozen=True, eq=False):
 
 
 class Begin(Statement, frozen=True, eq=False):
-    """BEGIN, or with `start` START TRANSACTION, whose command tag differs."""
+    """BEGIN, or START TRANSACTION if `start` is set. The two differ only in their command tags."""
 
     modes: TransactionModes
     start: bool = False
@@ -423,9 +435,14 @@ class SetTransaction(Statement, frozen=True, eq=False):
 
 
 class SetParameter(Statement, frozen=True, eq=False):
-    """SET x = …: `values` are texts as PostgreSQL keeps them (numbers as written, on/true as written); () means
-    DEFAULT. SET TIME ZONE is name "timezone" (LOCAL is ()), SET NAMES is "client_encoding", SET SCHEMA "search_path".
-    The name is in lower case; with several values (search_path) each is one identifier or string."""
+    """SET name = value. `name` is in lower case.
+
+    `values` holds the values as written, as text. It has several entries for a list such as search_path, each one
+    identifier or string, and is empty for DEFAULT.
+
+    SET TIME ZONE sets "timezone" (with empty `values` for LOCAL), SET NAMES sets "client_encoding", and SET SCHEMA sets
+    "search_path".
+    """
 
     name: str
     values: tuple[str, ...]
@@ -506,7 +523,10 @@ class CopyOptions(Node, frozen=True, eq=False):
 
 
 class Copy(Statement, frozen=True, eq=False):
-    """COPY with the client; the parser rejects a server file or PROGRAM. Exactly one of `table` and `query` is set."""
+    """COPY FROM STDIN or COPY TO STDOUT. The parser rejects COPY with a file or program on the server.
+
+    Exactly one of `table` and `query` is set.
+    """
 
     direction: Lit["FROM", "TO"]
     table: Name | None

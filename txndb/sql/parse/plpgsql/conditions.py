@@ -1,4 +1,4 @@
-"""The names of SQLSTATEs, for RAISE and EXCEPTION."""
+"""PostgreSQL's condition names, such as `unique_violation`, and their SQLSTATEs, for RAISE and EXCEPTION."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ _REFCURSOR: Final = ast.TypeName(("refcursor",))
 
 
 def read_declarations(r: TokenStream, label: str) -> tuple[int, ...]:
-    """Parse the declarations up to BEGIN, and return the slots of the variables."""
+    """Parse a DECLARE section up to BEGIN, and return the indexes of its variables in `r.variables`."""
     slots: list[int] = []
     names: set[str] = set()
     while r.word() != "begin":
@@ -101,7 +101,10 @@ def read_query(r: TokenStream, end: str) -> pl.Sql | pl.Dynamic:
 
 
 def read_open(r: TokenStream) -> pl.Open:
-    """Parse what follows OPEN, or the IN of a loop over a bound cursor."""
+    """Parse a cursor's name, followed by its arguments if it was declared with a query, or else by `FOR query`.
+
+    This is the syntax after OPEN, and after the IN of a FOR loop over a cursor.
+    """
     slot, _ = r.variable(assigned=False)
     cursor = r.variables[slot]
     if cursor.query is None:
@@ -126,7 +129,7 @@ def read_open(r: TokenStream) -> pl.Open:
 
 
 def read_fetch(r: TokenStream) -> pl.Fetch:
-    """Parse what follows FETCH or MOVE."""
+    """Parse a FETCH or MOVE statement, whose first word has been consumed."""
     moves = r.word(-1) == "move"
     direction = r.take("next", "prior", "first", "last", "absolute", "relative", "forward", "backward")
     count: pl.Sql | int | None = 1
@@ -144,5 +147,5 @@ def read_fetch(r: TokenStream) -> pl.Fetch:
 
 
 def read_close(r: TokenStream) -> pl.Close:
-    """Parse what follows CLOSE."""
+    """Parse a CLOSE statement, whose first word has been consumed."""
     return pl.Close(r.variable(assigned=False)[0])

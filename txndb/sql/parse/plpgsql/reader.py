@@ -38,7 +38,10 @@ class TokenStream:
         self.at = 0
         self.variables = [pl.Variable(name) for name in given]
         self.slots = dict(slots)
-        """The slots of the names in scope. Each block works on a copy."""
+        """Maps each variable name in scope, such as ("x",) or ("label", "x"), to its index in `variables`.
+
+        Each block works on a copy, so that its declarations end with it.
+        """
         self._breaks = [found.start() for found in re.finditer("\n", text)]
 
     # --- tokens
@@ -119,7 +122,12 @@ class TokenStream:
         return self.text[self.tokens[first].start : self.token(-1).end]
 
     def parse_sql(self, first: int, before: str, text: str) -> pl.Sql:
-        """Parse `before + text` as SQL. `text` stands for the tokens from `first` to the current one."""
+        """Parse a fragment of embedded SQL, and record which variables it may refer to.
+
+        `text` is the SQL for the tokens from index `first` up to the current one. `before` is a prefix that makes it a
+        whole statement, such as "SELECT " for an expression. An error's position is made relative to the routine's
+        body.
+        """
         try:
             node = parse_one(before + text)
         except TxndbError as error:
@@ -154,11 +162,18 @@ class TokenStream:
         self.slots = outer
 
     def find(self, parts: tuple[str, ...]) -> tuple[int, tuple[str, ...]] | None:
-        """Return the slot of the variable that a dotted name begins with, and the rest of the name."""
+        """Resolve the start of a dotted name to a variable, and return its index with the remaining (field) names.
+
+        For `rec.a`, this is the index of `rec` and ("a",). The variable may be qualified with a block label. Return
+        None if there is no such variable.
+        """
         return next(((self.slots[parts[:n]], parts[n:]) for n in (2, 1) if parts[:n] in self.slots), None)
 
     def variable(self, *, assigned: bool = True) -> tuple[int, tuple[str, ...]]:
-        """Consume a dotted name and resolve it with `find`."""
+        """Consume a reference such as `x` or `rec.a`, and return the variable's index and the field names after it.
+
+        Raise an error if the variable is unknown, or if it is CONSTANT and `assigned` says that it will be written.
+        """
         first = self.at
         parts = self.dotted_name()
         found = self.find(parts)

@@ -1,4 +1,7 @@
-"""Parsing of PL/pgSQL statements that contain no others. Each is read from after its first word to its semicolon."""
+"""Parsing of the PL/pgSQL statements that contain no nested statements, such as assignments and RAISE.
+
+The functions in `SIMPLE_STATEMENTS` start after the statement's first word, and stop before its semicolon.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,11 @@ def read_assignment(r: TokenStream) -> pl.Step:
 
 
 def read_sql(r: TokenStream) -> pl.Step:
-    """Parse an SQL statement, starting at its first word. INTO may appear anywhere, and is replaced by spaces."""
+    """Parse an embedded SQL statement, starting at its first word.
+
+    PL/pgSQL's `INTO variables` clause may appear anywhere in it. That clause is parsed here, and is replaced by spaces
+    in the text that the SQL parser gets.
+    """
     first = r.skip_to("into", ";")
     while r.word() == "into" and r.word(-1) in ("insert", "merge"):
         r.at += 1

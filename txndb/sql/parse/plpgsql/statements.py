@@ -24,7 +24,11 @@ _RECORD: Final = ast.TypeName(("record",))
 
 
 class Returns(NamedTuple):
-    """The forms of RETURN that a routine allows. `value` says whether RETURN, or RETURN NEXT, has an expression."""
+    """The forms of RETURN that a routine allows.
+
+    `is_set` is true for a set-returning function, which may use RETURN NEXT and RETURN QUERY. `value` says whether
+    RETURN (in a set-returning function, RETURN NEXT) must have an expression.
+    """
 
     is_set: bool
     value: bool
@@ -33,7 +37,11 @@ class Returns(NamedTuple):
 def parse_body(
     text: str, given: Sequence[str], slots: Mapping[tuple[str, ...], int], returns: Returns
 ) -> pl.Routine:
-    """Parse a routine body. `given` lists its predeclared variables, and `slots` maps names to them."""
+    """Parse the body of a PL/pgSQL routine.
+
+    `given` names the variables that exist before the body starts, such as the parameters. `slots` maps each name by
+    which the body may refer to one of them to its index in `given`.
+    """
     r = TokenStream(text, given, slots)
     conflict = "error"
     while r.take("#"):

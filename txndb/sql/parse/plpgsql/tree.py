@@ -1,4 +1,8 @@
-"""The syntax tree of PL/pgSQL. Each variable has a number, its *slot*. Embedded SQL is parsed but not bound."""
+"""The syntax tree of PL/pgSQL.
+
+The tree refers to a variable by its *slot*, which is its index in `Routine.variables`. Embedded SQL is parsed, but its
+names and types are not resolved.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +20,15 @@ class Sql(msgspec.Struct, frozen=True, eq=False):
     node: ast.Statement
     text: str
     slots: Mapping[tuple[str, ...], int]
-    """The variables that the SQL may refer to."""
+    """The variables that the SQL may refer to: each one's name, and its index in `Routine.variables`."""
 
 
 class Variable(msgspec.Struct, frozen=True):
-    """A variable declaration. `like` is the slot of x in `x%TYPE` or `x.field%TYPE`; the field is then in `type`."""
+    """A variable declaration.
+
+    If the type is written as `x%TYPE` or `x.field%TYPE` for another variable x, `like` is the index of x in
+    `Routine.variables`, and `type` holds only the field name, if there is one.
+    """
 
     name: str
     type: ast.TypeName | TypeOfColumn | None = None
@@ -29,7 +37,7 @@ class Variable(msgspec.Struct, frozen=True):
     not_null: bool = False
     default: Sql | None = None
     query: Sql | None = None
-    """The query of a bound cursor, whose arguments are `parameters`."""
+    """The query, if the variable is declared as `CURSOR FOR query`. `parameters` holds the cursor's parameters."""
     parameters: tuple[int, ...] = ()
     scroll: bool = True
     collation: ast.Name | None = None
@@ -43,7 +51,7 @@ class Place(msgspec.Struct, frozen=True):
 
 
 class Dynamic(msgspec.Struct, frozen=True):
-    """EXECUTE `text` USING …"""
+    """A dynamic query, `EXECUTE text USING …`, whose SQL text is computed at run time."""
 
     text: Sql
     using: tuple[Sql, ...] = ()
@@ -67,7 +75,11 @@ class Handler(msgspec.Struct, frozen=True):
 
 
 class Block(Step):
-    """A block. `sqlstate` is the slot of the variable SQLSTATE, and SQLERRM has the next slot."""
+    """A `DECLARE … BEGIN … EXCEPTION … END` block.
+
+    If it has exception handlers, `sqlstate` is the index of its SQLSTATE variable in `Routine.variables`, and SQLERRM
+    has the next index.
+    """
 
     label: str
     declared: tuple[int, ...]
@@ -82,8 +94,11 @@ class Assign(Step):
 
 
 class If(Step):
-    """IF or CASE. For CASE, `otherwise` is None without ELSE, and the operand is stored in `slot` as a one-field
-    row."""
+    """An IF or CASE statement. Each branch is a condition and the statements to run if it holds.
+
+    For a CASE without ELSE, `otherwise` is None. For `CASE operand WHEN …`, the operand's value is stored as a
+    one-field row in the hidden variable `slot`, which the conditions read.
+    """
 
     branches: tuple[tuple[Sql, Steps], ...]
     otherwise: Steps | None
@@ -111,7 +126,7 @@ class Elements(msgspec.Struct, frozen=True):
 
 
 class While(Step):
-    """LOOP, and WHILE."""
+    """A WHILE loop, or a plain LOOP if `condition` is None."""
 
     label: str
     condition: Sql | None
@@ -119,7 +134,7 @@ class While(Step):
 
 
 class For(Step):
-    """FOR of every kind, and FOREACH."""
+    """A FOR loop over integers, a cursor or a query, or a FOREACH loop over an array."""
 
     label: str
     places: tuple[Place, ...]
@@ -128,7 +143,7 @@ class For(Step):
 
 
 class Jump(Step):
-    """EXIT, or CONTINUE."""
+    """An EXIT statement if `leaves` is true, and otherwise CONTINUE."""
 
     leaves: bool
     label: str
@@ -194,7 +209,11 @@ class EndTransaction(Step):
 
 
 class Routine(msgspec.Struct, frozen=True):
-    """A whole routine body. `variables` is indexed by slot, and starts with the predeclared variables."""
+    """The parsed body of a PL/pgSQL routine.
+
+    Statements refer to a variable by its index in `variables`. The predeclared variables, such as the parameters, come
+    first.
+    """
 
     block: Block
     variables: tuple[Variable, ...]
