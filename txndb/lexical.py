@@ -1,7 +1,7 @@
-"""The definitions of SQL's words, strings and comments, shared by the server, the shell and the driver.
+"""Regular expressions for SQL's words, strings and comments, shared by the server, the shell and the driver.
 
-As in PostgreSQL, every non-ASCII character is a letter, including marks and symbols. The classes are negated because
-`re` compiles a wide range character by character, which would slow down every start.
+As in PostgreSQL, every non-ASCII character is a letter, including marks and symbols. The character classes are written
+as negations because `re` compiles a wide range character by character, which would slow down startup.
 
 Every repetition is possessive, so a pattern built from these fragments cannot end a comment or a string early, and
 takes linear time. Repeated groups are also atomic, because Python before 3.11.5 does not otherwise undo a failed
@@ -41,7 +41,9 @@ QUOTED_OR_COMMENT: Final = (
     rf"|(?P<comment>{LINE_COMMENT}|/\*)"
     rf"""|(?P<unclosed>(?:[eE]?'|"|{DOLLAR_QUOTE})(?s:.*))"""
 )
-"""The alternatives that every pattern passed to `find_pieces` must start with."""
+"""A pattern for strings, quoted identifiers, comments and unclosed quotes. Every pattern for `find_pieces` must start
+with it.
+"""
 
 _COMMENT_MARK: Final = re.compile(r"/\*|\*/")
 _SPACES: Final = re.compile(SPACES_AND_LINE_COMMENTS)
@@ -49,7 +51,9 @@ _PIECE: Final = re.compile(rf"{QUOTED_OR_COMMENT}|{WORD}")
 
 
 class Piece(NamedTuple):
-    """A part of a text. Its `kind` is the name of the group that matched it."""
+    """A match that `find_pieces` found in SQL text. `kind` names the group that matched, such as "string"
+    or "comment".
+    """
 
     kind: str | None
     text: str
@@ -79,10 +83,12 @@ def code_start(text: str, at: int = 0) -> int:
 
 
 def find_pieces(pattern: re.Pattern[str], text: str) -> Iterator[Piece]:
-    """Yield the matches of a pattern in a text that may be invalid or cut off.
+    """Yield the matches of a pattern in SQL text, which may be invalid or cut off.
 
-    The pattern starts with `QUOTED_OR_COMMENT`, so its other alternatives match only outside quotes and comments. One
-    of them must be `WORD`, because an `e` or a `$` within a word opens no string."""
+    The pattern must start with `QUOTED_OR_COMMENT`, so that its other alternatives match only outside quotes and
+    comments. One of them must be `WORD`, so that an `e` or a `$` inside a word is not mistaken for the start of a
+    string.
+    """
     at = 0
     while match := pattern.search(text, at):
         kind = match.lastgroup

@@ -1,8 +1,8 @@
-"""Each node's search for jobs to adopt and for schedules that are due.
+"""Takes over jobs whose node has stopped running them ("adoption"), and starts scheduled jobs that are due.
 
-A node reads the active jobs and the schedules when it starts, when it loses a peer, when a schedule is due, often while
-any job is running, and otherwise rarely, so that an idle cluster stays quiet. Nodes may race: transactions on the
-records decide which one gets a job.
+Each node polls the active jobs and the schedules when it starts, when it loses a peer and when a schedule is due. It
+also polls often while any job is running, and otherwise rarely, so that an idle cluster stays quiet. Nodes may race for
+a job: a transaction on the job's record decides which one gets it.
 """
 
 from __future__ import annotations
@@ -30,13 +30,15 @@ from txndb.sql.session.session import Session
 from txndb.sql.startup import open_job_session
 
 UNREACHABLE_US: Final = 3600 * 1_000_000
-"""How long a job waits for a node that can read its location."""
+"""How long an abandoned backup or restore job waits for a node that can read its backup location. Any node may then
+adopt it.
+"""
 ADOPTED_MAX: Final = 8
 """The most jobs that a node runs besides those of its clients' sessions."""
 
 
 class JobAdopter:
-    """Adopts jobs and starts schedules on one node."""
+    """Runs on each node to take over abandoned jobs and to start scheduled ones."""
 
     def __init__(self, services: SqlServices, monotonic_us: Callable[[], int]) -> None:
         self._services = services
@@ -48,7 +50,7 @@ class JobAdopter:
         self._tasks: dict[int, asyncio.Task[None]] = {}
         """The jobs and schedules that this node is running or trying to start, by id."""
         self._unreachable: dict[int, int] = {}
-        """For the jobs whose location this node could not read: the time at which it tries again."""
+        """For each job whose backup location this node could not read, the time at which to try again."""
         services.jobs.poll_soon = self._poll_now
 
     def on_peer_down(self) -> None:
@@ -119,9 +121,12 @@ class JobAdopter:
             )
 
     async def _may_adopt(self, record: JobRecord) -> bool:
-        """Whether this node sees the job's location, and not just a directory of the same name (rule J7). The node at
-        which the job was created needs no such proof, and after `UNREACHABLE_US` any node may adopt the job, so that
-        it fails instead of waiting forever."""
+        """Return whether this node may take over a job, which for a backup or restore needs access to its location.
+
+        The node must be able to read the job's marker file there, since a directory of the same name may be a different
+        one (rule J7). The node on which the job was created needs no such proof. After `UNREACHABLE_US`, any node may
+        adopt the job, so that it fails instead of waiting forever.
+        """
         services = self._services
         if record.type is JobType.SCHEMA_CHANGE or record.owner.node == services.host.node:
             return True

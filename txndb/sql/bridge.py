@@ -31,11 +31,15 @@ G = TypeVar("G", bound=greenlet)
 
 
 class CannotWaitError(FeatureNotSupportedError):
-    """A function has to wait, but its statement does not run on a greenlet."""
+    """Raised when a SQL function has to wait, but its statement is not running on a greenlet that allows `wait`."""
 
 
 class _BridgeGreenlet(greenlet):
-    """A greenlet that passes its parent either a value for the task to yield or a `partial` to run on a new one."""
+    """A greenlet on which `wait` and `yield_point` work.
+
+    It switches to its parent, `_relay`, with either a value for the asyncio task to yield, or a `partial` to run on a
+    new greenlet.
+    """
 
     steps = 0
     next_turn = STATEMENT_TURN_STEPS
@@ -48,7 +52,7 @@ def _share_context(new: G) -> G:
 
 
 def is_bridged() -> bool:
-    """Whether the running code may `wait`."""
+    """Return whether the caller is running on a bridge greenlet, and so may call `wait`."""
     return type(getcurrent()) is _BridgeGreenlet
 
 
@@ -77,7 +81,10 @@ def wait(work: Coroutine[Any, Any, T]) -> T:
 
 
 def yield_point(steps: int = 1) -> None:
-    """Count work, and let other tasks run once enough was done. This does nothing where the code may not `wait`."""
+    """Count `steps` units of work, and let other tasks run after every `STATEMENT_TURN_STEPS` of them.
+
+    This does nothing unless the caller runs under `interruptible` or `bridged`.
+    """
     current = getcurrent()
     if type(current) is _BridgeGreenlet:
         current.steps += steps
@@ -93,12 +100,14 @@ def steps_taken() -> int:
 
 
 def uninterruptible(work: partial[T]) -> T:
-    """Run a function without pausing at its yield points, even if the caller is bridged."""
+    """Run a function with its `yield_point` calls disabled, even if the caller is on a bridge greenlet."""
     return cast(T, _share_context(greenlet(work)).switch())
 
 
 def on_new_stack(work: partial[T]) -> T:
-    """Run a function on a new greenlet, so that Python's recursion limit counts from the task's depth again."""
+    """Run a function on a new greenlet with an empty stack, so that the caller's depth does not count toward the
+    recursion limit.
+    """
     return cast(T, _switch_to_parent(work))
 
 
@@ -130,7 +139,9 @@ def _relay(work: partial[T]) -> Generator[Any, None, T]:
 
 
 async def interruptible(work: partial[T]) -> T:
-    """Run a function so that other tasks run, and a cancel arrives, at its yield points."""
+    """Run a synchronous function so that, at each of its `yield_point` calls, other tasks can run and it can be
+    canceled.
+    """
     return work() if is_bridged() else await _relay(work)
 
 

@@ -1,7 +1,8 @@
-"""Finds the indexes that are outdated on this node, and checks those without a fingerprint against their stored keys.
+"""Finds the indexes whose stored collation sort keys differ from those that this node's ICU library generates.
 
-A sample of such an index is checked before the node admits a session, and all of it in the background. The result is
-stored in the index's descriptor, so that cached plans end as they do after any schema change.
+An index normally records a fingerprint of the library that built it. One without a fingerprint is checked against its
+stored keys: a sample before the node admits a session, and all keys in the background. The result is stored in the
+index's descriptor, which invalidates cached plans as any schema change does.
 """
 
 from __future__ import annotations
@@ -30,7 +31,9 @@ from txndb.txn.gather import gather
 from txndb.versions import Since
 
 SAMPLE_WAIT_S: Final = 5.0
-"""The longest that a login waits for the samples to be read, because a range may have no quorum."""
+"""The longest that a login waits for samples of index keys to be checked. It is limited because a range may have no
+quorum.
+"""
 
 
 class CollationCheck:
@@ -43,20 +46,26 @@ class CollationCheck:
         self._tables: dict[int, TableDesc] = {}
         """The tables that have a column with an ICU collation."""
         self._unknown: list[tuple[TableDesc, IndexDesc]] = []
-        """The indexes that have no fingerprint, and are not known to be outdated."""
+        """The indexes whose keys must be checked: they record no ICU library fingerprint, and are not known to
+        mismatch.
+        """
         self._sampled: set[int] = set()
         self._matched: set[int] = set()
-        """The indexes whose keys all matched while the cluster version did not allow a fingerprint."""
+        """The ids of the indexes whose keys all matched. They are not checked again while the cluster version is too
+        old to store that result.
+        """
         self._sampling = asyncio.Lock()
         self.outdated: list[str] = []
-        """The names of the outdated indexes, each with its database."""
+        """The indexes whose keys do not match this node's ICU library, each as `"index" in database "name"`."""
 
     @property
     def is_icu_used(self) -> bool:
         return bool(self._tables)
 
     def observe(self, catalog: Catalog) -> None:
-        """Take note of a committed catalog, unless a newer one is known."""
+        """Update the lists of unchecked and mismatching indexes from a committed catalog, unless it is not newer than
+        the last.
+        """
         if catalog.version <= self._catalog.version:
             return
         for old, new in catalog.changes_since(self._catalog):
@@ -85,7 +94,10 @@ class CollationCheck:
         return [(table, index) for table, index in self._unknown if index.id not in self._matched]
 
     async def check_samples(self) -> None:
-        """Check a sample of each index once. An index that cannot be read now is left to the full check."""
+        """Check a sample of the keys of each index that is neither verified nor sampled yet, and store any mismatch.
+
+        An index that cannot be read at the moment is left to `check_fully`.
+        """
         async with self._sampling:
             indexes = [(table, index) for table, index in self._unknown if index.id not in self._sampled]
             results = await gather([self._sample_differs(table, index) for table, index in indexes])
@@ -101,7 +113,10 @@ class CollationCheck:
         return False
 
     async def check_fully(self, table: TableDesc, index: IndexDesc, *, nodes_agree: bool) -> None:
-        """Check all keys of an index. `nodes_agree` says that all members are known to have this node's library."""
+        """Check all stored keys of an index against this node's ICU library, and store the result.
+
+        `nodes_agree` says that all nodes are known to have the same library, which saves a second scan.
+        """
         kv = self._services.kv
         may_record = kv.version_in_use >= Since.COLLATION_FINGERPRINTS
         keys = StoredKeys(table, index)

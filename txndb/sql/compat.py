@@ -13,7 +13,10 @@ from txndb.versions import Since
 
 
 async def migrate_definitions(services: SqlServices, log: Callable[[str], None]) -> None:
-    """Replace the definitions that are stored as text by their trees, once the cluster's version allows it."""
+    """Convert the views, defaults and other definitions that are stored as SQL text to resolved trees.
+
+    This does nothing until the cluster version allows the new format.
+    """
     if services.kv.version_in_use < Since.RESOLVED_DEFINITIONS:
         return
     with reading(services, None) as block:

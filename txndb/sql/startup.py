@@ -55,8 +55,11 @@ async def open_session(
 
 
 async def open_job_session(services: SqlServices, job_id: int, owner: JobOwner) -> Session:
-    """Open the session in which a node runs an adopted job. Privileges were checked when the job was created, so root
-    stands in for a role that has been dropped since, and any database for a dropped one."""
+    """Open the session in which a node runs a job that it has taken over.
+
+    Privileges were checked when the job was created. So if the job's role has been dropped since, root is used, and if
+    its database has, any other database.
+    """
     return await open_maintenance_session(
         services, f"job {job_id}", owner.role_id, owner.database_id, owner.search_path
     )

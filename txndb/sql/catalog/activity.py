@@ -1,4 +1,4 @@
-"""The activity of a cluster's sessions and the waits between them. These structs travel between nodes.
+"""The structs in which nodes report their sessions, locks and statement statistics to each other.
 
 Each node reports its own sessions and the lock tables of the ranges that it leads. The reports are not taken at the
 same instant. Times are microseconds since the Unix epoch.
@@ -72,7 +72,7 @@ class SessionState(msgspec.Struct, kw_only=True):
     age: int = 0
     no_wound: bool = msgspec.field(default=False, name="patient")
     asking: int = 0
-    """The number of the session's outstanding lock request."""
+    """A number that identifies the lock request on which the session is waiting, or 0 if there is none."""
     defining: bool = False
     """Whether the session is committing DDL, which may wait for any older transaction (rule D2)."""
     is_queued: bool = False
@@ -84,8 +84,9 @@ class SessionState(msgspec.Struct, kw_only=True):
 
 
 class RowLocks(msgspec.Struct, frozen=True):
-    """The row locks that a transaction attempt holds or waits for in one table. `blockers` are the attempts that
-    block it.
+    """The row locks that one attempt (one try of a transaction) holds or waits for in one table.
+
+    `blockers` has the ids of the attempts that it waits for.
     """
 
     attempt: bytes
@@ -121,7 +122,11 @@ class ClusterActivity(msgspec.Struct):
         return found
 
     def deadlocked(self) -> list[int]:
-        """Return the process ids of deadlock victims: in each cycle, the READ COMMITTED waiter that began last."""
+        """Return the process ids of the sessions to abort in order to break all deadlocks.
+
+        In each cycle of waits, the victim is the READ COMMITTED transaction that began last among those waiting for a
+        lock.
+        """
         waits = self.blocking()
         owners = self.by_attempt()
         for one in owners.values():
@@ -148,7 +153,7 @@ def _is_in_cycle(first: int, waits: dict[int, list[int]]) -> bool:
 
 
 class StatementKey(NamedTuple):
-    """The key by which pg_stat_statements groups executions. `text` has no constants."""
+    """The key by which pg_stat_statements groups executions. `text` is the statement with its constants replaced."""
 
     role_id: int
     database_id: int
@@ -161,7 +166,7 @@ class StatementKey(NamedTuple):
 
 
 class StatementCounts(msgspec.Struct, gc=False):
-    """The executions of one statement. `squares` is the sum of the squares of their durations."""
+    """The pg_stat_statements counters of one statement. `squares` is the sum of the squares of the execution times."""
 
     calls: int = 0
     rows: int = 0

@@ -8,8 +8,11 @@ from txndb.sql.catalog.snapshot import Catalog
 
 
 def bucket_starts(catalog: Catalog, table: Descriptor | None) -> list[bytes]:
-    """Return the first key of each bucket of a table's indexes. A partitioned table stores nothing, and a temporary one
-    has only one writer, so these have none."""
+    """Return the keys at which a table's hash-sharded indexes should be split, which are the first key of each bucket.
+
+    The list is empty for a partitioned table, which stores nothing, and for a temporary table, which has only one
+    writer.
+    """
     if not isinstance(table, TableDesc) or table.strategy:
         return []
     sharded = [index for index in table.all_indexes if index.buckets]
@@ -26,7 +29,9 @@ def bucket_starts(catalog: Catalog, table: Descriptor | None) -> list[bytes]:
 
 
 def new_bucket_starts(before: Catalog, after: Catalog) -> list[bytes]:
-    """Return the `bucket_starts` that a change of the catalog has added."""
+    """Return, sorted, the first keys of the hash-sharded index buckets that are in catalog `after` but not
+    in `before`.
+    """
     added = (
         set(bucket_starts(after, now)) - set(bucket_starts(before, was))
         for was, now in after.changes_since(before)

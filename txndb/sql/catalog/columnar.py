@@ -1,4 +1,6 @@
-"""The interface between SQL and a node's columnar copies: the tables that are copied, and the queries over them."""
+"""The interface between the SQL layer and a node's columnar copies, the DuckDB copies of tables for
+analytical queries.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +32,7 @@ BIGINT_DIGITS: Final = 18
 
 
 def duckdb_type(type_: t.SqlType) -> str | None:
-    """Return the type in which DuckDB holds the internal values of a type, or None if it is not on the allow-list."""
+    """Return the DuckDB type that stores values of a SQL type in a columnar copy, or None if the type is not copied."""
     if type_.oid == t.NUMERIC.oid and type_.typmod >= 0:
         precision, scale = numeric_precision_scale(type_.typmod)
         return "BIGINT" if precision - min(scale, 0) <= BIGINT_DIGITS else "HUGEINT"
@@ -38,15 +40,16 @@ def duckdb_type(type_: t.SqlType) -> str | None:
 
 
 class CopiedColumn(msgspec.Struct, frozen=True, array_like=True):
-    """A column of a columnar copy, named `c<position>`. A numeric is stored as an integer, and its scale in
-    `s<position>`.
+    """A column of a table's columnar copy, which DuckDB knows as `c<position>`.
+
+    A numeric value is stored as an integer, and its scale in a second column, `s<position>`.
     """
 
     position: int
     kind: ValueKind
     duckdb_type: str
     missing: Datum
-    """The stored form of its value in rows that were written before it was added."""
+    """The column's value in rows that were written before ADD COLUMN, in the form in which rows store values."""
 
 
 class CopiedTable(msgspec.Struct, frozen=True, array_like=True):
@@ -64,7 +67,9 @@ class CopiedTable(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def placeholder(self) -> str:
-        """The text that stands for the table's visible rows in a generated query."""
+        """The placeholder for this table in generated DuckDB SQL. It stands for the rows that are visible
+        to the query.
+        """
         return f"<{self.name}>"
 
     @property
@@ -74,7 +79,9 @@ class CopiedTable(msgspec.Struct, frozen=True, array_like=True):
 
 
 def copied_table(table: TableDesc, rows: float) -> CopiedTable:
-    """Describe the copy of a table, which has all stored columns whose types are on the allow-list."""
+    """Return the description of a table's columnar copy. It has every stored column whose type
+    `duckdb_type` supports.
+    """
     columns = []
     for column in table.columns:
         type_ = column_type(column)
@@ -97,7 +104,9 @@ class ColumnSummary(msgspec.Struct, frozen=True, array_like=True):
     """
 
     bits: int = 0
-    """Every magnitude is below two to this power. A numeric counts as an integer at the highest scale."""
+    """An upper bound on the size of the values: every absolute value is below `2 ** bits`. A numeric is measured as an
+    integer, after scaling it to the column's highest scale.
+    """
     scales: tuple[int, ...] = ()
     """The lowest and highest scale of numerics. For floats these count binary digits."""
 
@@ -114,11 +123,15 @@ class ColumnSummary(msgspec.Struct, frozen=True, array_like=True):
 
 
 Summaries = dict[str, dict[int, ColumnSummary]]
-"""The summaries of each copy by its name, and of each column by its position. A column that cannot be used has none."""
+"""Column summaries by the name of the columnar copy, then by column position. A column that queries cannot use is
+absent.
+"""
 
 
 class ColumnarSql(msgspec.Struct, frozen=True, array_like=True):
-    """A query for DuckDB. The text is generated, and all constants are among the parameters (rule V6)."""
+    """A generated query for DuckDB. All constants are passed as parameters, so no user input is in the text
+    (rule V6).
+    """
 
     text: str
     parameters: dict[str, Any]
@@ -142,7 +155,9 @@ class Demand(msgspec.Struct, frozen=True, array_like=True):
     row_cost_us: float
     """The statement's estimated cost without columnar copies. It is used to recognize a slow replica."""
     counts: bool = True
-    """Whether the request counts towards the decision to build the copies. A plain EXPLAIN does not count."""
+    """Whether this request counts as demand when the node decides to build missing copies. That of a plain EXPLAIN does
+    not.
+    """
     waits: bool = False
     """Whether to build missing copies and wait for them."""
 
@@ -152,7 +167,9 @@ class ColumnarRead(Protocol):
 
     summaries: Summaries
     is_distributed: bool
-    """Whether no node holds all ranges, so that each table must be read by a fragment."""
+    """Whether no single node holds all the needed ranges, so that each table is read on its own nodes by a
+    `Fragment`.
+    """
     nodes: set[int]
     """The nodes whose copies have answered."""
 
@@ -161,12 +178,17 @@ class ColumnarRead(Protocol):
 
 
 class ColumnarCopies:
-    """The copies of a cluster, as one node's sessions see them. This base class has none."""
+    """The interface through which a node's sessions read the cluster's columnar copies. This base class has
+    no copies.
+    """
 
     def obstacle(self) -> str:
         """Return the reason why this node cannot use columnar copies, or "" if it can."""
         return "this server is no node of a cluster"
 
     async def open(self, demand: Demand) -> ColumnarRead:
-        """Bring the copies up to the snapshot. Raises `ColumnarError`."""
+        """Bring the demanded tables' copies up to the timestamp `demand.at`, and return a handle for querying them.
+
+        Raise `ColumnarError` if they cannot be used.
+        """
         raise ColumnarError(self.obstacle())

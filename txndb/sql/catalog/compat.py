@@ -1,4 +1,6 @@
-"""The catalog look-up keys of old cluster versions (`txndb.versions`)."""
+"""Converts catalog look-up keys, by which transactions detect conflicting DDL, for old cluster versions
+(`txndb.versions`).
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,10 @@ def older_spelling(key: LookupKey) -> LookupKey:
 
 
 def with_older_spellings(version: int, keys: frozenset[LookupKey]) -> frozenset[LookupKey]:
-    """Extend a DDL's write set with the legacy form of each key, which older nodes use in their read sets."""
+    """Return the catalog keys that a DDL statement changes, adding their legacy forms while older nodes may be running.
+
+    Those nodes record their look-ups in the legacy form, and would otherwise miss the conflict.
+    """
     if version >= Since.SCOPED_LOOKUP_KEYS:
         return keys
     return keys.union(map(older_spelling, keys))

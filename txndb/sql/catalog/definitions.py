@@ -91,7 +91,7 @@ class Definition:
         return {one.object_id for one in self.references} - {0, *EXTENSIONS_BY_ID}
 
     def renumbered(self, new_id: Callable[[int], int]) -> Definition:
-        """Return the definition with other ids for the objects that it refers to."""
+        """Return the definition with each object id in it mapped through `new_id`."""
 
         def change(one: Node) -> Node:
             at = _ID_FIELDS.get(one.kind)

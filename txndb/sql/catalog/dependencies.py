@@ -37,7 +37,10 @@ Part = Literal[
     "", "rule", "column", "default", "check", "index", "foreign key", "trigger", "policy", "statistics", "key"
 ]
 STORED_AS_TEXT: Final = 1
-"""Objects that still have to be migrated (`ddl.compat`) count as the dependents of this id, which no object has."""
+"""A pseudo object id, under which `Catalog.dependents` lists the objects that are still in the old text format.
+
+No object has this id. `ddl.compat` migrates those objects.
+"""
 
 
 class PartKind(NamedTuple):
@@ -60,13 +63,16 @@ PARTS: Final[dict[Part, PartKind]] = {
     "default": PartKind("columns", "default value for column {} of {}", "pg_attrdef"),
     "column": PartKind("columns", "column {} of {}", "pg_class"),
 }
-"""The kinds of parts that can be dropped, in the order in which they are dropped."""
+"""The kinds of sub-objects that can be dropped, such as indexes and columns, in the order in which they are dropped."""
 
 
 class Address(NamedTuple):
-    """An object, or one of its parts. `key` is the position of a column or of its default, the name of a CHECK, or an
-    id. A "rule" is the query of a view. A "key" is the unique index over a set of columns, or with None the primary
-    one."""
+    """Identifies a node of the dependency graph: a catalog object, or a part of one such as a column or an index.
+
+    `part` is "" for the whole object. `key` selects the part: a column position for a column or its default, a name for
+    a CHECK, and otherwise an id. The part "rule" is the query of a view. The part "key" is the unique index over the
+    column positions in `key`, or the primary key if `key` is None.
+    """
 
     object_id: int
     part: Part = ""
@@ -84,7 +90,10 @@ class Edge(NamedTuple):
 def _of_definition(
     source: Address, definition: Definition | None, *, automatic: bool = False
 ) -> Iterator[Edge]:
-    """Yield the edges of a definition. With `automatic`, the edges to columns of its own table are automatic."""
+    """Yield an edge from `source` to each object or column that its stored expression or query refers to.
+
+    With `automatic`, dropping one of its own table's columns drops `source` even without CASCADE.
+    """
     for object_id, column in definition.references if definition else ():
         target = Address(object_id or source.object_id)
         if column != WHOLE_OBJECT:
@@ -176,7 +185,10 @@ def _of_table(table: TableDesc) -> Iterator[Edge]:
 
 
 def edges_of(found: Descriptor) -> Iterator[Edge]:
-    """Yield the edges that lead from an object and its parts. Its schema, database and owner are not among them."""
+    """Yield the dependencies of an object and of its parts, such as columns and indexes, on other objects and parts.
+
+    Its dependencies on its schema, database and owner are left out.
+    """
     whole = Address(found.id)
     match found:
         case TableDesc():
@@ -239,7 +251,7 @@ _FIELDS: Final = ("query", "sql_body", "default", "generated", "expression", "wh
 
 
 def definitions_in(holder: object) -> Iterator[Definition]:
-    """Yield all definitions of an object."""
+    """Yield all stored expressions and queries of an object, such as its defaults, CHECKs and view query."""
     yield from filter(None, (getattr(holder, name, None) for name in _FIELDS))
     if isinstance(holder, Descriptor):
         for part in (part for name in _HOLDERS for part in getattr(holder, name, ())):
@@ -247,7 +259,11 @@ def definitions_in(holder: object) -> Iterator[Definition]:
 
 
 def with_definitions(holder: D, change: Callable[[Any, str, Definition], Definition | None]) -> D:
-    """Replace all definitions of an object. `change` gets the part that holds each one, and the name of its field."""
+    """Return the object with each stored expression or query replaced by `change(holder, field, definition)`.
+
+    `holder` is the descriptor that contains the definition, such as a column, and `field` is the attribute's name, such
+    as "default".
+    """
     fields: dict[str, Any] = {
         name: change(holder, name, found) for name in _FIELDS if (found := getattr(holder, name, None))
     }

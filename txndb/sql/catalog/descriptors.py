@@ -1,15 +1,23 @@
-"""Descriptors: what the catalog stores about each object, one msgspec value a row.
+"""Descriptors: the structs that the catalog stores, one row per object, encoded with msgspec.
 
 All objects take their id from one counter, so an id is also the object's oid in pg_catalog. A change writes a new
 descriptor under the same id. Other objects refer to it by that id. As exceptions, a column holds a copy of its
 collation and of its composite type's attributes, so that a table's descriptor alone determines how rows are stored.
 
 Invariants:
-1. A column's `position` is its place in the stored row array; it is never reused, not even after DROP COLUMN (rule D8).
-2. `missing` is fixed when the column is added; rows shorter than `position` have that value (rule D8).
-3. `primary` always exists: a table without a primary key has one over its hidden column `rowid`.
-4. An index expression or predicate is a hidden generated column. Virtual columns follow all stored positions.
-5. An index's entries live under (table id, index id); a rewrite gives the index a new id, never the same one again.
+
+1. A column's `position` is its place in the stored row array. It is never reused, not even after DROP COLUMN (rule D8).
+
+2. A column's `missing` value is fixed when the column is added. Older rows, which are too short to contain the column,
+   read as having that value (rule D8).
+
+3. A table's `primary` index always exists. Without a primary key, it is over the hidden column `rowid`.
+
+4. An index expression or predicate is a hidden generated column. Such virtual columns come after all stored ones.
+
+5. An index's entries are stored under (table id, index id). A rewrite gives the index a new id, and ids are never
+   reused.
+
 6. The fields `search_path`, `uses`, `referenced_by` and `is_column_type` serve only older nodes (`ddl.compat`).
 """
 
@@ -53,7 +61,10 @@ def rowid_name(taken: Iterable[str]) -> str:
 
 
 Recorded = tuple[tuple[str, str | int | bool | tuple[str | int, ...]], ...]
-"""An object's options (`ddl.options`). Each is the name of the column of pg_catalog that shows it, and its value."""
+"""An object's options (`ddl.options`), as pairs of a pg_catalog column name and the value to show in that column.
+
+An example is `("relpersistence", "u")` for an unlogged table.
+"""
 
 
 def recorded(desc: Any, *prefixes: str) -> dict[str, Any]:
@@ -78,13 +89,16 @@ class ObjectKind(NamedTuple):
     """The name of the kind in GRANT and ALTER DEFAULT PRIVILEGES."""
     system_catalog: str
     privileges: str = ""
-    """The letters of the privileges that apply to it."""
+    """The ACL letters of the privileges that apply to this kind of object, such as "rwU" for a sequence."""
     public_privileges: str = ""
     """The privileges that all roles have by default."""
 
 
 class AclItem(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The privileges that one role granted another, in PostgreSQL's letters. `options` have the grant option."""
+    """The privileges that one role granted to another, as PostgreSQL's ACL letters.
+
+    `options` lists those of them that were granted WITH GRANT OPTION.
+    """
 
     grantee_id: int
     grantor_id: int
@@ -93,7 +107,7 @@ class AclItem(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 Acl = tuple[AclItem, ...]
-"""An object whose ACL is None has the default privileges of its kind (`acl.lists`)."""
+"""An access control list. A descriptor whose `acl` is None has the default privileges of its kind (`acl.lists`)."""
 
 
 class DefaultAcl(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -147,16 +161,23 @@ class ColumnDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """For a column of a composite type or an array of one, a copy of the type's attributes, so that the table's
     descriptor alone determines how rows are stored."""
     min_rowid: int = msgspec.field(default=0, name="floor")
-    """The lowest row id a restored table may assign. Nodes may have cached lower ids, which restored rows use."""
+    """For the hidden row id column of a restored table, the lowest id that a new row may get. Nodes may have cached
+    lower ids, which the restored rows already use.
+    """
     local: bool = True
     """False if the column is only inherited from a parent."""
     acl: Acl = ()
     virtual: bool = False
-    """Whether the column is an expression of one index, which stores its values. A decoded row has None there."""
+    """Whether this hidden column holds an index expression whose values are stored with that index, not in the table's
+    rows. A decoded row has None at its position.
+    """
     recorded: Recorded = ()
     collation: Collation | None = None
     has_routine_collations: bool = False
-    """For an index expression, whether all of its values were computed under `Since.ROUTINE_COLLATIONS`."""
+    """For an index expression, whether all its stored values were computed with collations applied to function
+    parameters and to jsonb. Nodes from before `Since.ROUTINE_COLLATIONS` do not apply them, and may compute other
+    values.
+    """
 
 
 def column_type(column: ColumnDesc | KeyPart) -> SqlType:
@@ -176,11 +197,14 @@ INDEX_METHODS: Final = {
 """The index access methods and their oids in pg_am."""
 PATTERN_CLASSES: Final = {"text_pattern_ops": 4217, "varchar_pattern_ops": 4218, "bpchar_pattern_ops": 4219}
 INDEX_DEFINITION: Final = ("reloptions", "indcollation", "indclass")
-"""The recorded options that are part of an index's definition."""
+"""The options that belong to an index's definition, and are therefore copied by LIKE and to partitions."""
 
 
 class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An index: key columns by position, in key order; ascending sorts NULL last, descending NULL first."""
+    """An index. `columns` has the positions of the key columns, in key order.
+
+    NULLs sort last in an ascending column, and first in a descending one.
+    """
 
     id: int
     name: str
@@ -208,24 +232,28 @@ class IndexDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     """The operator class of each column, for an inverted index (`executor.inverted`) or a vector index
     (`executor.vector_index`). An index without them is ordered by its columns."""
     valid: bool = True
-    """False during a concurrent build: writers maintain the index, but nothing relies on it."""
+    """False during a concurrent build: writers maintain the index, but queries do not use it."""
     operators: tuple[str, ...] = ()
     """For an EXCLUDE constraint, the operator of each column (`executor.exclusion`)."""
     stable_id: int = msgspec.field(default=0, name="lasting_id")
-    """For a partitioned index, its original id. Such an index is valid when every partition has its child index."""
+    """For an index of a partitioned table, the id that it was created with, which stays the same when `id` changes. The
+    partitions' indexes refer to it. The index is valid when every partition has one attached.
+    """
     parent_id: int = 0
     """For a partition's child index, the `stable_id` of the parent index."""
     recorded: Recorded = ()
     collation_versions: tuple[str, ...] = ()
     """The versions of the ICU collators that made the keys (`key_versions`)."""
     centroids: tuple[bytes, ...] = ()
-    """For a vector index, the centroid of each list."""
+    """For a vector index, the centroid of each cluster ("list") into which its vectors are grouped."""
     buckets: int = 0
     """The number of buckets if the index is hash-sharded (`encoding.keys`). `recorded` shows it as `bucket_count`."""
     collation_fingerprint: str = ""
-    """Identifies the ICU library that made all the keys, if that is known."""
+    """A fingerprint of the ICU library that generated all the index's collation sort keys, or "" if that is
+    not known.
+    """
     rejected_fingerprints: tuple[str, ...] = ()
-    """The fingerprints of the libraries that were found to make other keys than the stored ones."""
+    """The fingerprints of the ICU libraries that were found to generate different sort keys from the stored ones."""
 
     def spans_buckets(self, known: int) -> bool:
         """Whether a look-up on this many leading index columns has to search all hash buckets."""
@@ -274,14 +302,14 @@ class ForeignKeyDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     referenced: tuple[int, ...]
     """The positions of the referenced columns, in the order of `columns`. A unique index covers them."""
     on_delete: str = "a"
-    """NO "a"CTION, "r"ESTRICT, "c"ASCADE, SET "n"ULL or SET "d"EFAULT."""
+    """The ON DELETE action: "a" (NO ACTION), "r" (RESTRICT), "c" (CASCADE), "n" (SET NULL) or "d" (SET DEFAULT)."""
     on_update: str = "a"
     match: str = "s"
-    """"s"IMPLE or "f"ULL."""
+    """The match type: "s" for MATCH SIMPLE or "f" for MATCH FULL."""
     delete_columns: tuple[int, ...] = ()
     """The columns that ON DELETE SET NULL or SET DEFAULT sets; () means all of `columns`."""
     deferral: str = ""
-    """"" when it is not DEFERRABLE, else INITIALLY "i"mmediate or "d"eferred."""
+    """Empty if the key is not DEFERRABLE, "i" for INITIALLY IMMEDIATE, or "d" for INITIALLY DEFERRED."""
     valid: bool = True
     comment: str = ""
     parent_id: int = 0
@@ -302,14 +330,16 @@ class TriggerDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     columns: tuple[int, ...] = ()
     """The positions of the UPDATE OF columns."""
     when: Definition | None = None
-    """A condition over `old` and `new`."""
+    """The WHEN condition, which may refer to the rows OLD and NEW."""
     arguments: tuple[str, ...] = ()
     old_table: str = ""
     new_table: str = ""
     constraint: bool = False
     deferral: str = ""
     state: str = "O"
-    """Fires at the "O"rigin, at a "R"eplica, "A"lways, or is "D"isabled."""
+    """When the trigger fires, as in pg_trigger.tgenabled: "O" (origin, the default), "R" (replica), "A" (always) or "D"
+    (disabled).
+    """
     built_in: str = ""
     """The name of its function if that is built in. `function_id` is then 0."""
     comment: str = ""
@@ -329,7 +359,7 @@ class StatisticsDesc(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class KeyPart(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A part of a partition key. `column` is the name of the column, if the expression is just one."""
+    """One column or expression of a partition key. `column` is the column's name, or "" for any other expression."""
 
     expression: Definition
     type_oid: int
@@ -345,7 +375,11 @@ class KeyPart(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class BoundDatum(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A value in a bound, stored as a row of one column; or NULL, MINVALUE or MAXVALUE."""
+    """One value in a partition bound.
+
+    `stored` holds the value, encoded as a row of one column. For NULL, MINVALUE and MAXVALUE, `word` holds that keyword
+    instead.
+    """
 
     stored: bytes = b""
     word: str = ""
@@ -386,7 +420,9 @@ def undefined_column(relation: str, name: str, position: int = 0) -> SqlError:
 
 
 ALWAYS_NULL: Final = Definition(node("literal", "null", None))
-"""The generation expression that marks a hidden column which the binder adds and fills for one statement."""
+"""A marker in `ColumnDesc.generated` for a hidden column that is not stored: the binder adds and fills it for one
+statement.
+"""
 
 
 def holds_index_expression(column: ColumnDesc) -> bool:
@@ -403,7 +439,7 @@ class _InSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TableDesc(_InSchema, frozen=True, tag="table"):
-    """A table with its indexes and constraints. `columns` are the live ones, by ascending position."""
+    """A table with its indexes and constraints. `columns` omits dropped columns, and is sorted by position."""
 
     KIND: ClassVar[ObjectKind] = ObjectKind("table", "pg_class", "arwdDxt")
     columns: tuple[ColumnDesc, ...]
@@ -444,7 +480,7 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
 
     @property
     def stored_width(self) -> int:
-        """The number of positions in a stored row."""
+        """The length of a stored row, which includes the positions of dropped columns but not virtual columns."""
         return next((column.position for column in self.columns if column.virtual), self.next_position)
 
     @property
@@ -472,7 +508,7 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
         return keys | {check.name for check in self.checks} | {key.name for key in self.foreign_keys}
 
     def with_constraint(self, called: str, **changes: Any) -> TableDesc:
-        """Return the table with changed fields in the CHECK or foreign key of that name."""
+        """Return the table with `changes` applied to the fields of the CHECK or foreign key named `called`."""
         checks = tuple(replace(one, **changes) if one.name == called else one for one in self.checks)
         keys = tuple(replace(one, **changes) if one.name == called else one for one in self.foreign_keys)
         return replace(self, checks=checks, foreign_keys=keys)
@@ -486,14 +522,14 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
         return None
 
     def column(self, name: str) -> ColumnDesc | None:
-        """The live column of that name."""
+        """Return the column with this name, which may be a hidden one, or None."""
         for column in self.columns:
             if column.name == name:
                 return column
         return None
 
     def column_at(self, position: int) -> ColumnDesc:
-        """The live column stored at `position`."""
+        """Return the column at `position`. Raise `KeyError` if there is none, such as after DROP COLUMN."""
         for column in self.columns:
             if column.position == position:
                 return column
@@ -501,7 +537,9 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
 
 
 class SequenceDesc(_InSchema, frozen=True, tag="sequence"):
-    """A sequence; its value lives under its own key, outside transactions (as PostgreSQL's)."""
+    """A sequence's definition. Its counter is stored under a separate key and, as in PostgreSQL, is not
+    transactional.
+    """
 
     KIND: ClassVar[ObjectKind] = ObjectKind("sequence", "pg_class", "rwU")
     type_oid: int = 20
@@ -535,7 +573,7 @@ class ViewDesc(_InSchema, frozen=True, tag="view"):
     uses: tuple[int, ...]
     comment: str = ""
     options: tuple[tuple[str, str], ...] = ()
-    """`check_option` and others of WITH (…)."""
+    """The (name, value) pairs of the view's WITH (…) clause, such as `check_option`."""
     writable: tuple[int, ...] = ()
     """The columns that were updatable without a trigger when the view was created, for the information schema."""
     triggers: tuple[TriggerDesc, ...] = ()
@@ -547,7 +585,9 @@ class ViewDesc(_InSchema, frozen=True, tag="view"):
 
 
 class ExtensionDesc(_InSchema, frozen=True, tag="extension"):
-    """An installed extension. Its members are built in (`functions.extensions`), and are named in its schema."""
+    """An installed extension. Its functions and types are built in (`functions.extensions`), and appear in
+    its schema.
+    """
 
     KIND: ClassVar[ObjectKind] = ObjectKind("extension", "pg_extension")
     version: str
@@ -556,11 +596,11 @@ class ExtensionDesc(_InSchema, frozen=True, tag="extension"):
     acl: Acl | None = None
     """No privilege applies to an extension, so this is empty."""
     listed: bool = False
-    """Whether it is stored only as a name in its database's descriptor (`ddl.compat`)."""
+    """Whether the extension is stored in the old format, as only a name in its database's descriptor (`ddl.compat`)."""
 
 
 class CollationDesc(_InSchema, frozen=True, tag="collation"):
-    """A user's collation. Columns keep a copy of it, because its order never changes."""
+    """A user-defined collation. Columns keep a copy of it, which is safe because its sort order never changes."""
 
     KIND: ClassVar[ObjectKind] = ObjectKind("collation", "pg_collation")
     locale: str
@@ -602,11 +642,11 @@ class DatabaseDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="databas
     """
     recorded: Recorded = ()
     collation: Collation | None = None
-    """The default collation, unless it is the order of code points."""
+    """The database's default collation, or None if text sorts by code point."""
 
 
 class SchemaDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="schema"):
-    """A schema; `public` is one descriptor shared by all databases (its relations name their database)."""
+    """A schema. All databases share one descriptor for `public`, and each object in it records its own database."""
 
     KIND: ClassVar[ObjectKind] = ObjectKind("schema", "pg_namespace", "UC")
     id: int
@@ -627,7 +667,9 @@ class Membership(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class RoleDesc(msgspec.Struct, frozen=True, omit_defaults=True, tag="role"):
-    """A role. The defaults describe the two bootstrap roles, which are stored without these fields."""
+    """A role. The field defaults are those of a superuser, because the two bootstrap roles are stored without these
+    fields.
+    """
 
     KIND: ClassVar[ObjectKind] = ObjectKind("role", "pg_authid")
     id: int
@@ -699,7 +741,7 @@ class TypeDesc(_InSchema, frozen=True, tag="type"):
     """For a domain over another domain, the id of that domain."""
     composite: bool = False
     columns: tuple[ColumnDesc, ...] = ()
-    """The attributes, whose positions are never reused."""
+    """The attributes of a composite type. The position of a dropped attribute is never reused."""
     next_position: int = 0
     owner_id: int = ROOT_ROLE_ID
     acl: Acl | None = None
@@ -719,7 +761,9 @@ class ArgumentDesc(msgspec.Struct, frozen=True, omit_defaults=True):
     type_oid: int
     domain_id: int = 0
     mode: str = "i"
-    """"i"n, "o"ut, "b"oth, "v"ariadic, or a column of RETURNS "t"ABLE."""
+    """The mode, as in pg_proc.proargmodes: "i" (IN), "o" (OUT), "b" (INOUT), "v" (VARIADIC) or "t" (a column of RETURNS
+    TABLE).
+    """
     default: Definition | None = None
 
 
@@ -731,7 +775,10 @@ class Callee(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class AggregateDesc(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The definition of a user-defined aggregate. With `extra`, `final` also gets a NULL for each argument."""
+    """The definition of a user-defined aggregate: its state type, SFUNC (`step`), FINALFUNC and INITCOND (`start`).
+
+    `extra` is FINALFUNC_EXTRA: the final function also gets a NULL for each argument of the aggregate.
+    """
 
     state_oid: int
     step: Callee
@@ -751,7 +798,7 @@ class FunctionDesc(_InSchema, frozen=True, tag="function"):
     language: str = ""
     body: str = ""
     sql_body_kind: str = msgspec.field(default="", name="form")
-    """RETURN or ATOMIC for a SQL-standard body, which is `sql_body`."""
+    """For a SQL-standard body, its form: "RETURN" or "ATOMIC". The body itself is then in `sql_body`."""
     sql_body: Definition | None = None
     search_path: tuple[str, ...] = ()
     uses: tuple[int, ...] = ()
@@ -800,6 +847,9 @@ def decode_descriptor(data: bytes) -> Descriptor:
 
 
 def table_fields(table: TableDesc) -> dict[str, Any]:
-    """Return the fields of an error that name a table and its schema, as the running statement knows them."""
+    """Return the `schema` and `table` fields for an error about this table.
+
+    The schema's name comes from the catalog of the running statement.
+    """
     schemas = (descriptors.get(table.schema_id) for descriptors in USER_TYPE_OWNERS.get())
     return {"schema": next((one.name for one in schemas if one is not None), ""), "table": table.name}

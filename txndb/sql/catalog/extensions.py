@@ -1,8 +1,9 @@
-"""How the functions, operators, types and operator classes of extensions are named.
+"""Name resolution for the members of extensions: their functions, operators, types and operator classes.
 
-A member has its name in the schema of its extension, and a user's object of the same name in that schema hides it. If
-the search path lacks that schema, an unqualified name still finds the member, after everything on the path. An
-extension that is not installed is in `public`, but not on the path. `pg_catalog.name` always finds the member.
+A member belongs to the schema of its extension, where a user-defined object of the same name hides it. If that schema
+is not on the search path, an unqualified name still finds the member, after everything on the path. The members of an
+extension that is not installed count as being in `public`, but are also searched last. `pg_catalog.name` always finds
+the member.
 """
 
 from __future__ import annotations
@@ -28,8 +29,11 @@ def extension_schema(context: CatalogContext, extension: str, default: str = "pu
 
 
 def unlisted_extensions(catalog: Catalog, database_id: int) -> set[str]:
-    """Return the extensions whose members the system catalog leaves out. Clients take a member that they find there as
-    a sign that its extension is installed."""
+    """Return the extensions whose functions and types are hidden from the system catalogs of a database.
+
+    These are neither installed nor in use. Clients that found their objects there would conclude that they are
+    installed.
+    """
     return {
         name
         for name, one in EXTENSIONS.items()
@@ -42,7 +46,9 @@ def unlisted_extensions(catalog: Catalog, database_id: int) -> set[str]:
 
 
 def schemas_before(context: CatalogContext, extension: str, path: Sequence[str]) -> Sequence[str]:
-    """Return the schemas of a search path whose objects hide the members of an extension."""
+    """Return the schemas of a search path in which a user-defined object hides an extension's object of the
+    same name.
+    """
     schema = extension_schema(context, extension, "")
     if schema in path:
         return path[: path.index(schema) + 1]
@@ -77,8 +83,11 @@ def may_name_built_in(context: CatalogContext, parts: Sequence[str]) -> bool:
 def member_qualifier(
     context: CatalogContext, extension: str, is_taken: Callable[[int], object] = lambda _: False
 ) -> tuple[str, ...]:
-    """Return the schema that a member's name needs in this session, if any. `is_taken` tells by a schema's id whether a
-    user's object has that name there."""
+    """Return the schema with which this session must qualify the name of an extension's object, or () if none is
+    needed.
+
+    `is_taken(schema_id)` tells whether a user-defined object in that schema has the same name.
+    """
     own = extension_schema(context, extension)
     path = context.info.search_path
 
@@ -95,7 +104,7 @@ def member_qualifier(
 def member_prefix(
     context: CatalogContext, extension: str, is_taken: Callable[[int], object] = lambda _: False
 ) -> str:
-    """Return the `member_qualifier` as SQL, with its dot."""
+    """Return the prefix, such as `public.`, that this session needs before the name of an extension's object, or ""."""
     return "".join(f"{quote_ident(schema)}." for schema in member_qualifier(context, extension, is_taken))
 
 

@@ -1,8 +1,12 @@
 """Table hierarchies: parents and children, by partitioning or by inheritance.
 
 Invariants:
-1. Parent and child refer to each other, so adding or removing one invalidates a read set with the other (rule D9).
-2. A child has each column of its parents under the same name and type, at a position of its own.
+
+1. The descriptors of parent and child refer to each other. Adding or removing a child therefore changes both, and
+   conflicts with transactions that use either (rule D9).
+
+2. A child has each column of its parents under the same name and type, but possibly at another position.
+
 3. A partitioned table stores no rows. Its partitions have one parent, no other columns, and bounds that do not overlap.
 """
 
@@ -32,7 +36,7 @@ def parents_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
 
 
 def children_of(catalog: Catalog, table: TableDesc) -> list[TableDesc]:
-    """Return a table's children: partitions in the order of their bounds, and other children by age."""
+    """Return a table's children: partitions in the order of their bounds, and inheritance children oldest first."""
     return [table_of(catalog, one) for one in table.child_ids]
 
 

@@ -1,7 +1,7 @@
-"""Records which ICU library made the keys of an index, and decides whether this node makes the same keys.
+"""Tracks which ICU library generated an index's collation sort keys, and whether this node generates the same keys.
 
-An index whose keys this node would make differently is outdated here. It cannot be searched or changed, only rebuilt.
-An index from before cluster version 10 has no fingerprints until `sql.collation_check` has verified its keys.
+If this node's keys would differ, the index is outdated on this node, which cannot search or change it, only rebuild it.
+An index from before cluster version 10 has no library fingerprint until `sql.collation_check` has verified its keys.
 """
 
 from __future__ import annotations
@@ -14,7 +14,9 @@ from txndb.versions import Since
 
 
 def _collators(table: TableDesc, index: IndexDesc) -> list[icu.Collator]:
-    """Return the collators for the keys of an index, which end with the primary key."""
+    """Return the ICU collators that an index's keys depend on. They include those of the primary key, which ends each
+    key.
+    """
     positions = {*index.columns, *table.primary.columns}
     locales = {c.collation.locale for c in table.columns if c.collation and c.position in positions}
     return [icu.collator(locale) for locale in sorted(locales) if locale]
@@ -30,7 +32,10 @@ def local_fingerprint(table: TableDesc, index: IndexDesc) -> str:
 
 
 def has_collated_keys(table: TableDesc, index: IndexDesc) -> bool:
-    """Whether an index stores sort keys of its own. Inverted and vector indexes only repeat the primary key."""
+    """Return whether an index stores ICU sort keys for its own columns.
+
+    Inverted and vector indexes do not: their only sort keys are copies of the primary key's.
+    """
     return bool(index.collation_versions) and not index.opclasses and not table.strategy
 
 
@@ -59,7 +64,7 @@ def needs_key_check(table: TableDesc, index: IndexDesc) -> bool:
 
 
 def without_key_version(index: IndexDesc) -> IndexDesc:
-    """Return the descriptor for an index that is about to be built."""
+    """Return an index's descriptor without its record of the ICU library, because its keys are about to be rebuilt."""
     return replace(index, collation_versions=(), collation_fingerprint="", rejected_fingerprints=())
 
 
@@ -72,7 +77,10 @@ def with_local_key_version(table: TableDesc, index: IndexDesc, cluster_version: 
 
 
 def with_local_keys_rejected(table: TableDesc, index: IndexDesc) -> IndexDesc:
-    """Record that an index has a key that this node would not make. Unlike a fingerprint, this promises nothing about
-    what older nodes write, so it needs no version gate. If they drop the field, the keys are checked again."""
+    """Return an index's descriptor with a record that its stored sort keys do not match this node's ICU library.
+
+    Unlike a record of a match, this stays true whatever older nodes write, so it needs no cluster version gate. If an
+    older node drops the field, the keys are checked again.
+    """
     rejected = {*index.rejected_fingerprints, local_fingerprint(table, index)}
     return replace(index, rejected_fingerprints=tuple(sorted(rejected)))

@@ -1,11 +1,12 @@
-"""Catalog leases: which catalog version a transaction may use, and until which commit timestamp.
+"""Catalog leases: which catalog version a transaction may use, and until which commit timestamp (rules D1-D6, D9).
 
-Rules D1-D6, D9. `DirectLeases` is the plain implementation: every transaction reads the version row under a shared
-lock (a snapshot reads it at its timestamp), so a DDL, which writes that row, conflicts with every user of the old
-version; no lease exists beyond the transaction. A leasing implementation answers from memory through `cached` and
-bounds the commit timestamp by [`not_before`, `not_after`].
+`DirectLeases` is the simple implementation, in which no lease outlives its transaction. Every transaction reads the row
+that holds the catalog version under a shared lock (a snapshot reads it at its timestamp). DDL writes that row, and so
+conflicts with every user of the old version. An implementation with real leases answers from memory through `cached`,
+and restricts the commit timestamp to [`not_before`, `not_after`].
 
-A lease tracks its user's catalog read set, so that DDL affects only transactions that use what it changes (rule D9).
+A lease also tracks its transaction's *read set*, the catalog look-ups that it depends on. DDL then affects only the
+transactions that use an object that it changes (rule D9).
 """
 
 from __future__ import annotations
@@ -33,8 +34,9 @@ class CatalogOutdatedError(RetryError):
 class CatalogLease:
     """Permission for a transaction to use a catalog version, if it ends within [not_before, not_after] (rule D1).
 
-    While the transaction runs, a later version may replace this one if the objects in its read set are the same in
-    both, and `not_after` may grow (rules D3, D9). Read these attributes as late as possible.
+    While the transaction runs, `not_after` may grow, and a later version may replace this one if all catalog objects
+    that the transaction has looked up (its read set) are the same in both (rules D3, D9). Read these attributes as late
+    as possible.
     """
 
     __slots__ = ("_not_after", "catalog", "changes", "not_before", "noted", "planned", "version")
@@ -51,19 +53,22 @@ class CatalogLease:
         self.not_before = not_before
         self._not_after = not_after
         self.planned: dict[frozenset[LookupKey], Catalog] = {}
-        """The read sets of the plans that ran, each with its catalog. A plan reuses its set, so that running it again
-        adds nothing."""
+        """The catalog look-ups of each plan that ran, mapped to the catalog in which they were made. A plan always uses
+        the same set object, so running it again adds no entry.
+        """
         self.noted: set[LookupKey] = set()
-        """The look-ups made during execution."""
+        """The catalog look-ups that the transaction made while executing statements, as opposed to planning them."""
         self.changes: frozenset[LookupKey] | None = None
-        """The write set of the transaction's own DDL. It is set when the transaction is about to commit."""
+        """The catalog look-ups whose results the transaction's own DDL changes. It is set when the transaction is about
+        to commit.
+        """
 
     def uses(self, touched: Collection[LookupKey]) -> bool:
-        """Return whether the read set contains any of these keys."""
+        """Return whether the transaction depends on any of these catalog look-ups."""
         return not self.noted.isdisjoint(touched) or any(not p.isdisjoint(touched) for p in self.planned)
 
     def may_use(self, uses: frozenset[LookupKey]) -> bool:
-        """Return whether a statement may add these keys to the read set under this lease."""
+        """Return whether a statement that depends on these catalog look-ups may run under this lease."""
         return True
 
     def is_newest(self) -> bool:
@@ -71,7 +76,7 @@ class CatalogLease:
         return True
 
     def is_outdated(self) -> bool:
-        """Return whether an object in the read set has changed."""
+        """Return whether a catalog object that the transaction has used has changed since."""
         return False
 
     @property
@@ -86,37 +91,49 @@ class CatalogLease:
         return True
 
     def note_use(self, at: Timestamp) -> None:
-        """Record that data was returned, or may still commit, at `at` without a commit wait (rule D4)."""
+        """Record that the transaction returned data, or may still commit, at timestamp `at` without a commit wait.
+
+        A later DDL transaction must commit above that timestamp (rule D4).
+        """
 
 
 class CatalogLeases(Protocol):
     """A node's source of catalog leases."""
 
     def cached(self, age: Age | None) -> CatalogLease | None:
-        """Acquire a lease that the node already holds, without waiting. On None, call `acquire`."""
+        """Return a lease without waiting, if the node already holds one. If this returns None, call `acquire`."""
 
     def current_catalog(self) -> Catalog | None:
-        """Return the catalog of the node's latest lease, if any. Results derived from it are valid only under a lease
-        on it.
+        """Return the catalog of the node's latest lease, or None, without acquiring a lease.
+
+        Anything derived from it is valid only once the caller holds a lease on that same catalog.
         """
 
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
-        """A lease for the transaction reading through `view`."""
+        """Acquire a lease for the transaction that reads through `view`, waiting if necessary."""
 
     async def acquire_at(self, view: ReadView) -> CatalogLease:
         """Return the catalog as of a historical view (rule S2). This lease has no time limit and needs no release."""
 
     async def renew(self, lease: CatalogLease) -> CatalogLease:
-        """Return a lease on the newest version, possibly the same object. Raise `RetryError` if anything in the read
-        set differs there (rule D9)."""
+        """Return a lease on the newest catalog version, which may be `lease` itself.
+
+        Raise `RetryError` if a catalog object that the transaction has used is different in that version (rule D9).
+        """
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:
-        """Release a lease. `used_ts` is the snapshot or commit timestamp if there was no commit wait (rule D4), or
-        0."""
+        """Release a lease when its transaction ends.
+
+        If the transaction did no commit wait, `used_ts` is its snapshot or commit timestamp, which later DDL must
+        commit above (rule D4). Otherwise it is 0.
+        """
 
     async def revoke(self, txn: Txn, lease: CatalogLease) -> None:
-        """Increment the catalog version as the last step before a DDL transaction bound under `lease` commits (rule
-        D2). Raise `RetryError` if anything in the lease's read set has changed."""
+        """Increment the catalog version, as the last step before the DDL transaction that holds `lease` commits (rule
+        D2).
+
+        Raise `RetryError` if a catalog object that the transaction has used has changed.
+        """
 
 
 CatalogLoader = Callable[[ReadView, int, Catalog | None], Awaitable[Catalog]]
@@ -133,14 +150,18 @@ class DirectLeases:
         self._by_version: dict[int, Catalog] = {}
 
     def cached(self, age: Age | None) -> CatalogLease | None:
-        """Return None, because the transaction must read the version itself."""
+        """Return None, because this implementation holds no leases: each transaction must read the catalog version
+        itself.
+        """
         return None
 
     def current_catalog(self) -> Catalog | None:
         return None
 
     async def acquire(self, age: Age | None, view: ReadView) -> CatalogLease:
-        """Read the version through the view; decode the catalog if it is a new one."""
+        """Read the current catalog version through `view`, and return a lease on it. The catalog is loaded unless it is
+        cached.
+        """
         version = await read_version(view)
         catalog = self._by_version.get(version)
         if catalog is None:
@@ -155,7 +176,7 @@ class DirectLeases:
         return await self.acquire(None, view)
 
     async def renew(self, lease: CatalogLease) -> CatalogLease:
-        """Return the same lease, because the version cannot change under its user."""
+        """Return the same lease, because the catalog version cannot change while a transaction uses it."""
         return lease
 
     def release(self, lease: CatalogLease, used_ts: Timestamp) -> None:

@@ -56,7 +56,7 @@ _SIGNATURE = re.compile(r'((?:"[^"]*+"|[^"(])*+)\((.*)\)\s*', re.DOTALL)
 
 INFORMATION_SCHEMA_OID = 13000
 NAME_CHARACTERS_MAX = 16_384
-"""The length limit of a name, which is needed because parsing one never yields to the event loop.
+"""The length limit of a name that is cast to a reg* type. It is needed because parsing never yields to the event loop.
 
 It allows the signature of a function with 100 arguments whose types have the longest names.
 """
@@ -330,7 +330,10 @@ class CatalogNames:
         raise sql_error(SqlState.UNDEFINED_TABLE, f'relation "{text}" does not exist')
 
     def name_of(self, kind: str, oid: int) -> str | None:
-        """Return the name of an oid, or None. This adds nothing to the read set (rule D10)."""
+        """Return the name of the object with this oid, as the reg* type `kind` prints it, or None.
+
+        The look-up is not recorded as a dependency of the transaction, so it does not conflict with DDL (rule D10).
+        """
         context = replace(self.context, catalog=self.context.catalog.tracking(None))
         return CatalogNames(context)._name_of(kind, oid)
 

@@ -39,7 +39,7 @@ def boolean(text: str) -> bool | None:
 
 
 class Parameter(msgspec.Struct, frozen=True):
-    """A line of `settings.tables` or `storage_parameters.tables`."""
+    """The definition of a setting or storage parameter, read from `settings.tables` or `storage_parameters.tables`."""
 
     name: str
     context: tuple[str, ...]

@@ -34,7 +34,10 @@ def datum_value(type_: SqlType, datum: BoundDatum) -> Datum:
 
 
 class PartitionBounds:
-    """The bounds of one table's partitions, which are identified by id."""
+    """The bounds of one table's partitions, arranged for finding the partition that holds a key.
+
+    Its methods identify a partition by its table id.
+    """
 
     def __init__(self, table: TableDesc, children: Sequence[TableDesc]) -> None:
         self.strategy = table.strategy
@@ -42,7 +45,9 @@ class PartitionBounds:
         self._forms = [sort_key(type_) for type_ in self.types]
         self.default = self._null = 0
         self._spans: list[tuple[Point, Point, int]] = []
-        """The sorted spans, with exclusive upper ends. Each list value is a span of its own."""
+        """The sorted (low, high, partition id) key intervals, with `high` exclusive. Each value of a list partition is
+        an interval of its own.
+        """
         self.hashed: dict[int, dict[int, int]] = {}
         """Hash partitions by modulus and remainder."""
         for child in children:
@@ -92,7 +97,7 @@ class PartitionBounds:
         return [one for low, high, one in self._spans if low < end and start < high]
 
     def may_hold(self, operator: str, value: Datum) -> set[int]:
-        """Return the partitions that may hold a key whose first part satisfies `operator` against `value`."""
+        """Return the ids of the partitions that may hold rows with `first key column <operator> value`, for pruning."""
         if value is None:
             return set()
         if operator == "=" and len(self.types) == 1:
@@ -114,13 +119,16 @@ class PartitionBounds:
 
 
 def _after(point: Point) -> Point:
-    """Return a point after all points with this prefix."""
+    """Return a bound that sorts after every partition key that begins with `point`."""
     return (*point, (2,))
 
 
 def bounds_of(catalog: Catalog, table: TableDesc) -> PartitionBounds:
-    """Return a table's bounds, cached per catalog version. The partitions stay out of the read set, because a change of
-    a bound puts the table in the write set."""
+    """Return the bounds of a table's partitions, cached per catalog version.
+
+    The partitions are not recorded as dependencies of the transaction. That is safe because changing a bound also
+    changes the parent table.
+    """
     catalog.note_inputs(table.child_ids)
     found = catalog.derived.get(("partition bounds", table.id))
     if not isinstance(found, PartitionBounds):

@@ -13,7 +13,7 @@ K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 SHARDS: Final = 251
-"""A prime, because object ids are allocated in strides."""
+"""The number of shards. It is prime so that object ids, which are allocated in regular strides, spread evenly."""
 _EMPTY: Final[dict[Any, Any]] = {}
 
 

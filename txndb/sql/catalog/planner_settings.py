@@ -9,23 +9,25 @@ import msgspec
 
 
 class PlannerSettings(msgspec.Struct, frozen=True, cache_hash=True):
-    """These settings are part of the key of a cached plan."""
+    """The settings that affect planning, such as `enable_hashjoin`. They are part of the key of a cached plan."""
 
     disabled_methods: frozenset[str] = frozenset()
     disabled_rules: frozenset[str] = frozenset()
     plan_cache_mode: str = "auto"
     reorders_joins: bool = True
     false_statistics: int = 0
-    """The seed of false statistics for tests, or 0 for the real ones."""
+    """For tests, a seed from which the planner makes up table statistics, or 0 to use the real ones."""
     columnar: str = "auto"
 
 
 _shared = lru_cache(maxsize=64)(PlannerSettings)
-"""Sessions with equal settings share one object, which makes comparing their cache keys cheap."""
+"""A caching constructor, so that sessions with equal settings share one object and their plan cache keys compare
+quickly.
+"""
 
 
 def planner_settings(get: Callable[[str], str]) -> PlannerSettings:
-    """Read the settings through a function that returns the text of one."""
+    """Build the planner's settings from a session's, where `get(name)` returns the value of a setting as text."""
     methods = {
         "seqscan": get("enable_seqscan"),
         "indexscan": get("enable_indexscan"),

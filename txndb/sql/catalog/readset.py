@@ -1,8 +1,9 @@
-"""Look-up keys: the members of a transaction's catalog read set, and of a DDL's write set (rules D9, D10).
+"""Look-up keys, by which a transaction's use of the catalog is checked for conflicts with DDL (rules D9, D10).
 
-A key names one way to find something in the catalog. A transaction's read set has every key that it looked up, whether
-or not anything was found. A change's write set has every key that finds a changed object, before or after the change.
-So creating a table disturbs only the transactions that looked for its name.
+A key names one way to find something in the catalog, such as by an id or a name. A transaction's *read set* has every
+key that it looked up, whether or not anything was found. A DDL statement's *write set* has every key that finds a
+changed object, before or after the change. They conflict if they share a key. So creating a table disturbs only the
+transactions that looked for its name.
 
 Nodes send keys to each other, so the spelling of an existing key must not change.
 """
@@ -32,38 +33,38 @@ LookupKey = int | str | tuple[int, int, str]
 """An id; the database, schema and name of a relation, index or type; or a string from one of the functions below."""
 
 SHARED_OBJECTS: Final = "*"
-"""The list of all databases, schemas and roles."""
+"""The look-up key for listing all databases, schemas or roles."""
 
 
 def relations_of(database_id: int) -> str:
-    """Return the key of the list of all relations, types and functions of a database."""
+    """Return the look-up key for listing all relations, types or functions of a database."""
     return f"*{database_id}"
 
 
 def is_list(key: LookupKey) -> bool:
-    """Return whether a look-up key stands for a whole list of objects. Changing any object in the list writes that
-    key.
+    """Return whether a look-up key stands for a whole list of objects, and so conflicts with a change of
+    any of them.
     """
     return isinstance(key, str) and key[0] == "*"
 
 
 def named(kind: str, name: str) -> str:
-    """Return the key of a database or role by its name."""
+    """Return the look-up key for finding an object by name, where `kind` is for example "database" or "role"."""
     return f"{kind} {name}"
 
 
 def schema_named(database_id: int, name: str) -> str:
-    """Return the key of a database's schema by its name. The database 0 stands for all of them."""
+    """Return the look-up key for finding a schema by name. Database id 0 is for the schema that all databases share."""
     return f"schema@{database_id} {name}"
 
 
 def functions_named(database_id: int, schema_id: int, name: str) -> str:
-    """Return the key of the functions of one name in a schema."""
+    """Return the look-up key for finding all overloads of a function name in a schema."""
     return f"function {database_id}@{schema_id} {name}"
 
 
 def statistics_named(database_id: int, schema_id: int, name: str) -> str:
-    """Return the key of the table that has a statistics object of that name."""
+    """Return the look-up key for finding a statistics object by name, which yields the table that stores it."""
     return f"statistics {database_id} {schema_id} {name}"
 
 
@@ -76,7 +77,9 @@ def collation_named(database_id: int, schema_id: int, name: str) -> str:
 
 
 def attributes_of(object_id: int) -> str:
-    """Return the key of the `role_attributes` of a role or a database."""
+    """Return the look-up key for reading only those fields of a role or database that affect privileges
+    (`role_attributes`).
+    """
     return f"powers {object_id}"
 
 
@@ -92,23 +95,25 @@ def role_attributes(found: Descriptor | None) -> object:
 
 
 def dependents_of(object_id: int) -> str:
-    """Return the key of the objects that depend on an object or a role, or are in a database."""
+    """Return the look-up key for listing the dependents of an object or role, or the contents of a database."""
     return f"dependents {object_id}"
 
 
 def members_of(database_id: int, schema_id: int) -> str:
-    """Return the key of the objects in a schema, or of those that use an extension. It names the database, because
-    all databases share the ids of `public` and of the available extensions."""
+    """Return the look-up key for listing the objects in a schema or, given an extension's id, those that use it.
+
+    The key includes the database, because the ids of `public` and of the extensions are the same in all databases.
+    """
     return f"dependents {schema_id} {database_id}"
 
 
 def referrers_of(table_id: int) -> str:
-    """Return the key of the tables that have foreign keys to a table."""
+    """Return the look-up key for listing the tables that have foreign keys to a table."""
     return f"referrers {table_id}"
 
 
 def columns_of_type(owner_id: int) -> str:
-    """Return the key of the tables and types with a column that contains a composite type or a table's row type."""
+    """Return the look-up key for listing the tables and types whose columns contain a given composite or row type."""
     return f"columns of type {owner_id}"
 
 
@@ -143,7 +148,9 @@ def lookup_keys(found: Descriptor) -> list[LookupKey]:
 
 
 def list_key(found: Descriptor) -> str:
-    """Return the key of the list that this object is in."""
+    """Return the look-up key for listing all objects of this one's group: a database's contents, or the cluster-wide
+    objects.
+    """
     if isinstance(found, DatabaseDesc | SchemaDesc | RoleDesc):
         return SHARED_OBJECTS
     return relations_of(found.database_id)

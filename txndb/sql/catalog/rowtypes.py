@@ -1,6 +1,7 @@
 """Composite types: those of CREATE TYPE … AS (…), and the row types of tables and views.
 
-Their `SqlType` holds only the oid. Fields are looked up here, which adds them to the read set (rule D9).
+The `SqlType` of such a type holds only its oid. Its fields are looked up in the catalog here, which records that the
+transaction depends on them, so that it conflicts with DDL that changes them (rule D9).
 """
 
 from __future__ import annotations
@@ -40,7 +41,11 @@ def fields_of(catalog: Catalog, type_: SqlType) -> Fields:
 
 
 def stored_fields(catalog: Catalog, oid: int, within: tuple[int, ...] = ()) -> tuple[ColumnDesc, ...]:
-    """Return `ColumnDesc.fields` for a column of the type; raises 42P16 if it contains one of the types `within`."""
+    """Return the copy of a composite type's attributes that a column of that type keeps in `ColumnDesc.fields`.
+
+    Other types give (). `within` has the ids of the enclosing types. Raise 42P16 if the type would contain one of them,
+    and thus itself.
+    """
     if oid < ROW_TYPES:
         return ()
     attributes = attributes_of(catalog, oid)
@@ -59,8 +64,11 @@ def stored_fields(catalog: Catalog, oid: int, within: tuple[int, ...] = ()) -> t
 
 
 def use_type(catalog: Catalog, oid: int) -> None:
-    """Note a user's type and those of its attributes as used (rule D9). A plan needs that for the values it reads,
-    because their labels and field names are looked up only while it runs."""
+    """Record that the statement depends on a user-defined type and on the types of its attributes (rule D9).
+
+    A plan must do this for each type that it reads, because enum labels and field names are not looked up until it
+    runs.
+    """
     owner = catalog.by_id(type_owner(oid)) if oid >= USER_TYPES else None
     if isinstance(owner, TableDesc | ViewDesc | TypeDesc):
         for column in owner.columns:
@@ -68,7 +76,7 @@ def use_type(catalog: Catalog, oid: int) -> None:
 
 
 def find_row_type(catalog: Catalog, info: SessionInfo, parts: Sequence[str]) -> SqlType | None:
-    """The row type of the table or view of that name."""
+    """Return the row type of the table or view with the possibly qualified name `parts`, or None."""
     for schema in catalog.schemas_named(info.database_id, schemas_for(info, parts)):
         found = catalog.relation(info.database_id, parts[-1], schema.id)
         if isinstance(found, TableDesc | ViewDesc):

@@ -20,14 +20,17 @@ from txndb.sql.types.text.strings import quote_ident
 def qualified(
     catalog: Catalog, found: FunctionDesc | TypeDesc | Relation, path: Sequence[str] = ("public",)
 ) -> str:
-    """An object's name, with its schema unless that is on the path."""
+    """Return an object's quoted name, qualified with its schema unless that is in the search path `path`."""
     schema = catalog.by_id(found.schema_id)
     name = quote_ident(found.name)
     return name if schema is None or schema.name in path else f"{quote_ident(schema.name)}.{name}"
 
 
 def argument_oid(catalog: Catalog, argument: ArgumentDesc | ColumnDesc) -> int:
-    """Return the declared type's oid. For a domain or an array of one, this is not the type of the values."""
+    """Return the oid of the type that an argument or column was declared with.
+
+    For a domain or an array of one, this is the domain's oid or its array's, whereas `type_oid` has the base type.
+    """
     domain = catalog.by_id(argument.domain_id) if argument.domain_id else None
     return (
         domain.oid + (domain.base_oid != argument.type_oid)

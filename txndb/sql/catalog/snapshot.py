@@ -1,10 +1,15 @@
 """The catalog at one version, as an immutable value. Binding and planning read it.
 
 Invariants:
+
 1. A `Catalog` never changes. A change makes a new one that shares all unchanged parts (`with_changes`).
-2. A copy made by `tracking` adds every look-up to a read set, whether or not it finds anything (rule D9).
-3. A change replaces the entry of every key that finds a changed object, and no other entry. So a cached value is valid
-   in any catalog that has the very entries that it was computed from (`CacheInputs`).
+
+2. A copy made by `tracking` records every look-up, whether or not it finds anything, in a *read set*. That set decides
+   which DDL conflicts with a transaction (rule D9).
+
+3. The catalog has one entry per look-up key. A change replaces the entries that lead to a changed object, and no
+   others. So a cached value is valid in any catalog that has the identical entries that it was computed from
+   (`CacheInputs`).
 """
 
 from __future__ import annotations
@@ -87,29 +92,43 @@ class Catalog:
     def __init__(self, version: int, descriptors: Iterable[Descriptor]) -> None:
         self.version = version
         self.highest_id = 0
-        """The highest id that a descriptor of this catalog, or of one that it was made from, has had."""
+        """The highest descriptor id in this catalog or in any that it was derived from, including ids of dropped
+        objects.
+        """
         self.stamp = object()
         """Catalogs with the same stamp have the same contents."""
         self.noted: set[LookupKey] | None = None
-        """The read set that look-ups are added to, if there is one."""
+        """The set in which look-ups are recorded to detect conflicts with DDL (the read set), or None if they are not
+        tracked.
+        """
         self.inputs: set[LookupKey] | None = None
-        """While a value is computed for a cache, this collects the look-ups that stay out of the read set."""
+        """While a value is computed for a cache, the look-ups that should invalidate that value but should not make the
+        transaction conflict with DDL.
+        """
         self.derived: dict[object, object] = {}
-        """A memo for values computed from this catalog (virtual rows), dropped with it."""
+        """A cache of values computed from exactly this catalog, such as the rows of virtual tables. Any change starts
+        an empty one.
+        """
         self.memo = Memo()
-        """A memo for values that outlast unrelated changes (codecs, routines), shared with later versions."""
+        """A cache that is shared with later catalog versions, for values such as row codecs that stay valid across
+        unrelated changes.
+        """
         self.descriptors: PersistentMap[int, Descriptor] = _NOTHING
         """The descriptors by id. Reading them here adds nothing to the read set."""
         self._named: PersistentMap[LookupKey, tuple[Descriptor, ...]] = _NOTHING
-        """The few objects that each id or name finds, in the order of their ids."""
+        """For each look-up key that is an id or a name, the objects that it finds, sorted by id."""
         self._groups: PersistentMap[LookupKey, PersistentMap[int, Descriptor]] = _NOTHING
-        """The members of each list and of each set of dependents."""
+        """For each look-up key that lists objects, such as a database's relations or a table's dependents, those
+        objects by id.
+        """
         self._edges: PersistentMap[int, set[str]] = _NOTHING
-        """The `dependency_keys` of each object."""
+        """For each object id, the look-up keys under which the object is listed as a dependent (`dependency_keys`)."""
         self._apply({descriptor.id: descriptor for descriptor in descriptors})
 
     def _apply(self, changes: Mapping[int, Descriptor | None]) -> None:
-        """Bring the maps of a catalog under construction up to date. The value None drops an object."""
+        """Apply changed descriptors, given by id, in place to a catalog that is still being built. None drops an
+        object.
+        """
         names: dict[LookupKey, dict[int, Descriptor | None]] = defaultdict(dict)
         groups: dict[LookupKey, dict[int, Descriptor | None]] = defaultdict(dict)
         edges = {key: None if new is None else dependency_keys(new) for key, new in changes.items()}
@@ -151,13 +170,19 @@ class Catalog:
         return made
 
     def recording(self, uses: set[LookupKey]) -> Catalog:
-        """Return a view of this catalog that records look-ups while a cached value is computed, for `CacheInputs`."""
+        """Return a view of this catalog in which to compute a value for a cache.
+
+        It records look-ups in `uses`, so that `CacheInputs` can later tell whether the value is still valid.
+        """
         made = self.tracking(uses)
         made.inputs = set()
         return made
 
     def note_inputs(self, keys: Iterable[LookupKey]) -> None:
-        """Make a value that is being computed for a cache depend on keys, without adding them to the read set."""
+        """Make the cached value that is being computed depend on these look-up keys.
+
+        They are not added to the read set, so they cause no conflict between the transaction and DDL.
+        """
         if self.inputs is not None:
             self.inputs.update(keys)
 
@@ -166,12 +191,12 @@ class Catalog:
         return self._named.get(key) or self._groups.get(key)
 
     def note(self, keys: Iterable[LookupKey]) -> None:
-        """Add look-up keys to the read set when a cached result is reused."""
+        """Record these look-up keys as read, for example when a cached result that depends on them is reused."""
         if self.noted is not None:
             self.noted.update(keys)
 
     def name_types(self, *earlier: Catalog) -> None:
-        """Set the catalogs in which the running task looks up the names of user-defined types.
+        """Set the catalogs in which the running task looks up the names of user-defined types, as for error messages.
 
         This catalog is searched first. The `earlier` ones supply the names of dropped types.
         """
@@ -196,7 +221,7 @@ class Catalog:
         return next(iter(self._find(named("database", name))), None)
 
     def schema(self, name: str, database_id: int = 0) -> SchemaDesc | None:
-        """Return the schema of that name in a database, or else the one that all databases share."""
+        """Return the schema of that name in a database, or None. This includes `public`, which all databases share."""
         own: SchemaDesc | None = next(iter(self._find_scoped(schema_named(database_id, name))), None)
         if own is not None and database_id:
             return own
@@ -232,7 +257,7 @@ class Catalog:
         return found if isinstance(found, TableDesc) else None
 
     def type(self, database_id: int, name: str, schema_id: int = PUBLIC_SCHEMA_ID) -> TypeDesc | None:
-        """Return the stored type of that name."""
+        """Return the user-defined type of that name, or None."""
         return next((d for d in self._find((database_id, schema_id, name)) if isinstance(d, TypeDesc)), None)
 
     def collation(self, database_id: int, name: str, schema_id: int) -> CollationDesc | None:
@@ -240,7 +265,10 @@ class Catalog:
         return next(iter(self._find(collation_named(database_id, schema_id, name))), None)
 
     def default_collation(self, database_id: int) -> Collation | None:
-        """Return a database's collation, or None for the order of code points. It never changes, so is not tracked."""
+        """Return a database's default collation, or None if text sorts by code point.
+
+        The look-up is not recorded in the read set, because a database's collation never changes.
+        """
         database = self.descriptors.get(database_id)
         return database.collation if isinstance(database, DatabaseDesc) else None
 
@@ -248,7 +276,7 @@ class Catalog:
         return [one for one in self.contents(database_id) if isinstance(one, CollationDesc)]
 
     def type_by_oid(self, oid: int) -> TypeDesc | None:
-        """Return the stored type that has this oid, or whose array type has it."""
+        """Return the user-defined type that has this oid, or whose array type has it."""
         found = self.by_id(type_owner(oid)) if oid >= USER_TYPES else None
         return found if isinstance(found, TypeDesc) else None
 
@@ -266,7 +294,11 @@ class Catalog:
         return found
 
     def extension(self, database_id: int, name: str) -> ExtensionDesc | None:
-        """Return the installed extension of that name. Every database has plpgsql, which is stored once it changes."""
+        """Return the installed extension of that name, or None.
+
+        Every database has plpgsql. Its descriptor is stored only once it has been altered, and is made up here until
+        then.
+        """
         found: Sequence[ExtensionDesc] = self._find(extension_named(database_id, name))
         if found or name != PLPGSQL.name:
             return next(iter(found), None)
@@ -302,7 +334,11 @@ class Catalog:
         return self.descriptors.get(object_id) or BUILT_IN_ROLES.get(object_id)
 
     def role_or_database(self, object_id: int) -> Descriptor | None:
-        """Return a role or a database, for a caller that reads only its `role_attributes`."""
+        """Return a role or database by id, for a caller that reads only the fields that affect privileges
+        (`role_attributes`).
+
+        Unlike `by_id`, this causes no conflict with DDL that changes other fields, such as a password.
+        """
         if self.noted is not None:
             self.noted.add(attributes_of(object_id))
             self.note_inputs((object_id,))
@@ -311,19 +347,26 @@ class Catalog:
     # --- by dependency
 
     def dependents(self, object_id: int) -> list[Descriptor]:
-        """Return, by id, the other objects that depend on an object (`referenced_ids`), that name a role
-        (`referenced_roles`), or that are in a database. Use `in_schema` for a schema.
+        """Return the objects that depend on the object `object_id`, sorted by id.
 
-        The caller conflicts with DDL that adds to these objects, or that changes or drops one of them (rule D10).
+        For a role, these are the objects that mention it (`referenced_roles`). For a database, they are its contents.
+        For a schema, use `in_schema` instead. For other objects, see `referenced_ids`.
+
+        The caller's transaction then conflicts with DDL that adds a dependent, or that changes or drops one (rule D10).
         """
         return self._dependents(dependents_of(object_id))
 
     def in_schema(self, database_id: int, schema_id: int) -> list[Descriptor]:
-        """Return the objects in a schema, by id. They are tracked as by `dependents`."""
+        """Return the objects in a schema, sorted by id. The caller then conflicts with DDL that adds, changes or drops
+        one.
+        """
         return self._dependents(members_of(database_id, schema_id))
 
     def users_of(self, database_id: int, extension: str) -> list[Descriptor]:
-        """Return the objects that use a member of an extension, by id. They are tracked as by `dependents`."""
+        """Return the objects that use a function, type or operator of an extension, sorted by id.
+
+        The caller then conflicts with DDL that adds, changes or drops such an object.
+        """
         return self._dependents(members_of(database_id, EXTENSIONS[extension].id))
 
     def dependency_keys(self, found: Descriptor | None) -> set[str]:
@@ -331,11 +374,14 @@ class Catalog:
         return (found and self._edges.get(found.id)) or set()
 
     def referencing(self, table_id: int) -> list[TableDesc]:
-        """Return, by id, the tables with foreign keys to a table, perhaps itself, tracked as by `dependents`."""
+        """Return the tables that have foreign keys to a table, which may include that table itself, sorted by id.
+
+        The caller then conflicts with DDL that adds, changes or drops such a table.
+        """
         return self._dependents(referrers_of(table_id))
 
     def is_referenced(self, table_id: int) -> bool:
-        """Tell whether a foreign key refers to a table. Unlike `referencing`, this stays out of the read set."""
+        """Return whether any foreign key references a table. Unlike `referencing`, this causes no conflict with DDL."""
         self.note_inputs((key := referrers_of(table_id),))
         return key in self._groups
 
@@ -396,7 +442,10 @@ class Catalog:
         return made
 
     def changes_since(self, before: Catalog) -> list[Change]:
-        """Return the objects that differ from `before`, by id. Parts that the two catalogs share are not read."""
+        """Return an (old, new) pair for each object that differs from the catalog `before`, sorted by id.
+
+        This is fast for related catalogs, because the memory that they share is skipped.
+        """
         known: Any = self.derived.get("changes")  # one DDL statement asks a dozen times
         if known is None or known[0] is not before.stamp:
             old = before.descriptors
@@ -406,7 +455,10 @@ class Catalog:
         return list(known[1])
 
     def rebased(self, before: Catalog, after: Catalog) -> Catalog:
-        """Given that this catalog is `before` with private changes, return `after` with the same changes."""
+        """Carry a transaction's uncommitted DDL over to a newer catalog.
+
+        This catalog must be `before` plus those changes. The result is `after` plus the same changes.
+        """
         ours = self.descriptors
         old = before.descriptors
         new = after.descriptors
@@ -424,7 +476,10 @@ class CacheInputs:
     __slots__ = ("_entries", "_stamp")
 
     def __init__(self, catalog: Catalog, keys: Iterable[LookupKey] | None = None) -> None:
-        """Without `keys`, take all look-ups so far in a catalog made by `Catalog.recording`."""
+        """Remember the catalog's current entries for the look-up keys `keys`.
+
+        Without `keys`, `catalog` must come from `Catalog.recording`, and all look-ups made in it so far are used.
+        """
         if keys is None:
             assert catalog.noted is not None and catalog.inputs is not None
             keys = catalog.noted | catalog.inputs
@@ -441,7 +496,10 @@ class CacheInputs:
 
 
 class Memo:
-    """Cached values with their inputs. Stale ones are removed each time that the number of values has doubled."""
+    """A cache of values computed from the catalog, each valid until a catalog entry that it was computed from changes.
+
+    Stale values are removed whenever the number of values has doubled.
+    """
 
     def __init__(self) -> None:
         self._values: dict[object, tuple[Any, CacheInputs]] = {}
@@ -484,7 +542,10 @@ def write_set(before: Catalog, after: Catalog) -> frozenset[LookupKey]:
 
 
 def _affected_relatives(catalog: Catalog, was: TableDesc, now: TableDesc) -> Iterator[TableDesc]:
-    """Yield the tables whose statements depend on this change without having the changed table in their read sets."""
+    """Yield the parents or partitions that must also count as changed when a table changes from `was` to `now`.
+
+    Statements on those tables depend on the change, although they never look up the changed table itself.
+    """
     if was.bound != now.bound:
         # The parent stands for the bounds of all its partitions. DETACH followed by ATTACH leaves it unchanged.
         yield from _tables_by_id(catalog, now.parent_ids)

@@ -27,8 +27,9 @@ class ColumnStatistics(msgspec.Struct, frozen=True, eq=False):
     common_frequencies: tuple[float, ...] = ()
     """The fraction of all rows that has each common value."""
     histogram: tuple[Datum, ...] = ()
-    """Ascending bounds that divide the other values into groups of equal size. For a type without an order, this is a
-    sample of those values."""
+    """Ascending bounds that divide the values not in `common_values` into groups of equal size. For a type without an
+    order, this is a sample of those values.
+    """
     correlation: float | None = None
     """The correlation between the order of the values and the order of the primary key, from -1 to 1."""
 
@@ -43,8 +44,10 @@ def has_histogram(type_: SqlType) -> bool:
 
 
 class TableStatistics(msgspec.Struct, frozen=True, eq=False):
-    """The size of a table, and the distributions of its columns by position. A table that was never analyzed has no
-    columns here."""
+    """The size of a table, and the distributions of its columns by position.
+
+    `columns` is empty for a table that was never analyzed.
+    """
 
     rows: float
     row_bytes: float
@@ -56,7 +59,7 @@ UNKNOWN_TABLE: Final = TableStatistics(rows=1000.0, row_bytes=100.0)
 
 
 class TableSummary(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A table's size and counters, as they are stored. A time of 0 means never."""
+    """The stored record of a table's size, write counters, and last ANALYZE and VACUUM. A time of 0 means never."""
 
     index_id: int = 0
     """The id of the primary index when the rows were last counted, or 0. TRUNCATE and rewrites change that id."""
@@ -83,7 +86,7 @@ class TableSummary(msgspec.Struct, frozen=True, omit_defaults=True):
     claimed_until_us: int = 0
     """Until this time only the node `claimed_by` analyzes the table automatically."""
     sequence: int = 0
-    """The place of the summary in the log of stored statistics, or 0 if it is only in memory."""
+    """This summary's sequence number in the log of stored statistics, or 0 if it exists only in memory."""
 
     @property
     def analyses(self) -> int:
@@ -99,7 +102,7 @@ class StatisticsSource:
     """The statistics that a node has in memory. This base class has no statistics for any table."""
 
     generation = 0
-    """A number that grows whenever `of` begins to return another object for any table."""
+    """A counter that increases whenever the statistics that `of` returns change for any table."""
     revision = 0
     """A number that grows whenever a table is counted or analyzed."""
 
@@ -108,8 +111,11 @@ class StatisticsSource:
         return UNKNOWN_TABLE
 
     def summary(self, table_id: int, reader: object = None) -> TableSummary:
-        """Return a table's size and counters. `reader` is the `table_events` of a transaction, which sees its own
-        analyses."""
+        """Return a table's size and counters.
+
+        `reader` identifies the calling transaction by its `table_events`, so that it sees the results of its own
+        ANALYZE.
+        """
         return TableSummary()
 
     def analyzed_columns(

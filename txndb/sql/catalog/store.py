@@ -1,11 +1,14 @@
-"""Where descriptors live in the key space, how a catalog is read, and what exists from the start.
+"""The catalog's storage: its keys, the reading and writing of descriptors, and the initial rows of a new cluster.
 
-Under the system prefix: the version (a counter that every committed DDL raises), the id counter, one row a descriptor,
-one row a sequence's next value, and the spans whose data no descriptor names any more (left by DROP and TRUNCATE).
+The system key prefix holds the catalog version (a counter that every committed DDL increments), the id counter, one row
+per descriptor, one row per sequence with its next value, and one row per dropped index whose data is still to be
+deleted (left by DROP and TRUNCATE).
 
 Invariants:
+
 1. The version row changes in the same transaction as any descriptor row.
-2. Ids are reserved by transactions of their own, so that an open DDL transaction stops no other.
+
+2. Ids are reserved in separate transactions, so that an open DDL transaction does not block others on the id counter.
 """
 
 from __future__ import annotations
@@ -52,7 +55,9 @@ BACKED_UP: Final = (ROWID_KEY, _GARBAGE)
 BLOCK_ATTEMPTS_MAX: Final = 100
 IDS_IN_ADVANCE: Final = 100
 CHANGE_LOG_VERSIONS: Final = 256
-"""The change log is a ring of this many rows. Each row has a version and the ids that it changed."""
+"""The number of recent catalog versions in the change log. The log is a ring of rows, each with a version and the ids
+of the descriptors that it changed.
+"""
 CHANGE_LOG_IDS_MAX: Final = 10_000
 """A version that changes more ids than this is left out of the change log."""
 
@@ -122,7 +127,10 @@ def _changes_key(version: int) -> bytes:
 
 
 def log_changes(txn: Txn, version: int, ids: list[int]) -> None:
-    """Record which descriptors this version creates, changes or drops. Ids of indexes may be among them."""
+    """Record in the change log which descriptors a catalog version creates, changes or drops.
+
+    Other nodes can then reload only those. `ids` may also contain index ids.
+    """
     if len(ids) <= CHANGE_LOG_IDS_MAX:
         txn.put(_changes_key(version), msgspec.msgpack.encode((version, ids)))
 
@@ -139,8 +147,11 @@ async def _changed_ids(view: ReadView, versions: range) -> list[int] | None:
 
 
 async def load_catalog(view: ReadView, version: int, known: Catalog | None = None) -> Catalog:
-    """Read the catalog, which has this version at the view. It shares all that is unchanged with the committed catalog
-    `known`. If the change log reaches back to that one, only the changed descriptors are read."""
+    """Read the catalog through `view`, in which its version is `version`.
+
+    `known` is a committed catalog that is already in memory, and the result reuses its unchanged descriptors. If the
+    change log covers all versions since `known`, only the changed descriptors are read.
+    """
     if known is None:
         known = Catalog(0, ())
     elif known.version == version:
@@ -159,7 +170,10 @@ async def load_catalog(view: ReadView, version: int, known: Catalog | None = Non
 
 
 def write_changes(txn: Txn, put: Iterable[Descriptor], dropped: Iterable[int]) -> None:
-    """Buffer descriptor changes; the version is raised when the leases are revoked, at COMMIT (rule D2)."""
+    """Write and delete descriptor rows in a transaction.
+
+    The catalog version is not incremented here, but just before COMMIT, when the catalog leases are revoked (rule D2).
+    """
     for descriptor in put:
         txn.put(descriptor_key(descriptor.id), encode_descriptor(descriptor))
     for object_id in dropped:
@@ -191,8 +205,11 @@ async def take_block(kv: KV, key: bytes, count: int, first: int) -> int:
 
 
 class IdAllocator:
-    """A node's source of object ids. While no other node creates objects it takes ids in advance, which saves most DDL
-    statements a commit. Ids still rise in the order in which objects are created."""
+    """Allocates object ids for one node.
+
+    While no other node is creating objects, it reserves ids in advance, which saves most DDL statements a commit. Ids
+    still increase in the order in which objects are created.
+    """
 
     def __init__(self, kv: KV) -> None:
         self._kv = kv

@@ -1,7 +1,7 @@
-"""Virtual tables: relations computed from the catalog (pg_catalog, information_schema), planned as in-memory scans.
+"""Virtual tables, such as those of pg_catalog, and the session state that they and SQL functions can read.
 
-A registry maps (schema, name) to a `VirtualTable`. Its rows are made once per scan, from the catalog of the statement
-and what the session knows; nothing is read from storage.
+A registry maps (schema, name) to a `VirtualTable`. Its rows are computed once per scan, from the statement's catalog
+and the session's state, and are not stored.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class SessionParameters(Protocol):
     """The session's parameters, for pg_settings, current_setting and set_config."""
 
     def show(self, name: str) -> str:
-        """The value as SHOW prints it; 42704 for an unknown one."""
+        """Return a parameter's value as SHOW prints it. Raise 42704 for an unknown parameter."""
 
     def described(self, name: str) -> tuple[str, str]:
         """Return a parameter's value and the value that RESET would give it, both in the base unit."""
@@ -96,7 +96,7 @@ class ClusterStatements(Protocol):
 
 
 class StorageSizes(Protocol):
-    """Measures indexes. See `statistics.service.StatisticsService`."""
+    """Measures the size of stored indexes. See `statistics.service.StatisticsService`."""
 
     async def index_bytes(self, txn: Txn | None, table: TableDesc, index: IndexDesc) -> tuple[int, int]: ...
 
@@ -120,7 +120,7 @@ class EndsWithTransaction(Protocol):
     """The advisory locks that a transaction holds until it ends."""
 
     def mark(self) -> int:
-        """Return a savepoint mark for the locks."""
+        """Return a marker for the locks held so far, to pass to `rollback_to` on ROLLBACK TO SAVEPOINT."""
 
     def rollback_to(self, mark: int) -> Awaitable[object] | None:
         """Release the locks taken since the mark. Return an awaitable for the completion of the release, or None."""
@@ -157,7 +157,7 @@ class Backend(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _NoSequences:
-    """The `SequenceAccess` of a context that only binds stored definitions."""
+    """A `SequenceAccess` whose methods all raise, for contexts that bind stored definitions without a session."""
 
     def next_rowid(self, floor: int = 0) -> int:
         raise _no_session()
@@ -186,7 +186,7 @@ class SessionInfo(msgspec.Struct):
     application_name: str = ""
     backend_pid: int = 0
     incarnation: int = 0
-    """The incarnation of the session's node."""
+    """The number that identifies the current start of this node's process."""
     node_started_us: int = 0
     wall_us: Callable[[], int] = int
     connection: Connection = msgspec.field(default_factory=Connection)
@@ -213,16 +213,16 @@ class SessionInfo(msgspec.Struct):
     """The role id of `user`, the current user, whose privileges are checked."""
     session_role_id: int = ROOT_ROLE_ID
     locale: dict[str, str] = {}
-    """The locale of the database, by the columns of pg_database, where it is not the default."""
+    """The database's non-default locale settings, keyed by their pg_database columns `datcollate` and `datctype`."""
     row_security: bool = True
-    """If False, a statement that policies would restrict is refused."""
+    """The setting `row_security`. If False, a statement that row-level security would restrict fails instead."""
     privileges_key: str = ""
     """`role_id`, `session_role_id` and `row_security`, encoded for plan cache keys."""
     planner_settings: PlannerSettings = PlannerSettings()
     statistics: StatisticsSource = StatisticsSource()
     columnar: ColumnarCopies = ColumnarCopies()
     attached_backend: Backend | None = None
-    """This is None where stored definitions are bound without a session."""
+    """The services of the running session, or None if this object only serves to bind stored definitions."""
 
     @property
     def backend(self) -> Backend:
@@ -285,7 +285,9 @@ Rows = Callable[[Catalog, SessionInfo], Iterable[tuple[Datum, ...]]]
 
 
 INTERNAL: Final = "txndb_internal"
-"""The schema that describes the cluster. It is not public, because range boundaries reveal row values."""
+"""The schema whose tables describe the cluster. Only superusers may read it, because range boundaries reveal row
+values.
+"""
 _SECRET: Final = words(
     """pg_authid pg_shadow pg_statistic pg_statistic_ext_data pg_user_mapping pg_largeobject pg_hba_file_rules
     pg_ident_file_mappings pg_file_settings pg_config pg_shmem_allocations pg_backend_memory_contexts"""
@@ -305,9 +307,9 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
     of_sequences: bool = False
     """Whether the rows show `SessionInfo.last_values`, for which the sequence counters must be read."""
     fetch: Callable[[Catalog], Awaitable[list[tuple[Datum, ...]]]] | None = None
-    """Replaces `rows` for a table whose rows must be awaited."""
+    """An async function that produces the rows instead of `rows`, for a table whose data must be awaited."""
     may_wait: bool = False
-    """Whether `rows` has yield points or waits (`txndb.sql.bridge`)."""
+    """Whether `rows` may pause or wait for I/O, and so must run on a greenlet (`txndb.sql.bridge`)."""
     extension: str = ""
     """The extension that must be installed for the table to exist."""
 
@@ -318,7 +320,7 @@ class VirtualTable(msgspec.Struct, frozen=True, eq=False):
 
 
 class CatalogContext(msgspec.Struct, eq=False):
-    """The first argument of a function that needs the catalog."""
+    """The catalog and the session state, which SQL functions that need them receive as their first argument."""
 
     catalog: Catalog
     info: SessionInfo
@@ -326,7 +328,10 @@ class CatalogContext(msgspec.Struct, eq=False):
     virtual: VirtualSchemas = msgspec.field(default_factory=lambda: VirtualSchemas())
 
     def must_have(self, found: Owned, any_of: str) -> None:
-        """Check a privilege that is needed for every row. The result is cached per catalog."""
+        """Raise 42501 unless the user has one of the privileges `any_of` on an object.
+
+        The result is cached per catalog, because a function may repeat the check for every row.
+        """
         if self.info.role_id == ROOT_ROLE_ID:
             return
         key = ("privilege", self.info.role_id, self.info.database_id, found.id, any_of)
@@ -355,7 +360,10 @@ def session_of(env: EvalContext) -> CatalogContext:
 
 
 def untracked(fn: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap `fn(env, *args)`, which never waits, so that its catalog look-ups stay out of the read set (rule D10)."""
+    """Wrap a SQL function `fn(env, *args)` so that its catalog look-ups cause no conflicts with DDL (rule D10).
+
+    The function must never wait, because the session's catalog is swapped for an untracked one during the call.
+    """
 
     def call(env: EvalContext, *args: Datum) -> Datum:
         session = session_of(env)
@@ -373,14 +381,18 @@ class NameSource(Protocol):
     """Resolves built-in function names, which are not in the stored catalog, and qualifies relation names."""
 
     def oid_of(self, context: CatalogContext, kind: str, name: str) -> int:
-        """The oid of a regproc or regprocedure."""
+        """Return the oid of the built-in object `name`, for the reg* type `kind`, such as regproc or regprocedure."""
 
     def name_of(self, context: CatalogContext, kind: str, oid: int) -> str | None:
-        """The name of a regclass, regproc or regprocedure; None when there is none."""
+        """Return the text of an oid as the reg* type `kind`, such as regclass or regproc, or None if there is no such
+        object.
+        """
 
 
 class VirtualSchemas:
-    """The registry of virtual tables and catalog functions: filled when a node is composed, constant afterwards."""
+    """The registry of virtual tables and of the SQL functions that read the catalog. It is filled when a
+    node starts.
+    """
 
     def __init__(
         self,
@@ -407,15 +419,21 @@ class VirtualSchemas:
         self._tables[table.schema, table.name] = table
 
     def find(self, schema: str, name: str) -> VirtualTable | None:
-        """Return a table that belongs to no extension."""
+        """Return the virtual table with this schema and name, or None. Tables of extensions are found by `find_member`
+        instead.
+        """
         found = self._tables.get((schema, name))
         return None if found is None or found.extension else found
 
     def find_member(self, name: str) -> VirtualTable | None:
-        """Return a table of an extension. See `extensions.member_relation`."""
+        """Return the virtual table of this name that an extension provides, or None. See
+        `extensions.member_relation`.
+        """
         found = self._tables.get(("pg_catalog", name))
         return found if found is not None and found.extension else None
 
     def tables(self, *, internal: bool = False) -> list[VirtualTable]:
-        """Return the tables that the system catalog lists, or those of `txndb_internal`, in order of registration."""
+        """Return the virtual tables outside `txndb_internal`, or with `internal` those in it, in order of
+        registration.
+        """
         return [table for table in self._tables.values() if (table.schema == INTERNAL) == internal]

@@ -31,7 +31,9 @@ _HINTS: Final = words(
     """sspace parallel combinefunc finalfunc_modify msfunc minvfunc mstype msspace minitcond mfinalfunc mfinalfunc_extra
     mfinalfunc_modify"""
 )
-"""These options only offer other ways to compute the same value, so they are not stored."""
+"""Options of CREATE AGGREGATE that are accepted but not stored, because they only offer other ways to compute the same
+value.
+"""
 
 
 async def create_aggregate(c: DdlContext, node: CreateAggregate) -> str:
@@ -78,7 +80,10 @@ def _named(said: Mapping[str, Any], option: str) -> ast.TypeName:
 
 
 def _example(oid: int) -> SqlType:
-    """Return a concrete type that can stand in for a polymorphic one and is not cast to any other type."""
+    """Return a concrete type with which to resolve function calls for an argument of type `oid`.
+
+    A polymorphic type is replaced by `uuid` or `uuid[]`, because those have no implicit casts to other types.
+    """
     type_ = type_by_oid(oid)
     return (
         type_

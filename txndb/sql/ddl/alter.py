@@ -84,7 +84,10 @@ def _must_use_old_values(actions: Sequence[ast.AlterAction]) -> None:
 
 
 def _turn(action: ast.AlterAction) -> int:
-    """Return the action's pass, in PostgreSQL's order: drops, type changes, new columns, then the rest."""
+    """Return the sort key that orders the actions of one ALTER TABLE as PostgreSQL does.
+
+    Drops run first, then type changes, new columns, SET NOT NULL, new constraints and defaults, and all other actions.
+    """
     match action:
         case ast.DropColumn() | ast.DropConstraint() | ast.DropExpression():
             return 0
@@ -104,7 +107,11 @@ def _turn(action: ast.AlterAction) -> int:
 
 
 async def _alter_index(c: DdlContext, node: ast.AlterTable) -> bool:
-    """Change an index's name or options. Return False if the name is a table's, which both statements accept."""
+    """Rename an index or change its options, and return whether the statement has been handled.
+
+    Both ALTER TABLE and ALTER INDEX may name either a table or an index. The result is False if the caller must treat
+    the name as a table's.
+    """
     name = node.table
     found = c.index(node.table)
     if found is None:

@@ -1,4 +1,7 @@
-"""The actions of ALTER TABLE and ALTER INDEX that change recorded options (see `options`)."""
+"""The ALTER TABLE actions that set options, such as SET (fillfactor = ...), SET STORAGE and CLUSTER ON.
+
+The values are recorded for the system catalogs to show (see the module `options`).
+"""
 
 from __future__ import annotations
 

@@ -74,7 +74,10 @@ def _altered(c: DdlContext, view: ViewDesc, action: ast.AlterAction) -> ViewDesc
 
 
 async def alter_relation(c: DdlContext, node: ast.AlterTable) -> str:
-    """Run ALTER TABLE, which may also name a view. Tools rely on its RENAME TO for sequences too."""
+    """Run ALTER TABLE on a table, view or sequence.
+
+    As in PostgreSQL, some actions also accept a view. RENAME TO accepts a sequence too, which client tools rely on.
+    """
     match c.relation(node.table), node.actions:
         case ViewDesc() | SequenceDesc(), (ast.RenameTable(new=new), *_):
             await rename(c, ast.Rename(ObjectKind.TABLE, node.table, new))

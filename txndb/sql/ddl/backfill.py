@@ -1,9 +1,12 @@
-"""Index backfill, and table rewrites under a new primary key.
+"""Fills new indexes from a table's existing rows, and rewrites tables under a new primary index.
 
-The DDL's own transaction reads the primary span, so it holds a shared lock until commit and sees its own writes (rule
-D7). A small index is buffered in that transaction. Side transactions write a larger one in chunks, under an index id
-that no committed descriptor names, so nothing reads it before the descriptor commits. A garbage row, written first,
-gets the data collected if the DDL aborts. The DDL deletes that garbage row when it commits.
+The DDL's own transaction scans the table. It therefore sees its own writes, and holds a shared lock on the rows until
+it commits, so the new index misses no write (rule D7).
+
+The entries of a small index are written in that same transaction. A larger index is written in chunks outside it, under
+an index id that no committed descriptor names, so nothing reads the entries before the descriptor commits. Before the
+first chunk, a garbage row (a system row that marks a key span for deletion) is written for the index, so that its
+entries are deleted if the DDL aborts. The DDL deletes the garbage row when it commits.
 """
 
 from __future__ import annotations
@@ -56,16 +59,22 @@ PAGE_ROWS = 500
 CHUNKS_SENT = 2
 """The number of chunks in flight at once. Other writes to their range queue behind them."""
 CHUNK_BYTES = 4 * 1024 * 1024
-"""A chunk is also limited to a quarter of the transaction size limit. A larger row gets a chunk of its own."""
+"""The size limit of one chunk of index entries, unless a quarter of the transaction size limit is less.
+
+A row that exceeds the limit gets a chunk of its own.
+"""
 UNIQUE_KEYS_MAX = 20_000_000
-"""Keys that are checked for uniqueness are held in memory, at a few hundred bytes each."""
+"""The most keys that one statement may check for uniqueness. They are held in memory, at a few hundred bytes each."""
 
 Write = tuple[bytes, bytes]
 _KEY = itemgetter(0)
 
 
 class IndexWriter:
-    """Writes the entries of indexes that are not yet visible. Small amounts stay in the DDL's transaction."""
+    """Writes the entries of new indexes, which no other transaction can see yet.
+
+    A few entries are written as part of the DDL's transaction. Larger amounts are written in chunks outside it.
+    """
 
     def __init__(self, kv: KV, txn: Txn, indexes: Sequence[tuple[int, int]]) -> None:
         self.kv = kv
@@ -100,7 +109,10 @@ class IndexWriter:
         return len(self.pending) >= rows_max or self.pending_bytes > self.bytes_max
 
     async def flush(self) -> None:
-        """Write the buffered entries."""
+        """Write the buffered entries outside the DDL's transaction.
+
+        The first call marks the indexes for deletion, so that their entries are cleaned up if the DDL aborts.
+        """
         if not self.side:
             self.side = True
             await ingest_batch(self.kv, self._marks)
@@ -154,7 +166,10 @@ class IndexWriter:
             writing.exception()  # discard it: the statement's own error is reported
 
     async def finish(self) -> None:
-        """Write the remaining entries. The descriptor may commit afterwards."""
+        """Write the remaining entries, and delete the garbage rows that marked the indexes for cleanup after an abort.
+
+        The transaction may then commit the descriptor that names the indexes.
+        """
         if not self.side:
             for key, value in self.pending:
                 self.txn.put(key, value)
@@ -206,7 +221,11 @@ def duplicate_key(codec: TableCodec, index: IndexDesc, row: Row) -> SqlError:
 
 
 def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
-    """Return the keys that a deferrable unique constraint compares. A row with a distinct NULL uses its full key."""
+    """Return, for each row, the key by which a deferrable unique constraint detects duplicates.
+
+    If NULLs are distinct, a row with a NULL in the indexed columns gets its full index key, which equals no other
+    row's.
+    """
     nulls = entries.nulls_distinct
     columns = entries.columns
     return [
@@ -218,8 +237,11 @@ def _unique_keys(entries: IndexCodec, rows: list[Row]) -> list[bytes]:
 async def each_row(
     c: DdlContext, codec: TableCodec, fn: Callable[[list[Row]], Any], view: ReadView | None = None
 ) -> None:
-    """Call `await fn(rows)` for every batch of rows, including the transaction's own writes. The span stays locked, so
-    that no row can be inserted without its index entry (rule D7). A given `view` is read instead."""
+    """Scan the whole table, and call `await fn(rows)` for each batch of rows.
+
+    The scan sees the transaction's own writes, and keeps the table's key span locked, so that no row can be inserted
+    without its index entry (rule D7). If `view` is given, the scan reads through it instead of the transaction.
+    """
     start = codec.primary.start
     end = codec.primary.end
     view = view or c.txn
@@ -307,8 +329,10 @@ async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> N
 async def rewrite_table(
     c: DdlContext, old: TableDesc, new: TableDesc, change: Transform | None = None
 ) -> None:
-    """Copy all rows of `old`, through `change` if it is given, under the primary key and index ids of `new`.
-    The indexes of `old` become garbage."""
+    """Rewrite a table: copy all rows of `old` into the primary and secondary indexes of `new`.
+
+    `change`, if given, transforms each batch of rows on the way. The indexes of `old` are marked for deletion.
+    """
     # An invalid index stays empty, and its build starts over.
     finished = tuple(index for index in new.indexes if index.valid)
     source = TableCodec(old)
@@ -346,8 +370,11 @@ def contains_nulls(table: TableDesc, column: ColumnDesc) -> SqlError:
 
 
 async def rewrite_with_values(c: DdlContext, old: TableDesc, new: TableDesc, values: Values) -> TableDesc:
-    """Rewrite the rows of `old` with `values` filled in, and return `new` with a new primary index id. The entries of
-    secondary indexes remain valid."""
+    """Rewrite a table's rows with the columns in `values` computed, as for ADD COLUMN with a volatile default.
+
+    `old` and `new` are the descriptors before and after the change. Return `new` with a new primary index id. The
+    entries of secondary indexes remain valid.
+    """
     new = replace(new, primary=replace(new.primary, id=await c.new_ids(1)))
     compute = computing(c, new, values)
     required = [column for column in new.columns if column.position in values and column.not_null]
@@ -364,7 +391,7 @@ async def rewrite_with_values(c: DdlContext, old: TableDesc, new: TableDesc, val
 
 
 async def without_primary_key(c: DdlContext, table: TableDesc) -> TableDesc:
-    """Rewrite the table's rows under hidden row ids, and return its new descriptor."""
+    """Drop a table's primary key by rewriting its rows under hidden row ids, and return its new descriptor."""
     table, place = reserve_position(table)
     rowid, primary = rowid_key(table.name, table.columns, place)
     changed = replace(with_new_column(table, rowid), primary=primary, has_primary_key=False)

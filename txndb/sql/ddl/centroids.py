@@ -33,7 +33,9 @@ ROWS_AT_ONCE: Final = 512
 async def with_centroids(
     c: DdlContext, table: TableDesc, index: IndexDesc, *, locking: bool = True
 ) -> IndexDesc:
-    """Return the index with centroids for the present rows, if it is a vector index."""
+    """Return a vector index with centroids computed from the table's current rows. Other indexes are returned
+    unchanged.
+    """
     if not index.of_vectors:
         return index
     size = table.column_at(index.columns[0]).typmod
@@ -52,7 +54,10 @@ async def with_centroids(
 async def _sample(
     c: DdlContext, table: TableDesc, index: IndexDesc, most: int, locking: bool
 ) -> tuple[int, list[bytes]]:
-    """Return the number of vectors, and up to `most` distinct ones: those with the least checksums, in that order."""
+    """Scan the table, and return the number of vectors to be indexed and a sample of up to `most` distinct ones.
+
+    The sample consists of the vectors with the smallest CRC-32 checksums, sorted by checksum.
+    """
     codec = TableCodec(replace(table, indexes=()))
     complete = computing_virtual(c, replace(table, indexes=(index,)), [index])
     sample: dict[int, bytes] = {}
@@ -78,7 +83,10 @@ def _unit(matrix: Array) -> Array:
 
 
 async def _k_means(points: Array, count: int, angular: bool) -> Array:
-    """Return `count` centroids. They begin as the first points, and one without points stays where it is."""
+    """Cluster the points by k-means, and return the `count` centroids.
+
+    The first `count` points are the initial centroids. A centroid that is nearest to no point does not move.
+    """
     np = numpy()
     centroids = points[:count].astype(float)
     for _ in range(ROUNDS):

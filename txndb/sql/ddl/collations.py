@@ -73,7 +73,7 @@ def _defined(node: CreateCollation) -> tuple[str, bool]:
 
 
 def own_collation(c: DdlContext, name: ast.Name) -> CollationDesc:
-    """Return a user's collation. Raise 42704 if there is none, or 42501 for a built-in one."""
+    """Look up a user-defined collation by name. Raise 42704 if there is none, or 42501 if it is built in."""
     find_collation(c.statement(), name)
     if (found := user_collation(c.statement(), name)) is None:
         raise sql_error(
@@ -91,7 +91,10 @@ def rename_collation(c: DdlContext, node: ast.Rename) -> None:
 
 
 async def refresh_collation(c: DdlContext, node: RefreshCollation) -> str:
-    """Run ALTER COLLATION … REFRESH VERSION. Versions are stored with indexes, where REINDEX refreshes them."""
+    """Run ALTER COLLATION … REFRESH VERSION, which only sends a notice.
+
+    Collation versions are stored with each index rather than with the collation, and REINDEX refreshes them.
+    """
     find_collation(c.statement(), node.name)
     c.note("version has not changed")
     return "ALTER COLLATION"
@@ -100,7 +103,9 @@ async def refresh_collation(c: DdlContext, node: RefreshCollation) -> str:
 def named_collation(
     c: DdlContext, name: ast.Name | None, type_oid: int, *, located: bool = True
 ) -> Collation | None:
-    """Resolve the COLLATE clause of a definition, if there is one."""
+    """Look up the collation that a COLLATE clause names, and check that the type is collatable. Return None without a
+    clause.
+    """
     if name is None:
         return None
     type_ = type_by_oid(type_oid)
@@ -114,8 +119,11 @@ def named_collation(
 
 
 def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
-    """Give a column or a domain this collation, or else that of its domain or its database. A built-in collation that
-    changes no order is only recorded for the catalog."""
+    """Return a column or domain descriptor with its collation set.
+
+    If `collation` is None, the collation of its domain applies, or else the database's default. A built-in collation
+    that does not affect the sort order is only recorded for the system catalogs to show.
+    """
     type_ = type_by_oid(desc.type_oid if isinstance(desc, ColumnDesc) else desc.base_oid)
     if collation == INDETERMINATE:
         raise sql_error(
@@ -137,7 +145,7 @@ def with_collation(c: DdlContext, desc: T, collation: Collation | None) -> T:
 
 
 def column_for(c: DdlContext, position: int, name: str, type_: SqlType) -> ColumnDesc:
-    """Return a column for the values of an expression."""
+    """Return a column descriptor that can store values of `type_`, with that type's modifier and collation."""
     since = getattr(DEFINITIONS.get(type_.element or type_.oid), "stored_since", 0)
     if since > Since.SCHEMA_OBJECTS:
         c.needs(f"columns of type {type_.base}", version=since)
@@ -145,7 +153,7 @@ def column_for(c: DdlContext, position: int, name: str, type_: SqlType) -> Colum
 
 
 def record_collation_versions(c: DdlContext, before: Catalog) -> None:
-    """Record in each index that was built by this statement which versions of collations made its keys."""
+    """Store the current collation versions in each index that this statement built, since its keys depend on them."""
     for old, table in c.catalog.changes_since(before):
         if isinstance(table, TableDesc) and any(column.collation for column in table.columns):
             known = {index.id for index in old.all_indexes} if isinstance(old, TableDesc) else ()

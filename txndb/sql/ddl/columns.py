@@ -67,7 +67,7 @@ def with_column(table: TableDesc, column: ColumnDesc) -> TableDesc:
 
 
 def with_free(table: TableDesc, name: str) -> TableDesc:
-    """Return the table with its hidden row id column renamed, if that column is called `name`."""
+    """Make `name` available for a user's column, by renaming the table's hidden row id column if it has that name."""
     hidden = table.column(name)
     if hidden is None or not is_rowid(hidden):
         return table
@@ -122,8 +122,11 @@ async def _with_sequence(
 
 
 def _is_for_each_row(column: ColumnDesc, default: Expr) -> bool:
-    """Whether ADD COLUMN must evaluate the default for each row instead of storing one missing value. A user-defined
-    type cannot be parsed without the catalog, and a domain checks only rows that exist."""
+    """Return whether ADD COLUMN must write the default into each row, instead of storing it once in the descriptor.
+
+    This is so for a volatile default; for a user-defined type, whose stored text could not be parsed without the
+    catalog; and for a domain, whose constraints may only fail if the table has rows.
+    """
     return is_volatile(default) or column.type_oid >= USER_TYPES or bool(column.domain_id)
 
 
@@ -136,7 +139,10 @@ def _own_default(c: DdlContext, column: ColumnDesc) -> Expr | None:
 
 
 def _missing(c: DdlContext, column: ColumnDesc, default: Expr) -> str | None:
-    """Evaluate the default once. Existing rows read this value from then on (rule D8)."""
+    """Evaluate a new column's default once, and return it as text for the column's descriptor.
+
+    Existing rows read this value for the column, so the table need not be rewritten (rule D8).
+    """
     (value,) = row_tuple(Codegen({}, 0), (default,))((), (), c.env)
     return None if value is None else types.format_text(column_type(column), value)
 
@@ -254,7 +260,10 @@ def _with_default(c: DdlContext, old: ColumnDesc, new: ColumnDesc) -> ColumnDesc
 
 
 def _retyped(c: DdlContext, table: TableDesc, new: ColumnDesc) -> TableDesc:
-    """Rebind the definitions that read a column whose type changes. As in PostgreSQL, constants keep their types."""
+    """Return the table with the retyped column `new`, and rebind the stored expressions that read it, such as CHECKs.
+
+    As in PostgreSQL, constants in those expressions keep their types.
+    """
 
     def draft(_part: object, _field: str, one: Definition) -> Definition:
         return Draft(restore(c.catalog, one, table)) if new.position in one.own_columns else one
@@ -285,7 +294,9 @@ async def _rewrite(c: DdlContext, table: TableDesc, new: ColumnDesc, value: Expr
 
 
 def _retype_index_columns(c: DdlContext, table: TableDesc) -> TableDesc:
-    """Give the hidden columns of indexes the types that their expressions have now."""
+    """Update the types of the hidden columns that hold index expressions, after a column that they read
+    changed type.
+    """
     for at, value in bind_index_columns(c, table, table.indexes).items():
         oid = value.type.oid
         typmod = value.type.typmod

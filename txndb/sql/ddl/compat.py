@@ -1,12 +1,14 @@
-"""Definitions that are stored as SQL text, as cluster versions before 5 store them.
+"""Compatibility with cluster versions before 5, which store views, defaults and other definitions as SQL text.
 
-In memory every definition is a resolved tree. `resolve_catalog` binds the texts of a catalog or a backup as it is
-loaded. While older nodes may be members, `write_texts` stores each DDL's changes as text again. When version 5 is in
-use, `migrate` replaces all texts by their trees in one transaction, so a crash leaves either form whole.
+In memory, every definition is a resolved tree, which refers to objects by id. Three steps convert between the two
+forms. `resolve_catalog` binds the SQL texts of a catalog or a backup as it is loaded. While the cluster may still have
+older nodes, `write_texts` stores each DDL statement's changes as text again. Once version 5 is in use, `migrate`
+replaces all texts by their trees in one transaction, so a crash cannot leave a mix of the two.
 
-A text that does not bind is kept as it is. Using its object fails, and no other object is affected.
+A text that fails to bind is kept as it is. Using its object fails, and no other object is affected.
 
-Those versions store an extension as a name in its database's descriptor. The same three steps convert such names.
+The old versions also store an extension only as a name in its database's descriptor. The same three steps convert these
+names to and from extension descriptors.
 """
 
 from __future__ import annotations
@@ -68,13 +70,17 @@ from txndb.versions import Since
 
 _PUBLIC: Final = ("public",)
 _LISTED_IDS: Final = 1 << 29
-"""The first id for extensions that are stored only as names. Every node derives the same ids, and the id counter
-never gets this far.
+"""The base of the ids given to extensions that the old format stores only as names in a database's descriptor.
+
+Every node derives the same ids from it, and ordinary id allocation never gets this high.
 """
 
 
 class _TextContext(BindContext):
-    """Binds a text as the older releases did: a name means the relation that the text is known to use."""
+    """A context for binding a definition that an older release stored as SQL text.
+
+    As in those releases, an unqualified name preferably resolves to a relation in `uses`, the ids stored with the text.
+    """
 
     uses: tuple[int, ...] = ()
 
@@ -88,7 +94,10 @@ class _TextContext(BindContext):
 
 
 def _serial_text(catalog: Catalog, column: object) -> str:
-    """Return the default of a column that owns a sequence. It has no schema, and older nodes know it by its text."""
+    """Return the SQL text `nextval('name'::regclass)` for a column that owns a sequence, or else "".
+
+    The sequence name is unqualified, and older nodes recognize such a default by this exact text.
+    """
     own = catalog.descriptors.get(getattr(column, "sequence_id", 0))
     return f"nextval({quote_literal(quote_ident(own.name))}::regclass)" if own else ""
 
@@ -202,8 +211,10 @@ def _write_extension_lists(c: DdlContext, before: Catalog) -> None:
 
 
 async def resolve_catalog(virtual: VirtualSchemas, loaded: Catalog, known: Catalog | None = None) -> Catalog:
-    """Bind the text definitions of a catalog that was just loaded. Those that are also in `known` are bound again
-    only if an object that they use has changed, because an older node may have given its name another meaning.
+    """Return the catalog `loaded` with each definition that is stored as SQL text bound to a resolved tree.
+
+    `known` is an earlier catalog that is already bound. An object that is unchanged since then is bound again only if
+    an object that it uses has changed, because an older node may have made a name refer to something else.
     """
     changes = loaded.changes_since(known or Catalog(0, ()))
     if any(isinstance(old or new, DatabaseDesc | ExtensionDesc) for old, new in changes):
@@ -231,12 +242,15 @@ async def resolve_catalog(virtual: VirtualSchemas, loaded: Catalog, known: Catal
 async def load_resolved(
     virtual: VirtualSchemas, view: ReadView, version: int, known: Catalog | None
 ) -> Catalog:
-    """Load a version of the catalog, with its texts bound."""
+    """Load a version of the catalog, and bind the definitions that it stores as SQL text."""
     return await resolve_catalog(virtual, await load_catalog(view, version, known), known)
 
 
 def _with_plain_operators(_: object, __: str, one: Definition) -> Definition:
-    """Remove the schemas of operators. Older releases cannot parse OPERATOR(public.=), and do not need it."""
+    """Return the definition with its operators unqualified, for printing it as SQL text.
+
+    Older releases cannot parse OPERATOR(public.=), and do not need the schema.
+    """
 
     def change(tree: Node) -> Node:
         match tree:
@@ -248,7 +262,7 @@ def _with_plain_operators(_: object, __: str, one: Definition) -> Definition:
 
 
 def _with_texts(c: DdlContext, owner: Any) -> Descriptor:
-    """Return an object as the older releases store it."""
+    """Return the descriptor `owner` with SQL text added to each of its definitions, as older releases expect."""
     catalog = c.catalog.tracking(None)
     context = CatalogContext(catalog, _session(catalog, owner, ()), virtual=c.virtual)
     if c.kv.version_in_use < Since.SCHEMA_OBJECTS:
@@ -289,7 +303,11 @@ def _names(found: Descriptor | None) -> set[object]:
 
 
 def write_texts(c: DdlContext, before: Catalog) -> None:
-    """Store the changed objects as text, and those whose texts could mean something else after the change."""
+    """Print the definitions that a DDL statement changed as SQL text, and store them for older nodes to read.
+
+    Definitions whose stored text mentions a new or changed name are printed again too, because the old text could
+    resolve to a different object.
+    """
     changes = c.catalog.changes_since(before)
     stale = {new.id for _, new in changes if new and any(not one.text for one in definitions_in(new))}
     words: set[str] = set()
@@ -309,7 +327,10 @@ def write_texts(c: DdlContext, before: Catalog) -> None:
 
 
 def _write_back_references(c: DdlContext, before: Catalog) -> None:
-    """Record in each table which tables refer to it, and whether it is a column's type, where older nodes look."""
+    """Update the fields `referenced_by` and `is_column_type` of the affected tables, which older nodes rely on.
+
+    They record which tables have foreign keys to the table, and whether any column has its row type.
+    """
     catalog = c.catalog.tracking(None)
     ids = set()
     for one in (one for change in c.catalog.changes_since(before) for one in change):
@@ -362,7 +383,7 @@ def migrate(c: DdlContext) -> None:
 
 
 def store_changes(c: DdlContext, before: Catalog) -> None:
-    """End a DDL statement by giving the catalog the form that the cluster's version asks for."""
+    """Finish a DDL statement by converting its catalog changes to the storage format of the current cluster version."""
     if c.kv.version_in_use < Since.DERIVED_BACK_REFERENCES:
         _write_back_references(c, before)
     if c.kv.version_in_use < Since.RESOLVED_DEFINITIONS:

@@ -108,7 +108,10 @@ def _changed(c: DdlContext, found: TypeDesc, action: ast.AlterAction) -> TypeDes
 
 
 def sync_composite_fields(c: DdlContext, before: Catalog) -> None:
-    """After any DDL, update `ColumnDesc.fields` to the current attributes of each column's type."""
+    """After a DDL statement, update the tables that have columns of a composite or row type that it changed.
+
+    Each such column keeps a copy of its type's attributes in `ColumnDesc.fields`.
+    """
     for old, new in c.catalog.changes_since(before):
         if isinstance(new, TableDesc | TypeDesc):
             columns = [
@@ -125,7 +128,7 @@ def sync_composite_fields(c: DdlContext, before: Catalog) -> None:
 
 
 def _shape(column: ColumnDesc, path: tuple[int, ...] = ()) -> dict[tuple[int, ...], tuple[int, int]]:
-    """Map the path of positions of each field, at any depth, to its type oid and typmod."""
+    """Return the (type oid, typmod) of a column and of each nested field, keyed by the field's path of positions."""
     found = {path: (column.type_oid, column.typmod)}
     for field in column.fields:
         found |= _shape(field, (*path, field.position))

@@ -1,14 +1,19 @@
 """The steps of CREATE INDEX CONCURRENTLY: an index backfill in short transactions while writes continue.
 
-Rae et al., "Online, Asynchronous Schema Change in F1" (VLDB 2013), §3. An index that is not `valid` is F1's write-only:
-every writer maintains it and no plan reads it. F1's delete-only state is not needed: the catalog changes at one
-timestamp on all nodes (rules D1, D4), so no writer that is unaware of the index commits after one that maintains it.
+The design follows Rae et al., "Online, Asynchronous Schema Change in F1" (VLDB 2013), §3. An index that is not `valid`
+is in F1's write-only state: every writer maintains it and no plan reads it. F1's delete-only state is not needed: the
+catalog changes at one timestamp on all nodes (rules D1, D4), so no writer that is unaware of the index commits after
+one that maintains it.
 
 Invariants:
-1. A step locks the rows whose entries it writes, so no entry is older than its row.
-2. The same transaction stores the key of the next row at the index's own prefix, so any session can resume there.
-3. A unique index is complete when a snapshot finds as many entries as rows. Visiting all rows is not enough: deleting a
-duplicate row that has no entry yet deletes the entry of the other row with that key.
+
+1. Each step locks the rows whose entries it writes, so it never writes an entry for an outdated version of a row.
+
+2. Each step's transaction also stores a checkpoint, the key of the next row, under the index's key prefix. Any session
+   can resume the backfill from there.
+
+3. A unique index is complete when a snapshot finds as many entries as rows. Visiting all rows is not enough: if two
+   rows have the same key and only one has its entry yet, deleting the other row deletes that entry.
 """
 
 from __future__ import annotations
@@ -44,7 +49,9 @@ class IndexBackfill:
         self._place_key = index_prefix(table.id, index.id)
         self._values = bind_index_columns(c, table, [index])
         self._rewrites_rows = not all(table.column_at(position).virtual for position in self._values)
-        """Whether the rows have to store the values, because the index is from before cluster version 5."""
+        """Whether the backfill must also write the values of the index's expressions into the table's rows. Indexes
+        from before cluster version 5 keep them there.
+        """
 
     async def step(self, c: DdlContext, rows_max: int) -> tuple[int, bool]:
         """Index the next batch of rows. Return the number of rows indexed so far, and whether the scan is done."""

@@ -74,7 +74,10 @@ def _key_positions(table: TableDesc, node: ast.PrimaryKey | ast.Unique) -> tuple
 
 
 def _key_name(c: DdlContext, table: TableDesc, given: str | None, parts: list[str], suffix: str) -> str:
-    """Choose or check the name of a new key. It must be free among relations and the table's constraints."""
+    """Return the name for a new PRIMARY KEY or UNIQUE constraint: `given`, or else a generated one.
+
+    No relation in the schema, and no other constraint of the table, may have that name.
+    """
     if given is None:
         return choose_name(c, table.schema_id, parts, suffix, table.constraint_names)
     c.check_name_free(table.schema_id, given)
@@ -127,7 +130,10 @@ def _given_index(c: DdlContext, table: TableDesc, node: ast.PrimaryKey | ast.Uni
 
 
 async def _add_primary_key(c: DdlContext, table: TableDesc, node: ast.PrimaryKey) -> TableDesc:
-    """Rewrite the rows under the new key, and the secondary indexes too, because their entries contain the key."""
+    """Run ADD PRIMARY KEY by rewriting the table under the new key.
+
+    The secondary indexes are rebuilt too, because their entries contain the primary key.
+    """
     if table.has_primary_key:
         raise sql_error(
             SqlState.INVALID_TABLE_DEFINITION,

@@ -114,7 +114,10 @@ class DdlContext:
             )
 
     def check_name_free(self, schema_id: int, name: str, if_not_exists: bool = False) -> bool:
-        """Return whether a new relation or index can have this name. If not, report that as `duplicate` does."""
+        """Return whether `name` is free in the schema for a new relation or index.
+
+        If it is taken, raise 42P07, or with `if_not_exists` send a notice and return False.
+        """
         if is_taken := self.catalog.name_taken(self.info.database_id, schema_id, name):
             self.duplicate(SqlState.DUPLICATE_TABLE, f'relation "{name}"', if_not_exists)
         return not is_taken
@@ -141,7 +144,10 @@ class DdlContext:
 
     @contextmanager
     def maintaining(self, table: TableDesc) -> Iterator[None]:
-        """Run functions as the table's owner, while names still resolve as they do for the current user."""
+        """Run user-defined functions as the table's owner within this block, such as those in index expressions.
+
+        Names in the statement still resolve as they do for the current user.
+        """
         shared = self.info
         self.info = replace(self.info)
         try:
@@ -158,8 +164,10 @@ class DdlContext:
         return made
 
     def needs(self, what: str, position: int = 0, version: int = Since.SCHEMA_OBJECTS) -> None:
-        """Raise 0A000 until the cluster version reaches `version`. Nodes of an older release would not see such
-        objects, or would not enforce their rules."""
+        """Raise 0A000 if the cluster version is below `version`, which the feature described by `what` requires.
+
+        Nodes of an older release would not see such objects, or would not enforce their rules.
+        """
         if self.kv.version_in_use < version:
             raise FeatureNotSupportedError(
                 f"{what} cannot be created before all members of the cluster run this release",
@@ -181,7 +189,8 @@ class DdlContext:
         return made
 
     def apply(self, put: Sequence[Descriptor], dropped: Sequence[int] = ()) -> None:
-        """Write and drop descriptors, both in the transaction and in the catalog that it continues with.
+        """Store the descriptors `put` and delete those with the ids `dropped`, in the transaction and in
+        `self.catalog`.
 
         Raise 3D000 if another session dropped the current database, because new objects would be orphaned.
         """
@@ -193,7 +202,7 @@ class DdlContext:
         self.changed = True
 
     def discard(self, table: TableDesc, *indexes: IndexDesc) -> None:
-        """Mark the data of indexes as garbage, because no descriptor names it any more."""
+        """Schedule the data of dropped or replaced indexes for garbage collection."""
         for index in indexes:
             self.txn.put(garbage_key(table.id, index.id), b"\x01")
             self.garbage.append((table.id, index.id))

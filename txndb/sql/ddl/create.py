@@ -1,4 +1,4 @@
-"""CREATE TABLE, which builds descriptors from syntax."""
+"""CREATE TABLE: builds the descriptors of a new table and its sequences from the parsed statement."""
 
 from __future__ import annotations
 
@@ -61,7 +61,9 @@ class _TableBuilder:
         self.id = next(ids)
         self.columns: list[ColumnDesc] = []
         self.index_columns: list[ColumnDesc] = []
-        """The hidden columns of copied indexes. Their positions start at `_UNPLACED` until all others are known."""
+        """The hidden columns that hold the expressions of indexes copied by LIKE. They have temporary positions from
+        `_UNPLACED` on, until the number of ordinary columns is known.
+        """
         self.primary: IndexDesc | None = None
         self.indexes: list[IndexDesc] = []
         self.checks: list[CheckDesc] = []
@@ -85,7 +87,10 @@ class _TableBuilder:
             raise sql_error(SqlState.DUPLICATE_COLUMN, f'column "{name}" specified more than once')
 
     def copy_position(self, source: TableDesc, position: int) -> int:
-        """Return the position here of a column that an index of `source` uses, and copy it if it is hidden."""
+        """Map a column position in the LIKE source table to the position in the new table, for copying an index.
+
+        A hidden column, which holds an index expression, is first copied to the new table.
+        """
         column = source.column_at(position)
         if not column.hidden:
             return self.position(column.name)
@@ -129,7 +134,11 @@ def refuse_constraint_name(table: TableDesc, name: str) -> None:
 
 
 def _numbered(parts: list[str], suffix: str, is_taken: Callable[[str], bool]) -> str:
-    """Shorten the longer of the table's name and the columns' names until the name fits, as PostgreSQL does."""
+    """Generate a name such as `orders_id_key` from a table name, column names and a suffix, as PostgreSQL does.
+
+    If the name is taken, a number is appended. If it is too long, the longer of its table part and its column part is
+    shortened until it fits.
+    """
     for number in count():
         tail = f"{suffix}{number or ''}"
         heads = [parts[0].encode(), "_".join(parts[1:]).encode()]
@@ -241,7 +250,10 @@ def _check_identity(
 def make_column(
     c: DdlContext, table_name: str, definition: ast.ColumnDef, position: int
 ) -> tuple[ColumnDesc, bool]:
-    """Return a column's descriptor with drafts of its expressions, and whether the column needs a sequence."""
+    """Build a column's descriptor from its definition. Also return whether it needs a sequence (SERIAL or identity).
+
+    Its default or generation expression is left unbound, as a `Draft`.
+    """
     if definition.name in SYSTEM_COLUMNS:
         raise sql_error(
             SqlState.DUPLICATE_COLUMN, f'column name "{definition.name}" conflicts with a system column name'
@@ -430,7 +442,7 @@ def _copy_constraints(table: _TableBuilder, like: ast.LikeTable, source: TableDe
 
 
 def _add_constraint(table: _TableBuilder, node: ast.Constraint, columns: list[str]) -> None:
-    """Add a constraint. `columns` has the column in whose definition it is written, if any."""
+    """Add a constraint to the new table. For a column constraint, `columns` holds that column's name."""
     match node:
         case ast.PrimaryKey() | ast.Unique():
             _key(table, node)
@@ -443,7 +455,10 @@ def _add_constraint(table: _TableBuilder, node: ast.Constraint, columns: list[st
 
 
 def refuse_forms(c: DdlContext, node: ast.Unique | ast.PrimaryKey) -> None:
-    """Raise 0A000 for a form of key that is unsupported, or that needs a newer cluster version."""
+    """Raise 0A000 for a deferrable primary key, which is unsupported.
+
+    Also raise it for a deferrable or NULLS NOT DISTINCT unique constraint while the cluster version is too old.
+    """
     if isinstance(node, ast.PrimaryKey):
         if node.deferral:
             raise FeatureNotSupportedError("deferrable primary keys are not supported", position=node.pos)
@@ -510,7 +525,10 @@ def _check(table: _TableBuilder, node: ast.Check, columns: list[str]) -> None:
 
 
 def check_columns(expr: ast.Expr, names: list[str]) -> list[str]:
-    """Return the column for a CHECK's generated name: the only one that the expression uses, or else none."""
+    """Return the column names to put in a CHECK constraint's generated name, as in `t_price_check`.
+
+    The list has one name if the expression uses exactly one column, and is empty otherwise.
+    """
     found = list({n.parts[-1] for n in nodes_in(expr) if isinstance(n, ast.ColumnRef)} & set(names))
     return found if len(found) == 1 else []
 

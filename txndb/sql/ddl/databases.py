@@ -1,4 +1,4 @@
-"""CREATE DATABASE, and ALTER DATABASE of its options."""
+"""CREATE DATABASE, and the form of ALTER DATABASE that changes options such as CONNECTION LIMIT."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def _with_locale(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -
 
 
 def _with_access(c: DdlContext, database: DatabaseDesc, given: dict[str, str]) -> DatabaseDesc:
-    """Apply the options that ALTER DATABASE can change too."""
+    """Apply the options ALLOW_CONNECTIONS, IS_TEMPLATE and CONNECTION LIMIT of CREATE or ALTER DATABASE."""
     for name, column in (("allow_connections", "datallowconn"), ("is_template", "datistemplate")):
         if name in given:
             if boolean(given[name]) is None:

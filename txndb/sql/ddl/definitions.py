@@ -1,4 +1,7 @@
-"""Binds the definitions that DDL stores, checks them as PostgreSQL does, and resolves them into trees."""
+"""Turns the expressions and queries in DDL, such as defaults, CHECKs and views, into stored `Definition`s.
+
+Each is bound and checked as in PostgreSQL, and converted to a resolved tree, which refers to objects by id.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +57,7 @@ T = TypeVar("T")
 
 
 class Draft(Definition):
-    """Syntax in the place of a definition, while the columns of a new table have no final positions yet."""
+    """An unbound expression that stands in for a `Definition` until the table's columns have their final positions."""
 
     __slots__ = ("syntax",)
 
@@ -71,7 +74,7 @@ def syntax_of(catalog: Catalog, definition: Definition | None, table: TableDesc 
 
 
 def draft_of(catalog: Catalog, definition: Definition | None, table: TableDesc) -> Any:
-    """Return a table's definition as a draft for another table with the same names of columns."""
+    """Return an unbound copy of one of `table`'s expressions, for use in another table with the same column names."""
     return definition and Draft(_for_any_table(syntax_of(catalog, definition, table)))
 
 
@@ -83,7 +86,7 @@ def _for_any_table(syntax: ast.Expr) -> ast.Expr:
 
 @contextmanager
 def unlocated() -> Iterator[None]:
-    """Remove the position from errors, where PostgreSQL reports none."""
+    """Clear the source position of errors raised in this block, for cases in which PostgreSQL reports no position."""
     try:
         yield
     except TxndbError as error:
@@ -92,7 +95,10 @@ def unlocated() -> Iterator[None]:
 
 
 def define(st: BindContext, syntax: T, bind: Callable[[T], object]) -> Definition:
-    """Resolve syntax into a definition. `bind` binds it in `st`."""
+    """Convert an expression or query to a `Definition`, the resolved form that the catalog stores.
+
+    `bind` must bind the syntax in the context `st`, which meanwhile records the object that each name refers to.
+    """
     numbered: Any = with_unique_positions(syntax)
     st.resolver = resolver = Resolver(st.naming, st.context)
     st.required_privileges.with_policies = False
@@ -108,7 +114,7 @@ def define(st: BindContext, syntax: T, bind: Callable[[T], object]) -> Definitio
 
 
 def _define_closed(st: BindContext, syntax: T, bind: Callable[[T], object]) -> Definition:
-    """Define syntax that may use neither parameters nor variables."""
+    """Call `define` for syntax that may refer neither to parameters such as $1 nor to routine variables."""
     for one in nodes_in(syntax):
         if isinstance(one, ast.Param):
             raise sql_error(
@@ -146,7 +152,7 @@ def define_argument_default(st: BindContext, argument: ArgumentDesc, expr: ast.E
 
 
 def define_check(st: BindContext, owner: TableDesc | TypeDesc, expr: ast.Expr) -> Definition:
-    """Define a CHECK of a table or a domain."""
+    """Bind the CHECK expression of a table or domain, and return it in the form that the catalog stores."""
 
     def bind(syntax: ast.Expr) -> None:
         if isinstance(owner, TableDesc):
@@ -159,7 +165,10 @@ def define_check(st: BindContext, owner: TableDesc | TypeDesc, expr: ast.Expr) -
 
 
 def define_over(st: BindContext, table: TableDesc, expr: ast.Expr, clause: str) -> Definition:
-    """Define an expression over a table's row, for an index, a partition key or statistics."""
+    """Bind an expression on a table's columns, and return it in the form that the catalog stores.
+
+    The expression belongs to an index, a partition key or a statistics object.
+    """
     binder = row_binder(st, table, clause)
     bind = partial(binder.bind_condition, what="WHERE") if clause == "index predicates" else binder.bind_known
     return _define_closed(st, expr, bind)
@@ -180,12 +189,14 @@ def define_when(st: BindContext, table: TableDesc | ViewDesc, expr: ast.Expr) ->
 
 
 def define_body(st: BindContext, function: FunctionDesc, text: str) -> Definition:
-    """Define a SQL-standard function body."""
+    """Parse and bind a SQL-standard function body (BEGIN ATOMIC or RETURN), and return the form that the catalog
+    stores.
+    """
     return define(st, tuple(parse(text)), partial(plan_sql_body, st, function))
 
 
 def with_drafts_defined(c: DdlContext, table: TableDesc) -> TableDesc:
-    """Resolve the drafts of a table whose columns are final."""
+    """Return the table with each unbound expression (`Draft`) bound. Its columns must have their final positions."""
 
     def defined(part: Any, field: str, draft: Definition) -> Definition:
         if not isinstance(draft, Draft):

@@ -49,7 +49,7 @@ def _part_at(catalog: Catalog, address: Address) -> Any:
 
 
 def describe(c: DdlContext, address: Address) -> str:
-    """Return an object or a part as messages name it."""
+    """Return the description of an object, or of a part of one such as a column or an index, for error messages."""
     found = c.catalog.descriptors[address.object_id]
     if isinstance(found, FunctionDesc):
         whole = f"function {signature_of(c.catalog, found)}"
@@ -65,7 +65,10 @@ def describe(c: DdlContext, address: Address) -> str:
 
 
 def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
-    """Yield the edges that lead to a part, or to an object and any of its parts."""
+    """Yield the dependency edges that point to `address`, whose sources are the objects that depend on it.
+
+    The address is either a part of an object, such as a column or an index, or a whole object including all its parts.
+    """
     found = c.catalog.descriptors[address.object_id]
     if isinstance(found, SchemaDesc):
         yield from (
@@ -90,7 +93,11 @@ def edges_to(c: DdlContext, address: Address) -> Iterator[Edge]:
 
 
 async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: bool) -> None:
-    """Drop objects or parts with all that depends on them. Without `cascade`, raise 2BP01 for a normal dependent."""
+    """Drop objects, or parts of objects such as columns, together with everything that depends on them.
+
+    Automatic dependents, such as an index on a dropped column, are always dropped. Without `cascade`, any other
+    dependent raises 2BP01.
+    """
     causes: dict[Address, Address | None] = dict.fromkeys(addresses)
     """For each dependent, the object whose drop cascades to it, or None if it is dropped even without CASCADE."""
     queue = list(causes)
@@ -124,8 +131,9 @@ async def drop_objects(c: DdlContext, addresses: Sequence[Address], *, cascade: 
 
 
 def _turn(c: DdlContext, address: Address) -> tuple[int, bool]:
-    """Return the sort key for the order in which parts are dropped. Columns come last. The primary key follows the
-    other indexes, because its removal gives them new ids.
+    """Return the sort key for the order in which the indexes, constraints and columns of an object are dropped.
+
+    Columns come last. The primary key follows the other indexes, because its removal gives them new ids.
     """
     found = c.catalog.descriptors[address.object_id]
     return list(PARTS).index(address.part), isinstance(found, TableDesc) and address.key == found.primary.id
@@ -172,7 +180,7 @@ async def _without_part(c: DdlContext, owner: Any, address: Address) -> Any:
 
 
 def check_type_change(c: DdlContext, owner: TableDesc | TypeDesc, position: int) -> None:
-    """Raise 0A000 if a definition that cannot be bound again relies on the type of a column."""
+    """Raise 0A000 if a column's type cannot be changed, because an object such as a view, trigger or policy uses it."""
     column = Address(owner.id, "column", position)
     users = {"rule": "by a view or rule", "column": "by a generated column"}
     users |= {"trigger": "in a trigger definition", "policy": "in a policy definition"}

@@ -90,7 +90,7 @@ def _by_syntax(*statements: DdlStatement[Any]) -> dict[type, DdlStatement[Any]]:
 
 
 def _owner_of(kind: ObjectKind, field: str = "name") -> Callable[[DdlContext, Any], None]:
-    """Return the check that the user owns the object that a field of the statement names."""
+    """Return a privilege check that requires the user to own the object named in the statement's attribute `field`."""
     return lambda c, node: must_own(c, kind, getattr(node, field))
 
 
@@ -161,7 +161,11 @@ STATEMENTS: Final = _by_syntax(
 
 
 async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement) -> None:
-    """Update the objects that depend on the changed ones."""
+    """Propagate a statement's catalog changes to the objects that depend on them, such as child tables.
+
+    This also rejects a name that a relation and a type would share, and converts the changes to the storage format of
+    the cluster version.
+    """
     for _, made in c.catalog.changes_since(before):
         if isinstance(made, TableDesc | ViewDesc | TypeDesc):
             place = (made.database_id, made.name, made.schema_id)
@@ -178,7 +182,10 @@ async def _update_dependents(c: DdlContext, before: Catalog, node: ast.Statement
 
 
 async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> None:
-    """Create the elements of CREATE SCHEMA, kind by kind, with the schema first in the search path."""
+    """Run the statements nested in CREATE SCHEMA, with the new schema first in the search path.
+
+    Sequences are created first, then tables, views and indexes.
+    """
     info = c.info
     turns: dict[type, int] = {ast.CreateSequence: 0, ast.CreateView: 2, ast.CreateIndex: 3}
     first = info.search_path[:1] == (info.temporary,)
@@ -195,7 +202,10 @@ async def _fill_schema(c: DdlContext, schema: str, elements: Sequence[Any]) -> N
 
 
 def _maintained(c: DdlContext, node: ast.Statement) -> object:
-    """Return the table whose definitions the statement evaluates as its owner, if there is one."""
+    """Return the target of CREATE INDEX, REINDEX or REFRESH, or None for any other statement.
+
+    These statements evaluate the table's stored expressions as its owner, not as the current user.
+    """
     if isinstance(node, ast.Reindex) and node.is_for_many_tables:
         return c.catalog.by_id(node.table_id)
     if isinstance(node, ast.CreateIndex | ast.Reindex | ast.Refresh):

@@ -137,7 +137,10 @@ def _tables_that_use(c: DdlContext, type_id: int) -> Iterator[TableDesc]:
 
 
 async def _test_stored(c: DdlContext, domain: TypeDesc) -> None:
-    """Check a domain's stored values: in columns, array elements and fields, and under other domains too."""
+    """Check all stored values of a domain against its constraints.
+
+    This covers columns of the domain, array elements, fields of composite values, and domains that are based on it.
+    """
     here = c.info.database_id
     others = [replace(other, checks=(), not_null=False) for other in c.catalog.tracking(None).types(here)]
     st = c.statement(c.catalog.with_changes([*others, domain], ()))

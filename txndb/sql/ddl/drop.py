@@ -60,7 +60,7 @@ async def _terminate_sessions(c: DdlContext, database_id: int) -> None:
 
 
 async def drop(c: DdlContext, node: ast.Drop) -> str:
-    """Run DROP for any kind of object that is named without arguments."""
+    """Run DROP for the kinds of objects that a plain name identifies, such as tables, indexes, types and schemas."""
     addresses = []
     for name in node.names:
         must_own(c, node.kind, name, or_its_schema=True)
@@ -175,7 +175,10 @@ async def truncate(c: DdlContext, node: ast.Truncate) -> str:
 
 
 def _with_referring(c: DdlContext, tables: list[TableDesc], *, cascade: bool) -> list[TableDesc]:
-    """Deduplicate the tables and, with CASCADE, add those that reference them. Without it, these must be listed."""
+    """Return the tables to truncate without duplicates, adding with CASCADE those that have foreign keys to them.
+
+    Without CASCADE, raise 0A000 if such a referencing table is not already in the list.
+    """
     found = {table.id: table for table in tables}
     queue = list(found.values())
     for table in queue:

@@ -1,9 +1,10 @@
-"""Garbage collection of index data that DROP, TRUNCATE and rewrites leave without a descriptor.
+"""Garbage collection of the index data that DROP, TRUNCATE and table rewrites leave behind.
 
-The DDL only writes a garbage row under the system prefix. A small index is then deleted key by key. A large one is
-retired: its garbage row records a timestamp after the DDL's, and its data stays for reads of the past. Once a range's
-GC threshold may pass that timestamp, its leader removes the span with one range deletion
-(`txndb.cluster.housekeeping.garbage`). The garbage row goes when the span is empty. Index ids are never used again.
+The DDL only writes a garbage row, a system row that names the dropped index. The collector then deletes a small index
+key by key. It *retires* a large one instead: it records in the garbage row a timestamp after the DDL's commit, and
+leaves the data for historical reads. Once a range's GC threshold may pass that timestamp, its leader removes the data
+with one range deletion (`txndb.cluster.housekeeping.garbage`). The garbage row is deleted when the index's key span is
+empty. Index ids are never reused.
 
 Before cluster version 7, a large index is deleted key by key too, in chunks.
 """
@@ -24,11 +25,16 @@ from txndb.versions import Since
 GARBAGE_CHUNK_KEYS = 2000
 WAIT_US = 1_000_000
 _RETIRED: Final = b"\x02"
-"""Begins the garbage row of a retired index. Other rows hold 01, or the key at which the next chunk begins."""
+"""The first byte of a garbage row's value if the index awaits a range deletion. A timestamp follows it.
+
+Other garbage rows hold the byte 01, or the key at which the next chunk of deletions begins.
+"""
 
 
 class RetiredSpan(NamedTuple):
-    """The keys of an index that no descriptor names from the timestamp `at` on."""
+    """The key span of a dropped index that awaits a range deletion. Reads at or after the timestamp `at` do
+    not use it.
+    """
 
     start: bytes
     end: bytes
@@ -36,7 +42,7 @@ class RetiredSpan(NamedTuple):
 
 
 async def read_retired(kv: KV, before: Timestamp) -> list[RetiredSpan]:
-    """Return the spans that were retired before a timestamp."""
+    """Return the key spans of the dropped indexes that were marked for range deletion before the timestamp `before`."""
     return [
         RetiredSpan(*_span_of(key), at)
         async for page in kv.snapshot().scan(*garbage_span())
@@ -57,10 +63,10 @@ def _retired_at(row: bytes) -> Timestamp | None:
 async def collect_garbage(
     kv: KV, chunks_max: int = 0, on_emptied: Callable[[int, int], Awaitable[None]] | None = None
 ) -> int:
-    """Delete or retire data that no descriptor names, one chunk per transaction, and return the number of keys deleted.
+    """Delete the data of dropped indexes, one chunk per transaction, and return the number of keys deleted.
 
-    `chunks_max` limits the work (0: no limit). `on_emptied` is called with the table and index id of each span that was
-    emptied or retired.
+    A large index is only marked for a later range deletion. `chunks_max` limits the work (0: no limit). `on_emptied` is
+    called with the table and index id of each index that was emptied or marked.
     """
     deleted = chunks = 0
     start, end = garbage_span()
@@ -83,7 +89,10 @@ async def collect_garbage(
 
 
 async def _next_due(kv: KV, start: bytes, end: bytes) -> bytes | None:
-    """Return the first garbage row from `start` on, except those of retired spans that are not cleared yet."""
+    """Return the key of the first garbage row from `start` on that the collector can act on, or None.
+
+    An index that is marked for range deletion is skipped until its old versions have expired and its data is gone.
+    """
     snapshot = kv.snapshot()
     limit = 1
     while rows := [pair async for page in snapshot.scan(start, end, limit=limit) for pair in page]:
@@ -100,8 +109,13 @@ async def _next_due(kv: KV, start: bytes, end: bytes) -> bytes | None:
 
 
 async def _collect_chunk(kv: KV, row_key: bytes) -> int | None:
-    """Delete a chunk of the index that `row_key` names, and the garbage row after the last. Return the key count. The
-    row records where the next chunk begins, so that a scan does not read the tombstones left so far."""
+    """Delete one chunk of the dropped index that the garbage row `row_key` names, and return the number of keys
+    deleted.
+
+    After the last chunk, the garbage row is deleted too. An index that fills a whole chunk is marked for range deletion
+    instead, if the cluster version allows. Otherwise the row records where the next chunk begins, so that the next scan
+    skips the tombstones. Return None if the row is gone or the transaction lost a conflict.
+    """
 
     async def delete(txn: Txn) -> int | None:
         txn.waits.timeout_us = WAIT_US

@@ -1,8 +1,9 @@
-"""The hidden generated columns that stand for the expressions and predicates of indexes.
+"""The hidden generated columns that represent the expressions of expression indexes and the predicates of partial ones.
 
-With these columns in a row, keys and uniqueness work as for any other index. Such a column is virtual, as in
-CockroachDB: it belongs to one index, which stores its values (`executor.index_values`), and its position changes so
-that it follows the stored columns. An index from before cluster version 5 has stored columns, which it may share.
+With these columns in a row, keys and uniqueness work as for any other index. As in CockroachDB, such a column is
+virtual: it belongs to one index, and its values are stored with that index (`executor.index_values`), not in the
+table's rows. It is renumbered as needed to stay after the stored columns. An index from before cluster version 5 uses
+stored columns instead, which it may share with other indexes.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from txndb.sqlstate import SqlState
 from txndb.versions import Since
 
 Values = dict[int, Expr]
-"""The expressions that compute columns from the others, by column position."""
+"""A map from a column's position to the expression that computes its value from the row's other columns."""
 Transform = Callable[[list[Row]], Awaitable[list[Row]]]
 
 
@@ -73,7 +74,10 @@ def reserve_position(table: TableDesc) -> tuple[TableDesc, int]:
 
 
 def move_index_columns(table: TableDesc, start: int, to: int) -> TableDesc:
-    """Give the columns at or after `start`, of which no row holds a value, consecutive positions from `to` on."""
+    """Renumber the columns at or after position `start` consecutively from `to`, and update the indexes to match.
+
+    These must be hidden index columns, whose values no stored row contains.
+    """
     moving = [column.position for column in table.columns if column.position >= start]
     moves = {position: to + n for n, position in enumerate(moving)}
 
@@ -118,7 +122,9 @@ def row_codegen(table: TableDesc) -> Codegen:
 
 
 def computing(c: DdlContext, table: TableDesc, values: Values) -> Transform:
-    """Return a function that computes `values` for a batch of the table's rows, and returns the completed rows."""
+    """Return an async function that takes a batch of the table's rows, and returns them with the columns in `values`
+    computed.
+    """
     assign = batch_assign(row_codegen(table), list(values.items()), table.next_position) if values else None
 
     async def compute(rows: list[Row]) -> list[Row]:
@@ -131,6 +137,8 @@ def computing(c: DdlContext, table: TableDesc, values: Values) -> Transform:
 
 
 def computing_virtual(c: DdlContext, table: TableDesc, indexes: Sequence[IndexDesc]) -> Transform:
-    """Return a function that completes decoded rows with the virtual columns of these indexes."""
+    """Return an async function that adds the values of these indexes' expressions and predicates to a batch of decoded
+    rows.
+    """
     values = bind_index_columns(c, table, indexes)
     return computing(c, table, {at: value for at, value in values.items() if table.column_at(at).virtual})

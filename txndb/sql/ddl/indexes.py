@@ -1,4 +1,4 @@
-"""CREATE INDEX, and the rebuilding of indexes by REINDEX or for another number of buckets."""
+"""CREATE INDEX, REINDEX, and the rebuild of a hash-sharded index when its number of buckets changes."""
 
 from __future__ import annotations
 
@@ -76,7 +76,11 @@ async def create_index(c: DdlContext, node: ast.CreateIndex) -> str:
 
 
 def _meaning(table: TableDesc, index: IndexDesc) -> tuple[object, ...]:
-    """Return an index's definition in a form that does not depend on the positions of its hidden columns."""
+    """Return a value for testing whether two indexes have the same name and definition.
+
+    It leaves out what may differ between equivalent indexes, such as their ids and the positions of their hidden
+    columns.
+    """
     names = [table.column_at(p).name for p in index.inputs]
     index = replace(without_key_version(index), centroids=())
     return names, replace(index, id=0, columns=(), where=-1, valid=True, comment="")
@@ -112,7 +116,10 @@ def classes_after(c: DdlContext, index: IndexDesc, table: TableDesc) -> tuple[st
 def _classes(
     c: DdlContext, method: str, names: Sequence[str], table: TableDesc, positions: Sequence[int]
 ) -> tuple[str, ...]:
-    """Resolve the operator classes of columns. An index that is stored in the order of its columns has none."""
+    """Return the name of the operator class of each index column.
+
+    The result is empty for an index that is stored in plain column order, such as a btree.
+    """
     types = [column_type(table.column_at(position)) for position in positions]
     found = [_class_of(name, type_, method) for name, type_ in zip(names, types, strict=True)]
     if all(one is None or one.extension == "btree_gist" for one in found):
@@ -137,7 +144,10 @@ def _classes(
 
 
 def _class_of(name: str, type_: SqlType, method: str) -> OperatorClass | None:
-    """Resolve a column's operator class. Those of btree, hash and brin all use the type's order, and give None."""
+    """Look up and check the operator class `name` for an index column, or the type's default class if `name` is empty.
+
+    Return None for the methods btree, hash and brin, whose classes all just use the type's sort order.
+    """
     is_ordered = method in ("btree", "hash", "brin")
     found = CLASSES.get((method, name)) if name else default_class(method, type_)
     if not compares(type_) or not (name or found or is_ordered):
@@ -157,7 +167,10 @@ def _class_of(name: str, type_: SqlType, method: str) -> OperatorClass | None:
 
 
 def _accepts(input_type: str, type_: SqlType) -> bool:
-    """Whether an ordered operator class for `input_type` accepts a type, because no conversion is needed."""
+    """Return whether a btree, hash or brin operator class for `input_type` can index `type_` without a conversion.
+
+    For example, `text_ops` accepts `varchar`.
+    """
     category = {"array": "A", "enum": "E", "range": "R", "record": "C"}.get(input_type)
     return type_.category == category or any(
         {input_type, type_.name} <= alike for alike in ({input_type}, *_ALIKE)
@@ -165,7 +178,10 @@ def _accepts(input_type: str, type_: SqlType) -> bool:
 
 
 def _defined(c: DdlContext, old: TableDesc, node: ast.CreateIndex) -> tuple[TableDesc, IndexDesc]:
-    """Return the table with the hidden columns that an index needs, and the index, which has no id yet."""
+    """Build the descriptor for CREATE INDEX, still without an id.
+
+    Return the table, with hidden columns added for the index's expressions and predicate, and the index.
+    """
     table = old
     positions: list[int] = []
     names: list[str] = []
@@ -271,7 +287,7 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
 
 
 async def reshard(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
-    """Rebuild one of a table's indexes with the number of buckets that `index` has."""
+    """Rebuild a hash-sharded index with the new number of buckets given in `index`."""
     c.check_no_pending_checks(table, "ALTER INDEX")
     with c.maintaining(table):
         if index.id == table.primary.id:
@@ -308,7 +324,10 @@ def _column(table: TableDesc, name: str) -> ColumnDesc:
 
 
 def _key_column(c: DdlContext, table: TableDesc, element: ast.IndexElement) -> tuple[TableDesc, int, str]:
-    """Resolve an index element. Return the table, the column's position, and its part of a generated index name."""
+    """Resolve one column or expression of CREATE INDEX to a table column, adding a hidden column for an expression.
+
+    Return the updated table, the column's position, and the word that stands for it in a generated index name.
+    """
     expr = element.expr
     if isinstance(expr, ast.Collate):
         collation = find_collation(c.statement(), expr.collation)

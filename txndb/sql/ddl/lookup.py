@@ -19,7 +19,10 @@ from txndb.sqlstate import SqlState
 
 
 def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
-    """Return the id of the first searched schema that has the name, else of the first that exists, else 0."""
+    """Return the id of the schema in which a relation or index name resolves.
+
+    If no schema of the search path has that name, return the first schema that exists, or else 0.
+    """
     must_be_here(info, name)
     first = 0
     for schema in info.schemas_to_search(catalog, name.schema):
@@ -32,7 +35,7 @@ def schema_id_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> int:
 
 
 def place_of(catalog: Catalog, info: SessionInfo, name: ast.Name) -> tuple[int, str, int]:
-    """Return the arguments for looking up the named relation or index in the catalog."""
+    """Return the (database id, name, schema id) under which to look up the named relation or index in the catalog."""
     return info.database_id, name.name, schema_id_of(catalog, info, name)
 
 

@@ -1,4 +1,7 @@
-"""Options that are validated as PostgreSQL does and recorded for the catalog. Few of them have an effect."""
+"""Options of tables, indexes and columns, such as `fillfactor` and TABLESPACE.
+
+They are validated as in PostgreSQL, and recorded so that the system catalogs can show them. Few have any other effect.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,10 @@ T = TypeVar("T", TableDesc, IndexDesc, ColumnDesc, SequenceDesc, TypeDesc, Datab
 
 
 def record(c: DdlContext, desc: T, **values: Any) -> T:
-    """Return the descriptor with these values recorded. None removes a value. An older cluster records nothing."""
+    """Return the descriptor with option values recorded for the system catalogs, such as `attstattarget=100`.
+
+    A value of None removes the option. Nothing is recorded while the cluster version is too old to store options.
+    """
     if c.kv.version_in_use < Since.RECORDED_OPTIONS:
         return desc
     merged = dict(desc.recorded) | values
@@ -110,7 +116,9 @@ def with_persistence(c: DdlContext, desc: T, persistence: str) -> T:
 
 
 def given_options(options: Sequence[ast.StorageParameter], known: frozenset[str]) -> dict[str, str]:
-    """Return the options by name, without those that are DEFAULT."""
+    """Return a statement's options as a dict, omitting those set to DEFAULT. Raise 42601 for an unknown or repeated
+    one.
+    """
     for at, option in enumerate(options):
         if option.name not in known:
             raise sql_error(

@@ -1,4 +1,4 @@
-"""Changes of an object's owner, and of the objects that follow it."""
+"""Changes of an object's owner. The sequences that belong to a table change owner with it."""
 
 from __future__ import annotations
 
@@ -52,7 +52,10 @@ def hand_over(c: DdlContext, found: Owned, new_owner: RoleDesc) -> None:
 
 
 def propagate_owners(c: DdlContext, before: Catalog) -> None:
-    """After any DDL, give a table's sequences its owner, and drop the default privileges of a dropped schema."""
+    """After any DDL, update owners and privileges that depend on the changed objects.
+
+    A table's sequences get the table's new owner, and the default privileges of a dropped schema are removed.
+    """
     for old, new in c.catalog.changes_since(before):
         if isinstance(old, TableDesc) and isinstance(new, TableDesc) and old.owner_id != new.owner_id:
             owned = [s for s in c.catalog.dependents(new.id) if isinstance(s, SequenceDesc)]

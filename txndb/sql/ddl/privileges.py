@@ -1,7 +1,8 @@
 """The privilege checks of DDL statements.
 
-CREATE on a schema is checked where a new object's schema is chosen (`target_schema_id`), and privileges on further
-objects where those are found. A missing object is left to the statement, which reports it.
+Two kinds of checks are made elsewhere. `target_schema_id` checks CREATE on the schema of a new object, and privileges
+on other objects that a statement mentions are checked where those are looked up. The checks here ignore a missing
+object, which the statement itself reports.
 """
 
 from __future__ import annotations
@@ -81,7 +82,10 @@ def must_create_in(c: DdlContext, schema_id: int, role_id: int = 0) -> None:
 
 
 def must_allow_results(c: DdlContext, before: Catalog) -> None:
-    """Require USAGE on newly used types, and CREATE on the schemas of renamed or moved objects."""
+    """Check the privileges that a statement's catalog changes since `before` require, after it has run.
+
+    The user needs USAGE on each newly used type, and CREATE on the schema of each renamed or moved object.
+    """
     if c.info.acl_checker(before).superuser:
         return
     for was, now in c.catalog.changes_since(before):

@@ -1,6 +1,7 @@
 """CREATE, ALTER and DROP ROLE, and role membership, by the rules of PostgreSQL 15.
 
-`root` always stays a superuser with that name. Internal work runs as root, and a total lockout is impossible.
+The role `root` cannot be renamed or lose SUPERUSER or LOGIN, because internal work runs as root, and so that
+administrators cannot lock themselves out.
 """
 
 from __future__ import annotations

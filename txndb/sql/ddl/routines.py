@@ -263,7 +263,11 @@ def _check_replacement(old: FunctionDesc, new: FunctionDesc) -> None:
 
 
 def _check_body(c: DdlContext, function: FunctionDesc) -> None:
-    """Parse PL/pgSQL and resolve its declarations. A SQL body is also planned, unless it is polymorphic."""
+    """Validate the body of a new function or procedure.
+
+    A PL/pgSQL body is parsed and its declarations are resolved. A SQL body is also planned, unless the function has
+    polymorphic arguments.
+    """
     st = c.statement()
     if function.language != "sql" or any(a.type_oid in resolve.POLYMORPHIC for a in function.arguments):
         bind_body(st, function, declared_call(function))

@@ -16,9 +16,11 @@ class SeenKeys:
 
     def __init__(self) -> None:
         self._ascending: list[bytes] = []
-        """The keys of all batches before the first that was out of order."""
+        """The keys that arrived in ascending order, up to the first batch that was out of order."""
         self._others: dict[bytes, None] = {}
-        """This is a dict because Python's garbage collector would traverse a set."""
+        """The set of all keys from the first out-of-order batch on. It is a dict because Python's garbage collector
+        would traverse a set.
+        """
 
     def __len__(self) -> int:
         return len(self._ascending) + len(self._others)

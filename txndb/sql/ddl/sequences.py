@@ -92,7 +92,10 @@ def _check_position(sequence: SequenceDesc, value: int, what: str = "RESTART") -
 
 
 def _link_owner_column(c: DdlContext, sequence: SequenceDesc, before: SequenceDesc | None) -> None:
-    """Link the OWNED BY column to its sequence like a SERIAL column, because dumps write SERIAL that way."""
+    """Record the sequence in the descriptor of its OWNED BY column, and remove it from that of the previous one.
+
+    The column then behaves like a SERIAL column, which matters because dumps write SERIAL as a sequence with OWNED BY.
+    """
     for owned, old_id, new_id in ((before, sequence.id, 0), (sequence, 0, sequence.id)):
         table = c.catalog.by_id(owned.owner_table_id) if owned is not None and owned.owner_table_id else None
         if owned is None or not isinstance(table, TableDesc):

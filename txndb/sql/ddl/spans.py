@@ -1,4 +1,6 @@
-"""Tables and indexes as spans of keys: where SPLIT AT splits, and how SHOW RANGES names a boundary."""
+"""Maps tables and indexes to key spans: the split keys for SPLIT AT, and the range boundaries that SHOW
+RANGES prints.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +51,11 @@ def span_of(
 def split_keys(
     catalog: Catalog, info: SessionInfo, virtual: VirtualSchemas, node: ast.AlterTable, x: ExecContext
 ) -> list[bytes]:
-    """Return the keys for ALTER TABLE … SPLIT AT. Each encodes a prefix of the index's columns, in every bucket."""
+    """Return the keys at which ALTER TABLE … SPLIT AT splits ranges.
+
+    Each row of values gives the leading columns of the index. A hash-sharded index gets one key per bucket for each
+    row.
+    """
     table, start, _ = span_of(catalog, info, node.table, node.kind)
     codec = table_codec(catalog, table)
     place = decode_table_prefix(start)

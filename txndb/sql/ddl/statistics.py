@@ -55,7 +55,10 @@ async def create_statistics(c: DdlContext, node: CreateStatistics) -> str:
 
 
 def _listed(c: DdlContext, table: TableDesc, node: CreateStatistics) -> Definition:
-    """Return the definition of the listed items: columns in table order, then expressions."""
+    """Check the ON list of CREATE STATISTICS, and return it in the form that the catalog stores.
+
+    Columns come first, in table order, and then expressions.
+    """
     if len(node.exprs) > COLUMNS_MAX:
         raise sql_error(
             SqlState.TOO_MANY_COLUMNS, f"cannot have more than {COLUMNS_MAX} columns in statistics"

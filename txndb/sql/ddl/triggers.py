@@ -164,7 +164,7 @@ def _check_transitions(owner: TableDesc | ViewDesc, node: CreateTrigger) -> None
 
 
 _WITHOUT: Final = {"old": "INSERT", "new": "DELETE"}
-"""The event that has no OLD row, and the one that has no NEW row."""
+"""For OLD and for NEW, the trigger event in which that row does not exist."""
 
 
 def _check_when(c: DdlContext, owner: TableDesc | ViewDesc, node: CreateTrigger, condition: ast.Expr) -> None:
@@ -207,7 +207,10 @@ async def alter_trigger(c: DdlContext, node: AlterTrigger) -> str:
 
 
 async def enable_trigger(c: DdlContext, table: TableDesc, action: EnableTrigger) -> TableDesc:
-    """Run ENABLE or DISABLE TRIGGER. ALL includes the foreign keys from and to the table that exist now."""
+    """Run ALTER TABLE … ENABLE or DISABLE TRIGGER.
+
+    TRIGGER ALL also switches the checks of the existing foreign keys from and to the table.
+    """
     if action.foreign_keys:
         table = _switch_foreign_keys(c, table, enabled=action.state != "D")
     for trigger in table.triggers if action.name is None else (_trigger(table, action.name),):

@@ -1,7 +1,7 @@
 """CREATE and ALTER of enum types, and look-up of user-defined types.
 
-An enum value is stored as its label's number, and the numbers sort in label order. They are far apart, so that ALTER
-TYPE … ADD VALUE … BEFORE finds a free one between two. A renamed label keeps its number.
+An enum value is stored as a number, and the numbers sort in the order of the labels. They are far apart, so that ALTER
+TYPE … ADD VALUE … BEFORE finds a free number between two labels. A renamed label keeps its number.
 """
 
 from __future__ import annotations

@@ -109,7 +109,7 @@ def _persistence(c: DdlContext, node: ast.CreateView, uses: Iterable[int]) -> st
 
 
 def _check_replacement(old: ViewDesc, columns: list[ColumnDesc]) -> None:
-    """Reject a replacement that would break readers of the old view."""
+    """Raise 42P16 if CREATE OR REPLACE VIEW would drop, rename or change the type of one of the view's columns."""
     if len(columns) < len(old.columns):
         raise sql_error(SqlState.INVALID_TABLE_DEFINITION, "cannot drop columns from view")
     for before, after in zip(old.columns, columns, strict=False):
@@ -167,7 +167,10 @@ async def _make(
 
 
 async def _fill(c: DdlContext, table: TableDesc, query: ast.Query) -> int:
-    """Insert a query's rows and return their count. Domains are not checked, as an outer join may yield NULL."""
+    """Insert a query's rows into a new table or materialized view, and return their count.
+
+    Domain constraints are not checked, because an outer join may yield NULL for a NOT NULL domain.
+    """
     c.apply([replace(table, columns=tuple(replace(column, domain_id=0) for column in table.columns))])
     insert = ast.Insert(ast.Name((table.name,), oid=table.id), None, (), (), query)
     st = c.statement()

@@ -1,7 +1,7 @@
 """Privilege checks for one role in one database. Every decision on a privilege is made here.
 
-All look-ups join the read set (rule D9), so neither a plan nor the transaction that runs it outlives a privilege that
-it relies on. A dropped role has no privileges.
+Each catalog look-up is recorded as a dependency of the plan and its transaction (rule D9), so revoking a privilege
+invalidates the plans and transactions that rely on it. A dropped role has no privileges.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ def role_name(catalog: Catalog, role_id: int) -> str:
 
 
 def as_in(catalog: Catalog, database_id: int, found: T) -> T:
-    """Return the schema `public` with its owner and ACL in the given database, and any other object unchanged."""
+    """Return an object's descriptor with the owner and ACL that apply in the given database.
+
+    Only the schema `public` changes: all databases share its descriptor, and each stores its own owner and ACL for it.
+    """
     if found.id == PUBLIC_SCHEMA_ID and isinstance(
         database := catalog.role_or_database(database_id), DatabaseDesc
     ):
@@ -116,7 +119,9 @@ class AclChecker:
         )
 
     def has_attribute(self, name: str) -> bool:
-        """Return whether the role has CREATEDB or CREATEROLE. These attributes are not inherited."""
+        """Return whether the role is a superuser or has the attribute `name`, such as "createdb". Attributes are not
+        inherited.
+        """
         return self.superuser or getattr(self.catalog.by_id(self.role_id), name, False)
 
     def must_be_superuser(self, to: str) -> None:

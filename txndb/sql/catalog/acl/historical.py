@@ -1,7 +1,8 @@
-"""A historical catalog with current privileges, so that AS OF SYSTEM TIME cannot restore a revoked privilege.
+"""Combines a historical catalog with current privileges, so that AS OF SYSTEM TIME cannot restore a revoked privilege.
 
-Only superusers may use a dropped object, or a view or function whose definition or owner has changed since. The same
-holds for a view or SECURITY DEFINER function that reaches one, because it might lend a superuser's privileges.
+In such a catalog, only superusers may use an object that has since been dropped, or a view or function whose definition
+or owner has since changed. The same holds for a view or SECURITY DEFINER function that uses such an object, even
+indirectly, because it runs with the privileges of its owner, who might be a superuser.
 """
 
 from __future__ import annotations
@@ -25,10 +26,10 @@ from txndb.sql.catalog.descriptors import (
 from txndb.sql.catalog.snapshot import Catalog
 
 NOT_FOR_THE_PAST: Final = Definition(None)
-"""A marker that replaces a policy's condition in a historical catalog.
+"""A marker that replaces the condition of a row-level security policy in a historical catalog.
 
-The condition cannot be evaluated there: old versions of its tables and functions might admit a role that is now
-excluded.
+It is used if the condition cannot safely be evaluated there: old versions of the tables and functions that it uses
+might admit a role that is excluded at present.
 """
 _PRIVILEGE_FIELDS: Final = (
     "owner_id",
@@ -59,7 +60,10 @@ def with_privileges_of(today: Catalog, past: Catalog) -> Catalog:
 
 
 def _closed(past: Catalog, today: Catalog) -> set[int]:
-    """Return the ids of the relations and functions that only superusers may use."""
+    """Return the ids of the relations and functions in `past` that only superusers may use in a historical query.
+
+    These have been dropped or redefined since, or are views or SECURITY DEFINER functions that use such an object.
+    """
     named = [d for d in past.descriptors.values() if isinstance(d, TableDesc | ViewDesc | FunctionDesc)]
     reached = [was for was in named if _is_outdated(was, today.descriptors.get(was.id))]
     closed = {one.id for one in reached}

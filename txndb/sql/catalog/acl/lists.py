@@ -1,8 +1,10 @@
-"""ACLs as values: the privileges of each kind of object, default ACLs, granting and revoking.
+"""Pure functions on ACLs: the privileges of each kind of object, default ACLs, granting and revoking.
 
 Invariants:
+
 1. An ACL has at most one item per grantee and grantor, no empty item, and letters in the order of `LETTERS`.
-2. The owner may always grant; no item has to say so.
+
+2. An object's owner always has all grant options, even though no ACL item records them.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ ALL: Final[dict[str, str]] = {name: kind.privileges for name, kind in _KINDS.ite
 
 
 def kind_of(found: Owned) -> str:
-    """Return the object's key in `ALL`."""
+    """Return the name of the object's kind, such as "table" or "schema", which determines the privileges that apply."""
     return found.KIND.name
 
 
@@ -100,7 +102,7 @@ def by_grantee(acl: Acl) -> Acl:
 
 
 def merged(items: Iterable[AclItem]) -> Acl:
-    """Merge items into a normalized ACL (invariant 1)."""
+    """Combine ACL items into an ACL with one item per grantee and grantor, and no empty items (invariant 1)."""
     found: dict[tuple[int, int], AclItem] = {}
     for item in items:
         key = item.grantee_id, item.grantor_id
@@ -112,7 +114,11 @@ def merged(items: Iterable[AclItem]) -> Acl:
 
 
 def revoked(acl: Acl, taken: AclItem, may_grant: Callable[[Acl, int], str], *, cascade: bool) -> Acl:
-    """Revoke an item's privileges and options. Dependent grants are revoked with `cascade`, or else raise 2BP01."""
+    """Return the ACL without the privileges and grant options in `taken`.
+
+    If the grantee has passed on privileges under a grant option that it loses, those grants are revoked too with
+    `cascade`. Without it, raise 2BP01.
+    """
     key = taken.grantee_id, taken.grantor_id
     old = next((item for item in acl if (item.grantee_id, item.grantor_id) == key), None)
     if old is None:

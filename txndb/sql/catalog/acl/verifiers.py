@@ -55,7 +55,9 @@ class Verifier(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Verifier | None:
-        """Parse a verifier, or return None if the text is not one."""
+        """Parse PostgreSQL's text form of a SCRAM-SHA-256 password verifier. Return None if the text is not in that
+        form.
+        """
         found = _TEXT.fullmatch(text)
         if found is None:
             return None

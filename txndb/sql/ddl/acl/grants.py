@@ -101,7 +101,10 @@ def _all_in(c: DdlContext, node: Grant, name: str) -> Iterator[Owned]:
 
 
 def grant_options(c: DdlContext, owner_id: int) -> Callable[[Acl, int], str]:
-    """Return a function that gives the privileges that a role may grant to others under an ACL."""
+    """Return a function `(acl, role_id)` that lists, as ACL letters, the privileges that the role may grant.
+
+    A role that can act as the object's owner may grant everything. Any other role needs the grant option.
+    """
 
     def of(acl: Acl, role_id: int) -> str:
         may = c.acl_checker.of(role_id)
@@ -142,7 +145,11 @@ class _AclChange:
         return acl
 
     def _grantor(self, found: Owned, acl: Acl, letters: str) -> tuple[int, str]:
-        """Choose the role that the current user acts as. Return it with the privileges that it may grant or revoke."""
+        """Choose the grantor: the object's owner if the current user owns it, or else whichever of the user's roles has
+        the most of the needed grant options.
+
+        Return the grantor's id, and those of the privileges in `letters` that it may grant or revoke.
+        """
         may = self._c.acl_checker
         if may.owns(found):
             return found.owner_id, letters
@@ -218,7 +225,10 @@ def _unchanged(role_id: int, schema_id: int, kind: str) -> Acl:
 
 
 def with_default(database: DatabaseDesc, made: DefaultAcl) -> DatabaseDesc:
-    """Store a default ACL. One that changes nothing is removed, because it would block dropping its role."""
+    """Return the database descriptor with the ALTER DEFAULT PRIVILEGES entry `made` added or replaced.
+
+    An entry that equals the built-in defaults is removed instead, because it would block dropping its role.
+    """
     kept = {one.id: one for one in (*database.default_acls, made)}
     if made.acl == _unchanged(made.role_id, made.schema_id, made.kind):
         del kept[made.id]

@@ -29,7 +29,11 @@ from txndb.sqlstate import SqlState
 
 
 def _dependents(c: DdlContext, role_ids: set[int]) -> list[Owned]:
-    """Return the databases, and the objects of this one, that name one of the roles; and the schema `public`."""
+    """Return the objects that may be owned by one of the roles, or grant privileges to one.
+
+    These are the databases and the current database's objects that mention one of the roles. The schema `public` is
+    always included.
+    """
     here = c.info.database_id
     public = c.catalog.by_id(PUBLIC_SCHEMA_ID)
     assert isinstance(public, SchemaDesc)
@@ -74,7 +78,10 @@ async def change_owned(c: DdlContext, node: ChangeOwned) -> str:
 
 
 def _strip_roles(c: DdlContext, found: Owned, ids: set[int]) -> Owned:
-    """Return the object without these roles' privileges, the grants that they made, and their policy entries."""
+    """Return the object with the roles `ids` removed from its ACLs and policies, for DROP OWNED.
+
+    Both the privileges that they hold and those that they granted to others are revoked.
+    """
     gone = ids - {found.owner_id}
 
     def cleared(acl: Acl) -> Acl:

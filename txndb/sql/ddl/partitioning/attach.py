@@ -135,7 +135,11 @@ def _unlink(c: DdlContext, parent: TableDesc, child: TableDesc) -> None:
 
 
 def without_parent(catalog: Catalog, child: TableDesc, parent_id: int) -> TableDesc:
-    """Unlink a child. What it inherited from that parent alone becomes local, and cloned triggers are dropped."""
+    """Return a child table's descriptor without its link to one parent.
+
+    Columns and CHECKs that it inherited only from that parent become its own. Triggers cloned from the parent are
+    dropped.
+    """
     child = replace(child, parent_ids=tuple(one for one in child.parent_ids if one != parent_id))
     return replace(
         child,

@@ -15,7 +15,10 @@ from txndb.sqlstate import SqlState
 
 
 def inherited_column(c: DdlContext, parent: TableDesc, column: ColumnDesc) -> ColumnDesc:
-    """Return a column as a child inherits it. It draws from the sequence of a SERIAL, and has no identity."""
+    """Return the descriptor of a parent's column as a child table inherits it.
+
+    A SERIAL column keeps its default, and so shares the parent's sequence. An identity column becomes an ordinary one.
+    """
     default = None if column.identity else draft_of(c.catalog, column.default, parent)
     column = replace(column, default=default, generated=draft_of(c.catalog, column.generated, parent))
     column = replace(column, recorded=copied(column.recorded, "attcollation", "attstorage", "attcompression"))
@@ -114,7 +117,7 @@ def note_merged(c: DdlContext, check: CheckDesc) -> None:
 
 
 def with_inherited_checks(c: DdlContext, table: TableDesc, parents: Sequence[TableDesc]) -> TableDesc:
-    """Return a new table with its parents' CHECKs added. It has no rows to validate."""
+    """Return a newly created table with its parents' CHECKs added. They need no validation, as the table is empty."""
     made = {check.name: check for check in table.checks}
     for parent, check in [(t, one) for t in parents for one in inheritable_checks(t).values()]:
         expression = define_check(c.statement(), table, draft_of(c.catalog, check.expression, parent).syntax)

@@ -1,4 +1,4 @@
-"""Recurses ALTER TABLE on columns and CHECKs to child tables, and rejects changes to what a child inherits."""
+"""Applies ALTER TABLE on columns and CHECKs to child tables too, and rejects changes to a child's inherited ones."""
 
 from __future__ import annotations
 
@@ -70,7 +70,10 @@ class AlterRecursion:
     def _must_own(
         self, table: TableDesc, name: str, parents_with: Callable[[Catalog, TableDesc, str], list[TableDesc]]
     ) -> None:
-        """Raise 42P16 if a table of the hierarchy inherits the column or CHECK from a table outside it."""
+        """Raise 42P16 if `table` or a descendant inherits the column or CHECK `name` from outside that subtree.
+
+        Also raise it if the statement says ONLY and the table has children.
+        """
         hierarchy = {one.id: one for one in hierarchy_of(self._c.catalog, table)}
         for one in hierarchy.values():
             if any(parent.id not in hierarchy for parent in parents_with(self._c.catalog, one, name)):
@@ -205,7 +208,10 @@ class AlterRecursion:
                 await self._add_checks_to_children(child)
 
     async def _drop(self, table: TableDesc, action: ast.DropColumn | ast.DropConstraint) -> None:
-        """Drop a column or constraint recursively. A child keeps one that is local or that another parent also has."""
+        """Drop a column or constraint from a table and its descendants.
+
+        A child keeps it if the child also defines it itself, or inherits it from another parent too.
+        """
         if isinstance(action, ast.DropColumn):
             _refuse_key_column(table, action.name)
         await self._do(table, action)
@@ -246,7 +252,7 @@ def _refuse_key_column(table: TableDesc, name: str) -> None:
 
 
 def _definition(column: ColumnDesc, written: ast.ColumnDef) -> ast.ColumnDef:
-    """Build the definition with which a parent's new column is added to its children."""
+    """Build the column definition with which ADD COLUMN on a parent table is repeated on its children."""
     said: list[ast.Constraint] = [ast.NotNull(None, not column.not_null)]
     if isinstance(column.default, Draft):
         said.append(ast.DefaultValue(None, column.default.syntax))

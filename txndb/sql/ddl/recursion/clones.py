@@ -1,7 +1,7 @@
 """After each DDL statement, partitions get clones of their parent's indexes, foreign keys and row triggers.
 
-The statements that create, alter and drop those objects therefore need not know about partitions. A clone names its
-original in `parent_id`, and can only be changed through it.
+The statements that create, alter and drop those objects therefore need not know about partitions. A clone stores the id
+of its original in `parent_id`, and can only be changed by changing the original.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ from txndb.sqlstate import SqlState
 
 
 async def follow_parents(c: DdlContext, before: Catalog, node: ast.Statement, *, cascade: bool) -> None:
-    """Update the clones below the tables changed since `before`. Indexes come first, as foreign keys need them."""
+    """Bring partitions' indexes, foreign keys and triggers in line with the parent tables changed since `before`.
+
+    Indexes are cloned first, because foreign keys need them.
+    """
     only = isinstance(node, ast.AlterTable | ast.CreateIndex) and node.table.only
     old = before.descriptors
     for table in _changed(c, before):
@@ -63,7 +66,9 @@ def _changed(c: DdlContext, before: Catalog) -> list[TableDesc]:
 
 
 def _partitioned(c: DdlContext, before: Catalog) -> Iterator[TableDesc]:
-    """Yield the partitioned tables at or below the changed ones, parents first, each in its current state."""
+    """Yield the current descriptors of the changed partitioned tables and their partitioned descendants,
+    parents first.
+    """
     for top in _changed(c, before):
         if top.strategy:
             yield from (c.current(one) for one in hierarchy_of(c.catalog, top) if one.strategy)

@@ -1,6 +1,8 @@
-"""Indexes on partitioned tables. Such an index has no entries: each partition has an index for it, its *part*.
+"""Indexes on partitioned tables.
 
-A unique one includes all columns of the partition key, so that uniqueness in each part implies uniqueness overall.
+Such an index has no entries of its own. Instead, each partition has a matching index attached to it, which the code
+calls a `part` of the `whole`. A unique index must include all columns of the partition key, so that uniqueness in each
+partition implies uniqueness overall.
 """
 
 from __future__ import annotations
@@ -24,7 +26,10 @@ from txndb.sqlstate import SqlState
 
 
 def register_partitioned_indexes(c: DdlContext, table: TableDesc, *, only: bool) -> None:
-    """Check and register a partitioned table's new indexes. With ONLY, they are invalid until parts are attached."""
+    """Check the new indexes of a partitioned table, and give each the `stable_id` by which partitions refer to it.
+
+    An index created with ON ONLY stays invalid until an index of every partition has been attached to it.
+    """
     for index in table.named_indexes:
         if index.stable_id:
             continue
@@ -97,7 +102,10 @@ async def _make_child_index(
 async def clone_indexes(
     c: DdlContext, parent: TableDesc, child: TableDesc, *, new: bool, cascade: bool
 ) -> None:
-    """Match a partition's indexes to its parent's. A `new` partition also gets parts for invalid indexes."""
+    """Make a partition's indexes match its parent's, by attaching or creating missing ones and dropping orphaned ones.
+
+    An invalid index of the parent is cloned only if the partition is `new`.
+    """
     for part in child.named_indexes:
         if part.parent_id and parent_index(c.catalog, child, part) is None:
             now = next(one for one in c.current(child).named_indexes if one.name == part.name)
