@@ -1,7 +1,7 @@
 """The built-in functions, operators and aggregates.
 
-Each is declared by one record (`definition`) in the `BUILTINS` of its subject's module. `registry` collects the records
-by name, and `lookup` finds the overload that a call means.
+Each overload is declared by one record, whose classes are in `definition`. Every topic module, such as `arrays`, lists
+its records in `BUILTINS`. `registry` collects them by name, and `lookup` resolves a call to an overload.
 """
 
 from txndb.sql.functions.definition import Aggregate, Function

@@ -25,7 +25,10 @@ def range_checked(fn: Implementation, result: SqlType) -> Implementation:
 
 
 def _checked_operator(symbol: str, args: tuple[SqlType, ...], fn: Implementation, source: str) -> Operator:
-    """Declare an integer operator whose compiled form makes a call only when it overflows."""
+    """Declare an integer operator that raises 22003 on overflow.
+
+    The range check is inlined in its Python `source`, so compiled expressions call a function only to raise the error.
+    """
     result = max(args, key=lambda t: t.length)
     limit = 2 ** (8 * result.length - 1)
     source = f"(_t if {-limit} <= (_t := {source}) <= {limit - 1} else {result.name}_overflow())"

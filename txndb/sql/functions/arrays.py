@@ -56,7 +56,10 @@ _ONE: Final[list[int]] = []
 
 
 def _by_equality(fn: Implementation) -> Generic:
-    """Adapt `fn`, whose first argument is the function that gives an element's equality key, or None for NULL."""
+    """Specialize an array function for its element type, by supplying `fn` with a key function as its first argument.
+
+    The key function maps elements that are equal in SQL to equal, hashable keys, and NULL to None.
+    """
 
     def specialize(types: Types) -> Implementation:
         key = group_key(element_of(types[0]) or TEXT) or identity
@@ -146,7 +149,7 @@ def prepend(item: Datum, b: list[Datum] | None) -> list[Datum]:
 
 
 def _flat(value: list[Datum] | None) -> list[Datum]:
-    """Check that an element can be added to the array. NULL counts as an empty array."""
+    """Return the array to which an element will be added, or [] for NULL. Raise if it is multidimensional."""
     if value and isinstance(value[0], list):
         raise sql_error(SqlState.DATA_EXCEPTION, "argument must be empty or one-dimensional array")
     return value or []
@@ -174,7 +177,7 @@ def element(value: list[Datum], *subscripts: int) -> Datum:
 
 
 Pattern = tuple[tuple[bool, bool], ...]
-"""For each subscript of a slice, whether its lower and its upper bound are given."""
+"""Which bounds are written in each subscript of a slice, as (has lower, has upper). `a[2:]` is `((True, False),)`."""
 
 
 def _slice_bounds(
@@ -195,7 +198,10 @@ def _own_bounds(value: list[Datum]) -> list[tuple[int | None, int | None]]:
 
 @lru_cache(maxsize=256)
 def slicer(pattern: Pattern) -> Callable[..., list[Datum]]:
-    """Make the function for a[l:u]…, which clips the slice to the array and numbers it from 1."""
+    """Return the function that evaluates an array slice such as `a[2:4]`.
+
+    It clips the bounds to those of the array, and the subscripts of its result start at 1.
+    """
 
     def cut(value: Datum, bounds: list[tuple[int, int]]) -> list[Datum]:
         (start, end), *rest = bounds

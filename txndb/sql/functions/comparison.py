@@ -80,7 +80,10 @@ def _with_timestamptz(symbol: str, test: Test, local: SqlType, cast: Implementat
 
 
 def _operators(symbol: str, word: str) -> Iterator[Operator]:
-    """Yield one comparison for all types. Values that Python compares correctly are compared without a call."""
+    """Yield the overloads of one comparison operator for all types. `symbol` is, say, "<", and `word` is then "lt".
+
+    Where Python's own operator gives the SQL result, as for integers, compiled expressions use it inline.
+    """
     test = getattr(op, word)
     sign = {"=": "==", "<>": "!="}.get(symbol, symbol)
     native = f"({{0}} {sign} {{1}})"

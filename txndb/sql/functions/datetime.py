@@ -1,4 +1,4 @@
-"""The operators and functions of dates, times and intervals, and to_char with its inverses."""
+"""The operators and functions of dates, times and intervals, and the `to_char`, `to_date` and `to_number` family."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _now = partial(Function, needs="txn_time")
 _zoned = partial(Function, needs="session")
 _zoned_operator = partial(Operator, needs="session")
 _FIELDS: Final = (INT4, INT4, INT4, INT4, INT4, FLOAT8)
-"""Year, month, day, hour, minute and second."""
+"""The argument types of `make_timestamp`: year, month, day, hour, minute and second."""
 
 
 def _operators() -> Iterator[Operator]:
@@ -83,7 +83,7 @@ def _field_functions() -> Iterator[Function]:
 
 
 def _overlaps() -> Iterator[Function]:
-    """OVERLAPS takes two periods, each a start and either an end or a length."""
+    """Yield the overloads of OVERLAPS. It takes two periods, each given as a start and either an end or a length."""
     for t in (TIMESTAMP, TIMESTAMPTZ, TIME, TIMETZ):
         for first, second in product((t,) if t == TIMETZ else (t, INTERVAL), repeat=2):
             fn = fns.overlapper(t.name, first == INTERVAL, second == INTERVAL)

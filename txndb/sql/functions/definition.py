@@ -1,8 +1,9 @@
-"""The records that declare built-in functions, operators and aggregates.
+"""The records that declare built-in functions, operators and aggregates. For example:
 
     Function("lpad", (TEXT, INT4, TEXT), TEXT, strings.lpad, optional=1)
 
-A resolved call is described by the same record, with concrete types in place of the polymorphic ones.
+This gives the name, argument types, result type and implementation, and makes the last argument optional. Overload
+resolution returns a record of the same class, with concrete types in place of polymorphic ones such as anyelement.
 """
 
 from __future__ import annotations
@@ -25,24 +26,27 @@ def identity(value: Datum) -> Datum:
 
 
 def swapped(fn: Callable[[Datum, Datum], Datum]) -> Callable[[Datum, Datum], Datum]:
-    """Return the commutator of a binary operator."""
+    """Return `fn` with its two arguments swapped, for example to implement `<@` by means of `@>`."""
     return lambda a, b: fn(b, a)
 
 
 @dataclass(frozen=True, slots=True)
 class Generic:
-    """An implementation that depends on the argument types. Resolution calls it once to get the real one."""
+    """A factory for an implementation that depends on the argument types, such as array comparison.
+
+    Overload resolution calls it once with the concrete types, and uses the function that it returns.
+    """
 
     specialize: Callable[[Types], Implementation]
     needs: Callable[[Types], str | None] | None = None
-    """Computes `Function.needs`, if that depends on the types too."""
+    """Computes `Function.needs` from the argument types, if they determine whether an `EvalContext` is needed."""
 
     def __call__(self, types: Types) -> Implementation:
         return self.specialize(types)
 
 
 def with_types(fn: Implementation) -> Generic:
-    """Adapt `fn`, which takes the argument types before its other arguments."""
+    """Wrap `fn` as a `Generic` implementation that receives the call's argument types as an extra first argument."""
     return Generic(lambda types: partial(fn, types))
 
 
@@ -73,7 +77,7 @@ def with_text_cast(position: int, fn: Implementation) -> Generic:
 
 @dataclass(frozen=True, slots=True)
 class Builtin:
-    """The fields that all kinds of built-in have."""
+    """The base class of the declarations of built-in functions, operators and aggregates, with their common fields."""
 
     name: str
     arg_types: Types
@@ -85,12 +89,21 @@ class Builtin:
     optional: int = 0
     """How many of the last arguments may be left out. The implementation has defaults for them."""
     parameters: str = ""
-    """The names for named notation, as in "path vars={} silent". A default is needed only to skip a parameter."""
+    """The parameter names, separated by spaces, for calls in named notation such as `silent => true`.
+
+    An example is "path vars={} silent". A parameter needs a default here only if a call may omit it while naming a
+    later one.
+    """
     variadic: SqlType | None = None
-    """The type of further arguments, of which there must be at least `min_variadic`."""
+    """For a variadic function, the type of the arguments after `arg_types`. A call must have at least `min_variadic` of
+    them.
+    """
     min_variadic: int = 1
     extension: str = ""
-    """The extension that it is a member of. The registry sets it for overloads that take an extension's type."""
+    """The name of the extension that provides this built-in, or "".
+
+    The registry fills it in for overloads whose first argument has an extension's type.
+    """
 
     @property
     def args(self) -> tuple[int, ...]:
@@ -105,18 +118,26 @@ class Function(Builtin):
     fn: Implementation
     _: KW_ONLY
     source: str | None = None
-    """Python that compiled expressions use in place of a call of `fn`: a template over {0}, {1} and `types.RUNTIME`."""
+    """Optional Python source that compiled expressions inline instead of calling `fn`, such as `len({0})`.
+
+    `{0}` and `{1}` stand for the arguments, and the names in `types.RUNTIME` are available.
+    """
     needs: str | None = None
     """The context that the function reads: session, txn_time, clock or rand. If set, `fn` takes an `EvalContext`
     first.
     """
     volatility: Literal["i", "s", "v"] = "i"
-    """The volatility, as in pg_proc.provolatile. The registry increases it if `needs` implies more."""
+    """The volatility, as in pg_proc.provolatile: immutable, stable or volatile.
+
+    If `needs` is set, the registry raises it to at least stable, or to volatile for "clock" and "rand".
+    """
     never_null: bool = False
     """The result is not NULL unless an argument is, so compiled code need not test it."""
     is_slow: bool = False
-    """Whether a call may take many milliseconds. It then has yield points, so its statement must run under
-    `sql.bridge`.
+    """Whether a call may take many milliseconds, as `crypt` does.
+
+    Such a function calls `yield_point` to let the event loop run other work. That only works if the statement runs on a
+    greenlet (see `sql.bridge`).
     """
 
 
@@ -148,9 +169,15 @@ class Aggregate(Builtin):
     combine: Implementation | None = None
     """Merges the states of two disjoint sets of rows. An aggregate that depends on the order of rows has none."""
     prepare: str = ""
-    """The name of a function that turns the call's arguments into the single argument of `step`."""
+    """The name of a scalar built-in that is applied to each row's arguments first. Its result is what `step` receives.
+
+    For example, `json_agg` uses one to convert each value to JSON text.
+    """
     ordered_set: bool = False
-    """Whether it is called with WITHIN GROUP. The aggregated argument then comes first, before the direct ones."""
+    """Whether this is an ordered-set aggregate, as in `percentile_cont(0.5) WITHIN GROUP (ORDER BY x)`.
+
+    In `arg_types` and for `step`, the aggregated argument (x) comes before the direct ones (0.5).
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,20 +187,32 @@ class WindowFunction(Builtin):
 
 @dataclass(frozen=True, slots=True)
 class CatalogFunction(Function):
-    """A function that takes a `CatalogContext` first, such as pg_get_userbyid. The layer that implements it registers
-    it with `VirtualSchemas`. Its overloads differ in their numbers of arguments, which are coerced as on assignment."""
+    """A function that needs the catalog or the session, such as `pg_get_userbyid`. `fn` takes a `CatalogContext` first.
+
+    These are not in this package's registry: the layer that implements one registers it with `VirtualSchemas`.
+    Overloads differ in their number of arguments, and arguments are coerced as on assignment.
+    """
 
     _: KW_ONLY
     volatility: Literal["i", "s", "v"] = "s"
-    """A volatile function is evaluated at every call, and may have to wait."""
+    """Stable by default. A volatile function is evaluated at every call, and may wait, for example for a lock."""
     columns: tuple[tuple[SqlType, str], ...] = ()
     """The result columns of a set-returning function, which returns a list of tuples."""
     with_env: bool = False
     """Whether the first argument is the whole `EvalContext` instead of a `CatalogContext`."""
     reads_catalog: bool = True
-    """Whether a stable function may look up anything, and so needs the newest catalog (rule D10)."""
+    """Whether the function may look up arbitrary catalog objects while it runs. This applies to stable functions only.
+
+    Such look-ups are not recorded as dependencies, so the statement must run against the newest catalog version (rule
+    D10).
+    """
     uses_transaction: bool = False
-    """Whether a stable function needs its statement to have a transaction of its own (rule B4)."""
+    """Whether the result depends on the current transaction, as that of `txid_current()` does.
+
+    A statement that calls it cannot be batched into one transaction with statements of other sessions, because each
+    statement must keep its own context (rule B4). Volatile functions other than `nextval` are treated this way without
+    the flag.
+    """
 
 
 def skip_null(merge: Callable[[Datum, Datum], Datum]) -> Callable[[Datum, Datum], Datum]:

@@ -61,7 +61,11 @@ def _jaccard(a: str, b: str) -> float:
 
 
 def _members_for(type_: SqlType) -> Iterator[Builtin]:
-    """Yield the built-ins of one vector type. The aggregates have no `combine`, as float sums depend on row order."""
+    """Yield the operators, functions and aggregates of `vector` or `halfvec`.
+
+    The aggregates have no `combine` function for merging partial states, because a float sum depends on the order of
+    the rows.
+    """
     pair = (type_, type_)
     name = type_.name
     for symbol, metric in DISTANCES.items():
@@ -82,7 +86,7 @@ def _members_for(type_: SqlType) -> Iterator[Builtin]:
 
 
 def members() -> Iterator[Builtin]:
-    """Yield the members of the extension."""
+    """Yield all operators, functions and aggregates of the `vector` extension."""
     for type_, norm in ((VECTOR, "vector_norm"), (HALFVEC, "l2_norm")):
         yield from _members_for(type_)
         yield Function(norm, (type_,), FLOAT8, _norm)

@@ -11,7 +11,11 @@ from txndb.sql.types.core import ANYARRAY, ANYENUM
 
 
 def _range(types: Types, ctx: EvalContext, low: int | None = None, high: int | None = None) -> list[int]:
-    """Return the values of the arguments' type. Two arguments are bounds; a single one only gives the type."""
+    """Implement `enum_range`: return the values of an enum type in order.
+
+    With two arguments, only the values from `low` to `high` are returned, and NULL means no bound. A single argument
+    only determines the type.
+    """
     values = ctx.names.enum_numbers(types[0].oid) if ctx.names is not None else []
     return [
         v for v in values if len(types) == 1 or ((low is None or low <= v) and (high is None or v <= high))

@@ -153,20 +153,32 @@ def _uuid_ossp() -> Iterator[Builtin]:
 
 @dataclass(frozen=True)
 class Extension:
-    """An extension that CREATE EXTENSION can install. Its members are built in, and work without being installed."""
+    """An extension that CREATE EXTENSION can install.
+
+    Its members (functions, operators and aggregates) are built into txndb, and work even if it is not installed.
+    """
 
     name: str
     id: int
-    """Objects that use a member depend on this id, whether or not the extension is installed. Definitions store it."""
+    """The extension's fixed object id.
+
+    A view, default or other stored definition that uses the extension records a dependency on this id, whether or not
+    the extension is installed.
+    """
     versions: tuple[str, ...]
-    """The versions that PostgreSQL 15 can install. The last is the default, and all have the same members here."""
+    """The versions that PostgreSQL 15 can install. The last is the default. In txndb, all provide the same
+    functions.
+    """
     comment: str
     members: Callable[[], Iterable[Builtin]] = tuple
     since: int = Since.SCHEMA_OBJECTS
     trusted: bool = True
     """Whether a role that is no superuser may install it."""
     is_always_listed: bool = True
-    """Whether the system catalog has its members even in a database that has neither installed nor used it."""
+    """Whether the system catalog lists the extension's functions and other objects in every database.
+
+    If false, they appear only in a database that has installed the extension or has an object that uses it.
+    """
 
 
 PLPGSQL: Final = Extension("plpgsql", 13563, ("1.0",), "PL/pgSQL procedural language")

@@ -1,7 +1,8 @@
-"""ts_headline: an excerpt of a text with the words of a query marked, chosen by the rules of PostgreSQL 15.
+"""`ts_headline`: an excerpt of a document with the query's words highlighted, chosen by the rules of PostgreSQL 15.
 
-A cover is a shortest run of tokens that begins at a word of the query and matches it. The excerpt is the best cover,
-lengthened or shortened to the wanted number of words, or with MaxFragments several pieces of covers.
+The choice is based on covers. A cover is a shortest run of tokens that begins at a query word and satisfies the query.
+By default, the excerpt is the best cover, lengthened or shortened to the requested number of words. With the option
+MaxFragments, it consists of several fragments, each taken from a cover.
 """
 
 from __future__ import annotations
@@ -73,7 +74,10 @@ def _without_weights(query: Query) -> Query:
 
 
 class _Text:
-    """A tokenized text. A hit is a token whose lexeme occurs in the query."""
+    """A document split into tokens, from which `ts_headline` chooses its excerpts.
+
+    A token whose lexeme occurs in the query is called a hit.
+    """
 
     def __init__(self, oid: int, text: str, query: Query, options: Options) -> None:
         self._query = query
@@ -108,13 +112,16 @@ class _Text:
         return self._hits[bisect_left(self._hits, first) : bisect_left(self._hits, last + 1)]
 
     def _reach(self, first: int, count: int) -> int:
-        """Return the index of the token that completes `count` words starting at `first`, or else of the text's last
-        token.
+        """Return the index of the last token of a span of `count` words that starts at token `first`.
+
+        If too few words remain, return the index of the document's last token.
         """
         return min(self._last, bisect_left(self._words, self._words[first] + count) - 1)
 
     def _reach_back(self, last: int, count: int) -> int:
-        """Return the token from which there are `count` words up to `last`, or else the first one."""
+        """Return the index of the first token of a span of `count` words that ends at token `last`, or 0 if there are
+        too few.
+        """
         return max(0, bisect_left(self._words, self._words[last + 1] - count + 1) - 1)
 
     def _may_end(self, at: int) -> bool:
@@ -124,7 +131,10 @@ class _Text:
         )
 
     def _good_end(self, start: int, stop: int) -> int:
-        """Return the first token from `start` towards `stop` at which an excerpt may end, or else `stop`."""
+        """Scan from token `start` toward `stop`, in either direction, for a good place to cut an excerpt.
+
+        Return the index of the first query word or word longer than ShortWord, or `stop` if there is none.
+        """
         return next(filter(self._may_end, range(start, stop, 1 if start < stop else -1)), stop)
 
     def _covers(self) -> Iterator[Excerpt]:
@@ -154,8 +164,10 @@ class _Text:
         return first, last
 
     def best(self) -> list[Excerpt]:
-        """Choose one excerpt. Prefer one that holds its whole cover, then one with more hits, then one with a valid
-        end.
+        """Choose the single best excerpt, as a list of one. The list is empty if nothing matches the query.
+
+        Prefer an excerpt that contains a complete match, then one with more query words, then one that ends at a query
+        word or a word longer than ShortWord.
         """
         rated = []
         for cover in self._covers():
@@ -165,7 +177,11 @@ class _Text:
         return [max(rated, key=lambda pair: pair[0])[1]] if rated else []
 
     def _pieces(self) -> Iterator[Excerpt]:
-        """Split the covers into pieces, limited by MaxWords, that begin and end at hits."""
+        """Yield candidate fragments: each run of tokens that matches the query, cut into pieces of about MaxWords words
+        at most.
+
+        Every piece begins and ends at a query word.
+        """
         for first, last in self._covers():
             while hits := self._hits_in(first, last):
                 self._step()
@@ -174,7 +190,11 @@ class _Text:
                 first = end + 1
 
     def fragments(self) -> list[Excerpt]:
-        """Choose the pieces with most hits and fewest words, and lengthen each on both sides."""
+        """Choose up to MaxFragments non-overlapping excerpts, and return them in document order.
+
+        Candidates with more query words are preferred, then shorter ones. Each is extended on both sides to at most
+        MaxWords words.
+        """
         chosen: list[Excerpt] = []
         most = self._options.maxwords
         for first, last in sorted(self._pieces(), key=lambda p: (-len(self._hits_in(*p)), self._length(*p))):
@@ -191,7 +211,9 @@ class _Text:
         return chosen
 
     def show(self, excerpts: list[Excerpt]) -> str:
-        """Join the excerpts. Without any, show the beginning of the text."""
+        """Render the excerpts as one text with the query words highlighted. If there are none, show the start of the
+        document.
+        """
         options = self._options
         before = -1
         parts: list[str] = []

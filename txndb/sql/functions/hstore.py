@@ -30,7 +30,10 @@ from txndb.sql.types.textio import text_formatter, text_parser
 from txndb.sqlstate import SqlState
 
 POPULATING: Final = ("#=", "populate_record")
-"""The operator and the function that read fields from texts. The binder checks the domains of these fields."""
+"""The names of the operator and the function that set a row's fields from an hstore.
+
+The binder recognizes them, and adds checks for fields whose type is a domain with constraints.
+"""
 
 
 def fetch(value: str, key: str) -> str | None:

@@ -93,7 +93,10 @@ def _for_both(t: SqlType, follow: Implementation, follow_text: Implementation) -
 
 
 def _jsonb_operators() -> Iterator[Builtin]:
-    """Declare operators that also exist as functions, for clients that take a question mark for a parameter."""
+    """Yield the jsonb operators, each also as a function, such as `jsonb_exists` for `?`.
+
+    The functions serve clients whose drivers treat a question mark as a parameter placeholder.
+    """
     for symbol, name, right, result, fn in (
         ("@>", "jsonb_contains", JSONB, BOOL, access.contains),
         ("<@", "jsonb_contained", JSONB, BOOL, swapped(access.contains)),

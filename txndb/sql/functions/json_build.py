@@ -1,7 +1,10 @@
-"""Convert SQL values to JSON: to_json, json_build_object and related functions.
+"""Conversion of SQL values to JSON: to_json, json_build_object and related functions.
 
-Numbers, booleans and JSON stay as they are. Arrays become arrays, rows become objects, and dates are written in
-ISO 8601. Any other value becomes its quoted text. A `finish` argument makes json or jsonb of the text.
+Numbers, booleans and JSON stay as they are. Arrays become arrays, rows become objects, and dates are written in ISO
+8601. Any other value becomes a JSON string of its text form.
+
+The json and jsonb variants share one implementation. Its `finish` argument converts the resulting text: it does nothing
+for json, and produces the canonical form for jsonb.
 """
 
 from __future__ import annotations
@@ -184,13 +187,16 @@ def _pairs(items: list[Datum]) -> list[tuple[Datum, Datum]]:
 
 
 def item_text(types: Types, ctx: EvalContext, value: Datum) -> str:
-    """Write an item of json_agg. Arrays and rows start on a new line, unless they come first."""
+    """Return the JSON text of one input value of `json_agg`.
+
+    Arrays and rows get a leading newline, as in PostgreSQL. `array_of_items` removes it from the first element.
+    """
     line = "\n " if types[0].kind in (ValueKind.ARRAY, ValueKind.RECORD) and value is not None else ""
     return line + write(types[0], value, ctx)
 
 
 def pair_text(types: Types, ctx: EvalContext, key: Datum, value: Datum) -> str:
-    """Write an item of json_object_agg."""
+    """Return the text `"key" : value` for one input row of `json_object_agg`."""
     return f"{_key_text(types[0], key, ctx)} : {write(types[1], value, ctx)}"
 
 

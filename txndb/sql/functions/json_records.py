@@ -1,4 +1,4 @@
-"""JSON objects as rows of given columns: json_to_record and json_to_recordset."""
+"""Conversion of JSON objects to SQL rows: json_to_record, json_populate_record, and their recordset variants."""
 
 from __future__ import annotations
 
@@ -21,11 +21,14 @@ ROW_FUNCTIONS: Final = {
     "json_to_recordset": (JSON, True),
     "jsonb_to_recordset": (JSONB, True),
 }
-"""The argument type of each function, and whether the argument is an array of rows."""
+"""Maps each function name to its argument type, and to whether it takes an array of objects and returns many rows."""
 
 
 def read_value(sql_type: SqlType, text: str, ctx: EvalContext, old: Datum = None) -> Datum:
-    """The SQL value of a JSON value's text. A row keeps the fields of `old` that the text does not have."""
+    """Convert a JSON text to a value of `sql_type`.
+
+    For a composite type, fields that the JSON object lacks keep their values from the row `old`.
+    """
     if text.strip(" \t\n\r") == "null":
         return None
     if sql_type.oid in (JSON.oid, JSONB.oid):

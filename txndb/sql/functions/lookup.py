@@ -1,8 +1,8 @@
-"""Find the overload of a built-in function, aggregate or operator that a call means, as PostgreSQL does.
+"""Overload resolution for built-in functions, aggregates and operators, by PostgreSQL's rules.
 
-The result is the overload's record, whose `arg_types` are now what the arguments must be coerced to, variadic ones
-included. The errors are 42883 if no overload fits and 42725 if several do. COALESCE, NULLIF, CASE, GREATEST and LEAST
-are not functions: the binder handles them.
+The result is the chosen overload's declaration. Its `arg_types` lists the concrete type to which each argument must be
+coerced, including each variadic argument. Resolution raises 42883 if no overload fits, and 42725 if several do.
+COALESCE, NULLIF, CASE, GREATEST and LEAST are not functions: the binder handles them.
 """
 
 from __future__ import annotations
@@ -82,9 +82,10 @@ def _bind_types(overload: B, actual: Types) -> B:
 
 
 def _best(candidates: list[B], oids: tuple[int, ...]) -> B | None:
-    """Choose an overload. If the call is ambiguous, try again without the overloads of hstore and vector.
+    """Choose the best overload for the argument types `oids`, or return None if none fits.
 
-    Extension members work without being installed, so they must not make other calls ambiguous.
+    If the call is ambiguous, try again without the overloads of the hstore and vector extensions. These are available
+    even when the extension is not installed, so they must not make an otherwise valid call ambiguous.
     """
     try:
         return choose(candidates, oids)
@@ -231,7 +232,11 @@ def resolve_operator(name: str, left: SqlType | None, right: SqlType | None) -> 
 
 
 def _collated(found: Operator, actual: Types) -> Operator:
-    """Make a comparison of texts, or of rows with texts, follow the collation of its operands."""
+    """Return a comparison operator adapted to the collation of its operands, which may be texts or rows with text
+    fields.
+
+    Any other operator, or one that the collation does not affect, is returned unchanged.
+    """
     if found.name not in WORDS:
         return found
     test = getattr(operator, WORDS[found.name])

@@ -107,7 +107,11 @@ def factorial(value: int) -> Decimal:
 def _width_bucket(
     fraction: Callable[[Datum, Datum, Datum, int], int],
 ) -> Callable[[Datum, Datum, Datum, int], int]:
-    """Make width_bucket for a type. `fraction` counts the whole buckets below a value that is within the bounds."""
+    """Build `width_bucket` for one numeric type.
+
+    `fraction(operand, low, high, count)` does the type-specific arithmetic: it returns the 0-based bucket of an operand
+    that lies within the bounds.
+    """
 
     def width_bucket(operand: Datum, low: Datum, high: Datum, count: int) -> int:
         if count <= 0:

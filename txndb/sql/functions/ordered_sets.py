@@ -1,6 +1,7 @@
-"""Ordered-set aggregates: percentiles and the most frequent value, called with WITHIN GROUP (ORDER BY …).
+"""Ordered-set aggregates: percentiles and `mode`, as in `percentile_cont(0.5) WITHIN GROUP (ORDER BY x)`.
 
-The values arrive in order. The direct argument, a fraction, is passed with each of them and is always the same.
+The step function receives the values of x already sorted. The requested fraction (0.5) is passed along with every
+value, and is the same each time.
 """
 
 from __future__ import annotations
@@ -73,7 +74,10 @@ def _percentile(pick: Callable[[list[Datum], float], Datum]) -> Callable[[list[D
 
 
 def _most_frequent(types: Sequence[SqlType]) -> Callable[[list[Datum] | None], Datum]:
-    """Return the final function of mode(). Values may be equal without being the same, as in citext."""
+    """Return the final function of `mode()`, which picks the most frequent value.
+
+    Values are grouped by SQL equality, so in citext, 'a' and 'A' count as the same value.
+    """
     key = group_key(types[0])
 
     def final(state: list[Datum] | None) -> Datum:

@@ -14,7 +14,9 @@ from txndb.sql.types.context import EvalContext
 from txndb.sqlstate import SqlState
 
 COST_MAX: Final = 12
-"""The highest bcrypt cost. Such a hash blocks the event loop for a quarter of a second, and each step doubles that."""
+"""The highest bcrypt cost allowed. At this cost a hash blocks the event loop for 0.25 s, and each increment doubles
+that.
+"""
 MD5_BYTES_MAX: Final = 4096
 _UPPER = "ABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _LOWER = "abcdefghijklmnopqrstuvwxyz"

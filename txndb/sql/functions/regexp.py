@@ -11,7 +11,7 @@ from txndb.sql.types.core import BOOL, INT4, TEXT, TEXT_ARRAY
 from txndb.sql.types.text import regexfns as fns
 
 _MATCH: Final = (TEXT, TEXT)
-"""The string and the pattern."""
+"""The types of the first two arguments of most regexp functions: the string and the pattern."""
 
 BUILTINS: Final[tuple[Builtin, ...]] = (
     *match_operators(("~", regexes.regex_match), ("!~", regexes.regex_no_match)),

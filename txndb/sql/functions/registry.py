@@ -76,7 +76,7 @@ def overloads_of(declared: B) -> Iterator[B]:
 
 
 def _by_name(kind: type[B]) -> dict[str, list[B]]:
-    """Index the records of one kind by the names of their overloads."""
+    """Return the declared built-ins of one class, such as `Operator`, as a map from each name to its overloads."""
     table: dict[str, list[B]] = {}
     for declared in _DECLARED:
         if type(declared) is not kind:
@@ -106,7 +106,9 @@ FUNCTION_EXTENSIONS: Final = {"gen_random_uuid": "pgcrypto"} | {
     for one in overloads
     if one.extension
 }
-"""The extension that has a function of each name. pg_catalog has some of these names too."""
+"""Maps each function name that an extension provides to that extension. Some, such as `replace`, are in
+pg_catalog too.
+"""
 EXTENSION_NAMES: Final = frozenset(
     name for name, found in (SET_FUNCTIONS | FUNCTIONS).items() if all(one.extension for one in found)
 )

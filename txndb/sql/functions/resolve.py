@@ -1,11 +1,17 @@
-"""Choosing among overloaded operators and functions, as PostgreSQL does (manual, chapter 10 "Type Conversion").
+"""Chooses among overloaded operators and functions, as PostgreSQL does (manual, chapter 10 "Type Conversion").
 
-Input are the declared argument types of the candidates and the actual ones; `unknown` (an untyped literal or
-parameter) adapts. Steps: an exact match; else the candidates every argument converts to implicitly; of these the ones
-with most exact matches, then with most preferred types; then unknowns take one category; last, unknowns are assumed
-to be of the one known type. What is still more than one is ambiguous.
+The inputs are the declared argument types of each candidate and the actual types of the call. The actual type `unknown`
+(an untyped literal or parameter) converts to any type. An exact match always wins. Otherwise these steps narrow down
+the candidates, until one is left:
 
-Polymorphic types (anyelement, anyarray, anynonarray, anycompatible) are bound after the choice.
+1. Keep those to which every argument converts implicitly.
+2. Keep those with the most exactly matching arguments.
+3. Keep those with the most arguments that match exactly or convert to a preferred type.
+4. Choose a type category for each unknown argument, favoring strings, and keep the candidates that accept it.
+5. If all known arguments have one type, assume that the unknown ones have it too.
+
+If several candidates remain, the call is ambiguous. Polymorphic types (anyelement, anyarray, anynonarray,
+anycompatible) are replaced by concrete ones after the choice.
 """
 
 from __future__ import annotations
@@ -43,7 +49,9 @@ _COMPATIBLE: Final = frozenset((ANYCOMPATIBLE.oid, ANYCOMPATIBLEARRAY.oid))
 
 
 class Candidate(Protocol):
-    """Something callable with declared argument types."""
+    """An overload of a function or operator, as resolution sees it. `args` holds the oids of its declared argument
+    types.
+    """
 
     @property
     def args(self) -> tuple[int, ...]: ...
@@ -53,7 +61,7 @@ C = TypeVar("C", bound=Candidate)
 
 
 class AmbiguousError(Exception):
-    """More than one candidate is left; the caller names the construct in its error."""
+    """Raised when several overloads fit equally well. The caller turns it into an SQL error that names the call."""
 
 
 def choose(candidates: Sequence[C], actual: tuple[int, ...]) -> C | None:
@@ -125,7 +133,12 @@ def _keep_best(candidates: list[C], scores: list[int]) -> list[C]:
 
 
 def _by_category(candidates: list[C], actual: tuple[int, ...]) -> list[C]:
-    """Unknown arguments take the string category where any candidate has it, else the one category all share."""
+    """Narrow down the candidates by choosing a type category for each untyped argument.
+
+    The string category is chosen if any candidate has it at that position, or else the category that all candidates
+    share. Within it, a preferred type wins. If no category can be chosen, or no candidate would remain, all are
+    returned.
+    """
     kept = candidates
     for at, have in enumerate(actual):
         if have != UNKNOWN_OID:
@@ -153,7 +166,10 @@ def _by_known_type(candidates: list[C], actual: tuple[int, ...]) -> list[C]:
 
 
 def bind_polymorphic(declared: tuple[int, ...], actual: Sequence[SqlType]) -> SqlType | None:
-    """The element type that polymorphic arguments stand for; None when the candidate has none."""
+    """Return the concrete type that anyelement stands for in a call, or None if the overload is not polymorphic.
+
+    For example, an `int[]` passed as anyarray gives `int`.
+    """
     if POLYMORPHIC.isdisjoint(declared):
         return None
     element: SqlType | None = None

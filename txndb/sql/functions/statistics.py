@@ -34,7 +34,11 @@ def _join_moments(a: State, b: State) -> State:
 
 
 def _deviation(sample: bool, root: bool) -> Callable[[State], Decimal | None]:
-    """Make the final function for exact numbers, with the scales of PostgreSQL's numeric_stddev_internal."""
+    """Return the final function of a variance or (with `root`) standard deviation over integers or NUMERIC.
+
+    `sample` selects the sample formula instead of the population one. The result's scale is chosen as in PostgreSQL's
+    `numeric_stddev_internal`.
+    """
 
     def final(state: State) -> Decimal | None:
         count, total, squares = state
@@ -92,7 +96,10 @@ def _float_deviation(sample: bool, root: bool) -> Callable[[State], float | None
 
 
 def _dispersion(name: str, *aliases: str, sample: bool, root: bool) -> Iterator[Aggregate]:
-    """The state is [N, sum, sum of squares]. For floats the squares are those of the deviations from the mean."""
+    """Yield the overloads of one variance or (with `root`) standard deviation aggregate.
+
+    The state is [count, sum, sum of squares]. For floats, the last item is the sum of squared deviations from the mean.
+    """
     exact = partial(Aggregate, init=lambda: [0, decimals.ZERO, decimals.ZERO], combine=_join_moments)
     for t in (INT2, INT4, INT8, NUMERIC):
         yield exact(name, (t,), NUMERIC, _moments_step, final=_deviation(sample, root), aliases=aliases)
@@ -102,7 +109,11 @@ def _dispersion(name: str, *aliases: str, sample: bool, root: bool) -> Iterator[
 
 
 def _regression_step(state: State, y: float, x: float) -> State:
-    """The state is [N, sum of X, Sxx, sum of Y, Syy, Sxy], as in PostgreSQL's float8_regr_accum."""
+    """Add one (y, x) pair to the state of a regression aggregate, as PostgreSQL's `float8_regr_accum` does.
+
+    The state is [count, sum of x, Sxx, sum of y, Syy, Sxy]. Sxx and Syy are the sums of squared deviations from the
+    mean, and Sxy is the sum of the products of both deviations.
+    """
     count = state[0] + 1
     sum_x = state[1] + x
     sum_y = state[3] + y

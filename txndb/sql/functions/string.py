@@ -61,7 +61,10 @@ def _format(types: Types, ctx: EvalContext, template: str | None, *values: Datum
 
 
 MARKS_MAX: Final = 1000
-"""The limit on consecutive combining marks. Normalization sorts them in quadratic time, and blocks the event loop."""
+"""The most consecutive combining marks that `normalize` accepts.
+
+Unicode normalization sorts them in quadratic time, so a longer run could block the event loop.
+"""
 _MARK: Final = r"[\p{M}\p{Grapheme_Extend}]"
 _MANY_MARKS: Final = regex.compile(rf"(?<!{_MARK}){_MARK}{{{MARKS_MAX + 1}}}")
 
@@ -84,7 +87,10 @@ def as_rows(fn: Implementation) -> Implementation:
 
 
 def match_operators(*tests: tuple[str, Implementation]) -> Iterator[Operator]:
-    """Declare pattern-matching operators. `types.RUNTIME` must have each implementation under its own name."""
+    """Yield pattern-matching operators, such as `~~` for LIKE, from (symbol, implementation) pairs.
+
+    Compiled expressions call an implementation by its `__name__`, so `types.RUNTIME` must contain it under that name.
+    """
     for symbol, test in tests:
         for left in (TEXT, BPCHAR, NAME):
             yield Operator(symbol, (left, TEXT), BOOL, test, source=test.__name__ + "({0}, {1})")

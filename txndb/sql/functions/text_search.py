@@ -104,7 +104,9 @@ def _plain_matches(oid: int, text: str, query: str) -> bool:
 
 
 def _configured(name: str, args: Types, result: SqlType, fn: Implementation) -> Iterator[Function]:
-    """Declare a function whose first argument, the configuration, defaults to the session's."""
+    """Yield two overloads of a text search function: one takes a configuration first, and the other uses
+    the session's.
+    """
     yield Function(name, (REGCONFIG, *args), result, fn)
     yield Function(name, args, result, _default_config(fn), needs="session")
 

@@ -1,6 +1,7 @@
 """The extension unaccent, which removes accents and spells ligatures and signs in ASCII, as PostgreSQL 15 does.
 
-Most replacements follow from a character's decomposition or its name. Indexes store the results.
+Most replacements are derived from a character's Unicode decomposition or name. Results may be stored in indexes, so the
+replacements must stay stable.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ c0-19e 1a0-1e1 1e4-1fb 200-21f 221 224-249 24c-2ab 300-362 386-3ce 1d00-1d0f 1d1
 1ffa 1ffc 2024-2026 203c 2047-2049 2100-211d 2121 2124-2128 212c-217f 2474-24b5 2a74-2c7a 2c7e-2c7f 3371-3377 337a-3394
 3399-339e 33a9-33dd a730-a761 a790-a793 a7a0-a7aa fb00-fb06 fe10-fe19 fe30 fe35-fe48 fe50-fe6b ff01-ff5e 1f100-1f129
 """
-"""The code points to which `_plain` applies."""
+"""The code points, as hexadecimal ranges, whose replacement `_plain` can derive from Unicode data."""
 _IRREGULAR: Final = """
 ¡! ©(C) «<< \u00ad- ®(R) ±+/- »>> ¼1/4 ½1/2 ¾3/4 ¿? ÐD ×* ÞTH ßss ðd ÷/ þth ıi ĸq ŉ'n ŊN ŋn
 ŒOE œoe ƉD ƐE ƖI ȷj ɛe ɟj ɡg ɧh ʥdz ʹ' ʺ" ʻ' ʼ' ʽ' ˂< ˃> ˄^ ˆ^ ˈ' ˋ` ː: ˖+ ˗- ˜~ \u034f ЁЕ
@@ -34,7 +35,7 @@ _IRREGULAR: Final = """
 〚[ 〛] 〝" 〞" ㎧m/s ㎮rad/s ㏆C/kg ㏗pH ㏞V/m ㏟A/m ꝆL ꝇl ꝤTH ꝥth ꝦTH ꝧth ꝱd ꝲl ꝳm ꝴn ꝵr ꝶR ꝷt ꝹD ꝺd
 ꝻF ꝼf ꞆT ꞇt ︑, ︒. ︱- ︲- ︹[ ︺] ︽<< ︾>> ︿< ﹀> ﹑, ﹘- ﹝[ ﹞] ｟(( ｠)) ｡. ､, ￩<- ￫->
 """
-"""Each word is a character and its replacement."""
+"""The replacements that cannot be derived. Each entry is a character followed by its replacement, as in `ßss`."""
 _LATIN: Final = re.compile(
     r"LATIN (?:(SMALL|CAPITAL) LETTER|LETTER SMALL CAPITAL) ([A-Z]{1,2})(?: WITH .*| BAR| DIGRAPH)?"
 )

@@ -1,8 +1,10 @@
 """Arithmetic and comparison of integers, floats and dates, with PostgreSQL's errors.
 
-Integer results are checked against their width (22003), division truncates toward zero, the remainder has the sign of
-the dividend. Floats over- and underflow to errors, NaN equals NaN and is greatest. These are the functions that
-operator templates name; those that need no check are written in the templates themselves.
+An integer result that does not fit its type raises 22003. Division truncates toward zero, and the remainder has the
+sign of the dividend. Float overflow and underflow are errors. NaN equals NaN and is greater than every other float.
+
+Operators are compiled from templates of Python source, which call these functions. An operation that needs no check is
+written directly in its template, and has no function here.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ def int8_overflow() -> NoReturn:
 
 
 def int_divider(check: Callable[[int], int]) -> Callable[[int, int], int]:
-    """Return the division function for one integer width."""
+    """Return the division function for one integer type. `check` raises if a quotient does not fit that type."""
 
     def divide(a: int, b: int) -> int:
         if a >= 0 and b > 0:
@@ -63,7 +65,11 @@ def int_mod(a: int, b: int) -> int:
 
 
 def shifter(bits: int, left: bool) -> Callable[[int, int], int]:
-    """Return a shift function for one width. The count is taken modulo the machine word, and the result wraps."""
+    """Return the `<<` or `>>` function for an integer type that is `bits` wide.
+
+    The shift count is taken modulo 64 for BIGINT and modulo 32 for the smaller types. A result that does not fit wraps
+    around.
+    """
     mask = 63 if bits == 64 else 31
     half = 1 << bits - 1
     full = 1 << bits
@@ -204,7 +210,7 @@ def timestamptz_sub_interval(ctx: EvalContext, stamp_us: int, span: Interval) ->
 
 
 _BEYOND_TIMESTAMPS: Final = calendar.TIMESTAMP_END + 2 * calendar.DAY_US
-"""Later than every finite timestamp in every zone, earlier than infinity."""
+"""A stand-in for dates beyond the timestamp range: above every finite timestamp in every zone, but below infinity."""
 
 
 def date_as_timestamp(days: int) -> int:
@@ -215,7 +221,9 @@ def date_as_timestamp(days: int) -> int:
 
 
 def date_as_timestamptz(ctx: EvalContext, days: int) -> int:
-    """As `date_as_timestamp`, at midnight in the session's zone."""
+    """Convert a date to midnight in the session's zone, for comparison with TIMESTAMPTZ values. This never raises a
+    range error.
+    """
     return timestamp_as_timestamptz(ctx, date_as_timestamp(days))
 
 

@@ -1,7 +1,8 @@
-"""Binary form of values, both ways: PostgreSQL's wire formats (the typsend and typreceive functions).
+"""Encoding and decoding of values in PostgreSQL's binary wire format (its typsend and typreceive functions).
 
-`binary_encoder(type)` and `binary_decoder(type)` are chosen once per column. A decoder checks lengths and bounds: a
-client's bytes give 22P03 or 08P01, never a crash. Not for NULL, which is a length of -1 in the message itself.
+Call `binary_encoder(type)` or `binary_decoder(type)` once per column, and apply the returned function to each value.
+Decoders check lengths and bounds, so malformed bytes from a client raise 22P03 or 08P01 and never cause a crash. NULL
+is not handled here, because the protocol message represents it as a length of -1.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""BIT and BIT VARYING: strings of bits. A value is a text of 0s and 1s, whose order is the type's."""
+"""The BIT and BIT VARYING types. A value is a `str` of 0s and 1s, so string comparison gives the SQL order."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def parse(text: str) -> str:
 
 
 def encode(value: str) -> bytes:
-    """The binary form: the count of bits, and bytes filled up with zeros."""
+    """Return the binary wire form: the number of bits, then the bits, padded with zeros to whole bytes."""
     size = (len(value) + 7) // 8
     return _LENGTH.pack(len(value)) + (int(value.ljust(8 * size, "0"), 2) if value else 0).to_bytes(
         size, "big"
@@ -77,7 +77,7 @@ def fit_varbit(length: int, explicit: bool) -> Callable[[str], str]:
 
 
 def of_integer(width: int) -> Callable[[int], str]:
-    """An integer's bits, in two's complement."""
+    """Return the cast from an integer to a bit string, which keeps the lowest `width` bits in two's complement."""
     return lambda value: f"{value & ((1 << width) - 1):0{width}b}"
 
 

@@ -1,9 +1,13 @@
 """Casts: which type converts to which, in which context, and by which function (PostgreSQL's pg_cast).
 
-Contexts are ordered: implicit < assignment < explicit. Beyond the table, text converts to every type explicitly and
-every type to text on assignment through the text forms; untyped literals convert implicitly by the input function;
-arrays convert as their elements do.
-Invariant: `Cast.fn is None` means that the value needs no change. A cast with `needs` takes the context first.
+The contexts are ordered: implicit < assignment < explicit. Most casts are declared in a table in this module. The
+others follow from general rules:
+- Text converts explicitly to every type, through that type's input function.
+- Every type converts to text on assignment, through its output function.
+- An untyped literal converts implicitly, through the target type's input function.
+- An array converts element by element.
+
+If `Cast.fn` is None, the value needs no change. If `Cast.needs` is set, `fn` takes an `EvalContext` before the value.
 """
 
 from __future__ import annotations
@@ -47,7 +51,12 @@ _RANK: Final = {coercion: rank for rank, coercion in enumerate(Coercion)}
 
 
 class Cast(msgspec.Struct, frozen=True):
-    """A conversion. `source` is a code template over {0} and the names in RUNTIME; `needs` is as for functions."""
+    """The implementation of one cast.
+
+    `fn` converts a value, or is None if the value needs no change. `source` is optional Python source that compiled
+    expressions use in place of a call to `fn`, such as `int2_of({0})`. In it, `{0}` stands for the value, and the names
+    in `RUNTIME` are available. If `needs` is set, `fn` takes an `EvalContext` as its first argument.
+    """
 
     fn: Convert | None = None
     source: str | None = None
@@ -107,7 +116,7 @@ def _numeric_to_int(low: int, high: int, name: str) -> Convert:
 
 
 def bool_text(value: bool) -> str:
-    """The cast of BOOL to text, which is not its output form."""
+    """Cast a BOOL to text. The result is "true" or "false", whereas clients are sent "t" or "f"."""
     return "true" if value else "false"
 
 
@@ -137,12 +146,12 @@ def timestamptz_to_date(ctx: EvalContext, stamp_us: int) -> int:
 
 
 def vector_to_array(value: list[int]) -> list[int]:
-    """int2vector and oidvector begin at 0, and so do the arrays they become."""
+    """Convert an int2vector or oidvector to an array whose subscripts start at 0, as the vector's do."""
     return with_bounds(list(value), (0,))
 
 
 def char_to_int4(value: str) -> int:
-    """The signed code of an internal "char"."""
+    """Convert a value of the one-byte type "char" to its signed character code, from -128 to 127."""
     code = value.encode()[0] if value else 0
     return code - 256 if code > 127 else code
 
@@ -330,7 +339,11 @@ def _base_cast(source: SqlType, target: SqlType, context: Coercion) -> Cast | No
 
 
 def _reads_session(sql_type: SqlType) -> bool:
-    """Whether a type's text form depends on the catalog, or on the time zone as that of tstzrange does."""
+    """Whether the type's text form may depend on the session: reg*, user-defined, range and multirange types.
+
+    The reg* and user-defined types need names from the catalog. Ranges are included because tstzrange needs the time
+    zone.
+    """
     return t.reads_names(sql_type) or (sql_type.element or sql_type.oid) in t.RANGE_ELEMENTS | MULTIRANGES
 
 

@@ -35,7 +35,7 @@ class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
     deterministic: bool = True
     """Whether two texts are equal only if their bytes are equal."""
     explicit: bool = False
-    """Whether a COLLATE clause of the expression has chosen it."""
+    """Whether the collation comes from an explicit COLLATE clause, and so takes priority over implicit ones."""
 
     @property
     def oid(self) -> int:
@@ -51,7 +51,11 @@ class Collation(msgspec.Struct, frozen=True, omit_defaults=True):
         return msgspec.structs.replace(self, explicit=False) if self.explicit else self
 
     def sort_key(self, prepare: Callable[[str], str] | None) -> Callable[[str], bytes]:
-        """Return the key function. `prepare` first removes what the type ignores, such as padding."""
+        """Return a function that maps a text to bytes that sort in this collation's order.
+
+        `prepare`, if given, is applied to the text first. It removes differences that the type ignores, such as the
+        padding of CHAR(n).
+        """
         key = icu.collator(self.locale).key
         whole = (lambda text: key(text) + text.encode()) if self.deterministic else key
         return whole if prepare is None else lambda text: whole(prepare(text))

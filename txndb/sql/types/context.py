@@ -1,8 +1,8 @@
 """The session and transaction state that conversions and functions may need besides their arguments.
 
-Functions that declare `needs` get an `EvalContext` as their first argument. The executor makes one for a session and
-sets the times per transaction and statement; nothing here reads a clock or draws a random number by itself. Invariant:
-times are microseconds since 2000-01-01 00:00 UTC (the representation of TIMESTAMPTZ).
+A function or cast whose definition sets `needs` receives an `EvalContext` as its first argument. The executor creates
+one context per session, and sets its start times for each transaction and statement. Nothing here reads a clock or
+draws a random number by itself. All times are microseconds since 2000-01-01 00:00 UTC, like TIMESTAMPTZ values.
 """
 
 from __future__ import annotations
@@ -17,7 +17,10 @@ from txndb.sql.types.zones import UTC, Zone
 
 
 class Names(Protocol):
-    """The catalog's names, for reg* types. `kind` is the type's name: regclass, regtype, regproc, …"""
+    """The catalog look-ups needed to parse and format values of reg*, enum and composite types.
+
+    Where a method takes `kind`, it is the name of the reg* type, such as "regclass", "regtype" or "regproc".
+    """
 
     def oid_of(self, kind: str, name: str) -> int:
         """The OID of a name; raises the SQL error for an unknown one."""
@@ -29,17 +32,20 @@ class Names(Protocol):
         """The names and types of a composite type's attributes."""
 
     def enum_number(self, oid: int, label: str) -> int:
-        """Return the value of an enum label; raises 22P02 for an unknown label."""
+        """Return the integer that represents an enum label internally. Raise 22P02 for an unknown label."""
 
     def enum_numbers(self, oid: int) -> list[int]:
-        """All values of an enumerated type, in order."""
+        """Return the integers that represent the labels of an enum type, in the type's order."""
 
     def enum_label(self, oid: int, number: int) -> str:
-        """The label of a value."""
+        """Return the enum label that the integer `number` represents."""
 
 
 class RoutineCalls(Protocol):
-    """The calls that compiled expressions make for user-defined functions. The binder made `call` and `query`."""
+    """The interface through which compiled expressions run user-defined functions and their subqueries.
+
+    The arguments `call` and `query` are objects that the binder created, and are opaque to this layer.
+    """
 
     trigger_depth: int
 
@@ -55,7 +61,7 @@ class Styles(NamedTuple):
     interval: str = "postgres"
     bytea: str = "hex"
     float_digits: int = 1
-    """extra_float_digits: below 1 floats lose digits."""
+    """The `extra_float_digits` setting. If it is below 1, floats are rounded for output and may lose precision."""
 
 
 USUAL_STYLES = Styles()
@@ -98,9 +104,11 @@ class EvalContext:
     routines: RoutineCalls | None = None
 
     def now_us(self) -> int:
-        """The start of the transaction: what now() and 'now' give."""
+        """Return the start time of the transaction, which is the value of now() and 'now'. If it is not set, read the
+        clock.
+        """
         return self.clock_us() if self.txn_time_us is None else self.txn_time_us
 
 
 DEFAULT_CONTEXT = EvalContext()
-"""UTC and no clock: for conversions that need no session. Never written to."""
+"""A shared context with the UTC zone and no clock, for conversions that need no session. It must not be modified."""

@@ -1,10 +1,11 @@
 """SQL types: one definition for each built-in type, look-ups by OID and by name, and PostgreSQL's `format_type`.
 
-Invariants
-1. A `SqlType` is a value: equal fields mean the same type, and the registry holds each with typmod -1.
-2. `kind` names the one internal Python representation, which the key and row encoders go by: int, bool, float,
-   decimal, str, bytes, uuid, interval, array, record, void. DATE (days) and TIMESTAMP[TZ] (microseconds), both since
-   2000-01-01, are of kind int. "+inf"/"-inf" of dates are the extreme int32/int64.
+Invariants:
+1. A `SqlType` is an immutable value: two with equal fields are the same type. The registry holds each type without a
+   modifier (typmod -1).
+2. A type's `kind` names the Python representation of its values, and selects the key and row encoding: int, bool,
+   float, decimal, str, bytes, uuid, interval, array, record or void. DATE (days) and TIMESTAMP[TZ] (microseconds) count
+   from 2000-01-01 and are of kind int. Their infinities are the extreme int32 and int64 values, respectively.
 3. OIDs, categories, preferred types and typmod encodings are those of PostgreSQL 15's catalog (pg_type.dat).
 
 Input and output, operators, keys and pg_type are all derived from the definitions. Casts are declared in `casts`.
@@ -32,7 +33,11 @@ P = ParamSpec("P")
 
 
 class SqlType(msgspec.Struct, frozen=True, gc=False):
-    """One SQL type with its modifier. `element` is the element type's OID of an array, `array` the array type's OID."""
+    """A SQL type together with its modifier, such as `varchar(20)`.
+
+    For an array type, `element` is the OID of its element type. `array` is the OID of the type of arrays of this type.
+    Each is 0 if there is no such type.
+    """
 
     oid: int
     name: str
@@ -46,9 +51,10 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
     fields: tuple[tuple[str, SqlType], ...] = ()
     """For a row type, the names and types of the fields if they are known."""
     collation: Collation | None = None
-    """The collation of a text or an array of texts. None means the default order, by code point.
+    """The collation of a text type or an array of text. None means the default order, by code point.
 
-    A jsonb value has a collation only as the operand of an ordering (`binder.collations`).
+    The jsonb type is given a collation only where its values are sorted or compared for order (see
+    `binder.collations`).
     """
 
     def with_collation(self, collation: Collation | None) -> SqlType:
@@ -60,12 +66,16 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def sorts_by_collation(self) -> bool:
-        """Whether a collation affects the order. The strings in jsonb always follow the database's."""
+        """Whether a collation affects how values sort. This includes jsonb, whose strings always use the database's
+        collation.
+        """
         return self.is_collatable or JSONB.oid in (self.oid, self.element)
 
     @property
     def ordering(self) -> tuple[str, bool] | None:
-        """The collation's `ordering`, or None if the type is not text or is ordered by code point."""
+        """The collation's ICU locale and whether it is deterministic, or None if the type is not text or sorts by code
+        point.
+        """
         return None if self.collation is None else self.collation.ordering
 
     @property
@@ -79,7 +89,10 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def has_forms(self) -> bool:
-        """Whether equal values can differ, as in 1.0 = 1.000 and 0 = -0. A cache by value must distinguish them."""
+        """Whether two values of this type can be equal and yet distinguishable, such as 1.0 and 1.000, or 0 and -0.
+
+        A cache that is keyed by value must keep such values apart.
+        """
         return self.kind in (ValueKind.DECIMAL, ValueKind.FLOAT, ValueKind.RECORD)
 
     @property
@@ -89,7 +102,7 @@ class SqlType(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def row_kind(self) -> str:
-        """Return the type's kind in the row encoding (`txndb.encoding.rows`)."""
+        """The name under which the row encoding (`txndb.encoding.rows`) knows this type, such as "int" or "int[]"."""
         return type_by_oid(self.element).kind + "[]" if self.kind == ValueKind.ARRAY else self.kind
 
     @property
@@ -117,7 +130,10 @@ class TypeDefinition(msgspec.Struct, frozen=True):
     ordered: bool = True
     """Whether its values can be sorted and grouped."""
     comparisons: bool = True
-    """Whether it gets the usual comparison operators. Other types have special ones, or use those of another type."""
+    """Whether the standard comparison operators (=, < and so on) are generated for this type.
+
+    A type without them has comparison operators of its own, uses another type's (as varchar uses text's), or has none.
+    """
     extremes: bool = False
     """Whether min() and max() take it."""
     stored_since: int = 3
@@ -310,7 +326,10 @@ ROW_TYPES: Final = USER_TYPES + (1 << 29)
 USER_TYPE_OWNERS: Final[ContextVar[tuple[Mapping[int, Any], ...]]] = ContextVar(
     "user type owners", default=()
 )
-"""The descriptors, by id, in which the running statement finds the names of users' types (`Catalog.name_types`)."""
+"""The catalog descriptors, by id, in which `format_type` looks up the names of user-defined types.
+
+`Catalog.name_types` sets this variable for the running statement.
+"""
 
 
 def type_owner(oid: int) -> int:
@@ -339,7 +358,10 @@ def values_of(sql_type: SqlType) -> Representation:
 
 
 def names_objects(sql_type: SqlType) -> bool:
-    """Tell whether the text of a value names a function, relation, type, schema or role that DDL can change."""
+    """Whether values of this type are displayed as the names of objects that DDL can change, as regclass values are.
+
+    This covers the reg* types for functions, relations, types, schemas, roles and collations, and arrays of them.
+    """
     return (sql_type.element or sql_type.oid) in _OBJECT_NAMES
 
 

@@ -1,8 +1,9 @@
 """The types `vector` and `halfvec` of pgvector: their text and binary forms, their arithmetic and their distances.
 
-A value is its elements as little-endian single-precision floats, all finite. Those of a `halfvec` are rounded to half
-precision first, so that one search and one index serve both types. NumPy is imported on first use. A distance is summed
-in single precision, as pgvector does, and is the same whether it is computed alone or in a batch.
+A value is a `bytes` object that holds the elements as little-endian float32, all finite. A `halfvec` has the same
+layout, with its elements rounded to half precision, so the same search and index code serves both types. NumPy is
+imported on first use. Distances are summed in single precision, as in pgvector, and are the same whether they are
+computed one at a time or in a batch.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ Array = Any
 
 @cache
 def numpy() -> Any:
-    """Return NumPy, whose import takes a tenth of a second."""
+    """Import NumPy on first use and return it. The import is deferred because it takes a tenth of a second."""
     import numpy
 
     return numpy
@@ -95,8 +96,11 @@ def _parse(name: str, text: str, ctx: EvalContext) -> bytes:
 
 
 def _format(value: bytes) -> str:
-    """Write each element with the fewest digits that read back the same. That is slow for a single float, so all
-    that need no exponent are rounded at once, and the JSON encoder writes them."""
+    """Format a vector as text, writing each element with the fewest digits that parse back to the same float32.
+
+    Finding those digits one element at a time is slow. So all elements that need no exponent are rounded together in
+    NumPy and written by the JSON encoder, and only the others are formatted individually.
+    """
     np = numpy()
     elements = load(value)
     is_plain = (abs(elements) > 1e-4) & (abs(elements) < 1e5)
@@ -124,7 +128,10 @@ def _decode(name: str, data: bytes) -> bytes:
 
 
 def _order_key(value: bytes) -> bytes:
-    """Return bytes that sort as the elements do, one after the other. Adding zero turns -0 into 0."""
+    """Return bytes whose order matches the element-by-element order of vectors.
+
+    Zero is added to each element to turn -0 into 0, so that the two get the same key.
+    """
     bits = (load(value) + 0).view("i4")
     return bytes((bits ^ (bits >> 31 | -(2**31))).astype(">i4").tobytes())
 
@@ -221,7 +228,7 @@ def distance(operator: str, a: bytes, b: bytes) -> float:
 
 
 def distances(operator: str, values: Sequence[bytes], query: bytes) -> Array:
-    """Return the distance of each vector from `query`. There must be at least one."""
+    """Return the distance from `query` to each vector in `values`, which must not be empty."""
     for size in sorted(set(map(len, values))):
         check_dimensions(size // 4, dimensions(query))
     step = 1 + _BATCH_BYTES // len(query)

@@ -14,7 +14,9 @@ _BYTES_SHOWN_MAX: Final = 8
 
 
 class Encoding(msgspec.Struct, frozen=True):
-    """PostgreSQL's name, and Python's codec for it; "" where txndb does not convert."""
+    """A character set: its name in PostgreSQL, and the name of its Python codec, which is "" if txndb cannot convert
+    it.
+    """
 
     name: str
     codec: str
@@ -23,7 +25,7 @@ class Encoding(msgspec.Struct, frozen=True):
 UTF8: Final = Encoding("UTF8", "utf-8")
 
 _LATIN_PARTS: Final = dict(enumerate((1, 2, 3, 4, 9, 10, 13, 14, 15, 16), 1))
-"""The part of ISO 8859 that each LATIN encoding is."""
+"""Maps the n of PostgreSQL's LATINn to the m of ISO 8859-m. For example, LATIN9 is ISO 8859-15."""
 _SINGLE_BYTE: Final = {
     **{f"LATIN{number}": f"iso8859-{part}" for number, part in _LATIN_PARTS.items()},
     **{f"ISO_8859_{part}": f"iso8859-{part}" for part in (5, 6, 7, 8)},
@@ -37,7 +39,7 @@ ENCODINGS: Final = tuple(
     ISO_8859_8 WIN1250 WIN1253 WIN1254 WIN1255 WIN1257 KOI8U SJIS BIG5 GBK UHC GB18030 JOHAB
     SHIFT_JIS_2004""".split()  # noqa: SIM905
 )
-"""All encodings, in the order of their numbers."""
+"""The names of all encodings. The position of a name is PostgreSQL's numeric id for that encoding."""
 _ALIASES: Final = {
     "abc": "WIN1258",
     "alt": "WIN866",
@@ -103,8 +105,11 @@ def _no_equivalent(data: bytes, source: str, target: str) -> SqlError:
 
 
 class Decoder:
-    """Decodes a byte stream whose pieces may end within a character. The text before an invalid byte is still returned,
-    and `error` then holds the error to raise after it."""
+    """Incrementally decodes a byte stream that arrives in chunks, which may end in the middle of a character.
+
+    Invalid input does not raise. `feed` returns the text before the invalid byte and sets `error`, which the caller
+    should raise after it has processed that text.
+    """
 
     def __init__(self, encoding: Encoding) -> None:
         self.encoding = encoding
@@ -112,7 +117,11 @@ class Decoder:
         self._rest = b""
 
     def feed(self, piece: bytes, *, last: bool = False) -> str:
-        """Return the text of the complete characters so far, or all remaining text if `last`."""
+        """Decode the next chunk and return its text.
+
+        An incomplete character at the end is kept for the next call. If this is the `last` chunk, it sets `error`
+        instead.
+        """
         data = self._rest + piece if self._rest else piece
         self._rest = b""
         try:

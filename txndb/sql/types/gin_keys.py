@@ -1,16 +1,18 @@
-"""The terms of inverted indexes (GIN and GiST): those extracted from a value, and those that a condition searches for.
+"""Computes the terms (index keys) of inverted indexes, GIN and GiST: those to store for a value, and those to search
+for.
 
-A row that meets a condition has all terms of one of its alternatives; a row that has them need not meet it, so the
-condition is always tested as well. Terms are stored: how they are made is part of the store's format.
+A condition such as `tags && '{a,b}'` becomes a list of alternatives, each of which is a set of terms. Every row that
+meets the condition has all terms of at least one alternative. The converse does not hold, so the condition is always
+rechecked on the rows found. Terms are stored on disk, so the way they are computed is part of the storage format.
 
 | family of operator classes | terms of a value |
 |---|---|
 | array | each element, in its key encoding |
 | scalar | the value, in its key encoding |
 | jsonb paths | each scalar with the keys that lead to it |
-| jsonb, hstore | those, and the keys of the outermost object |
+| jsonb, hstore | the same as for jsonb paths, plus the keys of the outermost object |
 | lexemes | each lexeme |
-| trigrams | each three characters in a row, in lower case; all that are not ASCII count as one |
+| trigrams | every three consecutive characters, in lower case; each non-ASCII character becomes `?` |
 """
 
 from __future__ import annotations
@@ -48,7 +50,11 @@ def terms_of(family: str, type_: SqlType) -> Callable[[Datum], Terms]:
 
 
 def alternatives(family: str, type_: SqlType, operator: str, value: Datum) -> list[Terms]:
-    """Return the alternative term sets for `column operator value`. An empty one may match any row."""
+    """Return the index terms to search for, given the condition `column operator value`.
+
+    The result is a list of alternatives. A row can match only if it has all terms of at least one alternative, so an
+    alternative without terms excludes no row.
+    """
     if family == "lexemes":
         return [list(map(str.encode, one)) for one in matching.needed(queries.load(value))]
     if family == "trigrams":
@@ -69,7 +75,11 @@ def _leaf(value: Any) -> bytes:
 
 
 def _scalars(text: str) -> Terms:
-    """Return the scalars with their key paths. Arrays add no step, as a top-level array contains its scalars."""
+    """Return one index term for each scalar in a JSON value: the object keys that lead to it, followed by the scalar.
+
+    Array positions are not part of a term, so `["a"]` and `"a"` have the same one. This is needed because `'["a"]' @>
+    '"a"'` is true.
+    """
     found: Terms = []
     todo = [(b"", load(text))]
     while todo:
@@ -84,12 +94,18 @@ def _scalars(text: str) -> Terms:
 
 
 def _scalars_and_keys(text: str) -> Terms:
-    """Also return the top-level keys, encoded like top-level strings, which `?` finds too."""
+    """Return the terms of `_scalars`, plus one for each key of a top-level object.
+
+    A key gets the same term as a top-level string or string element, because the `?` operator matches all of them.
+    """
     value = load(text)
     return _scalars(text) + (list(map(_leaf, value)) if type(value) is dict else [])
 
 
 def _trigrams(text: str) -> Terms:
-    """Return ASCII-only trigrams, because the case of other letters may change with the Unicode version."""
+    """Return every run of three characters in the lowercased text, with each non-ASCII character replaced by `?`.
+
+    Trigrams are stored in indexes, and the case mapping of non-ASCII letters may change with the Unicode version.
+    """
     folded = lower(text).encode("ascii", "replace")
     return [folded[at : at + 3] for at in range(len(folded) - 2)]

@@ -1,6 +1,8 @@
-"""PostgreSQL's hash functions for hash partitioning, so that a dump of either database restores into the other.
+"""PostgreSQL's hash functions for hash partitioning.
 
-They are Bob Jenkins's lookup3 with a seed and 64 bits of result, over each type's bytes on a little-endian machine.
+Each row must belong to the same partition as in PostgreSQL, so that a dump of either database restores into the other.
+The algorithm is Bob Jenkins's lookup3, seeded and with a 64-bit result. It is applied to the bytes that the value has
+in PostgreSQL on a little-endian machine.
 """
 
 from __future__ import annotations
@@ -80,7 +82,7 @@ _HASHES: Final[dict[str, Callable[[Datum], int]]] = {
 
 
 def is_hashed(type_: SqlType) -> bool:
-    """Whether PostgreSQL's hash of that type is known here."""
+    """Whether this module implements PostgreSQL's partitioning hash for the type."""
     return type_.oid < USER_TYPES and type_.name in _HASHES
 
 

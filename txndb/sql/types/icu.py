@@ -18,7 +18,7 @@ _SUFFIXES: Final = ("", *(f"_{major}" for major in range(54, 200)))
 _SEQUENCES: Final = (
     "aa Aa ae ch Ch cs dz dzs gy ij lj ll ly ng nj ny oe rr ss sz th ty ue zs a\u0308 2 10 007"
 )
-"""Sequences of characters that some collations treat as a unit."""
+"""A sample text for `Collator.fingerprint`, made of character sequences that some collations sort as a unit."""
 _POINTER: Final = ctypes.c_void_p
 _INT: Final = ctypes.c_int32
 _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
@@ -34,7 +34,7 @@ _SIGNATURES: Final[dict[str, tuple[Any, ...]]] = {
 
 @cache
 def _functions() -> dict[str, Callable[..., Any]]:
-    """Return the library's functions by name, or nothing if it is not installed."""
+    """Load ICU and return its functions by name, or an empty dict if it is not installed."""
     path = ctypes.util.find_library("icui18n") or ctypes.util.find_library("icucore")
     if path is None:
         return {}
@@ -67,12 +67,17 @@ def _read_version(function: str, *arguments: object) -> str:
 
 
 def library_fingerprint() -> str:
-    """Identify this node's library by its root collation, from which all others are derived."""
+    """Return a string that identifies this node's ICU library: the fingerprint of its root collation.
+
+    All other collations are derived from the root collation.
+    """
     return collator("und").fingerprint if is_installed() else "no ICU library"
 
 
 class Collator:
-    """The order of one locale. Keys can be compared only if their collators have the same `fingerprint`."""
+    """Computes ICU sort keys for one locale. Keys of two collators are comparable only if their `fingerprint`s are
+    equal.
+    """
 
     def __init__(self, locale: str) -> None:
         if not (icu := _functions()):
@@ -89,11 +94,19 @@ class Collator:
         weakref.finalize(self, icu["ucol_close"], self._handle).atexit = False
         self._get_key = icu["ucol_getSortKey"]
         self.version = _read_version("ucol_getVersion", self._handle)
-        """The version that PostgreSQL shows. It does not identify the keys: ICU 72 and 73 report the same."""
+        """The collation version that PostgreSQL shows.
+
+        Equal versions do not imply equal sort keys (ICU 72 and 73 report the same version), so compare `fingerprint`
+        for that.
+        """
 
     @cached_property
     def fingerprint(self) -> str:
-        """The library's version and a hash of real keys. Indexes store it, so its definition must never change."""
+        """A string that identifies this collator's sort keys: ICU's version and a hash of the keys of fixed sample
+        texts.
+
+        Indexes store the fingerprint, so the way it is computed must never change.
+        """
         code_points = (*range(1, 0x3100), *range(0x3100, 0xD800, 61), *range(0xE000, 0x32000, 61))
         characters = "".join(map(chr, code_points))
         digest = hashlib.blake2b(self.key(_SEQUENCES), digest_size=8)

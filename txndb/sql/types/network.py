@@ -52,7 +52,11 @@ def _text(host: IpAddress, mask: int, *, cidr: bool = False) -> str:
 
 
 def parse_inet(text: str) -> str:
-    """Parse an INET literal. Trailing bytes of an IPv4 address may be left out, unless the mask covers them whole."""
+    """Parse an INET literal.
+
+    An IPv4 address may omit trailing bytes that the mask does not fully cover: '10.1/16' is valid, but '10.1/24' is
+    not.
+    """
     host, slash, mask = text.strip(" ").partition("/")
     found, written = _host(host if ":" in host else host.removesuffix("."), text, "inet")
     length = _mask(mask, found, text, "inet") if slash else found.max_prefixlen
@@ -62,7 +66,10 @@ def parse_inet(text: str) -> str:
 
 
 def _host(text: str, whole: str, type_name: str) -> tuple[IpAddress, int]:
-    """Return an address, and the number of its bytes that are written. The others are zero."""
+    """Parse an address, and return it with the number of bytes that the text spells out. '10.1' gives 10.1.0.0 and 2.
+
+    `whole` is the complete literal, for error messages.
+    """
     try:
         if _DOTTED.fullmatch(text):
             written = bytes(map(int, text.split(".")))
@@ -100,7 +107,11 @@ def parse_cidr(text: str) -> str:
 
 
 def _classful(first: int, written: int) -> int:
-    """Return the netmask length of an address's class, but at least that of its written bytes."""
+    """Return the default mask length for an IPv4 CIDR literal that has no mask.
+
+    It is the length for the address class (A, B, C...) that the `first` byte indicates, extended if necessary to cover
+    the `written` bytes of the literal. So '10' gets /8 and '10.1' gets /16.
+    """
     if first == 224 and written == 1:
         return 4  # This is the whole multicast class.
     return max(
@@ -116,7 +127,9 @@ def order_key(value: str) -> str:
 
 
 def encoder(*, cidr: bool) -> Callable[[str], bytes]:
-    """The binary form: family, mask, whether it is a CIDR, and the address with its length."""
+    """Return the binary wire encoder for INET or CIDR. It writes the family, mask length, CIDR flag, address size and
+    address.
+    """
 
     def encode(value: str) -> bytes:
         host, mask = parts(value)
@@ -168,7 +181,7 @@ def _masked(address: IpAddress, mask: int, fill: int = 0) -> IpAddress:
 
 
 def network(value: str) -> str:
-    """The network's CIDR."""
+    """Implement `network(inet)`: zero the bits beyond the mask, and return the result as a CIDR."""
     address, mask = parts(value)
     return _text(_masked(address, mask), mask, cidr=True)
 

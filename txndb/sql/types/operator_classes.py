@@ -19,9 +19,11 @@ class OperatorClass(NamedTuple):
     name: str
     type_oid: int
     family: str
-    """The kind of entries that the index stores: a family of terms in `gin_keys`, "range" or "vector"."""
+    """The kind of entries that the index stores: "range", "vector", or a family listed in `gin_keys`, such as
+    "trigrams".
+    """
     operators: tuple[str, ...]
-    """The operators that it serves, with the column on the left."""
+    """The operators that such an index can answer, in conditions of the form `column operator value`."""
     is_default: bool = True
     extension: str = ""
     since: int = Since.INDEX_METHODS

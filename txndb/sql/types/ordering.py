@@ -96,7 +96,11 @@ def compares(sql_type: SqlType) -> bool:
 
 
 def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
-    """Return the kind and conversion for encoding values in keys, or None if they are encoded as they are."""
+    """Return how to encode values of a type in an index key, or None if they need no conversion first.
+
+    The result is a pair: the kind to pass to the key encoder, such as "bytes", and a function that converts a value to
+    that kind while preserving its SQL order.
+    """
     if sql_type.kind == ValueKind.RECORD:
         return "bytes", _record_form
     if sql_type.kind == ValueKind.ARRAY:
@@ -111,7 +115,11 @@ def key_form(sql_type: SqlType) -> tuple[str, Form] | None:
 
 
 def _array_form(element: SqlType) -> Form:
-    """Return the array key encoding: the elements' encodings, a lowest terminator, then sizes and lower bounds."""
+    """Return the function that converts an array to order-preserving bytes for an index key.
+
+    The bytes consist of the encoded elements, a terminator, and then the dimensions and lower bounds. The terminator
+    sorts below every element, so an array sorts before a longer one that starts with it.
+    """
     kind, form = key_form(element) or (element.kind, None)
     kinds = (kind,)
 
@@ -168,8 +176,11 @@ def elements(value: list[Datum]) -> list[Datum]:
 
 
 def record_key(value: tuple[Datum, ...], collations: tuple[Collation | None, ...] = ()) -> tuple[Any, ...]:
-    """Return the key by which a row value is ordered, grouped and compared. The collations of its fields come from the
-    expression's type and never from the value, because equal values may have been made from different columns."""
+    """Return the key by which a row value is ordered, grouped and compared.
+
+    The caller takes the fields' `collations` from the expression's type. Those in the value's own field types are
+    ignored, because two equal values may come from columns with different collations and must still get the same key.
+    """
     return tuple(
         (True, 0) if item is None else (False, item if key is None else key(item))
         for item, key in zip(value, _field_keys(field_types(value), collations), strict=True)

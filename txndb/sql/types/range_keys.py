@@ -1,8 +1,10 @@
-"""The terms by which an index finds ranges: the size class of a range, and its lower bound.
+"""Index keys for range values, such as `tsrange`, that let an ordered index answer overlap and containment queries.
 
-A range of class n is shorter than 8^n. If it touches the range [a, b], its lower bound lies in [a - 8^n, b]. So a
-search reads one span for each class. Bounds are rounded to floats, which keeps their order, and a multirange counts as
-its hull. Terms are stored: how they are made is part of the store's format.
+A range is indexed under one key, called a term, which consists of its size class and its lower bound. A range of size
+class n is shorter than 8^n. If it touches the searched range [a, b], its lower bound must therefore lie in [a - 8^n,
+b], so a search scans one key span for each class. Bounds are rounded to floats, which preserves their order. A
+multirange is indexed as the smallest range that contains it. Terms are stored on disk, so the way they are computed is
+part of the storage format.
 """
 
 from __future__ import annotations
@@ -41,7 +43,10 @@ def term(value: str) -> bytes:
 
 
 def bounds(operator: str, value: Datum) -> list[tuple[bytes, bytes]] | None:
-    """Return the first and last term of each run that may meet `column operator value`, or None if any term may."""
+    """Return the spans of index keys to scan for `column operator value`, each as its first and last key (inclusive).
+
+    Return None if the whole index must be scanned, which happens for `@>` with an empty range.
+    """
     ends = _ends(value)
     found = [(_EMPTY, _EMPTY)] if operator in ("<@", "=") else []
     if ends is None:

@@ -4,8 +4,8 @@ A pattern is translated character by character, so the module's own syntax is ne
 rejects are rejected with the same message. Compiled patterns are cached by text.
 
 A search finds the longest match at the leftmost position, unless the pattern has a lazy quantifier. It raises 54001
-after MATCH_S_MAX, because the node's core is one thread and some patterns backtrack exponentially. Simple patterns on
-short texts run without a timeout (`quick_characters`).
+after MATCH_S_MAX seconds, because some patterns backtrack exponentially and would block the single thread that runs the
+node. Simple patterns on short texts run without a timeout (see `Compiled.quick_characters`).
 
 There are two differences from PostgreSQL. If a pattern mixes lazy and greedy quantifiers, each keeps its own
 greediness, and the first does not override the others. A repeated group whose last repetition can match the empty
@@ -31,7 +31,7 @@ PATTERN_CHARACTERS_MAX: Final = 16 * 1024
 """The size limit of a pattern with its counted repetitions expanded, as the `regex` module compiles it."""
 REPETITIONS_MAX: Final = 255
 _QUICK_STEPS: Final = 1_000_000
-"""This many matcher steps take a few milliseconds."""
+"""The number of matcher steps that a search may need and still run without a timeout. They take a few milliseconds."""
 
 _CLASS_NAMES: Final = "alpha digit alnum upper lower space blank punct xdigit cntrl print graph word"
 _CLASSES: Final = frozenset(_CLASS_NAMES.split())
@@ -57,7 +57,7 @@ _CODES: Final = {
 _NUMBER: Final = regex.compile("[0-9]+")
 _BOUNDS: Final = regex.compile("([0-9]+)(?:(,)([0-9]*))?")
 _GROUPS: Final = {"(?:": True, "(?=": False, "(?!": False, "(?<=": False, "(?<!": False}
-"""How a group may begin, and whether it can be repeated."""
+"""Maps the opening of each non-capturing group or lookaround to whether a quantifier may follow the group."""
 _COLLATING: Final = {"hyphen": "-", "period": ".", "space": " ", "tab": "\t", "newline": "\n", "NUL": "\0"}
 
 
@@ -98,7 +98,11 @@ class _Options:
 
 
 class _Translator:
-    """Translates a pattern for the `regex` module. `ways` and `repeats` estimate how much it may backtrack."""
+    """Translates a PostgreSQL regular expression into the syntax of the `regex` module.
+
+    It also estimates how much the pattern can backtrack: `ways` doubles with each `|`, and `repeats` counts the
+    quantifiers.
+    """
 
     def __init__(self, text: str, options: _Options) -> None:
         self.text = text
@@ -108,7 +112,9 @@ class _Translator:
         self.open: list[tuple[bool, int]] = []
         """For each open group, whether it can be repeated, and its number (0 if it does not capture)."""
         self.sizes = [0]
-        """How long each open group is, the whole pattern first."""
+        """A stack of sizes, with counted repetitions expanded: that of the whole pattern so far, then that of each open
+        group.
+        """
         self.last_size = 0
         self.groups = 0
         self.closed: set[int] = set()
@@ -210,7 +216,9 @@ class _Translator:
             self._atom("?", 1, operand=False)
 
     def _bounds(self) -> str:
-        """The repetition {m}, {m,} or {m,n} at this place; '' for a brace that is only a character."""
+        """Consume and return a repetition count {m}, {m,} or {m,n}. Return '' if the brace here is an ordinary
+        character.
+        """
         found = _BOUNDS.match(self.text, self.at + 1)
         if found is None:
             return ""
@@ -308,13 +316,17 @@ class _Translator:
         return low if first == last else f"{low}-{high}"
 
     def _single(self, text: str) -> str:
-        """Return an item that may not begin a range, and raise if it does."""
+        """Return `text` unchanged after checking that no `-` follows to make it the start of a range, as in
+        `[[:alpha:]-z]`.
+        """
         if self.text.startswith("-", self.at) and not self.text.startswith("-]", self.at):
             raise _invalid("invalid character range")
         return text
 
     def _member(self) -> str:
-        """One character of a bracket expression."""
+        """Consume and return one character of a bracket expression, which may be written as an escape or as
+        `[.name.]`.
+        """
         for mark in (".", "="):
             if self.text.startswith("[" + mark, self.at):
                 name = self._named(mark)
@@ -359,7 +371,9 @@ def _small(digits: str) -> int:
 
 
 class Compiled(NamedTuple):
-    """A compiled pattern. Texts of up to `quick_characters` characters are always matched quickly."""
+    """A compiled pattern. Texts of up to `quick_characters` characters are too short to match slowly, and need no
+    timeout.
+    """
 
     pattern: regex.Pattern[str]
     quick_characters: int
@@ -409,7 +423,10 @@ def too_slow() -> SqlError:
 
 
 def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Match | None:
-    """Return the first match. Without `longest`, it may have any length."""
+    """Return the leftmost match, or None.
+
+    A caller that only asks whether there is a match can pass `longest=False`, to skip the search for the longest one.
+    """
     compiled, quick_characters = _compiled(pattern, flags, longest)
     if len(value) <= quick_characters:
         return compiled.search(value)
@@ -420,7 +437,9 @@ def find(value: str, pattern: str, flags: str = "", longest: bool = True) -> Mat
 
 
 def find_all(value: str, pattern: str, flags: str = "", start: int = 0) -> Iterator[Match]:
-    """Yield all matches from `start` on. Long texts get more time, as each character may be a match."""
+    """Yield all matches from `start` on. The timeout grows with the text's length, because every character
+    may match.
+    """
     if start > len(value):
         return
     bound_s = MATCH_S_MAX + len(value) / _CHARACTERS_PER_S
@@ -447,8 +466,11 @@ def regex_no_imatch(value: str, pattern: str) -> bool:
 
 
 def similar_to_regex(pattern: str, escape: str = "\\") -> str:
-    """A SIMILAR TO pattern as an anchored regular expression. Its only group is the part between two escaped double
-    quotes, before which as little as possible is matched."""
+    """Translate a SIMILAR TO pattern into an anchored regular expression.
+
+    For `substring(... SIMILAR ...)`, the part between two escaped double quotes becomes the only capturing group. The
+    quantifiers before that group are made lazy, so that they match as little as possible.
+    """
     if len(escape) > 1:
         hint = "Escape string must be empty or one character."
         raise sql_error(SqlState.INVALID_ESCAPE_SEQUENCE, "invalid escape string", hint=hint)

@@ -54,7 +54,11 @@ class ValueKind(Kind):
 
 
 class Representation(NamedTuple):
-    """The values of a type. Where a function is None, `textio` and `binio` derive it from the type's category."""
+    """Describes how a type's values are held in Python, parsed, formatted, encoded and ordered.
+
+    `parse` and `format` handle the text form, and `encode` and `decode` the binary wire form. Where one of them is
+    None, `textio` or `binio` supplies a default based on the type's kind or category.
+    """
 
     kind: ValueKind
     """The Python representation, by which keys and rows are encoded (`SqlType.kind`)."""
@@ -64,9 +68,11 @@ class Representation(NamedTuple):
     encode: Encoder | None = None
     decode: Decoder | None = None
     order: Callable[[Datum], Any] | None = None
-    """The key by which values are ordered, grouped and hashed; None means the value itself."""
+    """Maps a value to the key by which it is ordered, grouped and hashed. If None, the value is its own key."""
     key: tuple[str, Callable[[Datum], Datum]] | None = None
-    """The kind and conversion for encoding values in keys; None means the value itself."""
+    """How to convert a value for an index key: the `ValueKind` of the result, and the function. None means no
+    conversion.
+    """
 
 
 # The quantifiers are possessive, so that a long text with an invalid end is rejected without backtracking.
@@ -245,7 +251,10 @@ def parse_uuid(text: str, ctx: EvalContext) -> bytes:
 
 
 def format_float(value: float) -> str:
-    """The shortest text that reads back the same (extra_float_digits 1), with PostgreSQL's choice of exponent form."""
+    """Format a FLOAT8 as the shortest text that parses back to the same value, as with extra_float_digits = 1.
+
+    Exponent notation is used in the same cases as in PostgreSQL.
+    """
     text = repr(value)
     if "n" in text:
         return "NaN" if value != value else ("Infinity" if value > 0 else "-Infinity")
@@ -256,7 +265,7 @@ def format_float(value: float) -> str:
 
 
 def format_float4(value: float) -> str:
-    """As `format_float` at single precision."""
+    """Format a FLOAT4 as the shortest text that parses back to the same single-precision value."""
     if value != value or value in (float("inf"), float("-inf")) or value == 0:
         return format_float(value)
     texts = (f"{value:.{digits}e}" for digits in range(9))
@@ -332,7 +341,9 @@ def bad_binary(type_name: str) -> NoReturn:
 
 
 def encode_numeric(value: Decimal) -> bytes:
-    """Base-10000 digits with a weight, a sign and the display scale."""
+    """Return a NUMERIC's binary wire form: a header (digit count, weight, sign, display scale), then
+    base-10000 digits.
+    """
     if not value.is_finite():
         if value.is_nan():
             return _NUMERIC_HEADER.pack(0, 0, _NUMERIC_NAN, 0)
@@ -361,7 +372,10 @@ def encode_numeric(value: Decimal) -> bytes:
 
 
 def _joined(groups: tuple[int, ...]) -> int:
-    """Combine base-10000 digits into one number by halves, because adding them one by one is quadratic."""
+    """Return the integer whose base-10000 digits are `groups`.
+
+    A long list is split in half recursively, because appending the digits one by one takes quadratic time.
+    """
     if len(groups) > 64:
         middle = len(groups) // 2
         factor: int = 10_000 ** (len(groups) - middle)

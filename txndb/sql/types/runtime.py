@@ -1,6 +1,7 @@
-"""The names that operator, cast and function templates use: the globals of compiled expressions.
+"""The global names available to the Python code that SQL expressions are compiled to.
 
-Besides these a template may use `_t`, a local scratch variable of the compiled function, and `ctx`, the EvalContext.
+Operators, casts and functions can supply a template of Python source, such as `int_mod({0}, {1})`. A template may use
+the names in `RUNTIME`, the scratch variable `_t`, and `ctx`, which is the `EvalContext`.
 """
 
 from __future__ import annotations

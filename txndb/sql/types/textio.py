@@ -1,8 +1,9 @@
-"""Text form of values, both ways: literals, the text format of the wire, COPY, casts to and from text.
+"""Parsing and formatting of values as text, for literals, the wire protocol's text format, COPY, and casts.
 
-`text_parser(type)` and `text_formatter(type, ctx)` give functions on `str`; `text_decoder` and `text_encoder` on
-UTF-8 bytes. Each is chosen once per column, so that no value pays for a dispatch. A parser applies the type's modifier
-as an assignment does. Messages and SQLSTATEs are those of PostgreSQL's input functions.
+`text_parser(type)` and `text_formatter(type, ctx)` return functions that work on `str`. `text_decoder` and
+`text_encoder` return functions that work on UTF-8 bytes. Obtain one per column, to avoid dispatching on the type for
+every value. A parser enforces the type's modifier, such as the n of VARCHAR(n), as an assignment does. Messages and
+SQLSTATEs are those of PostgreSQL's input functions.
 """
 
 from __future__ import annotations
@@ -77,7 +78,11 @@ def _reg_parser(kind: str) -> Parser:
 
 
 def _enum_parser(oid: int) -> Parser:
-    """Return an enum's parser. Without a catalog it reads label numbers, the form in which descriptors hold values."""
+    """Return the function that parses a label of the enum type `oid`.
+
+    If the context has no catalog, it expects the label's internal number instead, which is how catalog descriptors
+    store enum values.
+    """
 
     def parse(text: str, ctx: EvalContext) -> int:
         return int(text) if ctx.names is None else ctx.names.enum_number(oid, text)
@@ -244,7 +249,7 @@ _ENCODERS: Final[dict[int, Callable[[Datum], bytes]]] = {
 
 
 _SAFE_DIGITS: Final = {INT2.oid: 4, INT4.oid: 9, INT8.oid: 18}
-"""Every number with this many digits fits the type."""
+"""For each integer type, the number of digits up to which a value always fits, and so needs no range check."""
 
 
 def text_encoder(sql_type: SqlType, ctx: EvalContext = DEFAULT_CONTEXT) -> Callable[[Datum], bytes]:

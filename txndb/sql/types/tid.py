@@ -1,8 +1,9 @@
 """The type tid, and the values of the system column `ctid`.
 
-A tid is held as one integer: its block number times 65,536 plus its offset. Rows have no physical address, so a ctid
-stands for a primary key. A key of one positive integer is numbered directly, in the lower half of the tids. Any other
-key is hashed into the upper half, and the session remembers it: that resolves collisions, and finds the row again.
+A tid is held as one integer: its block number times 65,536 plus its offset. Rows have no physical address in txndb, so
+a ctid is derived from the primary key. A key that is a single positive integer maps directly to a tid in the lower half
+of the tid space. Any other key is hashed into the upper half. The session remembers which key each hashed ctid stands
+for, to resolve collisions and to find the row again.
 """
 
 from __future__ import annotations
@@ -20,7 +21,9 @@ from txndb.sqlstate import SqlState
 Key = tuple[Datum, ...]
 
 _TEXT: Final = re.compile(r"[^(),]*\(\s*\+?([0-9]{1,10}),\s*\+?([0-9]{1,5})\).*", re.ASCII | re.DOTALL)
-"""Like PostgreSQL, this ignores the text around the parentheses. DuckDB sends quotes there."""
+"""Matches a tid literal such as (1,2). As in PostgreSQL, surrounding text is ignored, such as the quotes that DuckDB
+sends.
+"""
 _BINARY: Final = struct.Struct("!IH")
 _OFFSETS: Final = 65_535
 """The number of offsets in a block. As in PostgreSQL, no row has offset 0."""
@@ -28,11 +31,15 @@ _HALF: Final = (2**31 - 1) * _OFFSETS
 
 
 class KeySpace(NamedTuple):
-    """The rows among which a key is unique: those of a table and its partitions."""
+    """Identifies the set of rows within which a primary key is unique, for computing ctids: a table and its
+    partitions.
+    """
 
     table_id: int
     always_hashed: bool = False
-    """Whether a related table may have the same integer keys, whose rows must get other ctids."""
+    """Whether even integer keys are hashed, because a related table may have the same keys and needs
+    different ctids.
+    """
 
 
 def parse(text: str) -> int:
@@ -70,12 +77,15 @@ def _hash(table_id: int, key: Key) -> int:
 
 
 def usual_ctid(space: KeySpace, key: Key) -> int:
-    """Return the ctid that a row has unless its hash collides."""
+    """Return the ctid of the row with this key, assuming no hash collision. `Ctids.of_row` resolves collisions."""
     return _tid(key[0] if _is_numbered(space, key) else _HALF + 1 + _hash(space.table_id, key) % _HALF)
 
 
 class Ctids:
-    """The hashed ctids that one session has handed out."""
+    """Assigns ctids to rows for one session, and maps them back to primary keys.
+
+    A ctid that is a hash of the key cannot be reversed, so this object remembers the key of each one that it hands out.
+    """
 
     def __init__(self) -> None:
         self._rows: dict[int, tuple[int, Key]] = {}

@@ -1,7 +1,7 @@
 """Type modifiers, as in VARCHAR(n), NUMERIC(p,s) and TIMESTAMP(p): their encoding, spelling and effect on values.
 
-An assignment refuses what does not fit (22001, except surplus blanks); an explicit cast cuts characters off. NUMERIC
-rounds and refuses too large values (22003) in both.
+Assigning a string that is too long raises 22001, unless the excess is only blanks. An explicit cast truncates the
+string instead. In both contexts, a NUMERIC is rounded to its scale, and raises 22003 if it is too large.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Fit = Callable[[int, bool], Callable[[Datum], Datum] | None]
 
 
 class Modifier(NamedTuple):
-    """The functions of a type that takes modifiers."""
+    """The functions that encode, display and enforce one type's modifier, such as the n of VARCHAR(n)."""
 
     encode: Callable[[Sequence[int]], int]
     """Converts the modifiers in parentheses to a typmod."""

@@ -1,10 +1,14 @@
 """Time zones: UTC, fixed offsets, IANA names (zoneinfo) and the usual abbreviations.
 
-A `Zone` maps an instant or a local wall time, both in microseconds since 2000-01-01, to an offset east of UTC in
-seconds. Years that zoneinfo does not cover (before 1, after 9999) take the rules of the first year or of a year of the
-same place in the Gregorian 400-year cycle. Of the two readings of a repeated hour the standard time is taken, of a
-skipped hour the offset before the jump, as PostgreSQL does.
-Signs: in a value (`12:00+02`) a positive offset is east; in a zone *name* (`AT TIME ZONE '+02'`) it is POSIX's west.
+A `Zone` gives the offset, in seconds east of UTC, for an instant or for a local wall-clock time. Both are in
+microseconds since 2000-01-01. zoneinfo covers only the years 1 to 9999. Earlier years use the rules of year 1, and
+later ones use those of the corresponding year in the 400-year Gregorian cycle.
+
+As in PostgreSQL, a local time that occurs twice when clocks go back is read as standard time. One that is skipped when
+clocks go forward is read with the offset from before the change.
+
+The sign of an offset depends on where it appears. In a value (`12:00+02`), positive means east of UTC. In a zone name
+(`AT TIME ZONE '+02'`), it means west, as in POSIX.
 """
 
 from __future__ import annotations
@@ -98,7 +102,9 @@ class _WinterTime(Zone):
 
 
 _NAME_CHARACTERS_MAX: Final = 255
-"""PostgreSQL has the same limit. `ZoneInfo` takes quadratic time to read a rule."""
+"""The length limit of a zone name, as in PostgreSQL. It matters because `ZoneInfo` parses a POSIX rule in quadratic
+time.
+"""
 _WITH_SUMMER: Final = re.compile(r"[A-Z]{3,}[+-]?[0-9:]+[A-Z]{3,}[+-]?[0-9:]*(,[MJ0-9./:+-]+,[MJ0-9./:+-]+)?")
 _POSIX: Final = re.compile(r"(?:<[A-Za-z0-9:+-]+>|[A-Za-z]{3,})?([+-]?)(\d{1,3})(?::(\d\d))?(?::(\d\d))?\Z")
 
@@ -136,7 +142,11 @@ def find_zone(name: str) -> Zone | None:
 
 @lru_cache(maxsize=256)
 def session_zone(name: str) -> Zone:
-    """Resolve the TimeZone setting, in which CET is the zone with daylight saving time, not the abbreviation."""
+    """Return the zone for a value of the TimeZone setting.
+
+    Here CET, EET, MET and WET mean the IANA zones, which have daylight saving time. In `zone_by_name` they are
+    abbreviations with a fixed offset.
+    """
     found = _iana(name.upper()) if name.lower() in ("cet", "eet", "met", "wet") else None
     return found or zone_by_name(name)
 
@@ -148,7 +158,12 @@ def named_zones() -> list[ZoneInfo]:
 
 
 def _by_rule(name: str) -> Zone | None:
-    """Parse a POSIX rule such as CST6CDT,M3.2.0,M11.1.0, as a zone file with only that footer (RFC 8536)."""
+    """Return the zone for a POSIX rule with daylight saving time, such as CST6CDT,M3.2.0,M11.1.0, or None if it is
+    invalid.
+
+    `ZoneInfo` reads such rules only from the footer of a zone file (RFC 8536), so this builds an otherwise empty file
+    in memory.
+    """
     found = _WITH_SUMMER.fullmatch(name)
     if found is None:
         return None
@@ -181,7 +196,7 @@ def _title(part: str) -> str:
 
 
 def fixed_zone(seconds_east: int) -> Zone:
-    """The zone of a constant offset, named as PostgreSQL names `SET TIME ZONE` of a number or interval."""
+    """Return a zone with a constant offset. It is named like `<+02>-02`, as after PostgreSQL's `SET TIME ZONE 2`."""
     sign = "+" if seconds_east >= 0 else "-"
     hours, rest = divmod(abs(seconds_east), 3600)
     digits = f"{hours:02d}" + (f":{rest // 60:02d}" if rest else "")

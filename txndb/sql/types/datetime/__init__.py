@@ -1,1 +1,1 @@
-"""Dates, times and intervals: calendar, zones, text, functions, templates."""
+"""The date, time and interval types: calendar arithmetic, time zones, text forms, functions and `to_char` templates."""

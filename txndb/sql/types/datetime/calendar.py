@@ -1,7 +1,8 @@
-"""The proleptic Gregorian calendar on PostgreSQL's day and microsecond counts, and ISO text of dates and timestamps.
+"""Calendar arithmetic (proleptic Gregorian) and ISO formatting for dates and timestamps.
 
-Days and microseconds count from 2000-01-01. Years are astronomical inside (0 = 1 BC). Fast paths go through
-`datetime.date` for years 1..9999; outside, the day number is computed from the 400-year cycle.
+As in PostgreSQL, a date is a number of days and a timestamp a number of microseconds since 2000-01-01. Years are
+numbered astronomically, so year 0 is 1 BC. `datetime.date` handles the years 1 to 9999 directly. Other years are first
+shifted into that range by whole 400-year cycles, after which the calendar repeats.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _MONTH_DAYS: Final = (31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31)
 
 
 class Fields(NamedTuple):
-    """A timestamp taken apart; `micro` is the part below one second."""
+    """The calendar and clock fields of a timestamp. `micro` is the fraction of the second, in microseconds."""
 
     year: int
     month: int
@@ -65,7 +66,7 @@ def month_days(year: int, month: int) -> int:
 
 
 def days_of(year: int, month: int, day: int) -> int:
-    """The day number of a valid calendar date."""
+    """Return the number of days from 2000-01-01 to a valid calendar date."""
     if 1 <= year <= 9999:
         return _date(year, month, day).toordinal() - EPOCH_ORDINAL
     cycles, within = divmod(year - 2000, 400)
@@ -73,7 +74,7 @@ def days_of(year: int, month: int, day: int) -> int:
 
 
 def civil_of(days: int) -> tuple[int, int, int]:
-    """Year, month and day of a day number."""
+    """Return the year, month and day of the date that is `days` days after 2000-01-01."""
     if _LOW_ORDINAL_DAYS <= days <= _HIGH_ORDINAL_DAYS:
         found = _date.fromordinal(days + EPOCH_ORDINAL)
         return found.year, found.month, found.day
@@ -209,7 +210,7 @@ def from_zone(local_us: int, zone: Zone) -> int:
 
 
 def date_to_timestamp(days: int) -> int:
-    """Midnight of a date."""
+    """Cast a DATE to the TIMESTAMP of its midnight. Raise 22008 if that is out of range."""
     if is_infinite_date(days):
         return INFINITY if days > 0 else MINUS_INFINITY
     stamp_us = days * DAY_US

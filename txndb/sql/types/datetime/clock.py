@@ -28,12 +28,12 @@ _TIMETZ: Final = struct.Struct("!qi")
 
 
 def timetz_of(time_us: int, west: int) -> int:
-    """The value of a wall-clock time at an offset in seconds west."""
+    """Pack a wall-clock time and its zone offset (in seconds west of UTC) into a TIMETZ value."""
     return (time_us + west * SECOND_US) << _WEST_BITS | (west + _WEST_BIAS)
 
 
 def timetz_parts(value: int) -> tuple[int, int]:
-    """Wall-clock microseconds and the offset in seconds west."""
+    """Unpack a TIMETZ into its wall-clock time in microseconds and its zone offset in seconds west of UTC."""
     west = (value & ((1 << _WEST_BITS) - 1)) - _WEST_BIAS
     return (value >> _WEST_BITS) - west * SECOND_US, west
 
@@ -154,7 +154,10 @@ def of_timestamptz(ctx: EvalContext, stamp_us: int) -> int | None:
 
 
 def tz_of_timestamptz(ctx: EvalContext, stamp_us: int) -> int | None:
-    """The time of day in the session's zone, with the offset it had then."""
+    """Cast a TIMESTAMPTZ to TIMETZ: its time of day in the session's zone, with that zone's offset at that instant.
+
+    Return None for an infinite timestamp.
+    """
     if calendar.is_infinite(stamp_us):
         return None
     east = ctx.zone.offset_at(stamp_us)
@@ -238,7 +241,10 @@ def extract(unit: str, time_us: int) -> Decimal | None:
 
 
 def extract_tz(unit: str, value: int) -> Decimal | None:
-    """As `extract`, with the zone's fields."""
+    """Extract a field from a TIMETZ, or return None if it has no such field.
+
+    It has the fields of a TIME, plus `timezone`, `timezone_hour` and `timezone_minute`.
+    """
     time_us, west = timetz_parts(value)
     sign = -1 if west > 0 else 1
     zone: dict[str, Any] = {

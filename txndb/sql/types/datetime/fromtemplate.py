@@ -27,7 +27,10 @@ _NUMBERS: Final = {
     **{"SSSS": ("SSSS", 5), "SSSSS": ("SSSS", 5), "IW": ("WW", 2), "ID": ("D", 1), "IDDD": ("DDD", 3)},
     **{"TZH": ("TZH", 2), "TZM": ("TZM", 2), "Y,YYY": ("year", 5)},
 }
-"""The field that each numeric pattern sets, and its width if no separator follows."""
+"""Maps each numeric template pattern, such as YYYY, to the field it sets and its number of digits.
+
+The number of digits delimits the value when another number follows without a separator, as in YYYYMMDD.
+"""
 _WORDS: Final = {
     "MONTH": ("MM", MONTH_NAMES),
     "MON": ("MM", tuple(name[:3] for name in MONTH_NAMES)),
@@ -37,7 +40,10 @@ _WORDS: Final = {
     **dict.fromkeys(("AM", "PM", "A.M.", "P.M."), ("half", ("AM", "PM", "A.M.", "P.M."))),
     **dict.fromkeys(("AD", "BC", "A.D.", "B.C."), ("era", ("AD", "BC", "A.D.", "B.C."))),
 }
-"""The field that each word pattern sets to the 1-based position of the matched word."""
+"""Maps each word pattern, such as MONTH, to the field it sets and the words it accepts.
+
+The field is set to the 1-based position of the word that matched, so "March" gives 3.
+"""
 _GREGORIAN: Final = re.compile(r"Y.*|MM|MON.*|RM|D+|W+")
 _INTEGER: Final = re.compile(r"\s*[+-]?[0-9]+", re.ASCII)
 _THOUSANDS: Final = re.compile(r"[0-9]+,[0-9]{3}")
@@ -50,7 +56,11 @@ def _refuse(message: str, detail: str = "") -> NoReturn:
 
 
 class TemplateFields:
-    """The fields parsed from a text. With `exact`, as in JSON paths, the text must match the whole template."""
+    """Parses a text according to a template such as 'YYYY-MM-DD', and holds the date and time fields found.
+
+    With `exact`, which the JSON path method `.datetime()` uses, the text must match the whole template, including its
+    separators.
+    """
 
     def __init__(self, text: str, template: str, *, exact: bool = False) -> None:
         self.fields: dict[str, int] = {}
@@ -83,7 +93,13 @@ class TemplateFields:
             self._at += len(found[0])
 
     def _literal(self, piece: Piece) -> None:
-        """Match a literal. A separator matches one or none; another character matches any, even a skipped blank."""
+        """Advance through the input for a piece of literal text in the template.
+
+        By default, matching is loose. A separator in the template consumes one separator of the input, if there is one.
+        Any other character consumes one arbitrary character, unless an extra blank that was already skipped can stand
+        in for it. With FX, each template character consumes one input character. With `exact`, the characters must also
+        be equal.
+        """
         if self._exact:
             if not piece.quoted and piece.text not in "-./,':; ":
                 _refuse(f'invalid datetime format separator: "{piece.text}"')

@@ -82,7 +82,7 @@ _EXTRACTED: Final = _ZONE_FIELDS | {"epoch", "dow", "isodow", "doy", "isoyear", 
 
 
 def date_trunc(field: str, stamp_us: int, type_name: str = _STAMP) -> int:
-    """Cut a wall-clock time down to a unit."""
+    """Implement `date_trunc` for a TIMESTAMP: round it down to the start of a unit such as 'hour' or 'month'."""
     unit = _unit(field)
     if calendar.is_infinite(stamp_us):
         return stamp_us
@@ -101,7 +101,7 @@ def date_trunc(field: str, stamp_us: int, type_name: str = _STAMP) -> int:
 
 @lru_cache(maxsize=4096)
 def _period_start(unit: str, days: int) -> int:
-    """Return the start of the month, or of the longer unit, that a day lies in."""
+    """Return the timestamp at which the month, quarter, year, decade, century or millennium containing a day starts."""
     year, month, _ = calendar.civil_of(days)
     if unit == "quarter":
         month = (month - 1) // 3 * 3 + 1
@@ -173,7 +173,7 @@ _MONOTONIC: Final = frozenset(("year", "decade", "century", "millennium", "julia
 
 
 def _fraction(value: int, digits: int) -> Decimal:
-    """value * 10^-digits with exactly that display scale."""
+    """Return `value * 10**-digits` with exactly `digits` decimal places. For example, (1500, 3) gives 1.500."""
     return Decimal(value).scaleb(-digits)
 
 
@@ -285,7 +285,11 @@ Extract = Callable[[str, int], Decimal | None]
 def of_clock(
     extract: Callable[[str, int], Decimal | None], zoned: bool
 ) -> tuple[Callable[[str, int], float | None], Extract]:
-    """Return date_part and extract for a time of day. Date fields are not supported."""
+    """Build the SQL functions `date_part` and `extract`, in that order, for TIME or (if `zoned`) TIMETZ.
+
+    The argument `extract` computes one field, or returns None if the type lacks it. The returned functions raise an
+    error in that case, for example for 'year'.
+    """
     type_name = "time with time zone" if zoned else "time without time zone"
 
     def field_of(field: str, value: int) -> Decimal | None:
@@ -354,14 +358,14 @@ def _interval_zone(span: Interval) -> Zone:
 
 
 def timestamptz_at_zone(zone: str, stamp_us: int) -> int:
-    """timestamptz AT TIME ZONE: the wall-clock time there."""
+    """Implement `timestamptz AT TIME ZONE zone`: return the wall-clock time in that zone at the given instant."""
     if calendar.is_infinite(stamp_us):
         return stamp_us
     return calendar.checked(calendar.to_zone(stamp_us, zone_by_name(zone)))
 
 
 def timestamp_at_zone(zone: str, local_us: int) -> int:
-    """timestamp AT TIME ZONE: the instant of that wall-clock time there."""
+    """Implement `timestamp AT TIME ZONE zone`: return the instant at which clocks in that zone show the given time."""
     return local_us if calendar.is_infinite(local_us) else calendar.from_zone(local_us, zone_by_name(zone))
 
 
@@ -376,7 +380,7 @@ def timestamp_at_offset(span: Interval, local_us: int) -> int:
 
 
 def make_date(year: int, month: int, day: int) -> int:
-    """A date of its parts; a negative year is BC."""
+    """Implement `make_date(year, month, day)`. A negative year is BC."""
     astronomical = year + 1 if year < 0 else year
     valid = year != 0 and 1 <= month <= 12 and 1 <= day <= calendar.month_days(astronomical, month)
     if not valid:
@@ -415,7 +419,12 @@ def make_timestamptz_in(
 
 
 def overlapper(type_name: str, first_span: bool, second_span: bool) -> Callable[..., bool | None]:
-    """Return the function for (a, b) OVERLAPS (c, d), where b and d may be durations. A period excludes its end."""
+    """Return the function that implements `(a, b) OVERLAPS (c, d)`. A period does not include its end.
+
+    `first_span` and `second_span` say whether b and d, respectively, are intervals instead of end points. For
+    timestamptz with an interval, the function takes an `EvalContext` first, because adding the interval depends on the
+    time zone.
+    """
     zoned = type_name == "timestamptz" and (first_span or second_span)
 
     def end_of(ctx: EvalContext | None, start: int | None, end: Datum, is_span: bool) -> int | None:

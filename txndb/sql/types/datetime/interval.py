@@ -1,9 +1,10 @@
-"""INTERVAL: months, days and microseconds kept apart; text in and out (IntervalStyle postgres), arithmetic.
+"""The INTERVAL type: parsing, formatting (in IntervalStyle `postgres`) and arithmetic.
 
-Invariants
-1. The three parts are independent, so '1 day' and '24 hours' are different values that compare equal (order, equality
-   and grouping go by `sort_key`: 30 days a month, 24 hours a day).
-2. Fractions cascade downwards only: half a month is 15 days, half a day is 12 hours.
+Invariants:
+1. Months, days and microseconds are stored separately. So '1 day' and '24 hours' are different values, although they
+   compare equal: ordering, equality and grouping use `sort_key`, which counts 30 days to a month and 24 hours to a day.
+2. A fraction is carried into the next smaller unit, never a larger one: half a month is 15 days, and half a day is 12
+   hours.
 """
 
 from __future__ import annotations
@@ -44,12 +45,17 @@ def make(months: int, days: int, microseconds: int) -> Interval:
 
 
 def sort_key(value: Interval) -> int:
-    """The whole span in microseconds at 30 days a month."""
+    """Return the interval's total length in microseconds, counting 30 days to a month. Intervals compare by this
+    number.
+    """
     return (value.months * MONTH_DAYS + value.days) * DAY_US + value.microseconds
 
 
 def key_form(value: Interval) -> bytes:
-    """Return the key encoding: the span in sixteen bytes, because a key's integers have only eight."""
+    """Return the form of an interval in an index key: its `sort_key` as 16 order-preserving bytes.
+
+    The number cannot be stored as an integer, because integers in keys have only 8 bytes.
+    """
     return (sort_key(value) + (1 << 127)).to_bytes(16, "big")
 
 
@@ -105,7 +111,9 @@ def fields_typmod(fields: str, precision: int = 0xFFFF) -> int:
 
 
 def fields_of(typmod: int) -> str:
-    """The field list of INTERVAL's typmod; '' for all."""
+    """Return the field list that an INTERVAL typmod encodes, such as 'hour to second', or '' if it allows
+    all fields.
+    """
     mask = typmod >> 16 & _FULL_RANGE
     named = [name for name, bit in _FIELD_BITS if mask & 1 << bit]
     if mask == _FULL_RANGE or not named:
@@ -238,7 +246,7 @@ def _add_single(parts: _Sum, number: str, unit: str) -> None:
 
 
 def _add_compound(parts: _Sum, kind: str, token: str, from_minutes: bool) -> None:
-    """Add a `years-months` token or a time token.
+    """Add a token with several fields to `parts`: years and months such as `1-6`, or a time such as `4:05:06`.
 
     A time `a:b` means hours and minutes. With a fraction, or under MINUTE TO SECOND, it means minutes and seconds.
     """
@@ -285,7 +293,10 @@ def _parse_iso(text: str) -> _Sum:
 
 
 def apply_interval_typmod(value: Interval, typmod: int) -> Interval:
-    """Cut to the fields of the typmod and round its seconds."""
+    """Make an interval fit a typmod: drop units below its smallest field, and round the seconds to its precision.
+
+    For example, INTERVAL HOUR turns '1 day 02:30:00' into '1 day 02:00:00'.
+    """
     if typmod < 0:
         return value
     mask = typmod >> 16 & _FULL_RANGE
@@ -411,7 +422,11 @@ def _add_months(stamp_us: int, months: int) -> int:
 
 
 def add_to_timestamptz(stamp_us: int, span: Interval, zone: Zone) -> int:
-    """timestamptz + interval: months and days move the wall clock of the session's zone, the rest is elapsed time."""
+    """Implement `timestamptz + interval`.
+
+    Months and days are added to the wall-clock time in `zone`, so adding a day across a daylight saving change keeps
+    the time of day. The microseconds are then added as elapsed time.
+    """
     if calendar.is_infinite(stamp_us):
         return stamp_us
     if span.months or span.days:
@@ -429,13 +444,19 @@ def between(a_us: int, b_us: int) -> Interval:
 
 
 def _carried(large: int, small: int, unit: int) -> tuple[int, int]:
-    """Carry whole units from the small field into the large one, and give both fields the same sign."""
+    """Carry whole units from the small field into the large one, and give both fields the same sign.
+
+    `unit` is the size of one large unit in small units. For months and days it is 30, and (1, 45) becomes (2, 15).
+    """
     whole, rest = split(small, unit)
     return _same_sign(large + whole, rest, unit)
 
 
 def _same_sign(large: int, small: int, unit: int) -> tuple[int, int]:
-    """Move one unit between the fields if their signs differ. `small` must be less than one unit."""
+    """Give two adjacent fields the same sign, keeping their total: 1 month and -5 days become 0 months and 25 days.
+
+    `unit` is the size of one large unit in small units, and `abs(small)` must be less than it.
+    """
     if large > 0 and small < 0:
         return large - 1, small + unit
     if large < 0 and small > 0:

@@ -1,7 +1,8 @@
 """Parses a date, time and zone from text, by the rules of appendix B of PostgreSQL's manual.
 
-The text is split into tokens, and each fills a field once. Which field a bare number fills depends on the fields that
-are already filled, and on DateStyle's order. Bad syntax raises 22007, and a field out of range 22008.
+The text is split into tokens. Each token sets one or more fields (year, month, time, zone and so on), and no field may
+be set twice. Which field a bare number sets depends on the fields that are already set, and on DateStyle's order, such
+as MDY. Bad syntax raises 22007, and a field out of range raises 22008.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ from txndb.sqlstate import SqlState
 
 OFFSET_SECONDS_END: Final = 16 * 3600
 RELATIVE_DAYS: Final = {"today": 0, "tomorrow": 1, "yesterday": -1}
-"""The special words that may be combined with a time."""
+"""Maps the words for a day relative to today to their offset in days. They may be combined with a time:
+'today 10:00'.
+"""
 _SPECIAL: Final = frozenset((*RELATIVE_DAYS, "now", "epoch", "infinity", "-infinity"))
 _MONTHS: Final = {"sept": 9} | {n.lower()[:cut]: at for at, n in enumerate(MONTH_NAMES, 1) for cut in (3, 9)}
 _NOISE: Final = re.compile(
@@ -65,15 +68,21 @@ def read_offset(text: str) -> int | None:
 
 
 class ParsedDateTime:
-    """The fields parsed from one text. With `clock`, only the time of day is needed and the date may be missing."""
+    """Parses a date or time literal in any format that PostgreSQL accepts, and holds its date, time of day and zone.
+
+    `what` is the type's name for error messages, and `order` is DateStyle's field order, such as "MDY". `clock` is set
+    for TIME and TIMETZ literals, in which the date may be missing.
+    """
 
     def __init__(self, text: str, what: str, order: str, *, clock: bool = False) -> None:
         self.days: int | None = None
         self.time_us: int | None = None
         self.zone: int | Zone | None = None
-        """An offset in seconds east, or a zone."""
+        """The time zone in the text: a numeric offset in seconds east of UTC, a named zone, or None if
+        there is none.
+        """
         self.special = ""
-        """A word such as 'now'."""
+        """The special word in the text, such as 'now', 'today' or 'infinity', or "" if there is none."""
         self._text = text
         self._what = what
         self._order = order
@@ -184,7 +193,9 @@ class ParsedDateTime:
             self._place(token)
 
     def _place(self, digits: str) -> None:
-        """Take a number as the next field of the date."""
+        """Assign a bare number to the year, month or day, based on its length, the fields already set and DateStyle's
+        order.
+        """
         date = self._date
         long = len(digits) > 2
         known = "".join(name[0] for name in ("year", "month", "day", "ordinal") if name in date)

@@ -35,7 +35,7 @@ def _special_local(word: str, ctx: EvalContext) -> int:
 
 
 def parse_date(text: str, ctx: EvalContext) -> int:
-    """The day number of a DATE literal."""
+    """Parse a DATE literal into days since 2000-01-01."""
     match = _ISO_DATE.match(text)
     if match is not None:
         year = int(match[1])
@@ -55,7 +55,11 @@ def parse_date(text: str, ctx: EvalContext) -> int:
 
 
 def _iso_fields(match: re.Match[str]) -> int | None:
-    """The local time of a match of _ISO_STAMP, or None where the slow path must give the error."""
+    """Convert a match of `_ISO_STAMP` to a wall-clock timestamp, ignoring its zone.
+
+    Return None if a field is outside its usual range. The caller then falls back on `ParsedDateTime`, which accepts the
+    value (such as 24:00:00) or raises the right error.
+    """
     year = int(match[1])
     month = int(match[2])
     day = int(match[3])

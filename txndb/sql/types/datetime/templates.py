@@ -1,8 +1,8 @@
-"""to_char, and the template patterns of dates and times (PostgreSQL manual, table "Template Patterns
-for Date/Time Formatting").
+"""`to_char` for dates, times and intervals, and the parser for its templates, such as 'YYYY-MM-DD'.
 
-A template is cut into pieces once and cached: fields, quoted text and other characters. FM drops padding, TH/th adds
-an ordinal suffix. Localised names (TM) are the English ones.
+The patterns are those in the table "Template Patterns for Date/Time Formatting" of the PostgreSQL manual. A template is
+parsed once, and cached as a sequence of `Piece`s: fields, quoted text and other characters. The prefix FM suppresses
+padding, and the suffix TH or th adds an ordinal ending. Localized names (TM) are always in English.
 """
 
 from __future__ import annotations
@@ -54,7 +54,10 @@ _LOWER_FIELDS: Final = re.compile(
 
 
 def _with_upper_fields(template: str) -> str:
-    """Convert a template's numeric fields to upper case. Text fields stay, as their case sets the output's."""
+    """Convert a template's numeric patterns to upper case, so that 'yyyy' means 'YYYY'.
+
+    Word patterns such as 'Month' are left alone, because their case determines the case of the output.
+    """
     out = []
     for part in re.split(
         r'(\\"|"(?:[^"\\]|\\.)*"?|MONTH|Month|month|MON|Mon|mon|DAY|Day|day|DY|Dy|dy|a\.m\.|p\.m\.|am|pm'
@@ -91,7 +94,9 @@ def pieces_of(template: str) -> tuple[Piece, ...]:
 
 
 class _Moment(NamedTuple):
-    """The values that a template prints: the fields, the day number, and the zone if there is one."""
+    """A timestamp prepared for `to_char`: its local fields, its local date in days, its zone (if any) and its raw
+    value.
+    """
 
     fields: Fields
     days: int
@@ -244,7 +249,7 @@ def timestamptz_to_char(ctx: EvalContext, stamp_us: int, template: str) -> str |
 
 
 def interval_to_char(span: Interval, template: str) -> str | None:
-    """to_char(interval, text): the parts of the interval as they are."""
+    """Implement `to_char(interval, text)`. Fields are not normalized, so HH24 shows 30 for an interval of 30 hours."""
     if not template:
         return None
     return "".join(
@@ -277,7 +282,7 @@ def _interval_text(piece: Piece, span: Interval) -> str:
 
 
 def _signed(value: int, width: int) -> tuple[int, int]:
-    """Return a number and its minimum width, which is one more if it needs a minus sign."""
+    """Return `value` and the width to pad it to: `width`, plus one for the minus sign if it is negative."""
     return value, width + (value < 0)
 
 
@@ -316,7 +321,12 @@ def _interval_days(name: str, span: Interval) -> tuple[int, int] | None:
 
 
 def _interval_date(name: str, span: Interval) -> tuple[int, int] | None:
-    """Return a field's value and width, treating the interval as a calendar date. Month 0 is the previous December."""
+    """Return the value and padding width of J or an ISO week pattern such as IW for an interval, or None for another
+    pattern.
+
+    These patterns need a date, so the interval's years, months and days are read as one. Month 0 is then December of
+    the previous year.
+    """
     year, month = divmod(span.months - 1, 12)
     days = calendar.days_of(year, month + 1, 1) + span.days - 1
     if name == "J":

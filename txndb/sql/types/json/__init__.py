@@ -1,1 +1,1 @@
-"""JSON and JSONB: texts, order, paths and functions."""
+"""The JSON and JSONB types: parsing and formatting, ordering, SQL/JSON paths, operators and functions."""

@@ -1,7 +1,7 @@
 """JSON access and update operators: `-> ->> #> #>> @> <@ ? ?| ?& || - #-`, jsonb_set and related functions.
 
-JSONB values are loaded as Python objects (`text.load`). JSON operators must return the user's original text, so they
-scan the text instead.
+For jsonb, a value is loaded into Python objects (`text.load`). For json, the result must preserve the text as the user
+wrote it, so those operators scan the text and return a slice of it.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def json_item(text: str, index: int) -> str | None:
 
 
 def _flat(items: list[Datum]) -> list[Datum]:
-    """The elements of an array of any dimensions."""
+    """Flatten a possibly multidimensional SQL array into a list of its elements."""
     if not any(type(item) is list for item in items):
         return items
     return [inner for item in items for inner in _flat(item)]
@@ -185,7 +185,9 @@ def subscripted(text: str, *steps: str) -> str | None:
 
 
 def contains(a: str, b: str) -> bool:
-    """a @> b. An array contains a scalar that is one of its elements, on the outermost level alone."""
+    """Implement `jsonb @> jsonb`. As a special case, a top-level array contains each of its scalar elements: `[1, 2] @>
+    1`.
+    """
     whole = load(a)
     part = load(b)
     if type(whole) is list and type(part) not in (list, dict):
@@ -206,7 +208,9 @@ def _contains(whole: Any, part: Any) -> bool:
 
 
 def exists(text: str, key: str) -> bool:
-    """jsonb ? text: a key of an object, a string of an array, or the string itself."""
+    """Implement `jsonb ? text`: whether `key` is a top-level object key, a top-level array element, or the
+    whole value.
+    """
     value = load(text)
     return key == value if type(value) is str else type(value) in (dict, list) and key in value
 
@@ -269,7 +273,9 @@ def delete_index(text: str, index: int) -> str:
 
 
 Change = Callable[[Any, Any], Any]
-"""Transforms the container at the last step of a path."""
+"""A function (container, key or index) that returns the modified object or array. It is applied at a path's
+last step.
+"""
 
 
 def _step_error(position: int, step: str) -> Exception:
@@ -280,7 +286,11 @@ def _step_error(position: int, step: str) -> Exception:
 
 
 def _changed(value: Any, path: Sequence[str | None], change: Change, position: int = 1) -> Any:
-    """Return a copy with the container at the path changed, or the same value if the path does not exist."""
+    """Follow `path` into a JSON value, apply `change` at the last step, and return the modified copy.
+
+    `change` receives the innermost object or array, and the last key or index. If an earlier step does not exist,
+    nothing changes. `position` is the 1-based number of the current step, for error messages.
+    """
     step = path[0]
     rest = path[1:]
     if isinstance(step, list):

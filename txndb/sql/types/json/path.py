@@ -1,7 +1,8 @@
 """Evaluates SQL/JSON paths: `jsonb_path_query`, `@?` and related functions.
 
-Lax mode wraps and unwraps arrays as a step requires, and a missing item yields nothing; in strict mode it is an error.
-Inside a filter, a data error means "unknown".
+In lax mode, arrays are wrapped and unwrapped as each step requires, and a missing key or element yields nothing. In
+strict mode, these cases are errors. Inside a filter, a data error (SQLSTATE class 22) makes the condition unknown
+instead of failing the query.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ _TESTS: Final = {"==": op.eq, "!=": op.ne, "<": op.lt, "<=": op.le, ">": op.gt, 
 
 
 class _Unknown(Exception):
-    """A condition that is neither true nor false."""
+    """Raised when a JSON path condition evaluates to unknown, which is neither true nor false."""
 
 
 def _kind(value: Any) -> str:
@@ -56,7 +57,9 @@ class _Run:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, '"vars" argument is not an object')
         self.ctx = ctx
         self.objects: dict[int, tuple[int, Any]] = {}
-        """The objects that .keyvalue() has expanded, with their ids."""
+        """Maps the `id()` of each object that `.keyvalue()` has expanded to the number in its "id" field, and the
+        object.
+        """
         self.lax = mode == "lax"
         self.root = root
         self.variables = variables
@@ -297,7 +300,10 @@ class _Run:
         return self._any(like_regex(one, pattern, flags) if type(one) is str else None for one in ones)
 
     def _both(self, end: bool, left: Node, right: Node, current: Any, size: int) -> bool:
-        """Evaluate AND or OR. AND stops at false and OR at true, even if the other operand is unknown."""
+        """Evaluate OR (if `end` is true) or AND (if it is false) in three-valued logic.
+
+        An operand equal to `end` decides the result, even if the other one is unknown.
+        """
         unknown = False
         for side in (left, right):
             try:
@@ -310,7 +316,10 @@ class _Run:
         return not end
 
     def _any(self, results: Iterator[bool | None]) -> bool:
-        """Whether any result is true. In strict mode, none may be unknown."""
+        """Combine the results of testing each item (None is unknown) into one: true if any of them is true.
+
+        An unknown result raises `_Unknown`, except in lax mode when another result is true.
+        """
         unknown = found = False
         for result in results:
             unknown |= result is None
@@ -379,7 +388,11 @@ def _run(
     ctx: EvalContext | None,
     any_: bool = False,
 ) -> tuple[list[Any], bool]:
-    """Return a path's items, and whether a suppressed error ended it. With `any_`, lax mode stops at one item."""
+    """Evaluate a JSON path. Return the items found, and whether evaluation stopped at an error that `silent`
+    suppressed.
+
+    `any_` means that the caller only asks whether an item exists, so lax mode stops at the first one.
+    """
     mode, tree = parse(path)
     run = _Run(mode, load(value), load(variables), ctx)
     found = []
@@ -431,5 +444,8 @@ def match(
 
 
 def zoned(function: Callable[..., Datum]) -> Callable[..., Datum]:
-    """Return a variant of the function that takes the session's context first."""
+    """Return the `_tz` variant of a path function, such as `jsonb_path_query_tz`.
+
+    It takes an `EvalContext` first, which supplies the session's time zone for comparisons of dates and times.
+    """
     return lambda ctx, *args: function(*args, ctx=ctx)

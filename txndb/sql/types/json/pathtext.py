@@ -65,7 +65,7 @@ class _Parser:
 
     @property
     def mark(self) -> str:
-        """Return the current token if it is punctuation or a word."""
+        """The current token in lower case if it is punctuation or a word, or "" for any other token and at the end."""
         if self.at >= len(self.tokens):
             return ""
         kind, text = self.tokens[self.at]
@@ -81,7 +81,7 @@ class _Parser:
             self.fail()
 
     def whole(self) -> Node:
-        """Parse the mode and the path."""
+        """Parse the whole input, and return its mode ("strict" or "lax") and the tree of its path."""
         strict = self.take("strict")
         if not strict:
             self.take("lax")
@@ -103,7 +103,10 @@ class _Parser:
         return left
 
     def predicate(self, node: Node) -> Node:
-        """Return the node if it is a predicate. A path is not one, even if it leads to a boolean."""
+        """Return the node if it is a predicate, such as a comparison, and raise a syntax error otherwise.
+
+        A path such as `@.active` is not a predicate, even if it leads to a boolean.
+        """
         if _bare(node)[0] not in _PREDICATES:
             self.fail()
         return node
@@ -332,7 +335,7 @@ def like_regex(value: str, pattern: str, flags: str) -> bool:
 
 @lru_cache(maxsize=512)
 def parse(text: str) -> Node:
-    """The mode and the tree of a path."""
+    """Parse a JSON path, and return its mode ("strict" or "lax") and its syntax tree."""
     return _Parser(text).whole()
 
 
@@ -340,7 +343,7 @@ def parse(text: str) -> Node:
 
 
 def canonical(text: str) -> str:
-    """A JSONPATH value: the path as PostgreSQL writes it."""
+    """Convert the text of a path to a JSONPATH value, by parsing it and printing it as PostgreSQL does."""
     mode, tree = parse(text)
     return ("strict " if mode == "strict" else "") + _text(tree, 0)
 

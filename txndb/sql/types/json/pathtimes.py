@@ -1,4 +1,4 @@
-"""The dates and times that `.datetime()` makes of strings in a JSON path."""
+"""Parses and compares the date and time values that the JSON path method `.datetime()` produces from strings."""
 
 from __future__ import annotations
 
@@ -68,7 +68,11 @@ def read(text: str, template: str | None) -> PathDateTime:
 
 
 def order_keys(a: PathDateTime, b: PathDateTime, ctx: EvalContext | None) -> list[tuple[int, int]] | None:
-    """Return comparison keys for both values, or None if only one has a date. `ctx` supplies a missing zone."""
+    """Return a comparison key for each of two values, or None if they are incomparable because only one has a date.
+
+    If only one has a zone offset, the other is taken to be in the session's zone. That requires `ctx`, which only the
+    `_tz` path functions pass. Without it, 0A000 is raised.
+    """
     if (a.days is None) != (b.days is None):
         return None
     keys = []

@@ -25,7 +25,7 @@ from txndb.sql.types.numeric.decimals import format_numeric, parse_numeric
 from txndb.sqlstate import SqlState
 
 CACHED_CHARACTERS_MAX: Final = 10_000
-"""The parsed form of shorter values is cached."""
+"""`load` caches its result for JSONB texts that are shorter than this."""
 _ZERO_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
 
 
@@ -61,7 +61,7 @@ def check(text: str) -> str:
 
 
 def canonical(text: str) -> str:
-    """The JSONB value of a text."""
+    """Validate a JSON text and convert it to a JSONB value, which is the same data in canonical form."""
     try:
         value = _read(text)
         made = dump(value)
@@ -96,7 +96,7 @@ _kept: Final = lru_cache(maxsize=512)(_load)
 
 
 def dump(value: Any) -> str:
-    """The JSONB text of a value."""
+    """Serialize Python objects, such as those from `load`, as canonical JSONB text."""
     if type(value) is str:
         return encode_basestring(value)
     if value is None:
@@ -165,7 +165,9 @@ def _order(value: Any, string_key: Callable[[str], Any]) -> tuple[Any, ...]:
 
 
 def key_form(text: str) -> bytes:
-    """Return the key encoding: self-delimiting elements that sort like `order_key`."""
+    """Return the form of a JSONB value in an index key: bytes that sort like `order_key`, made of self-delimiting
+    parts.
+    """
     parts: list[bytes] = []
     _write_key(order_key(text), parts)
     return b"".join(parts)

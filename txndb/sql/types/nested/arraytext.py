@@ -1,7 +1,7 @@
-"""Text form of arrays, vectors and records: `{1,NULL,"a b"}`, `1 2 3`, `(1,abc,)`.
+"""The text forms of arrays (`{1,NULL,"a b"}`), of int2vector and oidvector (`1 2 3`), and of records (`(1,abc,)`).
 
-An array value is a list; several dimensions are lists in lists of equal lengths. Errors are 22P02 with PostgreSQL's
-details. White space is ASCII's, and only around elements.
+An array value is a list, and a multidimensional array is a list of lists of equal length. A malformed literal raises
+22P02 with PostgreSQL's detail message. ASCII white space around an element is ignored.
 """
 
 from __future__ import annotations

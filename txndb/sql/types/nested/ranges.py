@@ -31,7 +31,7 @@ _NEEDS_QUOTES: Final = re.compile(r'[\s"\\(),\[\]]')
 
 
 class Range(NamedTuple):
-    """A range that is not empty; a bound that is None is infinite."""
+    """The bounds of a non-empty range. A bound of None means that the range is unbounded on that side."""
 
     lower: Datum
     upper: Datum
@@ -68,7 +68,11 @@ def _comparable(bound: Datum) -> Any:
 
 
 def make(oid: int, lower: Datum, upper: Datum, lower_included: bool, upper_included: bool) -> str:
-    """Return the range value with these bounds."""
+    """Build a range value in canonical form from its bounds. Raise if `lower` is greater than `upper`.
+
+    `oid` is the range type. Integer and date ranges are normalized, so that [1,3] becomes [1,4). An `oid` of 0 skips
+    this step.
+    """
     lower = _comparable(lower)
     upper = _comparable(upper)
     if lower is not None and upper is not None and lower > upper:
@@ -200,7 +204,7 @@ def order_key(value: str) -> tuple[Any, ...]:
 
 
 def key_form(value: str) -> bytes:
-    """Return the key encoding, which sorts like `order_key` and stores every bound as a decimal."""
+    """Return the form of a range in an index key: bytes that sort like `order_key`, with every bound as a decimal."""
     written = b""
     for side in order_key(value):
         written += encode_int(side[0])
@@ -329,7 +333,7 @@ def difference(a: str, b: str) -> str:
 
 
 def constructor(oid: int) -> Callable[..., str]:
-    """Implement `int4range(lower, upper [, bounds])`."""
+    """Return the SQL constructor function of the range type `oid`, such as `int4range(lower, upper [, bounds])`."""
 
     def build(lower: Datum, upper: Datum, bounds: str | None = "[)") -> str:
         if bounds is None:

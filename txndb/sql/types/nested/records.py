@@ -35,7 +35,7 @@ def _record(types: tuple[SqlType, ...], values: tuple[Datum, ...], names: tuple[
 
 @lru_cache(maxsize=1024)
 def record_class(types: tuple[SqlType, ...], names: tuple[str, ...] = ()) -> type[Record]:
-    """The class of records with fields of these types, and of these names if they have some."""
+    """Return the (cached) `Record` subclass for rows with these field types and, optionally, field names."""
     return type("Record", (Record,), {"__slots__": (), "types": types, "names": names})
 
 
@@ -68,7 +68,7 @@ def check_similar(a: tuple[Datum, ...], b: tuple[Datum, ...]) -> None:
 
 
 def class_of(fields: Sequence[tuple[str, SqlType]]) -> type[Record]:
-    """The class of records with these fields."""
+    """Return the `Record` subclass for rows whose fields are these (name, type) pairs."""
     return record_class(tuple(type_ for _, type_ in fields), tuple(name for name, _ in fields))
 
 

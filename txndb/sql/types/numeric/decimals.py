@@ -1,12 +1,13 @@
-"""NUMERIC: values are `Decimal`s, arithmetic and display scales are PostgreSQL's (utils/adt/numeric.c, PG 15).
+"""The NUMERIC type. Values are `Decimal`s, and arithmetic follows PostgreSQL 15 (utils/adt/numeric.c).
 
-Invariants
-1. A finite value has exponent <= 0, and -exponent is PostgreSQL's display scale; there is no negative zero.
-2. Rounding is half away from zero. Addition and multiplication are exact; division keeps at least 16 significant
-   digits by `select_div_scale`'s rule (counted in base-10000 digits, as there).
-3. NaN equals NaN and is greater than everything; infinities exist.
+Invariants:
+1. A finite value has an exponent <= 0. Its negation is PostgreSQL's display scale, the number of digits shown after the
+   point. There is no negative zero.
+2. Rounding is half away from zero. Addition and multiplication are exact. Division keeps at least 16 significant
+   digits, by the rule of PostgreSQL's `select_div_scale`, which counts in base-10000 digits.
+3. NaN equals NaN and is greater than every other value. Positive and negative infinity are valid values.
 
-Own contexts are used throughout: the interpreter's ambient decimal context (28 digits) never decides a result.
+This module uses its own decimal contexts, so the interpreter's default context (28 digits) never affects a result.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ _SPECIAL: Final = re.compile(r"nan|[+-]?inf(inity)?")
 
 
 def overflow() -> NoReturn:
-    """The error of a result with more digits than the format holds."""
+    """Raise 22003 for a result that has more digits than NUMERIC can hold."""
     raise sql_error(SqlState.NUMERIC_VALUE_OUT_OF_RANGE, "value overflows numeric format")
 
 
@@ -82,7 +83,7 @@ def division_by_zero() -> NoReturn:
 
 
 def quantum(scale: int) -> Decimal:
-    """10^-scale, the second argument of quantize."""
+    """Return 10^-scale, such as 0.01 for 2. Passing it to `Decimal.quantize` rounds to `scale` decimal places."""
     return _QUANTA[scale] if 0 <= scale < 64 else Decimal((0, (1,), -scale))
 
 
@@ -219,7 +220,10 @@ def multiply(a: Decimal, b: Decimal) -> Decimal:
 
 
 def product(first: int, end: int) -> Decimal:
-    """Compute first * … * (end - 1) by halves, because factors of similar size multiply fastest."""
+    """Return the product of the integers in `range(first, end)`, as for a factorial.
+
+    The range is split in half recursively, because multiplication is fastest when both factors are of similar size.
+    """
     if end - first < 8:
         return Decimal(math.prod(range(first, end)))
     middle = (first + end) // 2
@@ -235,7 +239,10 @@ def absolute(value: Decimal) -> Decimal:
 
 
 def _leading_group(value: Decimal) -> tuple[int, int]:
-    """Weight and value of the first base-10000 digit; (0, 0) for zero."""
+    """Return the weight and value of a number's first digit in base 10000, in which PostgreSQL stores NUMERIC.
+
+    The weight is that digit's power of 10000, so 123456 gives (1, 12). Zero gives (0, 0).
+    """
     if not value:
         return 0, 0
     adjusted = value.adjusted()
@@ -440,7 +447,11 @@ def square_root(value: Decimal, scale: int) -> Decimal:
 
 
 def _root(value: Decimal, digits: int) -> Decimal:
-    """Compute the square root to about `digits` digits. Long roots use Heron's method, as libmpdec is quadratic."""
+    """Compute a square root to about `digits` significant digits.
+
+    Above 2000 digits, a root of half the precision is refined by one Newton step, because `Decimal.sqrt` takes
+    quadratic time.
+    """
     context = Context(prec=digits, rounding=ROUND_HALF_UP, Emin=-999_999, Emax=999_999)
     value = context.plus(value)  # more digits would only slow the division
     if digits <= 2000 or not value:
@@ -450,7 +461,7 @@ def _root(value: Decimal, digits: int) -> Decimal:
 
 
 def from_digits(digits: int, scale: int) -> Decimal:
-    """digits * 10^-scale with that display scale."""
+    """Return `digits * 10**-scale` with exactly `scale` decimal places. For example, (1500, 3) gives 1.500."""
     try:
         return _of_int(digits).scaleb(-scale, _EXACT)
     except Overflow:
@@ -458,7 +469,9 @@ def from_digits(digits: int, scale: int) -> Decimal:
 
 
 def _of_int(number: int) -> Decimal:
-    """Convert an int to a Decimal. Long numbers are converted by halves, because Decimal() is quadratic."""
+    """Convert an int to a Decimal. A long number is split in half recursively, because `Decimal()` takes quadratic
+    time.
+    """
     half = number.bit_length() // 2
     if half < PLAIN_BITS:
         return Decimal(number)
@@ -467,7 +480,10 @@ def _of_int(number: int) -> Decimal:
 
 
 def _to_int(number: Decimal) -> int:
-    """Convert a non-negative whole Decimal to an int by halves, because int() is quadratic."""
+    """Convert a non-negative whole Decimal to an int.
+
+    A long number is split in half recursively, because `int()` takes quadratic time.
+    """
     half = number.adjusted() // 2
     if 3 * half < PLAIN_BITS or not number:
         return int(number)

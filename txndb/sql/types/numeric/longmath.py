@@ -1,8 +1,10 @@
-"""exp and ln to thousands of digits in milliseconds, where libmpdec's own take half a second.
+"""Fast exp and ln at high precision: thousands of digits take milliseconds, where `Decimal`'s methods take half a
+second.
 
-Both work on integers that stand for fractions of 2^bits. The argument is brought near 0 (exp: halved) or near 1 (ln:
-by square roots), a short series is summed, and the steps are undone. The last GUARD_BITS absorb the rounding errors.
-Up to SHORT_DIGITS libmpdec is faster and does the work.
+Both use fixed-point arithmetic, in which the integer n stands for n / 2^bits. The argument is first reduced: for exp it
+is halved until it is near 0, and for ln square roots bring it near 1. Then a short series is summed, and the reduction
+is undone. GUARD_BITS extra bits absorb the rounding errors. Up to SHORT_DIGITS digits, `Decimal`'s methods are faster
+and are used instead.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""MONEY: a whole number of cents, written as in the locale C: -$1,234.50."""
+"""The MONEY type. A value is an integer number of cents, and is formatted as in the C locale: -$1,234.50."""
 
 from __future__ import annotations
 
@@ -56,6 +56,8 @@ def ratio(cents: int, by: float) -> float:
 
 
 def divide(cents: int, by: float) -> int:
-    """Division by an integer truncates, and division by a float rounds."""
+    """Divide an amount by a number. The result is truncated to whole cents for an integer divisor, and rounded for a
+    float.
+    """
     exact = ratio(cents, by)
     return _checked(exact if isinstance(by, float) else (-1 if exact < 0 else 1) * (abs(cents) // abs(by)))

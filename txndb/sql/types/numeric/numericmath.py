@@ -81,7 +81,7 @@ def _precise(digits: int) -> Context:
 
 
 def _weight(value: Decimal) -> int:
-    """The weight of the first base-10000 digit."""
+    """Return the power of 10000 of a number's leading digit, which PostgreSQL calls its weight. For 123456 it is 1."""
     return value.adjusted() // 4
 
 
@@ -110,14 +110,19 @@ def exp(value: Decimal) -> Decimal:
 
 
 def _beyond(exponent: Decimal, scale: int) -> Decimal:
-    """Handle a power of e that numeric.c does not compute, because it overflows or underflows to zero."""
+    """Handle e^exponent for an exponent beyond PostgreSQL's limits: raise overflow if it is positive, else
+    return zero.
+    """
     if exponent > 0:
         decimals.overflow()
     return decimals.round_to(ZERO, scale)
 
 
 def _ln_weight(value: Decimal) -> int:
-    """The decimal weight of ln(value), as numeric.c's estimate_ln_dweight."""
+    """Estimate the power of ten of the leading digit of ln(value), which determines the scale of the result.
+
+    This follows `estimate_ln_dweight` in PostgreSQL's numeric.c.
+    """
     if value <= 0:
         return 0
     if Decimal("0.9") <= value <= Decimal("1.1"):

@@ -1,7 +1,8 @@
-"""to_char of numbers and to_number: numeric template patterns (PostgreSQL manual, "Template Patterns for Numeric
-Formatting"): 9 0 . , D G S MI PL SG PR FM TH/th EEEE RN L V and quoted text.
+"""`to_char` for numbers, and `to_number`: formatting and parsing by a template such as '9,999.00'.
 
-The sign takes one place before the number unless the template puts it elsewhere; a number too wide shows as #.
+The patterns are 9 0 . , D G S MI PL SG PR FM TH/th EEEE RN L V and quoted text (see "Template Patterns for Numeric
+Formatting" in the PostgreSQL manual). One position before the number is reserved for the sign, unless the template puts
+the sign elsewhere. A number that is too wide for the template is shown as # characters.
 """
 
 from __future__ import annotations
@@ -121,7 +122,11 @@ def number_to_char(value: Decimal | float | int, template: str, digits: int = _F
 
 
 def _rounded(value: float, parsed: _Template, digits: int) -> Decimal:
-    """Round a float's binary value to the template: 2.5 is a tie and goes to even, while 1.005 is below a tie."""
+    """Round a float to the template's decimal places, or to fewer if it would then show more than `digits` digits.
+
+    The exact binary value is rounded, with ties to even. So 2.5 becomes 2, and 1.005, which is stored as 1.00499...,
+    becomes 1.00.
+    """
     if not isfinite(value) or "EEEE" in parsed.marks:
         return decimals.from_float(value)
     shifted = value * float(f"1e{parsed.shift}")  # infinite where 10.0 ** shift would raise
@@ -201,7 +206,9 @@ def _positional(number: Decimal, parsed: _Template, shown: int) -> str:
 
 
 class _Writer:
-    """Lays the digits out over the template's pieces."""
+    """Builds the output of `to_char` for a number, by walking the template and filling in digits, separators and the
+    sign.
+    """
 
     def __init__(self, parsed: _Template, before: str, after: str, negative: bool) -> None:
         self.parsed = parsed
@@ -238,7 +245,9 @@ class _Writer:
             self.out.append(self.blank)
 
     def _start(self) -> None:
-        """The sign goes right before the first digit or point that shows."""
+        """Write the sign before the first visible digit or point, unless the template puts it elsewhere. Later calls do
+        nothing.
+        """
         if self.started:
             return
         self.started = True
@@ -267,7 +276,9 @@ class _Writer:
 
 
 def ordinal(number: int, suffix: str) -> str:
-    """Return the ending that TH or th adds to a number, or nothing without a suffix."""
+    """Return a number's ordinal ending, such as "nd" for 2, in the case of `suffix` ("TH" or "th"), or ""
+    without one.
+    """
     last = abs(number) % 100
     ending = "th" if 10 < last < 20 else {1: "st", 2: "nd", 3: "rd"}.get(last % 10, "th")
     return {"TH": ending.upper(), "th": ending}.get(suffix, "")
@@ -305,7 +316,9 @@ class _Reader:
         self.digits: list[str] = []
         self.point_at: int | None = None
         self.anchored = "S" in parsed.marks
-        """Whether the sign stands right beside the digits."""
+        """Whether the template has the pattern S, which means that a sign may come directly before or after
+        the digits.
+        """
 
     def take(self, kind: str, literal: str) -> None:
         """Consume the input for one piece of the template."""

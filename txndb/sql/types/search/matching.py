@@ -29,7 +29,11 @@ def _weighing(places: Places, lexeme: Lexeme) -> list[int]:
 
 
 class _Ends(NamedTuple):
-    """The end positions of a subphrase's matches (with `others`, of its non-matches). Each spans `width`."""
+    """The word positions at which a part of a phrase query matches a document, each given by where the match ends.
+
+    If `others` is set, the set is inverted: the query matches everywhere except at `positions`, as `!cat` does. `width`
+    is the distance from the start of a match to its end.
+    """
 
     positions: frozenset[int] = frozenset()
     others: bool = False
@@ -40,7 +44,10 @@ class _Ends(NamedTuple):
 
 
 def _ends(vector: Vector, query: Query) -> _Ends | None:
-    """Return where the query's matches end, or None if that is unknown because a lexeme has no positions."""
+    """Return the positions at which matches of the query end in the document, for evaluating phrase operators.
+
+    Return None if they are unknown, because the document stores a relevant lexeme without positions.
+    """
     assert query is not None
     if isinstance(query, Lexeme):
         found = [vector[text] for text in _named(vector, query)]
@@ -188,7 +195,11 @@ Hit = tuple[int, int, str]
 
 
 def _covers(hits: list[Hit], query: Query) -> Iterator[list[Hit]]:
-    """Yield the covers, which are the shortest runs of hits that match the query."""
+    """Yield the covers for `ts_rank_cd`: the minimal runs of consecutive hits that satisfy the query.
+
+    A hit is one occurrence of a query lexeme in the document, as (position, weight, lexeme). `hits` is sorted by
+    position.
+    """
 
     def reach(indexes: range) -> int | None:
         part: Vector = {}
@@ -207,7 +218,10 @@ def _covers(hits: list[Hit], query: Query) -> Iterator[list[Hit]]:
 
 
 def rank_by_covers(weights: Sequence[Datum], value: str, wanted: str, method: int = 0) -> float:
-    """ts_rank_cd: Clarke, Cormack and Tudhope, "Relevance Ranking for One to Three Term Queries" (1999)."""
+    """Implement `ts_rank_cd`, which ranks by cover density: how often, and how close together, the query's words occur.
+
+    See Clarke, Cormack and Tudhope, "Relevance Ranking for One to Three Term Queries" (1999).
+    """
     vector = vectors.load(value)
     query = queries.load(wanted)
     checked = _checked(weights)

@@ -1,4 +1,8 @@
-"""TSQUERY: lexemes joined by & | ! and <->. A value is its text, with all parentheses that its shape needs."""
+"""The TSQUERY type: lexemes combined with the operators & | ! and <->.
+
+A value is held as text, with enough parentheses to preserve the exact tree. So `a & (b & c)` keeps them, although they
+are not displayed.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ class Joined(NamedTuple):
 
 
 Query = Lexeme | Joined | None
-"""None is the empty query, or a removed stop word."""
+"""A parsed tsquery. None stands for the empty query, or for an operand that was dropped as a stop word."""
 
 _LEVELS: Final = {"|": 1, "&": 2, "<": 3, "!": 4}
 _CODES: Final = " !&|<"
@@ -98,7 +102,11 @@ load: Final = lru_cache(maxsize=256)(parse)
 
 
 def _without_gaps(query: Query) -> tuple[Query, int, int]:
-    """Remove stop words, and return the query with the widths that they added on its left and right."""
+    """Remove the empty operands that stop words left in a query, and increase phrase distances to make up for them.
+
+    For example, `cat <-> the <-> hat` becomes `cat <2> hat`. Return the new query, and the number of positions removed
+    at its left and right edges, which an enclosing phrase operator must add to its own distance.
+    """
     if not isinstance(query, Joined):
         return query, 0, 0
     (left, before, between) = _without_gaps(query.left)

@@ -1,4 +1,8 @@
-"""Turns text into lexemes, by the configurations simple and english. The output is stored, also in indexes."""
+"""Splits text into words and reduces them to lexemes, for the text search configurations `simple` and `english`.
+
+The lexemes are stored in tsvector columns and indexes, so a change here would make stored data disagree with new
+queries.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ them themselves then there these they this those through to too under until up v
 which while who whom why will with you your yours yourself yourselves
 """
 _STOP_WORDS: Final = frozenset(_STOP_TEXT.split())
-"""The Snowball project's list for English, as PostgreSQL 15 has it."""
+"""The English stop words: the Snowball project's list, as shipped with PostgreSQL 15."""
 
 _WORD: Final = r"[0-9]*+\p{Alphabetic}[\p{Alphabetic}\p{M}0-9]*+"
 _LABELS: Final = r"[a-z0-9]++(?:[._-][a-z0-9]++){0,40}"
@@ -100,7 +104,10 @@ def _english(word: str) -> str:
 
 
 def _stemmer(oid: int, text: str) -> Callable[[str], str]:
-    """Return the function that makes the lexemes of a text's words."""
+    """Return the function that reduces a word to its lexeme under the text search configuration `oid`.
+
+    `text` is the whole document, and is only checked against the length limit.
+    """
     if len(text) > CHARACTERS_MAX:
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED,
@@ -110,7 +117,10 @@ def _stemmer(oid: int, text: str) -> Callable[[str], str]:
 
 
 def _lexemes(oid: int, text: str) -> Iterator[str]:
-    """Yield one lexeme per position, or "" for a stop word. Hyphenated words and URLs come whole, then in parts."""
+    """Yield the lexeme at each word position of a text, or "" for a stop word.
+
+    A hyphenated word or a URL yields the whole first and then each part: "foo-bar", "foo", "bar".
+    """
     stem = _stemmer(oid, text)
     for found in _split(lower(text)):
         made: Iterable[str] = ()
@@ -124,8 +134,11 @@ def _lexemes(oid: int, text: str) -> Iterator[str]:
 
 
 class Token(NamedTuple):
-    """A piece of a text. Its kind is word, number, space, tag, markup (an entity or a protocol), or whole: a hyphenated
-    word or a URL, whose parts follow it."""
+    """A piece of a document, with the lexeme that it is indexed under, if any.
+
+    Its kind is "word", "number", "space", "tag" (HTML or XML), "markup" (such as `&amp;` or `http://`) or "whole". A
+    "whole" token is a hyphenated word or a URL, whose parts follow as separate tokens.
+    """
 
     kind: Literal["word", "number", "space", "tag", "markup", "whole"]
     text: str
@@ -133,7 +146,9 @@ class Token(NamedTuple):
 
 
 def tokens(oid: int, text: str) -> Iterator[Token]:
-    """Yield all of a text in pieces, with the lexemes that `to_vector` makes of them."""
+    """Split a text into tokens, including the spaces and markup between words. Words carry the same lexemes as in
+    `to_vector`.
+    """
     stem = _stemmer(oid, text)
     at = 0
     for found in _split(lower(text)):
@@ -161,7 +176,10 @@ def tokens(oid: int, text: str) -> Iterator[Token]:
 
 
 def to_vector(oid: int, *texts: str, gap: int = 1) -> str:
-    """Implement to_tsvector. `gap` positions lie between two texts, so that no phrase spans them."""
+    """Implement `to_tsvector` for one or more texts, under the text search configuration `oid`.
+
+    `gap` word positions are left unused between consecutive texts, so that a phrase cannot match across them.
+    """
     entries = []
     first = 1
     for text in texts:
@@ -201,7 +219,10 @@ _OR: Final = re.compile(r"[\s!&|()<]*+or(?=[^\w-]\s*+\S)", re.IGNORECASE)
 
 
 def web_query(oid: int, text: str) -> str:
-    """Implement websearch_to_tsquery: words, "phrases", or, -not. It never raises a syntax error."""
+    """Implement `websearch_to_tsquery`, which reads search engine syntax and never raises a syntax error.
+
+    Words are combined with AND, quoted text is a phrase, `or` separates alternatives, and `-` negates.
+    """
     alternatives: list[list[Query]] = [[]]
     at = 0
     while at < len(text) and (found := _SEARCHED.match(text, at)):

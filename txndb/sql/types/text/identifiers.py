@@ -1,4 +1,4 @@
-"""parse_ident and unistr."""
+"""The SQL functions `parse_ident`, which splits a qualified name, and `unistr`, which decodes Unicode escapes."""
 
 from __future__ import annotations
 

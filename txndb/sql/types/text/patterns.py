@@ -1,7 +1,7 @@
 """LIKE and ILIKE.
 
-A pattern is split at each `%` into runs, which are searched for in order and without backtracking. Compiled patterns
-are cached by text, and the functions are pure.
+A pattern is split at each `%` into segments, called runs here: 'a%b_c%' has the runs 'a', 'b_c' and ''. The runs are
+searched for from left to right, without backtracking. Compiled patterns are cached by text, and the functions are pure.
 """
 
 from __future__ import annotations
@@ -87,8 +87,10 @@ def _ends_escaping(pattern: str, escape: str) -> bool:
 
 
 def _unfinished(passes: Matcher) -> Matcher:
-    """Return the matcher for a pattern that ends with its escape character. It raises only if a match reaches that
-    end.
+    r"""Return the matcher for an invalid LIKE pattern that ends with its escape character, such as 'abc\'.
+
+    `passes` tests whether a text matches up to that character and has input left. Only then is the error raised. For
+    any other text, the matcher returns False.
     """
 
     def test(value: str) -> bool:
@@ -102,7 +104,7 @@ def _unfinished(passes: Matcher) -> Matcher:
 
 
 def _runs(pattern: str, escape: str) -> list[Run]:
-    """Split a pattern into runs at each `%`. Only the first and the last run can be empty."""
+    """Split a LIKE pattern into the segments between its `%` wildcards. Only the first and the last can be empty."""
     runs: list[Run] = [[]]
     at = 0
     while at < len(pattern):
@@ -119,12 +121,15 @@ def _runs(pattern: str, escape: str) -> list[Run]:
 
 
 def _text(run: Run) -> str:
-    """The text of a run without wildcards."""
+    """Join the characters of a pattern segment into a string. The segment must not contain the wildcard `_`."""
     return "".join(filter(None, run))
 
 
 def _test_at(run: Run) -> Callable[[str, int], bool]:
-    """Return a function that tests whether a run occurs at a position. The text must have enough characters left."""
+    """Return a function (text, position) that tests whether a pattern segment matches at that position.
+
+    The text must have enough characters left.
+    """
     if None not in run:
         text = _text(run)
         return lambda value, at: value.startswith(text, at)
@@ -133,9 +138,10 @@ def _test_at(run: Run) -> Callable[[str, int], bool]:
 
 
 def _finder(run: Run) -> Callable[[str, int], int]:
-    """Return a function that finds the end of a run's first occurrence at or after a position, or returns -1.
+    """Return a function (text, position) that finds a pattern segment's first occurrence at or after that position.
 
-    The first occurrence leaves the most room for later runs, so matching never has to backtrack.
+    The function returns the index just past the occurrence, or -1. Taking the first occurrence leaves the most room for
+    later segments, so matching never has to backtrack.
     """
     size = len(run)
     if None not in run:
@@ -191,7 +197,10 @@ def bytea_like(value: bytes, pattern: bytes) -> bool:
 
 
 def like_escape(pattern: str, escape: str) -> str:
-    """The pattern of `LIKE … ESCAPE e` rewritten to the default escape character; '' switches escaping off."""
+    """Rewrite the pattern of `LIKE pattern ESCAPE escape` to use the default escape character, a backslash.
+
+    An empty `escape` means that the pattern has no escape character.
+    """
     if len(escape) > 1:
         hint = "Escape string must be empty or one character."
         raise sql_error(SqlState.INVALID_ESCAPE_SEQUENCE, "invalid escape string", hint=hint)

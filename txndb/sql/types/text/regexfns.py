@@ -24,7 +24,9 @@ def _not_global(function: str, flags: str, hint: str = "") -> None:
 
 
 def substring(value: str, pattern: str) -> str | None:
-    """The first group of the first match, or the match itself."""
+    """Implement `substring(value FROM pattern)`: return the first match's first group, or the whole match if it has no
+    groups.
+    """
     found = find(value, pattern)
     if found is None:
         return None
@@ -38,7 +40,10 @@ def substring_similar(value: str, pattern: str, escape: str) -> str | None:
 
 @lru_cache(maxsize=256)
 def _replacement(template: str) -> tuple[str | int, ...]:
-    r"""A replacement as texts and the numbers of groups: \1 to \9, \& is the whole match, \\ a backslash."""
+    r"""Parse the replacement string of `regexp_replace` into a sequence of literal texts and group numbers.
+
+    \1 to \9 refer to groups, \& refers to the whole match (group 0), and \\ is a literal backslash.
+    """
     parts: list[str | int] = []
     for piece in regex.split(r"(\\[1-9&\\])", template):
         if regex.fullmatch(r"\\[1-9&]", piece):
@@ -49,7 +54,7 @@ def _replacement(template: str) -> tuple[str | int, ...]:
 
 
 def _expand_template(template: tuple[str | int, ...], found: Match) -> str:
-    """The replacement of one match; a group that took no part or does not exist is empty."""
+    """Return the replacement text for one match. A reference to an unmatched or nonexistent group becomes empty."""
     if len(template) == 1 and isinstance(template[0], str):
         return template[0]
     groups = found.re.groups
@@ -64,7 +69,9 @@ def regexp_replace(value: str, pattern: str, replacement: str, flags: str = "") 
 
 
 def regexp_match(value: str, pattern: str, flags: str = "") -> list[str | None] | None:
-    """The groups of the first match, or the match itself."""
+    """Implement `regexp_match`: return the first match's groups, or just the whole match if the pattern has
+    no groups.
+    """
     _not_global("regexp_match", flags, "Use the regexp_matches function instead.")
     found = find(value, pattern, flags)
     return None if found is None else _groups(found)

@@ -61,7 +61,10 @@ def substring_from(value: AnyStr, start: int) -> AnyStr:
 
 
 def substring(value: AnyStr, start: int, count: int) -> AnyStr:
-    """Return `count` characters from `start` on. Positions before 1 use up the count but add nothing."""
+    """Return `count` characters from the 1-based position `start`.
+
+    Positions before 1 count toward the length but hold nothing, so `substring('abc', 0, 2)` is 'a'.
+    """
     if count < 0:
         raise sql_error(SqlState.SUBSTRING_ERROR, "negative substring length not allowed")
     return value[max(start - 1, 0) : max(start - 1 + count, 0)]
@@ -154,7 +157,7 @@ def to_hex8(value: int) -> str:
 
 
 def encode(data: bytes, form: str) -> str:
-    """bytea to text as hex, base64 (lines of 76) or escape."""
+    """Implement `encode(bytea, format)` for the formats hex, base64 (in lines of 76 characters) and escape."""
     name = form.lower()
     if name == "hex":
         return data.hex()
@@ -219,7 +222,10 @@ _PLAIN_IDENTIFIER: Final = re.compile(r"[a-z_][a-z0-9_]*\Z", re.ASCII)
 
 
 def quote_ident(name: str) -> str:
-    """An identifier as it must be written; words that are not plain or are key words get quotes."""
+    """Return a name as an SQL identifier, in double quotes if it is a keyword or is not made of a-z, 0-9 and `_`.
+
+    A name that starts with a digit is quoted too.
+    """
     if _PLAIN_IDENTIFIER.match(name) and name not in _QUOTED_WORDS:
         return name
     return '"' + name.replace('"', '""') + '"'
@@ -310,7 +316,7 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
 
 
 def _format_number(digits: str) -> int:
-    """A number in a format() specifier."""
+    """Parse a position or width in a `format()` specifier. Raise 22003 if it does not fit an INT."""
     # An integer has at most ten digits. Check the length first, because int() rejects very long texts.
     number = int(digits) if len(digits) <= 10 else INT4_MAX + 1
     if number > INT4_MAX:
