@@ -130,9 +130,14 @@ MESSAGES_MAX = 4096
 CAUGHT_UP_ENTRIES = 64
 """A peer that lags by at most this many entries may become a voter (G4) or the leader."""
 BULK_ENTRIES_MAX = CAUGHT_UP_ENTRIES // 2
-"""The most entries withheld from a follower that commits do not need, so that it still counts as caught up."""
+"""The most entries that a leader delays sending to a follower that is not needed for a quorum.
+
+It is below `CAUGHT_UP_ENTRIES`, so that such a follower still counts as caught up.
+"""
 GATHER_BYTES_MAX = 64 * 1024
-"""With more uncommitted bytes than this, proposals are sent at once: large entries gain more from pipelining."""
+"""With more uncommitted bytes than this, a leader stops batching proposals and sends them at once, because large
+entries gain more from pipelining.
+"""
 
 
 class Raft:
@@ -151,17 +156,21 @@ class Raft:
         newborn: bool = False,
         uninitialized: bool = False,
     ) -> None:
-        """`config` is the configuration in force at `applied`; later ones are found in the log.
+        """Start a replica as a follower, from its persisted state. A sole voter becomes leader at once.
 
-        `newborn` means that this replica never ran before, so it has acknowledged no leader and may vote at once. Any
-        other replica waits one election timeout (L3). A hard state of term 0 implies the same.
+        `config` is the configuration in force at the index `applied`. Later ones are found in the log.
+
+        A restarted replica refuses votes for one election timeout, because a leader's lease may rely on its earlier
+        acknowledgements (L3). A replica that never ran before (`newborn`, or a hard state of term 0) may vote at once.
         """
         self.options = options
         self.id = options.replica
         self.log = log
         self.uninitialized = uninitialized
         self.handover_payload: Callable[[], bytes] = bytes
-        """Supplies the TimeoutNow payload when a leader steps down by itself, like `payload` in `transfer`."""
+        """Returns the data to send to the next leader when this leader starts a transfer by itself, because a
+        configuration change removes it. See `payload` in `transfer`.
+        """
         self._randrange = randrange
         self._now_us = now_us
         self._init_log(hard_state, applied)
@@ -206,16 +215,20 @@ class Raft:
         self._unstable: list[Entry] = []
         """The entries appended since the last Ready. They are contiguous and end at last_index."""
         self._synced_count = 0
-        """How many of the unstable entries the LogView has."""
+        """How many leading entries of `_unstable` have already been appended to `self.log`."""
         self._persisting_index = 0
-        """The highest index that the outstanding Ready makes durable and that was not replaced meanwhile."""
+        """The last index that the Ready in progress is writing to disk, or 0. It is lowered if those entries are
+        overwritten meanwhile.
+        """
         self._restoring: Snapshot | None = None
-        """A snapshot that the driver has not installed yet; the LogView is not to be read meanwhile."""
+        """A snapshot that was accepted, but that the caller has not installed yet. `self.log` must not be read until it
+        has.
+        """
         self._restore_handed = False
 
     def _init_configs(self, config: Config) -> None:
         self._configs: list[tuple[int, Config]] = [(self.applied, config)]
-        """The configurations in the log: (index, config); the first is the latest known committed one."""
+        """The configurations in the log, as (index, config). The first is the latest one known to be committed."""
         lo = self.applied + 1
         while lo <= self.last_index:
             entries = self.log.entries(lo, self.last_index + 1, self.options.append_bytes_max)
@@ -233,33 +246,41 @@ class Raft:
         self._votes_self = False
         """Whether this replica is itself a voter of the configuration in force."""
         self._term_start = 0
-        """The index of this term's no-op."""
+        """The index of the no-op entry that this leader appended when it was elected."""
         self._uncommitted_bytes = 0
         self._sends_due = False
         self._heartbeat_due = False
         self._heartbeat_us = NEVER_US
         self._commit_notice_us = NEVER_US
         self._commits_quickly = False
-        """Whether the last commit took a round trip shorter than `gather_us`."""
+        """Whether the last commit's round trip was shorter than `gather_us`. Only then are proposals held back for
+        batching.
+        """
         self._next_bulk_us = 0
         """The next time at which entries are also sent to the followers that the last commit did not need."""
         self._bulk_index = 0
-        """The last log index when spare peers were last sent entries. A peer that was sent less than this is catching
-        up, so its entries are never withheld.
+        """The last log index at the time when entries were last sent to all followers, including those not needed for a
+        quorum.
+
+        A follower that has been sent less than this is catching up, so entries for it are never delayed.
         """
         self.bulk_due_us = NEVER_US
-        """When withheld entries are due for the spare peers, or NEVER_US if none are withheld. Commits may depend on
-        a tick at that time.
+        """When the delayed entries must be sent to the followers that the last commit did not need, or NEVER_US if
+        there are none.
+
+        The caller must tick at that time: if a faster follower has failed, commits wait for these entries.
         """
         self._transfer_to = NO_REPLICA
         self._transfer_payload: Callable[[], bytes] = bytes
         self._transfer_us = NEVER_US
         self._lease_lost = False
-        """Whether TimeoutNow was sent in this term (L4)."""
+        """Whether this leader has sent TimeoutNow to transfer leadership, which ends its lease for the rest of the term
+        (L4).
+        """
         self._lease_floor_us = self._now_us
         """Acknowledgements of messages sent before this time do not count for the lease."""
         self._lease_us: int | None = None
-        """The cached send time that a quorum has acknowledged."""
+        """The cached result of `_quorum_sent_us`, from which the lease is counted, or None if it must be recomputed."""
 
     def _init_outputs(self) -> None:
         """Initialize the outputs for the next Ready, other than the log."""
@@ -273,8 +294,8 @@ class Raft:
         self._ready_number = 0
         self._outstanding = False
         self._applies_later = False
-        """Whether the outstanding Ready has entries to apply or a role change, so that `take_committed` must wait for
-        it.
+        """Whether the Ready in progress has entries to apply or a role change. If so, `take_committed` returns nothing,
+        to keep them in order.
         """
 
     # -- messages and time -------------------------------------------------------------------------------------------
@@ -294,7 +315,7 @@ class Raft:
                 handler(self, message)
 
     def _admit(self, message: Message) -> bool:
-        """Handle a term that differs from this replica's, and return whether to process the message."""
+        """Handle a message whose term differs from this replica's, and return whether to go on processing it."""
         kind = type(message)
         if message.term < self.term:
             if kind is Append or kind is Heartbeat or kind is SnapshotMessage:
@@ -367,8 +388,10 @@ class Raft:
             self.bulk_due_us = NEVER_US
 
     def silent(self, now_us: int) -> list[ReplicaId]:
-        """Return the replicas that have been silent for so long that the leader may soon be lost. For a follower that
-        is its leader. For a leader without an active quorum, it is the silent peers.
+        """Return the replicas whose silence may soon cause an election or make this leader step down.
+
+        A follower returns its leader, if it has not heard from it for half the minimum election timeout. A leader that
+        has not heard from a quorum for that long returns the silent peers.
         """
         self._advance_now(now_us)
         if self._quiesced:
@@ -385,10 +408,11 @@ class Raft:
         return 0 if self._quiesced or self.role is Role.LEADER else now_us - self._heard_us
 
     def excuse(self, replica: ReplicaId, now_us: int, reachable_us: int) -> None:
-        """Postpone the election or step-down that a replica's silence would cause, if its node is only busy.
+        """Postpone the election or step-down that `replica`'s silence would cause, if its node is busy rather than
+        down.
 
-        The node counts as busy if it has been reachable since before the silence began. This only ever delays an
-        election, so safety does not depend on it.
+        `reachable_us` is how long that node has been reachable. It counts as busy if that is longer than the silence,
+        up to a limit of about `busy_us_max`. This only ever delays an election, so safety does not depend on it.
         """
         self._advance_now(now_us)
         now_us = self._now_us
@@ -403,7 +427,7 @@ class Raft:
                 self._election_us = max(self._election_us, now_us + options.heartbeat_us)
 
     def _advance_now(self, now_us: int) -> None:
-        """Advance the time, which never runs backwards here."""
+        """Update the stored time to `now_us`, unless that would move it backward."""
         if now_us > self._now_us:
             self._now_us = now_us
 
@@ -432,10 +456,11 @@ class Raft:
                 self._send(PreVote(voter, self.id, self.term + 1, self.last_index, self._last_term))
 
     def _may_campaign(self) -> bool:
-        """Return whether this replica may campaign. A replica that an uncommitted configuration removes still may,
-        because it could be the only one with its entries.
+        """Return whether this replica may stand for election.
 
-        Its own vote does not count then (dissertation §4.2.2, figure 4.6).
+        It must have its state, and be a voter. A voter that an uncommitted configuration removes may still stand,
+        because it could be the only replica with the latest entries. Its own vote does not count then (dissertation
+        §4.2.2, figure 4.6).
         """
         if self._restoring is not None or self.uninitialized:
             return False
@@ -525,7 +550,7 @@ class Raft:
         self._send(PreVoteResponse(message.sender, self.id, self.term, False))
 
     def _on_vote(self, message: Vote) -> None:
-        """Handle a vote request of the current term. A higher term was already adopted, unless `_is_leader_sticky`."""
+        """Grant or refuse a vote request of the current term. `_admit` has already handled requests of other terms."""
         if self._is_leader_sticky() and not message.forced:
             return
         free = self.vote == message.sender or (self.vote == NO_REPLICA and self.leader == NO_REPLICA)
@@ -536,8 +561,9 @@ class Raft:
         self._send(VoteResponse(message.sender, self.id, self.term, granted))
 
     def _is_leader_sticky(self) -> bool:
-        """Whether to refuse votes now, because one could break a lease (L3) or disturb a leader that a majority
-        follows.
+        """Return whether to ignore vote requests for now, because the current leader was recently active.
+
+        A vote could break that leader's lease (L3), or depose a leader that a majority still follows.
         """
         if self.role is Role.LEADER:
             return self._has_active_quorum(self.options.election_min_us)
@@ -578,7 +604,7 @@ class Raft:
         self._reset_election_timer()
 
     def _resign(self) -> None:
-        """Clear the leader's state."""
+        """Discard the state that only a leader keeps, such as its peers' progress and its lease."""
         self._progress = {}
         self._peers = []
         self._sends_due = False
@@ -627,7 +653,9 @@ class Raft:
     # -- the leader: outgoing messages ------------------------------------------------------------------------------
 
     def _emit_leader_messages(self) -> None:
-        """Emit the leader's pending messages. `ready()` calls this when the LogView holds the whole log."""
+        """Queue the leader's pending appends and heartbeats. `ready()` calls this after storing all buffered entries in
+        the log.
+        """
         if self._sends_due or self._unstable:
             self._sends_due = False
             last = self.last_index
@@ -651,10 +679,10 @@ class Raft:
             self._emit_heartbeats()
 
     def _emit_appends(self, peer: Progress) -> bool:
-        """Send the entries that the peer lacks, as far as its window allows.
+        """Send the entries that the peer lacks, as far as the limit on appends in flight allows.
 
-        Returns False for an up-to-date peer, because no append then carries the commit index to it. (A paused peer
-        learns the index when sending resumes.)
+        Return False if the peer is up to date, because then no append tells it the commit index. A peer that is held
+        back by the limit learns that index when sending resumes.
         """
         appends_max = self.options.inflight_appends_max
         bytes_max = self.options.inflight_bytes_max
@@ -843,7 +871,7 @@ class Raft:
         return quorum.holds(self.config, lambda voter: voter not in far)
 
     def _has_active_quorum(self, window_us: int) -> bool:
-        """Whether a majority was heard from within the window."""
+        """Return whether a majority of the voters has shown signs of life in the last `window_us`."""
         values = {peer.replica: peer.active_us for peer in self._peers}
         values[self.id] = NEVER_US
         return quorum.reached(self.config, values) > self._now_us - window_us
@@ -853,7 +881,8 @@ class Raft:
     def transfer(self, target: ReplicaId, now_us: int, payload: Callable[[], bytes] = bytes) -> None:
         """Transfer leadership: refuse further proposals, and send TimeoutNow as soon as `target` holds the whole log.
 
-        `payload` is called in the step that gives up the lease. TimeoutNow carries its result to the target (L4).
+        Sending TimeoutNow gives up the lease (L4). `payload` is called at that moment, and its result, such as the
+        range's lock table, travels to `target` in that message.
         """
         self._advance_now(now_us)
         if self.role is not Role.LEADER:
@@ -950,8 +979,10 @@ class Raft:
         return index <= self.last_index and self._term_at(index) == term
 
     def _merge(self, entries: Sequence[Entry]) -> None:
-        """Skip entries that the log has, and replace the log from the first entry that differs (figure 2, steps 3 and
-        4).
+        """Add a leader's entries to the log, skipping those that it already has and overwriting it from the first
+        conflict.
+
+        These are steps 3 and 4 of AppendEntries in figure 2 of the Raft paper.
         """
         for position, entry in enumerate(entries):
             if entry.index > self.last_index:
@@ -1010,9 +1041,11 @@ class Raft:
         self._snapshots_wanted.append(peer.replica)
 
     def _probe_log_start(self, peer: Progress) -> None:
-        """Test whether a peer that waits for a snapshot can catch up from the log instead, since the snapshot may be
-        queued for long. It can if it has applied the split that creates its range, or if it got the snapshot and only
-        the report was lost.
+        """Send an empty append at the start of the log, to test whether a peer that waits for a snapshot still needs
+        one.
+
+        The snapshot may be queued for a long time. The peer can follow the log without it if it has meanwhile applied
+        the split that creates its range, or if it got a snapshot and only the report of that was lost.
         """
         prev = self.log.first_index() - 1
         self._messages.append(
@@ -1025,7 +1058,9 @@ class Raft:
         return self._restoring is not None
 
     def discard_state(self) -> None:
-        """Record that the driver has discarded the applied state, so that a snapshot is needed (invariant 11)."""
+        """Record that the caller has discarded this replica's applied data. It then needs a snapshot to take part again
+        (invariant 11).
+        """
         self.uninitialized = True
         self._become_follower(self.term, self.leader if self.role is Role.FOLLOWER else NO_REPLICA)
 
@@ -1038,7 +1073,7 @@ class Raft:
         return message.index > self.commit and not self._holds(message.index, message.index_term)
 
     def awaits_snapshot(self, replica: ReplicaId) -> bool:
-        """Whether this replica leads, and wanted a snapshot for `replica` in this term."""
+        """Return whether this replica is the leader, and is waiting for a snapshot to be sent to `replica`."""
         peer = self._progress.get(replica)
         return peer is not None and peer.state is State.SNAPSHOT
 
@@ -1088,7 +1123,10 @@ class Raft:
         self._ack = (message.sender, index, -1)
 
     def _restore_within_log(self, message: SnapshotMessage) -> None:
-        """Restore a snapshot and keep the later entries, which may have been acknowledged (P4)."""
+        """Accept a snapshot whose last entry is already in the log, for a replica that has discarded its applied data.
+
+        The later log entries are kept, because this replica may have acknowledged them (P4).
+        """
         self._sync_log()
         self._handed = self.applied = message.index
         self.commit = max(self.commit, message.index)
@@ -1105,8 +1143,10 @@ class Raft:
         return self._quiesced
 
     def quiesce(self, absent: Container[ReplicaId] = ()) -> bool:
-        """On the leader, quiesce an idle, fully replicated group, or else return False. `absent` peers are ignored,
-        because the driver unquiesces the group when they return."""
+        """On the leader, stop the heartbeats of an idle, fully replicated group, and return whether that was possible.
+
+        The peers in `absent` need not be up to date, because the caller unquiesces the group when they return.
+        """
         if self.role is not Role.LEADER or self._quiesced or self._transfer_to or self._restoring:
             return False
         last = self.last_index
@@ -1127,7 +1167,10 @@ class Raft:
             self._wake()
 
     def _wake(self) -> None:
-        """End quiescence: a leader sends heartbeats at once and has no lease before a new quorum round (L3)."""
+        """End quiescence. A follower restarts its election timer.
+
+        A leader sends heartbeats at once, and has no lease until a quorum has acknowledged a new message (L3).
+        """
         self._quiesced = False
         if self.role is Role.LEADER:
             self._lease_floor_us = self._now_us
@@ -1143,7 +1186,11 @@ class Raft:
     # -- configurations ----------------------------------------------------------------------------------------------
 
     def propose_config(self, config: Config, now_us: int) -> int:
-        """Propose the next membership (invariant 8); it is in force as soon as it is in a log."""
+        """Propose a membership change, and return its log index. It takes effect on each replica as soon as it is in
+        that replica's log.
+
+        The proposal is refused unless it meets invariant 8, such as one change at a time.
+        """
         self._advance_now(now_us)
         self._must_accept_proposals()
         if self.commit < self._term_start:
@@ -1160,7 +1207,11 @@ class Raft:
         return self.commit >= self._term_start and self._configs[-1][0] <= self.applied
 
     def _must_follow(self, config: Config) -> None:
-        """Raise unless every quorum of `config` intersects every quorum of the current configuration."""
+        """Raise unless it is safe to change from the current configuration to `config`.
+
+        Every new quorum must intersect every current one. So `config` must add or remove a single voter, or be a joint
+        configuration whose new voters have caught up.
+        """
         now = self.config
         if not config.is_well_formed() or not config.voters:
             raise ConfigRefused(f"invalid Raft configuration with voters {config.voters}")
@@ -1191,7 +1242,10 @@ class Raft:
         return answers and self.last_index - peer.match <= CAUGHT_UP_ENTRIES
 
     def _maybe_leave_joint(self) -> None:
-        """As leader, leave a joint configuration (G3). A leader that this would remove transfers first (G6)."""
+        """On the leader, propose the final configuration once a joint configuration has been applied (G3).
+
+        If the final configuration would remove this leader, transfer leadership to one of its voters instead (G6).
+        """
         config = self.config
         if not config.outgoing or self.role is not Role.LEADER or self._transfer_to or not self.is_settled():
             return
@@ -1234,7 +1288,7 @@ class Raft:
     # -- the log -----------------------------------------------------------------------------------------------------
 
     def _sync_log(self) -> None:
-        """Give the buffered entries to the LogView."""
+        """Append the entries that are buffered in `_unstable` to `self.log`. This does not make them durable."""
         count = self._synced_count
         unstable = self._unstable
         if count < len(unstable):
@@ -1242,14 +1296,16 @@ class Raft:
             self._synced_count = len(unstable)
 
     def _term_at(self, index: int) -> int:
-        """The term of an index between the truncation point and the last one."""
+        """Return the term of the entry at `index`, which must lie between the log's truncation point and its end."""
         if index == self.last_index:
             return self._last_term
         self._sync_log()
         return self.log.term(index)
 
     def _extend(self, entries: Sequence[Entry]) -> None:
-        """Buffer entries that follow the last index."""
+        """Add entries to the end of the log, in the in-memory buffer. A configuration among them takes
+        effect at once.
+        """
         for entry in entries:
             if entry.kind == KIND_CONFIG:
                 self._note_configs((entry,))
@@ -1260,7 +1316,7 @@ class Raft:
         self._last_term = last.term
 
     def _truncate(self, index: int) -> None:
-        """Forget `index` and everything after it; entries that replace it must follow at once."""
+        """Drop the log's entries from `index` on. The caller must append their replacements at once."""
         keep = len(self._unstable) - (self.last_index - index + 1)
         if keep < 0:
             keep = 0
@@ -1275,7 +1331,11 @@ class Raft:
             self._on_config_changed()
 
     def _find_match(self, index: int, term: int) -> int:
-        """The highest held index <= `index` whose term is <= `term`; terms ascend, so this bisects."""
+        """Return the highest log index, up to `index`, whose term is at most `term`: the last point where two logs may
+        agree.
+
+        Terms never decrease along the log, so this is a binary search.
+        """
         self._sync_log()
         low = self.log.first_index() - 1
         high = min(index, self.last_index)
@@ -1292,7 +1352,7 @@ class Raft:
     # -- Ready -------------------------------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Return whether `ready()` may be called and has work for the driver."""
+        """Return whether `ready()` may be called, and would return something to persist, send or apply."""
         if self._outstanding:
             return False
         return bool(
@@ -1316,7 +1376,10 @@ class Raft:
         return self.commit < self._unstable[0].index - 1 and self._uncommitted_bytes <= GATHER_BYTES_MAX
 
     def ready(self) -> Ready:
-        """Return the driver's next batch of work. The driver handles its fields in order, and then calls `advance`."""
+        """Return the next batch of state to persist, messages to send and entries to apply.
+
+        The caller handles its fields in order, and then calls `advance`.
+        """
         if self._outstanding:
             raise InternalError(f"Ready {self._ready_number} has not been advanced yet")
         self._outstanding = True
@@ -1362,7 +1425,9 @@ class Raft:
 
     @property
     def has_backlog(self) -> bool:
-        """Whether committed entries that are durable here are still to be handed out."""
+        """Whether some entries are committed and locally durable, but have not been returned to the caller for
+        applying.
+        """
         return self._handed < self.commit and self._handed < self.stable
 
     def take_committed(self) -> Sequence[Entry]:
@@ -1400,7 +1465,10 @@ class Raft:
         return HardState(self.term, self.vote, self.commit)
 
     def advance(self, number: int) -> None:
-        """Finish the Ready with this number: it is durable and sent, and its committed entries were taken."""
+        """Record that the caller has finished the Ready with this number.
+
+        Its state is durable, its messages are sent, and its committed entries count as applied.
+        """
         if not self._outstanding or number != self._ready_number:
             raise InternalError(
                 f"cannot advance Ready {number}: it is not outstanding (the latest is {self._ready_number})"
@@ -1530,7 +1598,11 @@ _HANDLERS: dict[type[Message], Callable[[Raft, Any], None]] = {
 
 
 def _is_well_formed(prev: int, prev_term: int, entries: Sequence[Entry], term: int) -> bool:
-    """Whether the entries are contiguous, of ascending terms up to the message's, and their configurations readable."""
+    """Return whether the entries of an append are valid.
+
+    Their indexes must follow `prev` without gaps, their terms must not decrease or exceed the message's `term`, and any
+    configuration among them must decode.
+    """
     index = prev
     last_term = prev_term
     for entry in entries:

@@ -59,13 +59,17 @@ class Progress:
         """In REPLICATE, (last index, sent_us, bytes) of each unacknowledged append."""
         self.inflight_bytes = 0
         self.is_spare = False
-        """Whether the last commit did not need this peer."""
+        """Whether the last commit reached a quorum without this peer. If so, the leader sends it entries less often."""
         self.acked_us = -1
         """The latest send time that the peer has acknowledged. The lease is based on it."""
         self.active_us = now_us
-        """When the peer last showed a sign of life. Check-quorum is based on it."""
+        """When the peer last sent a message, or was found to be merely busy (`Raft.excuse`). Check-quorum is based on
+        it.
+        """
         self.heard_us = now_us
-        """When the peer last sent a message itself."""
+        """When the last message from the peer arrived. Unlike `active_us`, this is not advanced for a peer that is
+        merely busy.
+        """
         self.round_trip_us = 0
         """The shortest time in which the peer has acknowledged a message, or 0 if it has acknowledged none."""
 
@@ -98,14 +102,18 @@ class Progress:
         return True
 
     def probe(self, next_index: int) -> None:
-        """Start over at `next_index`, one append at a time."""
+        """Switch to PROBE, in which one append at a time is sent from `next_index` to find where the peer's log
+        matches.
+        """
         self.state = State.PROBE
         self.probe_sent = False
         self._forget_inflight()
         self.next = max(next_index, self.match + 1)
 
     def await_snapshot(self) -> None:
-        """Send no entries until the driver reports, or the peer proves that it can follow the log."""
+        """Switch to SNAPSHOT: send no entries until a snapshot transfer has ended, or the peer proves that it can
+        follow the log.
+        """
         self.state = State.SNAPSHOT
         self._forget_inflight()
 

@@ -1,4 +1,8 @@
-"""Quorum arithmetic. Commits, votes, pre-votes, check-quorum, the lease and vote refusal all use `reached` (G1)."""
+"""Quorum arithmetic, for simple and joint configurations.
+
+Commits, elections, check-quorum and the lease all count majorities through `reached`, so that all of them honor joint
+quorums (G1).
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,10 @@ from txndb.raft.types import Config
 
 
 def majority_value(values: list[int]) -> int:
-    """Return the highest value that a majority reaches, given one per voter, or -1 for none. Sorts `values`."""
+    """Return the highest value that a majority of `values` (one per voter) is at or above, or -1 if the list is empty.
+
+    For example, [3, 5, 9] gives 5. This sorts `values` in place.
+    """
     if not values:
         return -1
     values.sort()

@@ -35,14 +35,19 @@ Work = Coroutine[Any, Any, Any]
 
 
 class Unfinished(msgspec.Struct, kw_only=True, eq=False):
-    """A parallel commit that was acknowledged to its client, but still has to be recorded and resolved."""
+    """A parallel commit that was acknowledged to its client, but is not finished.
+
+    Its decision still has to be recorded, and its prepared writes have to be resolved.
+    """
 
     attempt: AttemptId
     anchor: bytes
     commit_ts: Timestamp
     spans: list[SpanPair]
     is_urgent: bool
-    """Whether other transactions probably wait for its locks. If so, it is finished at once instead of in a batch."""
+    """Whether other transactions probably wait for this commit's locks. If so, its requests are sent at once,
+    unbatched.
+    """
     on_finished: Callable[[], None]
     """Called when every participant has resolved, unless `finish_alone` has taken over."""
     finish_alone: Callable[[], Work]
@@ -125,8 +130,10 @@ class Finisher:
             self._spawn(commit.finish_alone(), "resolve")
 
     def forget(self, attempt: AttemptId, anchor: bytes) -> None:
-        """Schedule a request that drops the participant list from a commit's record, once all participants have
-        resolved.
+        """Schedule a request that drops the list of participants from a transaction's decision record.
+
+        Call this once all participants have resolved their writes. The calls within `FORGET_AFTER_S` share one request
+        per range.
         """
         if not self._resolved:
             self._spawn(self._forget_all(), "forget")

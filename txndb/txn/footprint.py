@@ -1,4 +1,7 @@
-"""The gateway's record of the locks that an attempt holds.
+"""The gateway's record of the locks that an attempt (one try of a transaction) holds.
+
+A range identifies the attempt's entry in its lock table by a *token*, and does not know that token after losing the
+locks.
 
 Invariant: every span that was read or locked is recorded with the token under which it was locked. A lock that was lost
 is therefore noticed, even after its range has split (rules K1 and R3).
@@ -16,14 +19,20 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn.api import LockMark, Span
 
 LockedSpan = tuple[bytes, bytes | None, Token]
-"""(start, end, token), where the end is None for a single key."""
+"""A locked span as (start, end, token). The end is None for a single key. The token identifies the transaction's entry
+in the range's lock table.
+"""
 Locks = dict[bytes | Span, None]
 """The keys and spans that are locked in one mode, in the order in which they were first locked."""
 NO_TOKEN: Final = Token(b"")
 
 
 class OptimisticPage(NamedTuple):
-    """A page that was scanned without a lock on [start, end), with its filter and the keys that matched."""
+    """One page of an optimistic scan, which locked only the matching rows instead of all of [start, end).
+
+    The filter (`program`) and the keys that matched are kept, so that the commit can check that no other row matches by
+    then.
+    """
 
     start: bytes
     end: bytes
@@ -32,7 +41,10 @@ class OptimisticPage(NamedTuple):
 
 
 class LockFootprint:
-    """Everything that one attempt has locked or must validate. This class sends no requests."""
+    """The gateway's record of the keys and spans that one try of a transaction has locked, or must recheck at commit.
+
+    This class only keeps the record, and sends no requests.
+    """
 
     __slots__ = ("_tokens", "contended_key", "exclusive", "optimistic_pages", "shared", "spans", "stray_keys")
 
@@ -51,7 +63,9 @@ class LockFootprint:
         self.contended_key = b""
         """The last key for whose lock the attempt had to wait, if any."""
         self._tokens: dict[RangeId, tuple[int, Token]] = {}
-        """A cache of each range's generation and token."""
+        """For each range, the token (id) of the transaction's lock table entry, with the range generation for which it
+        was cached.
+        """
 
     def token_for(self, descriptor: RangeDescriptor) -> Token:
         """Return the token that identifies the transaction's locks in a range, or `NO_TOKEN` if it has none there."""
@@ -66,17 +80,23 @@ class LockFootprint:
         return NO_TOKEN
 
     def add(self, descriptor: RangeDescriptor, token: Token, spans: Iterable[api.Span]) -> None:
-        """Record spans that a range has locked under a token."""
+        """Record that a range has granted locks on `spans`. `token` identifies the transaction's entry in its lock
+        table.
+        """
         self._tokens[descriptor.range_id] = (descriptor.generation, token)
         for start, end in spans:
             self.spans.append((start, end, token))
 
     def add_stray(self, key: bytes) -> None:
-        """Note that the range of `key` needs a release at the end, even if no span is locked there."""
+        """Note that the range of `key` must be sent a `Release` when the transaction ends, even if no lock is recorded
+        there.
+        """
         self.stray_keys[key] = None
 
     def forget_empty_entries(self) -> None:
-        """Clear the cached lock tokens, so that only those of ranges where something is locked are found again."""
+        """Clear the cache of lock tokens, so that `token_for` finds a token only for ranges where a lock is
+        recorded.
+        """
         self._tokens.clear()
 
     def not_exclusive(self, keys: Sequence[bytes]) -> list[bytes]:
@@ -92,5 +112,5 @@ class LockFootprint:
         return True
 
     def mark(self) -> LockMark:
-        """Return the current position in the sequence of locks, for a savepoint."""
+        """Return how many locks are recorded so far, so that a savepoint can tell which ones were taken after it."""
         return LockMark(len(self.exclusive), len(self.shared), len(self.spans))

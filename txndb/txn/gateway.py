@@ -1,4 +1,4 @@
-"""The services that a node provides to the transactions whose gateway it is."""
+"""The interface through which transaction coordinators use the node that they run on (their gateway)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from txndb.txn.upgrades import LostUpgrades
 
 
 class Gateway(Protocol):
-    """The part of a node that the coordinators of its transactions share."""
+    """The services of a node that all transactions coordinated there share, such as its clock and request sender."""
 
     node: NodeId
     incarnation: int
@@ -28,20 +28,26 @@ class Gateway(Protocol):
     lost_upgrades: LostUpgrades
     compile_program: ProgramCompiler
     limits: NodeLimits
-    """How large a transaction may be, and how long it waits for a lock unless it says otherwise."""
+    """The limits on a transaction's size, and its default lock timeout."""
 
     @property
     def version_in_use(self) -> int:
-        """The newest version whose messages all members understand."""
+        """The cluster version in effect: the newest one whose messages all nodes understand."""
 
     def next_counter(self) -> int:
-        """Return a number that distinguishes the attempts that this process starts at one timestamp."""
+        """Return a fresh counter value, which keeps the ids of transactions that start here at the same timestamp
+        distinct.
+        """
 
     def register(self, attempt: Attempt) -> None:
-        """Register a live attempt: the gateway confirms it when asked (K5), and passes wound notices on."""
+        """Record that an attempt (one try of a transaction) is running on this gateway.
+
+        The gateway then tells leaseholders that ask that the attempt is alive, so that it keeps its locks (K5). It also
+        notifies the attempt if an older transaction wounds (aborts) it.
+        """
 
     def unregister(self, attempt: Attempt) -> None:
-        """Forget an attempt once every participant has resolved or released it."""
+        """Stop tracking a transaction attempt, once every range has resolved its writes or released its locks."""
 
     def cleanups(self) -> list[asyncio.Task[None]]:
         """Return the tasks that release the locks of attempts that have ended on this node."""
@@ -60,5 +66,5 @@ def must_be_bounded(gateway: Gateway) -> None:
 
 
 def new_attempt_id(gateway: Gateway, start_ts: Timestamp) -> AttemptId:
-    """Return an id that no other attempt in the cluster has."""
+    """Return a cluster-wide unique id for a new attempt (one try of a transaction)."""
     return make_attempt_id(start_ts, gateway.node, gateway.incarnation, gateway.next_counter())

@@ -8,7 +8,11 @@ from typing import Any
 
 
 async def gather(work: list[Coroutine[Any, Any, Any]]) -> list[Any]:
-    """Wait for all coroutines, and then raise the first error in their order. A single coroutine needs no task."""
+    """Run the coroutines concurrently, wait for all of them, and return their results in order.
+
+    If any failed, raise the error of the first such coroutine in the list. A single coroutine is awaited without a
+    task.
+    """
     if len(work) == 1:
         return [await work[0]]
     results = await asyncio.gather(*work, return_exceptions=True)

@@ -1,4 +1,4 @@
-"""Requests about the locks that an attempt already holds: validating, transferring and releasing them."""
+"""Validates, transfers and releases the locks that an attempt (one try of a transaction) already holds."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from txndb.txn.routing import Sender
 
 
 async def confirm(sender: Sender, attempt: Attempt) -> None:
-    """Raise `RetryError` if any range has lost one of the attempt's locks (rule K4)."""
+    """Ask each range whether the transaction still holds its locks there, and raise `RetryError` if not (rule K4)."""
     deadline_us = sender.deadline_us()
 
     async def send(descriptor: RangeDescriptor, spans: Sequence[LockedSpan]) -> None:
@@ -31,7 +31,10 @@ async def confirm(sender: Sender, attempt: Attempt) -> None:
 
 
 async def validate_reads(sender: Sender, attempt: Attempt, commit_ts: Timestamp) -> None:
-    """Confirm the locks on everything that was read and not written, and forbid writes there up to `commit_ts` (M4)."""
+    """Check at commit that the transaction still holds the locks on the keys that it only read (rule M4).
+
+    Each range also promises that no other transaction will commit a write to those keys at or below `commit_ts`.
+    """
     locked_spans = attempt.footprint.spans
     writes = attempt.buffer.writes
     read_spans: list[LockedSpan] = []
@@ -62,7 +65,10 @@ async def _validate_in_range(
 
 
 async def transfer(sender: Sender, attempt: Attempt, successor: api.TxnMeta) -> None:
-    """Have every range pass the attempt's locks and token to `successor` when the attempt ends."""
+    """Tell every range to hand this transaction attempt's locks over to `successor` when the attempt ends.
+
+    `successor` is the next try of the same transaction. It also inherits the token that identifies the locks.
+    """
     deadline_us = sender.deadline_us()
 
     async def send(descriptor: RangeDescriptor, spans: Sequence[LockedSpan]) -> None:
@@ -82,9 +88,10 @@ async def transfer(sender: Sender, attempt: Attempt, successor: api.TxnMeta) -> 
 
 
 async def release(sender: Sender, attempt: Attempt, written_keys: Sequence[bytes] = ()) -> None:
-    """Release all locks, except in the ranges of the sorted `written_keys`, where a resolve releases them.
+    """Release a transaction's locks, except in ranges that contain one of `written_keys`, which must be sorted.
 
-    If a range does not answer, `UnavailableError` is raised after the others have answered.
+    Those ranges release the locks when they resolve the prepared writes. If a range does not answer, `UnavailableError`
+    is raised after the others have answered.
     """
     deadline_us = sender.deadline_us()
     requests = []
@@ -98,14 +105,20 @@ async def release(sender: Sender, attempt: Attempt, written_keys: Sequence[bytes
 
 
 async def release_strays(sender: Sender, attempt: Attempt) -> None:
-    """Remove the lock table entries that a commit does not reach (`LockFootprint.stray_keys`)."""
+    """Remove the transaction's leftover lock table entries, such as those of abandoned lock requests.
+
+    No lock is recorded for them, so the commit itself would not release them (see `LockFootprint.stray_keys`).
+    """
     deadline_us = sender.deadline_us()
     for key in attempt.footprint.stray_keys:
         await sender.send(key, api.Release(attempt.meta, NO_TOKEN, key), deadline_us)
 
 
 def release_in_background(gateway: Gateway, attempt: Attempt) -> None:
-    """Release the locks of an attempt that has ended with nothing prepared, and then unregister it."""
+    """Start a task that releases the locks of a transaction attempt, and then unregisters it from the gateway.
+
+    This is for an attempt that has ended without preparing any write.
+    """
     if attempt.footprint.spans or attempt.footprint.stray_keys:
         attempt.cleanup = gateway.spawn(_release_and_unregister(gateway, attempt), "release")
     else:

@@ -16,7 +16,10 @@ from txndb.txn.gateway import Gateway, must_be_bounded
 async def ingest(
     gateway: Gateway, attempt: Attempt, writes: Sequence[api.Write], at: Timestamp | None
 ) -> None:
-    """Store `writes` at the timestamp `at`, or at a new one. The attempt then commits above it (rule T5)."""
+    """Store `writes` directly, without buffering them until the commit, at the timestamp `at` or at a new one.
+
+    The transaction's own commit timestamp will be above that of these writes (rule T5).
+    """
     attempt.check_not_wounded()
     must_be_bounded(gateway)
     sender = gateway.sender

@@ -1,8 +1,8 @@
-"""The keys that a transaction writes, found in order without ever sorting all of them at once.
+"""Lists the keys that a transaction writes in order, without ever sorting all of them at once.
 
-A bulk load writes a million keys; sorting them is one call, which would stop the node for a second. So they are kept in
-runs of a few thousand, each sorted by itself. A part of the key space is looked up in each run, and all keys come in
-ascending pieces: where to cut is found from samples of the runs.
+A bulk load writes a million keys, and sorting them in one call would block the node for a second. So the keys are kept
+in sorted runs of a few thousand. To find the keys of a span, each run is searched. To list all keys, the runs are
+merged one chunk at a time, with the chunk boundaries chosen from a sample of each run.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class KeyOrder:
 
     def __init__(self) -> None:
         self._runs: list[Sequence[bytes]] = []
-        """The runs are tuples, because Python's garbage collector scans lists repeatedly."""
+        """The full, sorted runs of keys. They are tuples, because Python's garbage collector scans lists repeatedly."""
         self._open_run: list[bytes] = []
         self._is_open_run_sorted = True
 

@@ -1,4 +1,4 @@
-"""Acquires the locks of an attempt, and records them in its footprint.
+"""Acquires locks for an attempt (one try of a transaction), and records them in its `LockFootprint`.
 
 An attempt has only one lock request in flight at a time, because deadlock detection follows that request (rule K9).
 """
@@ -24,9 +24,10 @@ from txndb.txn.dispatch import send_to_first_range, split_and_send, split_keys
 from txndb.txn.gateway import Gateway
 
 MANY_KEYS_WAIT_US: Final = 20_000
-"""How long a READ COMMITTED transaction waits for several keys to be free at once, before it locks them in halves.
+"""How long a READ COMMITTED transaction waits to lock several keys in one request, before it tries each half
+separately.
 
-Other transactions do not queue behind it, so the keys might never all be free at the same time.
+Other transactions do not queue behind the waiting request, so its keys might never all be free at the same time.
 """
 
 StoredValues = dict[bytes, bytes | None]
@@ -38,12 +39,14 @@ def lock_mode(lock: Lock) -> int:
 
 
 def with_existence_keys(keys: Iterable[bytes]) -> list[bytes]:
-    """Return the keys, each followed by its existence key."""
+    """Return the row keys, each followed by its existence key, whose lock protects the row's existence but not its
+    value.
+    """
     return [locked_key for key in keys for locked_key in (key, existence_key_of(key))]
 
 
 class Locker:
-    """Sends the lock requests of one attempt."""
+    """Acquires key and span locks for one try of a transaction, and records the locks that were granted."""
 
     __slots__ = ("attempt", "gateway", "newest_locked")
 
@@ -51,7 +54,7 @@ class Locker:
         self.gateway = gateway
         self.attempt = attempt
         self.newest_locked = Timestamp(0)
-        """The newest version among the single keys that were locked and read."""
+        """The newest commit timestamp among the values that `lock_keys` has locked and read."""
 
     async def lock_for_write(self, keys: Sequence[bytes]) -> None:
         """Lock keys exclusively without reading them."""
@@ -151,7 +154,11 @@ class Locker:
         return end
 
     async def send(self, key: bytes, request: compat.LockRequest, deadline_us: int) -> api.Response:
-        """Send a lock request. If it is abandoned, the leaseholder may still queue or grant it."""
+        """Send a lock request to the leaseholder of `key`, and note it as pending for deadlock detection.
+
+        If the request is canceled or gets no usable answer, the leaseholder may still queue or grant it. So its key is
+        recorded for release at the end of the transaction.
+        """
         gateway = self.gateway
         request = compat.adapt_lock_request(gateway.version_in_use, request)
         waits = self.attempt.waits
@@ -167,7 +174,11 @@ class Locker:
             waits.pending_request = 0
 
     def record_spans(self, descriptor: RangeDescriptor, token: bytes, spans: Iterable[api.Span]) -> None:
-        """Record granted spans. A new token means that the range has lost the attempt's earlier locks (rule K1)."""
+        """Record the spans that a range has locked, and raise `LimitError` if the transaction holds too many locks.
+
+        `token` identifies the transaction's entry in the range's lock table. If it differs from the token seen before,
+        the range has lost the earlier locks, and the transaction must retry (rule K1).
+        """
         footprint = self.attempt.footprint
         earlier_token = footprint.token_for(descriptor)
         if earlier_token and earlier_token != token:
@@ -189,7 +200,7 @@ class Locker:
             attempt.footprint.shared.update(dict.fromkeys(locks))
 
     def record_version(self, version: Timestamp) -> None:
-        """Record the newest version among keys that were locked and read."""
+        """Note the commit timestamp of a value that was locked and read, so that this transaction commits above it."""
         if version > self.newest_locked:
             self.newest_locked = version
             self.attempt.bounds.observe(version)

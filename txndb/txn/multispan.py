@@ -1,7 +1,8 @@
-"""Scans many spans with one request for each range.
+"""Scans many key spans with one request per range, instead of one per span.
 
-A request returns the first pages of some leading spans. The rest of a span, and every span that it cannot serve,
-is read by an ordinary scan. So paging, own writes and failing programs are handled in one place.
+A response holds the first page of each requested span, for as many spans as fit. Everything else is left to an ordinary
+single-span scan: later pages, spans that cross a range boundary or contain the transaction's own writes, and filters
+that raise an error. So those cases are implemented only once.
 """
 
 from __future__ import annotations
@@ -32,10 +33,12 @@ class Source(Protocol):
 
     @property
     def scan(self) -> Scan:
-        """`ReadView.scan`."""
+        """The method that scans a single key span. See `ReadView.scan`."""
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
-        """Whether buffered writes must be overlaid on the span."""
+        """Return whether the transaction has uncommitted writes of its own in [start, end), which a scan
+        must include.
+        """
 
     async def first_pages(
         self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions
@@ -48,7 +51,7 @@ class Source(Protocol):
 async def one_by_one(
     scan: Scan, spans: Sequence[Span], options: ScanOptions, first: int = 0
 ) -> AsyncIterator[SpanBatch]:
-    """Implement `ReadView.scan_spans` by a scan of each span, from number `first` on."""
+    """Scan `spans[first:]` with one ordinary scan each. This is the simple implementation of `ReadView.scan_spans`."""
     for number in range(first, len(spans)):
         if number > first:
             await asyncio.sleep(0)
@@ -57,7 +60,10 @@ async def one_by_one(
 
 
 class MultiSpanScan:
-    """One `ReadView.scan_spans`. With `parallel`, several remote ranges are asked at once."""
+    """Executes one call of `ReadView.scan_spans`, fetching the first pages of many spans in one request per range.
+
+    With `parallel`, several remote ranges are asked at once.
+    """
 
     def __init__(
         self, source: Source, sender: Sender, spans: Sequence[Span], options: ScanOptions, *, parallel: bool
@@ -69,10 +75,10 @@ class MultiSpanScan:
         self._ranges_max = RANGES_AT_ONCE if parallel else 1
         self._ahead = LOOKED_AHEAD
         self._pages: dict[int, api.Rows] = {}
-        """The pages that were received and not yet yielded, by the number of their span."""
+        """The first pages that were received and not yet yielded, keyed by their span's index in `_spans`."""
 
     async def batches(self) -> AsyncIterator[SpanBatch]:
-        """Yield the pairs of all spans, in the order of the spans."""
+        """Yield the key-value pairs of all spans in span order, in batches of (span index of each pair, pairs)."""
         source = self._source
         spans = self._spans
         options = self._options
@@ -138,8 +144,10 @@ class MultiSpanScan:
             self._pages.update(zip(numbers, pages, strict=False))
 
     async def _groups(self, first: int) -> list[tuple[RangeDescriptor, list[int]]]:
-        """Group the indexes of the next spans by range. To bound memory, skip ranges that still have
-        unconsumed pages.
+        """Choose the next requests: return ranges, each with the indexes of the spans from `first` on to fetch from it.
+
+        To bound memory, ranges other than the first are skipped while pages that they returned earlier have not been
+        consumed. The result is empty if span `first` needs an ordinary scan.
         """
         groups: list[tuple[RangeDescriptor, list[int]]] = []
         waiting: set[int] = set()

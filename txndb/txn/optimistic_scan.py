@@ -1,8 +1,9 @@
-"""Optimistic scans, for UPDATE and DELETE that search a table in which an older transaction writes other rows.
+"""Optimistic scans, which let UPDATE and DELETE search a table without waiting for writers of unrelated rows.
 
-A shared lock on the span (rule K2) would wait for that writer, so only the matching rows of such a page are locked.
-The page is read again at the final commit timestamp (rule M4). That snapshot must find no further matching row, and
-like any snapshot it forces later writes above its timestamp (rule S1).
+A scan normally takes a shared lock on the span that it reads (rule K2). If an older transaction is writing in a page's
+span, that lock would wait, so an optimistic scan locks only the page's matching rows. At commit, the page is read again
+in a snapshot at the final commit timestamp (rule M4). That snapshot must find no further matching row, and like any
+snapshot it forces later writes above its timestamp (rule S1).
 
 A transaction that fails this check is retried. A retry never scans optimistically, so it cannot fail this way again.
 """
@@ -22,11 +23,15 @@ from txndb.txn.footprint import OptimisticPage
 from txndb.txn.routing import Sender
 
 PAGES_MAX: Final = 64
-"""The most pages that one transaction scans optimistically. Readers of its writes wait while its commit
-rereads them.
+"""The most pages that one transaction may scan without a span lock.
+
+Its commit must reread each such page, and other transactions that read its writes have to wait meanwhile.
 """
 VALIDATION_TIMEOUT_S: Final = 2.0
-"""The timeout of the check. Two prepared transactions may each wait to see what the other one writes."""
+"""How long a commit may take to reread one optimistically scanned page, before the transaction is retried.
+
+Without a timeout, two prepared transactions could each wait forever to read the other one's writes.
+"""
 
 
 async def validate(sender: Sender, attempt: Attempt, read_ts: Timestamp) -> None:

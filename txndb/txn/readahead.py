@@ -1,6 +1,6 @@
-"""Reads ahead in a long snapshot scan, so that other nodes work while the gateway does.
+"""Prefetches the pages of a long snapshot scan, so that other nodes read while the gateway processes rows.
 
-Each of the next few ranges has a task, which reads a bounded number of pages and ends. So nothing needs to be cancelled
+Each of the next few ranges gets a task, which reads a bounded number of pages and ends. So nothing needs to be canceled
 if the consumer stops early. A task does not raise: the consumer reads the failed page again when it gets there.
 """
 
@@ -22,15 +22,19 @@ from txndb.txn.gateway import Gateway
 
 RANGES_AHEAD: Final = 4
 PAGES_AHEAD: Final = 32
-"""A task ends after this many pages, or once it holds the bytes of a full page."""
+"""The most pages that one prefetch task reads. It stops sooner if they add up to `SCAN_PAGE_BYTES_MAX`."""
 
 ReadPage = Callable[[bytes, bytes], Awaitable[api.Response]]
 Progress = tuple[list[list[KeyValue]], bytes]
-"""Some pages, and the key at which the scan continues after them."""
+"""The result of one prefetch task: the pages of rows that it read, and the key at which the scan continues."""
 
 
 async def read_ahead(gateway: Gateway, read: ReadPage, start: bytes, end: bytes) -> AsyncIterator[Progress]:
-    """Yield the pages of [start, end) in order. This ends early if a range has moved or a read has failed."""
+    """Yield the pages of [start, end) in order, while background tasks prefetch from the next few ranges.
+
+    Each item is a list of pages and the key reached. If a range has moved or a read has failed, the iteration ends
+    early, and the caller must continue from the last key reached.
+    """
     tasks: deque[tuple[asyncio.Task[Any], bytes]] = deque()
 
     def begin(low: bytes, high: bytes) -> tuple[asyncio.Task[Any], bytes]:

@@ -1,8 +1,8 @@
-"""Resolves the participants of a decided attempt, and finds the outcome of an undecided one.
+"""Completes two-phase commits: determines a transaction's outcome, and applies it in the ranges that prepared.
 
-A gateway uses this for its own commits, and a leaseholder for attempts whose gateway is gone (rule M7). Participants
-are addressed by key and never by range id, because ranges split and merge. Each response names the interval that it
-applies to, and requests are sent until those intervals cover every written span (rule R3).
+A gateway uses this for its own commits, and a leaseholder for transactions whose gateway is gone (rule M7).
+Participants are addressed by key and never by range id, because ranges split and merge. Each response names the key
+interval that it applies to, and requests are sent until those intervals cover every written span (rule R3).
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from txndb.txn.gather import gather
 from txndb.txn.routing import Sender
 
 SpanPair = tuple[bytes, bytes]
-"""(first key, last key) written at one participant, both included."""
+"""The first and the last key (both inclusive) that a transaction wrote in one participant range."""
 
 
 def flatten(spans: list[SpanPair]) -> list[bytes]:
-    """Encode the participants as a decision record holds them."""
+    """Turn the participants' (first key, last key) pairs into the flat list of keys that a decision record stores."""
     return list(chain.from_iterable(spans))
 
 
 def unflatten(participants: list[bytes]) -> list[SpanPair]:
-    """The inverse of `flatten`."""
+    """Turn a decision record's flat list of keys back into one (first key, last key) pair per participant."""
     return list(zip(participants[::2], participants[1::2], strict=True))
 
 
@@ -44,9 +44,10 @@ async def group_by_range(sender: Sender, spans: list[SpanPair], deadline_us: int
 async def cover_spans(
     spans: list[SpanPair], covered: list[SpanPair], send: Callable[[bytes], Awaitable[SpanPair]]
 ) -> None:
-    """Call `send` by key until the intervals that it returns cover every span, however the ranges have split (R3, R5).
+    """Call `send` once for each range that overlaps `spans`, however the ranges have split (R3, R5).
 
-    `covered` holds the intervals [start, end) that need no call, and is extended.
+    `send(key)` contacts the range that holds `key`, and returns that range's interval [start, end). Each interval is
+    appended to `covered`, and keys within an interval of `covered` are skipped.
     """
     for first, last in spans:
         key = first
@@ -66,10 +67,10 @@ async def resolve(
     resolved: SpanPair,
     deadline_us: int,
 ) -> None:
-    """Make every participant outside the interval `resolved` apply its prepared writes.
+    """Tell every participant range of a committed transaction to apply its prepared writes at `commit_ts`.
 
-    An unreachable participant delays only its own keys. This raises `UnavailableError` at the deadline, and can be
-    repeated safely.
+    The key interval `resolved` is skipped, because it is already done. An unreachable participant delays only its own
+    keys. This raises `UnavailableError` at the deadline, and can be repeated safely.
     """
 
     async def send(key: bytes) -> SpanPair:
@@ -84,7 +85,10 @@ async def resolve(
 
 
 async def drop_prepared(sender: Sender, attempt: AttemptId, spans: list[SpanPair], deadline_us: int) -> None:
-    """Make every participant of an aborted attempt drop its prepared writes, by a resolve at timestamp 0."""
+    """Tell every participant range of an aborted transaction to discard its prepared writes.
+
+    This is sent as a `Resolve` request with the commit timestamp 0.
+    """
     await resolve(sender, attempt, Timestamp(0), spans, (b"", b""), deadline_us)
 
 
@@ -114,9 +118,10 @@ async def ask_outcome(
 
 
 async def fence(sender: Sender, attempt: AttemptId, keys: list[bytes], deadline_us: int) -> Timestamp | None:
-    """Return the commit timestamp of a parallel commit if all of its ascending `keys` are prepared.
+    """Find out whether a parallel commit has succeeded, by checking that all its written `keys` (sorted) are prepared.
 
-    Otherwise prevent one missing key from ever being prepared, so that it cannot commit, and return None (M8).
+    If they are, return its commit timestamp. Otherwise prevent one missing key from ever being prepared, so that the
+    transaction cannot commit, and return None (M8).
     """
     commit_ts = Timestamp(0)
     while keys:
@@ -140,7 +145,9 @@ async def finish_decided(
     spans: list[SpanPair],
     deadline_us: int,
 ) -> None:
-    """Resolve every participant of a committed attempt, and then remove them from its decision record."""
+    """Apply a committed transaction's writes in every participant range, and then drop the participant list from its
+    decision record.
+    """
     await resolve(sender, attempt, commit_ts, spans, (b"", b""), deadline_us)
     await forget(sender, attempt, anchor, deadline_us)
 
@@ -153,12 +160,15 @@ async def forget(sender: Sender, attempt: AttemptId, anchor: bytes, deadline_us:
 async def recover(
     sender: Sender, attempt: AttemptId, anchor: bytes, own: SpanPair, deadline_us: int
 ) -> api.Outcome:
-    """Finish an abandoned prepared attempt, on behalf of the participant that holds `own`.
+    """Look up or decide the outcome of a prepared transaction whose gateway is gone, and apply that outcome.
 
-    For a participant that is still prepared, the outcome "too old to know" means aborted (M6). A COMMITTED record
-    lists its participants until each has acknowledged its resolve (M5), and is not collected before. So an attempt that
-    has no record and is still prepared somewhere never committed. Nor will it: the anchor's own prepare record is gone
-    for good (while it exists, an outcome is recorded, however old the attempt).
+    The caller is the participant that prepared the key span `own`. `anchor` is the key whose range stores the outcome.
+
+    For a participant that is still prepared, the outcome "too old to know" means aborted (M6). A COMMITTED record lists
+    its participants until each has acknowledged its resolve (M5), and is not garbage-collected before then. So a
+    transaction that has no record and is still prepared somewhere never committed. It cannot commit later either: that
+    needs the prepare record in the anchor's range, and while that record exists, a definite outcome is recorded however
+    old the transaction is.
     """
     outcome = await ask_outcome(sender, attempt, anchor, deadline_us)
     if outcome.status == api.OutcomeStatus.COMMITTED:

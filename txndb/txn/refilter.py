@@ -1,8 +1,8 @@
-"""Runs a scan's pushed-down filter or aggregate at the gateway, after it raised an error at a leaseholder.
+"""Runs a scan's pushed-down filter or aggregate again at the gateway, after it raised an error at a leaseholder.
 
-That error need not fail the statement: the row was not locked (rule K2), the transaction may have overwritten it, or
-the leaseholder may run an earlier release that does not know a type. At the gateway, the program sees exactly the rows
-that the reader sees.
+The leaseholder's error must not simply fail the statement. The offending row was not locked yet (rule K2), the
+transaction may have overwritten it in its own buffer, or the leaseholder may run an earlier release that does not know
+a type. At the gateway, the filter or aggregate sees exactly the rows that the transaction sees.
 """
 
 from __future__ import annotations
@@ -19,12 +19,19 @@ from txndb.txn.api import KeyValue, Predicate, ProgramCompiler
 
 
 def is_expression_error(error: TxndbError) -> bool:
-    """Whether evaluating an expression can raise this error. The error then reveals something about a row (rule K8)."""
+    """Return whether evaluating an expression can raise this class of error, such as a division by zero.
+
+    Such an error reveals something about a row's contents, so the row has to be locked like any other that is read
+    (rule K8).
+    """
     return error.code[:2] in ("0A", "22", "23", "42", "54")
 
 
 def compile_filter(compile_program: ProgramCompiler, program: bytes) -> Predicate | None:
-    """Return the filter of a scan over buffered writes, which never has a program that reduces rows."""
+    """Compile a scan's pushed-down `program` into a predicate, to filter the transaction's own buffered writes.
+
+    Return None if the program is empty. It must not be an aggregate.
+    """
     predicate = compile_program(program) if program else None
     assert not isinstance(predicate, ScanReducer)
     return predicate
@@ -33,7 +40,10 @@ def compile_filter(compile_program: ProgramCompiler, program: bytes) -> Predicat
 async def refiltered(
     pages: AsyncIterator[list[KeyValue]], program: Predicate | ScanReducer, limit: int
 ) -> AsyncIterator[list[KeyValue]]:
-    """Apply the program to the pages of an unfiltered scan, yielding what a scan with the program would."""
+    """Apply a filter or partial aggregate at the gateway, to the pages of an unfiltered scan.
+
+    The output is the same as if `program` had been pushed down to the leaseholder.
+    """
     remaining = limit or None
     async for page in pages:
         for first in range(0, len(page), PAGE_ROWS_MAX):

@@ -1,15 +1,15 @@
-"""Routes requests to leaseholders: a cache of range descriptors, and the sender that corrects it from responses.
+"""Routes requests to leaseholders, using a cache of range descriptors that is corrected from the responses.
 
-A stale route costs one answer: a leaseholder that does not hold what is asked answers `Moved` with the true descriptor
-(rule R3), a replica that does not lead answers with the leader it knows. A range that is not cached is looked up in
-the meta index, which lives in range 1 under `META + end key`.
+A stale cache entry costs one extra round trip. A leaseholder that does not hold the requested keys answers `Moved` with
+the true descriptor (rule R3), and a follower answers with the leader that it knows. A range that is not cached is
+looked up in the meta index, which is stored in range 1 under `META + end key`.
 
 Invariants:
-1. Cached ranges do not overlap; of two that would, the higher generation wins.
-2. A request is sent again only because it is idempotent; whether an earlier sending may have had an effect is reported
-   to the caller (`Transmissions.ambiguous`), because only the caller knows what that means (rules C2, M7).
+1. Cached ranges do not overlap. Of two overlapping descriptors, the one with the higher generation is kept.
+2. Requests are idempotent, so they can be resent. The caller is told whether an earlier copy may have taken effect
+   (`Transmissions.ambiguous`), because only the caller knows how that affects its result (rules C2, M7).
 
-Every wait has a deadline: `deadline_us`, by the monotonic clock.
+Every wait ends at `deadline_us`, a time on the monotonic clock.
 """
 
 from __future__ import annotations
@@ -44,9 +44,14 @@ from txndb.txn.tracing import RANGES_READ
 RETRY_MIN_US = 5_000
 RETRY_MAX_US = 200_000
 ASK_AFTER_MISSES = 8
-"""After this many tries in a row without a response, the other members are asked for their descriptors."""
+"""After this many failed tries in a row to reach a range's leaseholder, all other nodes are asked for their range
+descriptors.
+"""
 ASK_EVERY_S = 1.0
-"""The least time between two such requests: each member sends all its descriptors, and many requests may be waiting."""
+"""The minimum interval between two broadcasts that ask the other nodes for their range descriptors.
+
+Each node replies with all its descriptors, and many blocked requests may want to ask at the same time.
+"""
 
 
 class Route:
@@ -77,7 +82,7 @@ class RangeCache:
         self.change_count = 0
 
     def find(self, key: bytes) -> Route | None:
-        """The cached range that contains `key`."""
+        """Return the cached route to the range that contains `key`, or None."""
         position = bisect_right(self._ends, key)
         if position == len(self._ends):
             return None
@@ -107,7 +112,7 @@ class RangeCache:
         self._ends[replaced] = [descriptor.end]
 
     def of_range(self, range_id: RangeId) -> RangeDescriptor | None:
-        """The cached range of this id."""
+        """Return the cached descriptor of the range with this id, or None."""
         return self._by_id.get(range_id)
 
     def start_before(self, key: bytes) -> bytes:
@@ -132,7 +137,7 @@ class RangeCache:
 
 
 class KvClient(Protocol):
-    """Sends one request to one node."""
+    """The transport that `Sender` uses to deliver a request to a given node, which may be the local one."""
 
     node: NodeId
 
@@ -155,16 +160,24 @@ class KvClient(Protocol):
 
 
 class Transmissions:
-    """Tracks the transmissions of a request that must not take effect twice."""
+    """Records whether a request, such as a commit, may have taken effect although no response said so.
+
+    `Sender.send` fills it in while it sends and resends the request.
+    """
 
     __slots__ = ("ambiguous", "copies")
 
     def __init__(self) -> None:
         self.ambiguous = False
-        """Whether a transmission before the last one may have had an effect."""
+        """Whether an earlier copy of the request may have taken effect, so that the last response may not tell the
+        whole story.
+        """
         self.copies = 0
-        """How many transmissions have left this node, or were not turned away by its own replica. Without any, the
-        request has had no effect and never will."""
+        """How many copies of the request were sent, not counting those that a local replica rejected for lack of the
+        lease.
+
+        If this is 0, the request has had no effect and never will.
+        """
 
 
 _REFUSALS: dict[str, type[TxndbError]] = {
@@ -177,7 +190,7 @@ _REFUSALS: dict[str, type[TxndbError]] = {
 
 
 def raise_refusal(refused: api.Refused) -> NoReturn:
-    """Turn a leaseholder's refusal into the error it stands for."""
+    """Raise the exception that corresponds to a leaseholder's `Refused` response."""
     if refused.detail == api.ANSWER_TOO_LARGE.detail:
         raise AnswerTooLargeError(refused.message)
     if refused.detail == api.CLOCKS_APART.detail:
@@ -204,7 +217,7 @@ class Sender:
         self.clock = clock
         self._loop = asyncio.get_running_loop()
         self._asked_s = -ASK_EVERY_S
-        """When the members were last asked where ranges are, by the loop's clock."""
+        """When the other nodes were last asked for their range descriptors, in seconds on the event loop's clock."""
 
     def deadline_us(self, timeout_us: int = STATEMENT_TIMEOUT_US) -> int:
         """Return the deadline of an operation that begins now."""
@@ -221,7 +234,9 @@ class Sender:
         return route.descriptor if route is not None and max(keys) < route.descriptor.end else None
 
     def group(self, keys: Sequence[bytes]) -> list[tuple[RangeDescriptor, Sequence[bytes]]]:
-        """Cut ascending keys at the ends of the cached ranges. Returns nothing if one of them is not cached."""
+        """Group sorted keys by the cached range that holds them. Return an empty list if any key's range is
+        not cached.
+        """
         groups = []
         first = 0
         while first < len(keys):
@@ -234,7 +249,9 @@ class Sender:
         return groups
 
     async def route(self, key: bytes, deadline_us: int) -> RangeDescriptor:
-        """The descriptor of the range that holds `key`, as far as known."""
+        """Return the descriptor of the range that holds `key`, from the cache or else the meta index. It
+        may be stale.
+        """
         route = self.cache.find(key)
         while route is None:
             await self._look_up(key, deadline_us)
@@ -242,16 +259,18 @@ class Sender:
         return route.descriptor
 
     def may_be_remote(self, descriptor: RangeDescriptor) -> bool:
-        """Whether another node may be the one that answers for this range."""
+        """Return whether the range has a replica on another node, so that its leaseholder may be remote."""
         return any(node_of(replica) != self.client.node for replica in descriptor.replicas)
 
     async def send(
         self, key: bytes, request: api.Request, deadline_us: int, transmissions: Transmissions | None = None
     ) -> api.Response:
-        """Send a request to the leaseholder of `key` until it answers. Raise `UnavailableError` at the deadline.
+        """Send a request to the leaseholder of `key`, retrying until it answers. Raise `UnavailableError` at the
+        deadline.
 
-        `Moved` is returned after the cache has been corrected (`txndb.txn.dispatch`). A refusal is raised as its
-        error. With `transmissions` it is returned instead, because an earlier copy of the request may have succeeded
+        If the range's bounds have changed, the cache is corrected and the `Moved` response is returned, so that the
+        caller can regroup its keys (`txndb.txn.dispatch`). A `Refused` response is raised as an exception. If
+        `transmissions` is given, it is returned instead, because an earlier copy of the request may have succeeded
         (rule M7).
         """
         while True:
@@ -335,7 +354,10 @@ class Sender:
         return False
 
     async def _back_off(self, route: Route, deadline_us: int, *, rotate: bool = True) -> None:
-        """Wait before the next try, longer after each miss. Raise `UnavailableError` at the deadline."""
+        """Sleep before retrying a request, twice as long after each failure. Raise `UnavailableError` at the deadline.
+
+        With `rotate`, the retry goes to the range's next replica.
+        """
         route.misses += 1
         if rotate:
             route.rotate()
@@ -350,14 +372,21 @@ class Sender:
         await asyncio.sleep(delay_us / 1e6)
 
     def _ask_members(self) -> None:
-        """Ask the members for descriptors: all cached replicas may be gone, and no index locates range 1."""
+        """Ask all other nodes for their range descriptors, at most once per `ASK_EVERY_S`.
+
+        This finds a range whose cached replicas are all gone, and range 1, which cannot be looked up in the meta index
+        because it holds that index.
+        """
         now_s = self._loop.time()
         if now_s - self._asked_s >= ASK_EVERY_S:
             self._asked_s = now_s
             self.client.ask_descriptors()
 
     async def _look_up(self, key: bytes, deadline_us: int) -> None:
-        """Find the range of `key` in the meta index; range 1 itself must be cached."""
+        """Look up the range of `key` in the meta index and cache it, retrying until the deadline.
+
+        The meta index is stored in range 1, so this first waits until the location of range 1 is known.
+        """
         start = META + key + b"\0"
         while self.cache.find(key) is None:
             if self.cache.find(start) is None:  # the location of range 1 is not known yet

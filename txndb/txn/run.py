@@ -20,12 +20,14 @@ async def run(
     attempts_max: int = 0,
     exhausted_message: str = "",
 ) -> T:
-    """Run `work` and return its result. It must commit as its last step, and whatever it leaves is rolled back.
+    """Call `work` with a new transaction, retry it on `RetryError`, and return its result.
 
-    Each retry has the age of the first attempt (or the given `age`), so that it eventually wins (rule K3). After
-    `attempts_max` attempts (0: no limit), `RetryError` is raised, with `exhausted_message` if that is given. Every
-    other error is raised at once, including `OutcomeUnknownError` and `UnavailableError`: only the caller knows whether
-    the work may be done twice, or can wait.
+    `work` must commit as its last step. If it does not, the transaction is rolled back.
+
+    Each retry keeps the age (the priority in lock conflicts) of the first try, or the given `age`, so that it
+    eventually wins (rule K3). After `attempts_max` tries (0: no limit), `RetryError` is raised, with
+    `exhausted_message` if that is given. Every other error is raised at once, including `OutcomeUnknownError` and
+    `UnavailableError`, because only the caller knows whether the work may be done twice, or can wait.
     """
     attempts = 0
     while True:

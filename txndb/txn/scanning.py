@@ -1,4 +1,6 @@
-"""Scans under locks. The span that is read is locked shared, and the returned rows exclusively if the caller asks."""
+"""Scans that take locks: a shared lock on the span that is read and, on request, exclusive locks on the
+returned rows.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +25,7 @@ from txndb.versions import Since
 
 
 class LockingScanner:
-    """Scans the newest rows for one attempt, with its buffered writes overlaid."""
+    """Runs the locking scans of one transaction, merging its own uncommitted writes into the latest committed rows."""
 
     def __init__(self, locker: Locker, *, is_retry: bool) -> None:
         self._locker = locker
@@ -41,7 +43,9 @@ class LockingScanner:
         reverse: bool = False,
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
-        """Implement `ReadView.scan`."""
+        """Lock [start, end) page by page and yield its rows, including the transaction's own writes. See
+        `ReadView.scan`.
+        """
         attempt = self._attempt
         sender = self._gateway.sender
         remaining = limit
@@ -97,7 +101,10 @@ class LockingScanner:
     async def _filter_at_gateway(
         self, start: bytes, end: bytes, options: ScanOptions
     ) -> AsyncIterator[list[KeyValue]]:
-        """Continue a scan whose program has failed at a leaseholder (`txndb.txn.refilter`)."""
+        """Scan [start, end) unfiltered and apply the filter here, because it raised an error at a leaseholder.
+
+        `txndb.txn.refilter` explains why that error is not simply reported.
+        """
         pages = self.scan(start, end, reverse=options.reverse)
         async for rows in refiltered(pages, self._gateway.compile_program(options.program), options.limit):
             if options.lock >= Lock.EXCLUSIVE:
@@ -108,10 +115,11 @@ class LockingScanner:
             yield rows
 
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
-        """Implement `ReadView.scan_spans`, one range at a time.
+        """Lock and scan several spans, contacting one range at a time. See `ReadView.scan_spans`.
 
-        Each span gets its own request if the scan may be optimistic. So it does at READ COMMITTED, where a request for
-        many spans would wait until all are free at once.
+        Spans in the same range normally share a request. Each span gets its own request if the scan may be optimistic
+        (lock only the matching rows), and at READ COMMITTED, where a request for many spans would wait until all are
+        free at once.
         """
         needs_separate_requests = self._attempt.waits.no_wound or _searches_rows_to_write(options)
         if needs_separate_requests or self._gateway.version_in_use < Since.MULTI_SPAN_SCANS:
@@ -135,7 +143,7 @@ class LockingScanner:
         return pages
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
-        """Return whether buffered writes must be overlaid on [start, end)."""
+        """Return whether the transaction has uncommitted writes of its own in [start, end)."""
         return bool(self._attempt.buffer.keys_between(start, end))
 
     def _make_request(self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions) -> api.Scan:
@@ -170,7 +178,11 @@ class LockingScanner:
     def _record_page(
         self, descriptor: RangeDescriptor, request: api.Scan, page: api.Rows, covered: Span
     ) -> None:
-        """Record what a scan has locked. For an optimistic page, that is only the rows."""
+        """Record the locks that the leaseholder took for one page of a scan.
+
+        Normally these include a shared lock on the span `covered`. If the page was scanned optimistically, only the
+        matching rows are locked, and the page is remembered so that the commit can recheck it.
+        """
         locker = self._locker
         footprint = self._attempt.footprint
         self._attempt.bounds.observe(page.newest)

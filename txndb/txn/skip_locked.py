@@ -1,4 +1,7 @@
-"""Locks only the keys on which no running transaction has a conflicting lock, for SKIP LOCKED and for batches."""
+"""Locks keys without waiting, skipping those on which a running transaction has a conflicting lock.
+
+This serves SKIP LOCKED, and statements of several sessions that are batched into one transaction.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ CLEANUP_WAIT_S: Final = 0.2
 
 
 async def get_free(locker: Locker, keys: Sequence[bytes], lock: Lock) -> StoredValues:
-    """Lock the free keys, and return their stored values."""
+    """Lock those `keys` that no other transaction has a conflicting lock on, and return their stored values by key."""
     values: StoredValues = {}
 
     async def send(descriptor: RangeDescriptor, part: Sequence[bytes]) -> None:
@@ -38,10 +41,13 @@ async def get_free(locker: Locker, keys: Sequence[bytes], lock: Lock) -> StoredV
 
 
 async def claim(locker: Locker, keys: Sequence[bytes], lock: Lock, since: Timestamp) -> list[Claim]:
-    """Lock the free keys, and report which have changed since an unlocked read at `since`.
+    """Try to lock rows for SKIP LOCKED, which were read without locks at `since`, and return the result for each key.
 
-    This first waits for the transactions that have ended on this node. Their clients know that they have ended, so
-    their locks must not count as taken.
+    The result is `TAKEN` if another transaction holds the lock, `CHANGED` if the row was modified after `since`, and
+    otherwise `OWN`.
+
+    This first waits briefly for transactions that have ended on this node to release their locks. Their clients know
+    that they have ended, so their rows must not be skipped.
     """
     gateway = locker.gateway
     if cleanups := gateway.cleanups():
@@ -64,7 +70,9 @@ async def _claim_in_range(
     descriptor: RangeDescriptor,
     keys: Sequence[bytes],
 ) -> None:
-    """Lock the free keys of one range, and add the results to `claims`."""
+    """Lock the available keys of one range, and record in `claims` whether each key was locked, skipped or found
+    changed.
+    """
     response = await _lock_free_keys(locker, descriptor, keys, lock)
     claims.update(dict.fromkeys(response.skipped, Claim.TAKEN))
     has_changed = response.newest > since
@@ -78,7 +86,10 @@ async def _claim_in_range(
 
 
 async def _claim_existence_keys(locker: Locker, keys: Sequence[bytes], since: Timestamp) -> list[Claim]:
-    """Lock rows FOR KEY SHARE. Their values stay unlocked, so a second read checks that they are unchanged."""
+    """Try to lock rows FOR KEY SHARE, which locks only their existence, and return the result for each as `claim` does.
+
+    The rows' values stay unlocked, so changes are detected by comparing the values at `since` with the current ones.
+    """
     claims = await claim(locker, [existence_key_of(key) for key in keys], Lock.SHARED, since)
     old_values = await UnlockedRead(locker.gateway, locker.attempt, since).get(keys)
     current_view = UnlockedRead(locker.gateway, locker.attempt)
@@ -93,7 +104,7 @@ async def _claim_existence_keys(locker: Locker, keys: Sequence[bytes], since: Ti
 async def _lock_free_keys(
     locker: Locker, descriptor: RangeDescriptor, keys: Sequence[bytes], lock: Lock
 ) -> api.Values:
-    """Send one request with the policy SKIP_LOCKED, and record what it has locked."""
+    """Ask one range to lock `keys`, skipping any that are locked by others, and record the locks that it granted."""
     attempt = locker.attempt
     attempt.check_not_wounded()
     version = locker.gateway.version_in_use

@@ -27,17 +27,20 @@ Read = Callable[[bytes, api.SnapshotGet | api.SnapshotScan, int], Awaitable[api.
 
 
 class SnapshotReads:
-    """A read-only transaction, which implements `txndb.txn.api.Snapshot`. `read` may send its requests to followers."""
+    """Reads data at a single timestamp without locks, as a read-only transaction (`txndb.txn.api.Snapshot`).
+
+    Requests go to leaseholders, unless the caller passes its own `read` function, for example for follower reads.
+    """
 
     def __init__(self, gateway: Gateway, at: Timestamp | None, read: Read | None = None) -> None:
         self._gateway = gateway
         self._sender = gateway.sender
         self._read: Read = read or self._sender.send
         self.timestamp = at
-        """The snapshot's timestamp, or None until the first read has fixed it."""
+        """The snapshot's timestamp, or None until the first read has chosen it."""
 
     def fix(self) -> Timestamp:
-        """Return the timestamp. If there is none yet, choose one above every acknowledged commit (rule T6)."""
+        """Return the snapshot's timestamp. If it has none yet, choose one above every acknowledged commit (rule T6)."""
         if self.timestamp is None:
             must_be_bounded(self._gateway)
             clock = self._gateway.clock
@@ -45,7 +48,9 @@ class SnapshotReads:
         return self.timestamp
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
-        """Return whether buffered writes must be overlaid on [start, end)."""
+        """Return whether the reader has uncommitted writes of its own in [start, end). A read-only snapshot
+        has none.
+        """
         return False
 
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
@@ -189,7 +194,10 @@ async def _split_in_key_order(sender: Sender, keys: Sequence[bytes], deadline_us
 
 
 class UnlockedRead(SnapshotReads):
-    """A snapshot of current data with an attempt's own writes overlaid (`txndb.txn.api.UnlockedView`)."""
+    """A read-write transaction's lock-free view of current data, including its own uncommitted writes.
+
+    This implements `txndb.txn.api.UnlockedView`.
+    """
 
     savepoint: int | None = None
 
@@ -198,13 +206,16 @@ class UnlockedRead(SnapshotReads):
         self._attempt = attempt
 
     def fix(self) -> Timestamp:
-        """Fix the timestamp. Even with a wrong clock, it covers every version that the attempt has seen (rule T5)."""
+        """Return the snapshot's timestamp, choosing it on the first call.
+
+        It is never below a version that the transaction has already seen, even if the clock is wrong (rule T5).
+        """
         if self.timestamp is None:
             self.timestamp = max(super().fix(), self._attempt.bounds.newest_seen)
         return self.timestamp
 
     def order_before_commit(self) -> None:
-        """Fix the timestamp now, and make the attempt commit above it."""
+        """Choose the snapshot's timestamp now, and make sure that the transaction commits at a later one."""
         self._attempt.check_not_wounded()
         self._attempt.bounds.observe(self.fix())
 

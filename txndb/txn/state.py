@@ -1,4 +1,4 @@
-"""The state of an attempt: the protocol by which it commits, and the phase that it has reached.
+"""The commit state machine of an attempt (one try of a transaction): its commit protocol, and its current phase.
 
 `TRANSITIONS` lists every legal step. The manual shows the same table (docs/architecture/transactions.md), and the
 simulator checks the history of every attempt against it.
@@ -14,24 +14,32 @@ from txndb.errors import InternalError
 
 
 class CommitProtocol(enum.StrEnum):
-    """The ways in which an attempt can commit."""
+    """The protocols by which a transaction can commit."""
 
     UNCHOSEN = enum.auto()
     """The commit has not chosen a protocol yet."""
     READ_ONLY = enum.auto()
-    """The attempt wrote nothing, so it only validates its reads."""
+    """The transaction wrote nothing, so its commit only checks that it still holds its read locks."""
     ONE_PHASE = enum.auto()
     """All locks are in one range, and one log entry holds the writes and the outcome (rule M2)."""
     PARALLEL = enum.auto()
-    """No read needs validation, so the attempt is committed as soon as all its prepares are applied (rule M8)."""
+    """Parallel commit: the transaction is committed as soon as all ranges have applied its prepares (rule M8).
+
+    It is used only if no read has to be validated.
+    """
     TWO_PHASE = enum.auto()
-    """The attempt prepares its writes, validates its reads, and records a decision at its anchor."""
+    """Two-phase commit: the transaction prepares its writes, validates its reads, and then records the decision in the
+    range of one written key (its anchor).
+    """
     STAGED = enum.auto()
-    """This is TWO_PHASE for a large attempt. Readers start to wait only when all its parts are stored (rule M3)."""
+    """Two-phase commit for a large transaction, whose writes are sent to the ranges in several requests.
+
+    Readers start to wait for the transaction only when all those writes are stored (rule M3).
+    """
 
 
 class Phase(enum.StrEnum):
-    """How far an attempt has come. The last three phases are final."""
+    """How far a transaction has come toward committing. COMMITTED, ABORTED and UNKNOWN are final."""
 
     ACTIVE = enum.auto()
     LOCKING = enum.auto()
@@ -48,7 +56,9 @@ class Phase(enum.StrEnum):
 
 
 class Transition(NamedTuple):
-    """A legal step from any of `sources` to `target`, after which the attempt has one of `protocols`."""
+    """A legal change of a commit's phase, from any of `sources` to `target`. Afterwards the commit protocol must be one
+    of `protocols`.
+    """
 
     sources: tuple[Phase, ...]
     target: Phase
@@ -181,7 +191,7 @@ _INITIAL: Final = (Phase.ACTIVE, CommitProtocol.UNCHOSEN)
 
 
 class CommitState:
-    """The protocol and phase of one attempt, with the steps that led to them. Only `enter` changes them."""
+    """The commit protocol and phase of one try of a transaction, and the history of both. Only `enter` changes them."""
 
     __slots__ = ("_history", "phase", "protocol")
 
@@ -190,10 +200,10 @@ class CommitState:
         self._history: list[tuple[Phase, CommitProtocol]] = [_INITIAL]
 
     def enter(self, phase: Phase, protocol: CommitProtocol | None = None) -> None:
-        """Move to a phase, and change the protocol if one is given.
+        """Move to a phase, and change the commit protocol if one is given.
 
-        An illegal step is left for `validate` to report: an error here could tell a client that a committed
-        transaction has failed.
+        This does not check that the step is legal, because an error here could tell a client that a committed
+        transaction has failed. `validate` checks the steps afterwards.
         """
         self.phase = phase
         if protocol is not None:
@@ -202,23 +212,29 @@ class CommitState:
 
     @property
     def has_ended(self) -> bool:
-        """Whether the phase is final. The attempt may still be releasing its locks."""
+        """Whether the transaction has reached a final phase. It may still be releasing its locks."""
         return self.phase in _FINAL
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether the attempt may commit although a request has failed, so that only its anchor knows the outcome."""
+        """Whether the transaction may commit even if one of its requests has failed.
+
+        The outcome must then be asked of the range that records it (that of the anchor key).
+        """
         return self.phase in _ANCHOR_DECIDES
 
     @property
     def may_have_committed(self) -> bool:
-        """Whether the attempt is waiting for the result of a request that can commit it."""
+        """Whether a request that can commit the transaction has been sent, and the outcome is not known yet."""
         return self.is_in_doubt or self.phase is Phase.DECIDING
 
     @property
     def is_sealed(self) -> bool:
-        """Whether the current protocol has sent a request that can commit the attempt. From then on, neither a wound
-        nor a cancellation may be reported as an abort (rule M7)."""
+        """Whether a request that can commit the transaction has been sent under the current commit protocol.
+
+        From then on, the client must not be told that the transaction aborted just because it was canceled, or was
+        wounded (told to abort) by an older one (rule M7).
+        """
         for phase, protocol in reversed(self._history):
             if protocol is not self.protocol:
                 break

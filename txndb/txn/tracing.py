@@ -1,4 +1,4 @@
-"""The spans of a traced statement: what it did on which node, and when. Spans travel between nodes."""
+"""Statement tracing: timed spans that show what a statement did on which node. Spans can be sent between nodes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ LOG_ROUND: Final = "log round"
 
 
 class Span(msgspec.Struct, frozen=True):
-    """One step of a statement. `kind` is a constant above, or what a leaseholder waited for. Times are node-local."""
+    """One timed step of a traced statement, with times from the clock of the node that recorded it.
+
+    `kind` is one of this module's constants, such as `CALL`, or names something that a leaseholder waited for.
+    """
 
     node: int
     kind: str
@@ -29,9 +32,11 @@ class Span(msgspec.Struct, frozen=True):
     start_us: int
     end_us: int
     statement: int = 0
-    """The statement's number, which only the gateway knows."""
+    """The number of the traced statement that this span belongs to. Only the gateway knows it, so elsewhere it is 0."""
     call: tuple[int, int] | None = None
-    """For a request between nodes: the gateway, and the call's number there."""
+    """For a request between nodes, (gateway node, call number), which links the remote node's spans to the
+    statement.
+    """
 
     @property
     def label(self) -> str:
@@ -41,14 +46,17 @@ class Span(msgspec.Struct, frozen=True):
 
 
 class StatementTrace(msgspec.Struct, frozen=True):
-    """The trace of one statement. The first span is the statement's own."""
+    """The trace of one statement: its text and its timed spans. The first span covers the whole statement."""
 
     text: str
     spans: list[Span]
 
     @staticmethod
     def of(text: str, whole: Span, recorded: Iterable[Span]) -> StatementTrace:
-        """Build a trace from the statement's requests, and from the disk syncs that their log entries waited for."""
+        """Build the trace of the statement that the span `whole` covers, by picking its spans out of `recorded`.
+
+        These are the spans of its requests, and of the disk syncs that their Raft log entries waited for.
+        """
         recorded = list(recorded)
         calls = {span.call for span in recorded if span.statement == whole.statement and span.call}
         own = [span for span in recorded if span.statement == whole.statement or span.call in calls]
@@ -68,7 +76,7 @@ class StatementTrace(msgspec.Struct, frozen=True):
         return StatementTrace(text, [whole, *sorted(own, key=lambda span: span.start_us)])
 
     def place(self, span: Span) -> tuple[float, float]:
-        """Where a span begins and ends, as shares of the statement's time."""
+        """Return the start and end of a span as fractions (0 to 1) of the statement's duration."""
         whole = self.spans[0]
         first, last = (
             (at - whole.start_us) / max(1, whole.end_us - whole.start_us)

@@ -1,8 +1,8 @@
 """Downgrades the locks taken since a savepoint or, at READ COMMITTED, releases them (rule K2).
 
-A leaseholder merges the spans of one transaction, and may lock many neighbouring keys as one span. It therefore cannot
-tell which part was locked after a savepoint. The gateway names the spans to release, and leaves out every key and span
-that the transaction had locked in the same mode before.
+A leaseholder merges the locked spans of one transaction, and may lock many neighboring keys as one span. It therefore
+cannot tell which locks were taken after a savepoint. So the gateway lists the spans to release, and leaves out every
+key and span that the transaction had locked in the same mode before the savepoint.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ from txndb.versions import Since
 
 
 async def downgrade_since(gateway: Gateway, attempt: Attempt, mark: LockMark) -> None:
-    """Implement `Txn.downgrade_locks`."""
+    """Weaken the locks taken since the savepoint `mark`, after a rollback to it (`Txn.downgrade_locks`).
+
+    Exclusive key locks become shared. At READ COMMITTED, the locks are released instead.
+    """
     if gateway.version_in_use < Since.LOCK_DOWNGRADES:
         return
     sender = gateway.sender
@@ -52,9 +55,10 @@ async def downgrade_since(gateway: Gateway, attempt: Attempt, mark: LockMark) ->
 async def _send_downgrades(
     sender: Sender, attempt: Attempt, locks: Sequence[api.Span], span_mode: int
 ) -> None:
-    """Downgrade or release single keys, and release spans that are locked in `span_mode`.
+    """Ask the leaseholders to downgrade or release the single keys in `locks`, and to release the spans in it.
 
-    Nothing is sent again if a range has moved, because a lock that stays is only stronger than it need be.
+    The spans are locked in `span_mode`. A request is not resent if its range has split or merged, because keeping a
+    lock that is stronger than necessary is safe.
     """
     footprint = attempt.footprint
     waits = attempt.waits
@@ -90,7 +94,11 @@ def _pop_after(locks: Locks, count: int) -> list[bytes | Span]:
 
 
 def spans_to_release(undone: Sequence[bytes | Span], retained: Locks) -> list[Span]:
-    """Return the spans that may hold the locks `undone` at a leaseholder, without the parts that `retained` needs."""
+    """Return the key spans to release after a rollback to a savepoint has undone the locks `undone`.
+
+    If many single keys are undone, the span around them is included, because a leaseholder may have locked them as one
+    span. The keys and spans in `retained`, which were locked before the savepoint, are cut out.
+    """
     spans = [lock for lock in undone if isinstance(lock, tuple)]
     keys = [lock for lock in undone if isinstance(lock, bytes)]
     if len(keys) >= RUN_MIN:

@@ -1,8 +1,8 @@
-"""Takes an exclusive lock at once where a shared one would have to be upgraded.
+"""Predicts which reads will be followed by a write, so that they take an exclusive lock from the start.
 
-Two transactions that each read a row and then update it deadlock on the upgrade, and the younger loses. The loser's
-keys are remembered for its retry, and the statements that read them remember it for later transactions. A stronger lock
-is always correct, so all of this is a matter of cost.
+Two transactions that each read a row and then update it deadlock when they upgrade their shared locks, and the younger
+is aborted. Its retry then reads those keys with exclusive locks. The statements that read them also do so in later
+transactions. A stronger lock is always correct, so a wrong prediction affects only performance.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Final
 from txndb.txn.api import Lock
 
 KEYS_MAX: Final = 64
-"""The most shared reads that one transaction remembers."""
+"""The most keys that one transaction tracks as read with a shared lock, in order to notice later upgrades."""
 RETRIES_MAX: Final = 1024
-"""The most lost transactions that one node remembers."""
+"""The most aborted transactions whose upgraded keys a node remembers for their retries."""
 CREDIT_MAX: Final = 8
 _NO_KEYS: Final[frozenset[bytes]] = frozenset()
 
@@ -24,7 +24,9 @@ LostUpgrades = dict[bytes, frozenset[bytes]]
 
 
 class UpgradeTracker:
-    """Tracks the lock upgrades of one attempt."""
+    """Notes which shared locks a transaction upgrades to exclusive, so that its retry can lock those keys exclusively
+    at once.
+    """
 
     __slots__ = ("_age_id", "_expected_writes", "_lost_upgrades", "_shared_reads", "_upgraded")
 
@@ -32,7 +34,9 @@ class UpgradeTracker:
         self._lost_upgrades = lost_upgrades
         self._age_id = age_id
         self._shared_reads: dict[bytes, UpgradeHistory | None] = {}
-        """The keys that were read with a shared lock and not yet upgraded, each with the statement that read it."""
+        """The keys that were read with a shared lock and not yet upgraded, each with the `UpgradeHistory` of the
+        statement that read it.
+        """
         self._upgraded: list[tuple[bytes, UpgradeHistory | None]] = []
         self._expected_writes = lost_upgrades.pop(age_id, _NO_KEYS)
         """The keys that are read with an exclusive lock, because they will probably be written."""
@@ -69,7 +73,10 @@ class UpgradeTracker:
                 history.credit = min(history.credit + 2, CREDIT_MAX)
 
     def note_abort(self) -> None:
-        """Pass the upgrades of an attempt that has lost its locks on to its retry and to its statements."""
+        """Remember which keys the aborted transaction had upgraded from a shared to an exclusive lock.
+
+        Its retry then reads those keys with exclusive locks, and so do later runs of the statements that read them.
+        """
         lost_upgrades = self._lost_upgrades
         if self._upgraded or self._expected_writes:
             lost_upgrades[self._age_id] = self._expected_writes.union(key for key, _ in self._upgraded)
@@ -81,20 +88,22 @@ class UpgradeTracker:
 
 
 class UpgradeHistory:
-    """Predicts whether the rows that one statement reads are updated afterwards.
+    """Predicts whether the rows that one statement reads are updated afterwards, and should be locked exclusively.
 
-    The prediction starts when such an upgrade has cost a transaction its locks, and lasts while about half of the
-    reads are followed by an update.
+    It starts to predict updates when a transaction is aborted after upgrading one of the statement's shared locks. It
+    keeps doing so while about half of the reads are followed by an update.
     """
 
     __slots__ = ("credit",)
 
     def __init__(self) -> None:
         self.credit = 0
-        """How many more reads lock exclusively, unless upgrades follow."""
+        """How many more of the statement's reads will lock exclusively. Each read that is followed by a
+        write adds two.
+        """
 
     def before_read(self, tracker: UpgradeTracker, key: bytes) -> None:
-        """Note that the statement is about to read a key with a shared lock."""
+        """Note that the statement is about to read `key`, and have it locked exclusively if an update is predicted."""
         tracker.note_reads((key,), self)
         if self.credit:
             self.credit -= 1

@@ -20,7 +20,9 @@ from txndb.txn.keyorder import RUN_KEYS, KeyOrder
 
 
 class _Unwritten(enum.Enum):
-    """The previous value of a key that was not in the buffer. None is a deletion."""
+    """The marker that a savepoint stores for a key that had no buffered write. None cannot serve, since it means a
+    deletion.
+    """
 
     KEY = enum.auto()
 
@@ -30,7 +32,7 @@ _Previous = bytes | None | _Unwritten
 
 
 class WriteBuffer:
-    """The buffered writes of one attempt. A savepoint is identified by the number of savepoints below it."""
+    """The uncommitted writes of one try of a transaction. A savepoint is identified by its nesting depth, from 0."""
 
     __slots__ = ("_limits", "_order", "_savepoints", "expected_absent", "size_bytes", "writes")
 
@@ -42,7 +44,10 @@ class WriteBuffer:
         self._limits = limits
         self._savepoints: list[dict[bytes, _Previous]] = []
         self._order: KeyOrder | None = None
-        """The keys of `writes`, and some that were rolled back. It is made when there are many, or for a scan."""
+        """A sorted index of the written keys, which may also contain keys whose writes were rolled back.
+
+        It is None until a scan needs it or the buffer grows large.
+        """
 
     def put(self, key: bytes, value: bytes | None) -> None:
         """Buffer a write, or a deletion if `value` is None. Raise 54000 if the buffer would exceed a limit."""
@@ -71,7 +76,9 @@ class WriteBuffer:
     # --- reading
 
     def values_at(self, savepoint: int | None, keys: Iterable[bytes]) -> dict[bytes, bytes | None]:
-        """Return the writes to `keys` that the buffer held at an open savepoint, or for None those that it holds."""
+        """Return the buffered writes to `keys` as they were when `savepoint` was opened, or as they are now if it is
+        None.
+        """
         values = {key: self.writes[key] for key in keys if key in self.writes}
         if savepoint is not None:
             for previous_values in reversed(self._savepoints[savepoint:]):
@@ -97,7 +104,11 @@ class WriteBuffer:
         reverse: bool,
         savepoint: int | None = None,
     ) -> list[KeyValue]:
-        """Apply the writes in `span`, as they are now or were at a savepoint, to a page of a filtered scan."""
+        """Merge the buffered writes in `span` into a page of scanned rows, and return the rows in scan order.
+
+        Deleted rows and written rows that fail the scan's `predicate` are left out. With `savepoint`, the writes are
+        taken as they were at that savepoint.
+        """
         merged = dict(rows)
         for key, value in self.values_at(savepoint, self.keys_between(*span)).items():
             if value is None or (predicate is not None and not predicate(value)):
@@ -133,7 +144,7 @@ class WriteBuffer:
         return len(self._savepoints) - 1
 
     def rollback_to(self, savepoint: int) -> None:
-        """Undo the writes since a savepoint. It stays open, and later ones end."""
+        """Undo the writes made since a savepoint. The savepoint stays open, and later ones are discarded."""
         while len(self._savepoints) > savepoint:
             for key, previous in self._savepoints.pop().items():
                 self.size_bytes -= len(self.writes[key] or b"")
