@@ -260,6 +260,7 @@ async def rename_constraint(c: DdlContext, table: TableDesc, action: ast.RenameC
     for index in table.all_indexes:
         if index.name == action.old and index.constraint:
             c.check_name_free(table.schema_id, action.new)
+            refuse_constraint_name(table, action.new)
             return table.with_index(replace(index, name=action.new))
     refuse_constraint_name(table, action.new)
 

@@ -357,7 +357,7 @@ def trim(value: list[Datum], count: int) -> list[Datum]:
     return list(value[: len(value) - count])
 
 
-def _position(key: Key, value: list[Datum] | None, item: Datum, start: int | None = 1) -> int | None:
+def _position(key: Key, value: list[Datum] | None, item: Datum, start: int | None = -(2**31)) -> int | None:
     """Implement array_position, which finds NULL like any other value."""
     if not value:
         return None
@@ -371,8 +371,8 @@ def _position(key: Key, value: list[Datum] | None, item: Datum, start: int | Non
     if start is None:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "initial position must not be null")
     wanted = key(item)
-    first = max(start, 1) - 1
     low = lower_bounds(value)[0]
+    first = max(start - low, 0)
     return next((at + low for at in range(first, len(value)) if key(value[at]) == wanted), None)
 
 

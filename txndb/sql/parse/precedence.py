@@ -23,6 +23,7 @@ from txndb import limits
 from txndb.errors import SqlError, sql_error
 from txndb.sql.bridge import yield_point
 from txndb.sql.parse import ast
+from txndb.sql.types.numeric.decimals import negate
 from txndb.sqlstate import SqlState
 
 OR, AND, NOT, IS, COMPARISON, LIKE, OPERATOR, ADD, MULTIPLY, POWER, AT, COLLATE, SIGN, CAST = range(1, 15)
@@ -197,7 +198,7 @@ def _prefix(op: Prefix, argument: ast.Expr) -> ast.Expr:
     if op.op == "-" and isinstance(argument, ast.Literal):
         value = argument.value
         if argument.kind in ("integer", "numeric") and isinstance(value, int | Decimal):
-            return number(-value, op.pos)
+            return number(negate(value) if isinstance(value, Decimal) else -value, op.pos)
     return ast.Unary(op.op, argument, pos=op.pos)
 
 

@@ -53,7 +53,7 @@ from txndb.sql.types.typmods import character_length
 
 _BITS: Final = {21: 16, 23: 32, 20: 64, 700: 24, 701: 53}
 _CHARACTER_OCTETS_MAX: Final = 1 << 30
-_TEMPORAL: Final = frozenset((1082, 1114, 1184, 1186))
+_TEMPORAL: Final = frozenset((1082, 1083, 1114, 1184, 1186, 1266))
 _CACHED_DATABASES_MAX: Final = 16
 
 
@@ -83,7 +83,8 @@ def info_tables(view: View) -> Iterator[Row]:
         yield _table_row(view, relation.schema, relation.name, kind, "NO")
     for table in view.catalog.tables(view.info.database_id):
         if not table.query:
-            yield _table_row(view, schema_name(view, table.schema_id), table.name, "BASE TABLE", "YES")
+            kind = "LOCAL TEMPORARY" if view.catalog.is_temporary(table) else "BASE TABLE"
+            yield _table_row(view, schema_name(view, table.schema_id), table.name, kind, "YES")
     for found in view.catalog.views(view.info.database_id):
         yield _table_row(view, schema_name(view, found.schema_id), found.name, "VIEW", yes(found.writable))
 

@@ -21,6 +21,7 @@ from typing import Any, Final, ParamSpec
 import msgspec
 
 from txndb.datum import Datum
+from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.sql.types import embeddings, hstore, typmods
 from txndb.sql.types import representations as values
@@ -473,7 +474,8 @@ def typmod_applier(sql_type: SqlType, *, explicit: bool) -> Callable[[Datum], Da
         return apply
 
     def each(value: list[Datum]) -> list[Datum]:
-        return [None if v is None else each(v) if isinstance(v, list) else apply(v) for v in value]
+        fitted = [None if v is None else each(v) if isinstance(v, list) else apply(v) for v in value]
+        return with_bounds(fitted, value.lower) if type(value) is BoundedArray else fitted
 
     return each
 

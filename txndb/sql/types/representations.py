@@ -207,6 +207,11 @@ def parse_bytea(text: str, ctx: EvalContext) -> bytes:
     """Parse a BYTEA in hex (`\\x…`) or escape format."""
     if text.startswith("\\x"):
         return parse_hex(text[2:])
+    return parse_escaped(text)
+
+
+def parse_escaped(text: str) -> bytes:
+    """Parse BYTEA's escape format, in which a backslash precedes another one or three octal digits."""
     if "\\" not in text:
         return text.encode()
     out = bytearray()

@@ -192,7 +192,7 @@ def power(base: Decimal, exponent: Decimal) -> Decimal:
     context = _precise(scale + max(weight, 0) + 20)
     result = longmath.exp(context.multiply(longmath.ln(magnitude, context), exponent), context)
     odd = base < 0 and decimals.is_odd(exponent)
-    return decimals.round_to(-result if odd else result, scale)
+    return decimals.round_to(result.copy_negate() if odd else result, scale)
 
 
 def _zero_to_negative() -> NoReturn:

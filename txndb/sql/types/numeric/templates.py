@@ -8,7 +8,7 @@ the sign elsewhere. A number that is too wide for the template is shown as # cha
 from __future__ import annotations
 
 import re
-from decimal import Decimal
+from decimal import Context, Decimal
 from functools import lru_cache
 from math import isfinite
 from typing import Final, NamedTuple
@@ -155,8 +155,9 @@ def _scientific(number: Decimal, parsed: _Template) -> str:
     if not number.is_finite():
         return " #" + "#" * (parsed.before + parsed.after)
     exponent = number.adjusted() if number else 0
+    exact = Context(prec=len(number.as_tuple().digits))
     # 9.99 becomes 10.0, as in PostgreSQL.
-    mantissa = decimals.round_to(number.scaleb(-exponent), parsed.after)
+    mantissa = decimals.round_to(number.scaleb(-exponent, exact), parsed.after)
     return _with_exponent(f"{mantissa:f}e{exponent:+d}", parsed)
 
 

@@ -10,8 +10,7 @@ from typing import AnyStr, Final, NoReturn
 from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.types.casts import int4_of
-from txndb.sql.types.context import DEFAULT_CONTEXT
-from txndb.sql.types.representations import parse_bytea, parse_hex
+from txndb.sql.types.representations import parse_escaped, parse_hex
 from txndb.sqlstate import SqlState
 
 TEXT_CHARACTERS_MAX: Final = 64 * 1024 * 1024
@@ -183,7 +182,7 @@ def decode(text: str, form: str) -> bytes:
     if name == "base64":
         return _decode_base64(text)
     if name == "escape":
-        return parse_bytea("\\" + text[1:] if text.startswith("\\x") else text, DEFAULT_CONTEXT)
+        return parse_escaped(text)
     raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized encoding: "{form}"')
 
 
