@@ -13,7 +13,17 @@ from click.testing import CliRunner
 
 import txndb
 from txndb.sim.broken import BROKEN
-from txndb.sim.canaries import CANARIES, Canary, SeedResult, catcher, hunt, judge, line_of, main
+from txndb.sim.canaries import (
+    CANARIES,
+    CHECK_MESSAGES,
+    Canary,
+    SeedResult,
+    catcher,
+    hunt,
+    judge,
+    line_of,
+    main,
+)
 from txndb.sim.cli import command
 from txndb.sim.run import Request
 from txndb.sim.world import Report
@@ -22,6 +32,12 @@ from txndb.sim.world import Report
 def test_canary_list_and_bug_injection_patches_cover_the_same_safety_rules() -> None:
     assert set(BROKEN) == {canary.rule for canary in CANARIES}
     assert len(CANARIES) == len(BROKEN)
+
+
+def test_each_phrase_that_identifies_a_check_occurs_in_a_message_of_the_source() -> None:
+    paths = [path for path in Path(txndb.__file__).parent.rglob("*.py") if path.name != "canaries.py"]
+    source = "".join(path.read_text(encoding="utf-8") for path in paths)
+    assert [phrase for phrase, _ in CHECK_MESSAGES if phrase not in source] == []
 
 
 def test_every_bug_injection_patch_replaces_an_existing_attribute() -> None:

@@ -251,32 +251,38 @@ def hunt(canary: Canary, request: Request, seeds: Iterable[int], catches: int) -
             yield SeedResult(seed, catcher(broken, report), report.violation)
 
 
+CHECK_MESSAGES = (
+    ("election safety", "Raft's election safety"),
+    ("state machine safety", "Raft's state machine safety"),
+    ("catalog leases, invariant", "invariant of the catalog leases"),
+    ("race: ", "columns of racing DDL"),
+    ("late write: ", "a write against a new constraint"),
+    ("jobs: ", "results of jobs"),
+    ("leases: ", "exclusion of leases"),
+    ("promises: ", "promises of leaseholders"),
+    ("placement: ", "rules of placement"),
+    ("admission: ", "rules of admission"),
+    ("bytes of old segments after a compaction", "size of the Raft log"),
+    ("Log Matching property", "Raft's log matching"),
+    ("replicas of range", "replica comparison"),
+    ("timeout (", "progress"),
+    ("failed although all faults had been repaired", "progress"),
+)
+"""Pairs of a phrase in a violation's message and the name of the check that reports it. The first match counts."""
+EXCEPTION_MESSAGES = (
+    ("AssertionError", "assertion"),
+    ("InternalError", "invariant"),
+    ("Traceback", "exception"),
+    ("raised", "exception"),
+)
+
+
 def catcher(request: Request, report: Report) -> str:
     """Return a short name for the check that failed in a run: a kind of invariant, or the workload's checker."""
     text = report.violation
     if "stopped itself" in text:
         return "a node stopped: " + text.partition("stopped itself: ")[2].partition(":")[0]
-    for sign, name in (
-        ("election safety", "Raft's election safety"),
-        ("state machine safety", "Raft's state machine safety"),
-        ("catalog leases, invariant", "invariant of the catalog leases"),
-        ("race: ", "columns of racing DDL"),
-        ("late write: ", "a write against a new constraint"),
-        ("jobs: ", "results of jobs"),
-        ("leases: ", "exclusion of leases"),
-        ("promises: ", "promises of leaseholders"),
-        ("placement: ", "rules of placement"),
-        ("admission: ", "rules of admission"),
-        ("log size: ", "size of the Raft log"),
-        ("log matching", "Raft's log matching"),
-        ("replicas of range", "replica comparison"),
-        ("timeout (", "progress"),
-        ("the last read failed", "progress"),
-        ("AssertionError", "assertion"),
-        ("InternalError", "invariant"),
-        ("Traceback", "exception"),
-        ("raised", "exception"),
-    ):
+    for sign, name in (*CHECK_MESSAGES, *EXCEPTION_MESSAGES):
         if sign in text:
             return name
     return f"checker of {request.options(report.seed).workload}"
