@@ -228,7 +228,7 @@ class RangeState:
         return chain([(b"", header)], *[self.engine.iterate(start, end) for start, end in self.spans()])
 
     def validate(self) -> None:
-        """Raise `InternalError` if an invariant of the module docstring does not hold."""
+        """Raise `InternalError` if an invariant listed in `txndb.ranges.state` does not hold."""
         if self.freeze is not None and (self.prepares or self.decisions):
             raise InternalError(
                 f"range {self.range_id} is frozen for a merge, but still has unresolved two-phase commits"

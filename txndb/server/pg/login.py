@@ -7,7 +7,7 @@ import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from txndb.errors import ProtocolError, TxndbError
 from txndb.pgwire import backend, frontend
@@ -16,7 +16,7 @@ from txndb.server.access.authenticator import Authenticator
 from txndb.server.access.layer import TlsLayer, host_of
 from txndb.server.access.rules import Client
 from txndb.server.access.scram import Exchange
-from txndb.server.pg.stream import GoneError, PgStream
+from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
 from txndb.sql.catalog.activity import Connection
 from txndb.tls.tunnel import POSTGRESQL, Tunnel
 
@@ -57,7 +57,7 @@ class Handshake:
         if certificates is not None:
             stream.on_handshake = lambda data: self._encrypt(_check_alpn).data_received(data)
 
-    async def first_message(self) -> Any:
+    async def first_message(self) -> ClientMessage:
         """Answer any SSLRequest or GSSENCRequest, and return the first other message, normally a Startup or a
         CancelRequest.
         """
