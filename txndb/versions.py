@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-RELEASE: Final = "0.10.1"
+RELEASE: Final = "0.11.0"
 """The version of this program. Its minor number is `BINARY_VERSION`."""
-BINARY_VERSION: Final = 10
+BINARY_VERSION: Final = 11
 """The newest cluster version that this program understands. Each release that adds a format or a message raises it."""
 
 
@@ -122,3 +122,10 @@ class Since:
     """An index records the ICU library that made its keys, and nodes compare their libraries."""
     ROUTINE_COLLATIONS: Final = 10
     """All nodes apply collations to the parameters of routines and to jsonb, so they compute the same index values."""
+
+    TIME_OFFSET: Final = 11
+    """Database time may be ahead of wall time by a stored offset (rule T9)."""
+    RELAYS: Final = 11
+    """A node forwards messages between two members that cannot reach each other."""
+    LOST_RANGES: Final = 11
+    """Recovery can give up ranges that have lost every replica, and records which tables lost rows."""

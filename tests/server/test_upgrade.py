@@ -24,6 +24,7 @@ RELEASES = {
     7: "8ba707d",
     8: "acdc7a5b",
     9: "4d5801f6",
+    10: "a76a5f56",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 
