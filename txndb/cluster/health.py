@@ -8,18 +8,23 @@ that no quiescent range is woken. Each problem is logged when it begins, changes
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from txndb.cluster.collations import CollationMonitor
+from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.machines import count_machines
+from txndb.cluster.members.joining import JOIN_PAUSE_S
+from txndb.cluster.members.membership import decommissioned
 from txndb.cluster.policy import Policy
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import TABLES
-from txndb.errors import TxndbError, sql_error
+from txndb.errors import TxndbError, UnavailableError, sql_error
 from txndb.ids import NodeId
 from txndb.raft import quorum
+from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.sqlstate import SqlState
 
@@ -46,22 +51,36 @@ def _format_range_ids(ranges: Sequence[RangeDescriptor]) -> str:
 
 
 class Health:
-    """Monitors the cluster from one node. `silent_since_us` tells since when each unresponsive member has
-    not answered.
-    """
+    """Monitors the cluster from one node."""
 
-    def __init__(
-        self, node: NodeRole, silent_since_us: Mapping[NodeId, int], collations: CollationMonitor
-    ) -> None:
+    def __init__(self, node: NodeRole, clock_keeper: ClockKeeper, collations: CollationMonitor) -> None:
         self._collations = collations
         self._node = node
-        self._silent_since_us = silent_since_us
+        self._clock_keeper = clock_keeper
+        self._silent_since_us = clock_keeper.watch.silent_since_us
         self._connected_us: dict[NodeId, int] = {}
         self.started = False
         self.troubles: dict[str, str] = {}
         self._logged_elections_won = self._logged_leases_lost = 0
         self._unhealthy_ranges_inputs: tuple[set[NodeId], Policy, list[Member], int] | None = None
         self._unhealthy_ranges: tuple[list[RangeDescriptor], list[RangeDescriptor]] = [], []
+
+    async def wait_until_serving(self) -> None:
+        """Wait until range 1 answers and this node's clock is within the error bound.
+
+        Range 1 is needed to locate all other ranges. The clock may be synchronized only some time after the machine's
+        start.
+        """
+        node = self._node
+        key = b"\x08"
+        answer = None
+        while not isinstance(answer, api.Description):  # any other answer has corrected the route
+            if node.retired.is_set():
+                raise decommissioned(node.node)
+            with suppress(UnavailableError):
+                answer = await node.sender.send(key, api.Describe(key), node.sender.deadline_us())
+        while not node.clock.within_bound():  # noqa: ASYNC110 - the kernel offers no notification
+            await asyncio.sleep(JOIN_PAUSE_S)
 
     def present(self) -> set[NodeId]:
         """Return this node and the connected members that have not been unresponsive for `SILENCE_US`."""
@@ -112,8 +131,8 @@ class Health:
         node would do better."""
         if self._has_lost_catalog():
             return "the catalog's range has no quorum"
-        if not self._node.clock.within_bound():
-            return "the clock is not within the cluster's bound"
+        if clock_problem := self._clock_keeper.problem():
+            return clock_problem
         if self._collations.has_better_peer():
             return _WARNINGS["collations"]
         return "" if self._node.store.capacity.has_room else "the disk is full"
@@ -170,10 +189,8 @@ class Health:
             troubles["quorum"] = f"ranges without a quorum: {_format_range_ids(without_quorum)}"
         if under_replicated:
             troubles["replicas"] = f"ranges short of replicas: {_format_range_ids(under_replicated)}"
-        if not self._node.clock.within_bound():
-            troubles["clock"] = (
-                "the clock is not known to be within the cluster's bound: this node does not serve"
-            )
+        if clock_problem := self._clock_keeper.problem():
+            troubles["clock"] = f"this node does not serve: {clock_problem}"
         return troubles
 
     def _log_lease_changes(self) -> None:
@@ -196,9 +213,6 @@ class Health:
             "txndb_ranges_short_of_replicas": len(under_replicated),
             "txndb_indexes_outdated": self._collations.outdated_count,
             "txndb_disk_free_bytes": node.store.capacity.free_bytes,
-            "txndb_clock_trusted": node.clock.within_bound(),
-            "txndb_clock_error_seconds": node.env.time.error_us() / 1e6,
-            "txndb_clock_bound_seconds": node.clock.error_bound_us / 1e6,
             "txndb_elections_won_total": node.store.flush_loop.elections_won,
             "txndb_leases_lost_total": node.store.flush_loop.leases_lost,
         }

@@ -42,6 +42,10 @@ class Identity(msgspec.Struct, frozen=True, array_like=True):
     """Binaries older than this version can no longer open the store (`txndb.cluster.members.version`)."""
     version: int = 1
     """The cluster version that this member uses."""
+    time_offset_us: int = 0
+    """How far database time is ahead of wall time (rule T9). It is the same on all members."""
+    time_offset_changed_us: int = 0
+    """The wall time at which the offset last changed, or 0 if it never did."""
 
     @property
     def left_host(self) -> bool:

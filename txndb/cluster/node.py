@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
-from contextlib import suppress
 from contextvars import copy_context
 from typing import Any
 
@@ -31,11 +30,11 @@ from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import BackgroundTasks
+from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
 from txndb.cluster.members import claim, host_clock, joining, version
 from txndb.cluster.members.claim import check_sole_process
 from txndb.cluster.members.compat import fill_in_host
-from txndb.cluster.members.joining import JOIN_PAUSE_S
 from txndb.cluster.members.membership import Membership, decommissioned
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.options import NodeOptions
@@ -131,14 +130,14 @@ class Node:
         self.sql = SqlNode(self, self.placement, self.follower_reads)
         self.scheduler = self.sql.services.scheduler
         self.compile_program: ProgramCompiler = self.sql.compile_program
-        self.background_tasks = BackgroundTasks(self, self.placement)
+        self.clock_keeper = ClockKeeper(self, self.placement)
+        self.background_tasks = BackgroundTasks(self, self.placement, self.clock_keeper)
         self.split_queue = self.background_tasks.split_queue
-        self.health = Health(self, self.background_tasks.silent_since_us, self.sql.collations)
+        self.health = Health(self, self.clock_keeper, self.sql.collations)
         self._store: Store | None = None
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._attempt_counter = 0
         self._closed = False
-        self._draining = False
         self.address = ""
         """The address at which peers reach the node."""
         self.locality = ",".join(f"{key}={value}" for key, value in options.locality.items())
@@ -202,11 +201,7 @@ class Node:
         self.calls.begin(identity.incarnation)
         self._identity = identity
         self._admitted = not identity.joining
-        self.clock.error_bound_us = identity.error_bound_us
-        self.clock.latest_bound_us = identity.latest_bound_us
-        self.clock.placed = fresh and not identity.joining
-        if identity.left_host:
-            env.time.leave_host()  # in a new process, a time source starts out sharing the host's clock
+        self.clock_keeper.adopt(identity, fresh=fresh)
         self._store = Store(
             env=env,
             owner=self,
@@ -271,8 +266,8 @@ class Node:
             if join:
                 self.spawn(joining.announce(self, join), "announce")
         self.placement.on_news()
-        await self.background_tasks.compare_clocks()
-        await self._wait_until_serving()
+        await self.clock_keeper.start()
+        await self.health.wait_until_serving()
         await self.sql.start()
         self.health.started = True
 
@@ -331,28 +326,14 @@ class Node:
             joining=True,
             promised_version=response.promised_version,
             version=response.version,
+            time_offset_us=response.time_offset_us,
+            time_offset_changed_us=response.time_offset_changed_us,
         )
         await self._take_identity(identity, fresh=True, initial_data=members_batch(response.members))
 
-    async def _wait_until_serving(self) -> None:
-        """Wait until range 1 answers and this node's clock is within the error bound.
-
-        Range 1 is needed to locate all other ranges. The clock may be synchronized only some time after the machine's
-        start.
-        """
-        key = b"\x08"
-        answer = None
-        while not isinstance(answer, api.Description):  # any other answer has corrected the route
-            if self.retired.is_set():
-                raise decommissioned(self.node)
-            with suppress(UnavailableError):
-                answer = await self.sender.send(key, api.Describe(key), self.sender.deadline_us())
-        while not self.clock.within_bound():  # noqa: ASYNC110 - the kernel offers no notification
-            await asyncio.sleep(JOIN_PAUSE_S)
-
     async def drain(self) -> None:
         """For a graceful stop, release the catalog lease and transfer all range leases. Best effort, with a timeout."""
-        self._draining = self.placement.store_pool.stopping = True
+        self.placement.store_pool.stopping = True
         self.placement.on_news()
         await self.sql.leases.give_up()
         await self.background_tasks.hand_over_leases()
@@ -381,6 +362,7 @@ class Node:
             return
         self._closed = True
         self.background_tasks.stop()
+        self.clock_keeper.stop()
         for task in list(self._tasks):
             task.cancel()
         while self._tasks:
@@ -704,16 +686,8 @@ class Node:
         if method == version.METHOD:
             return await self.version.on_call(payload)
         if method == clockwatch.METHOD:
-            serves = self.clock.within_bound() and not self._draining
             has_room = self._store is None or self._store.capacity.has_room
-            return clockwatch.answer(
-                self.env,
-                self.node,
-                serves=serves,
-                has_room=has_room,
-                refused=self._refused,
-                cluster_id=self.cluster_id,
-            )
+            return self.clock_keeper.on_call(payload, cluster_id=self.cluster_id, has_room=has_room)
         if method == member_calls.METHOD:
             return await self.member_calls.on_call(payload)
         if method == host_clock.METHOD:
@@ -765,6 +739,7 @@ class Node:
             "txndb_write_stall_seconds_total": store.capacity.stalled_s,
             "txndb_cluster_version": float(self.version.in_use),
             "txndb_nearby_reads_total": self.follower_reads.served_count,
+            **self.clock_keeper.metrics(),
             **self.health.metrics(),
             **self.placement.metrics(),
             **self.scheduler.metrics(),

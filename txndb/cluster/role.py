@@ -6,6 +6,7 @@ sets no attributes.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from typing import Protocol
 
@@ -47,6 +48,8 @@ class NodeRole(HoldingNode, KV, Protocol):
     calls: Calls
     clock_bound: ClockBound
     scheduler: Scheduler
+    retired: asyncio.Event
+    """Set when the node is decommissioned."""
     version: ClusterVersion
     live_peers: dict[NodeId, None]
     """The peers that are connected."""
@@ -70,6 +73,9 @@ class NodeRole(HoldingNode, KV, Protocol):
     @property
     def sql(self) -> PeriodicWork:
         """The SQL layer's periodic work."""
+
+    async def remember(self, identity: Identity) -> None:
+        """Replace the node's identity, and return when it is synced."""
 
     def retire(self) -> None:
         """Stop this node, because it is decommissioned."""

@@ -16,8 +16,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
-from txndb.cluster import compat
-from txndb.cluster.clocks.watch import ClockWatch
+from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.cluster.housekeeping.index import RangeIndex
 from txndb.cluster.housekeeping.split_queue import SplitQueue
@@ -49,7 +48,7 @@ RECOVERY_TIMEOUT_US = 30_000_000
 class BackgroundTasks:
     """The background work of one node."""
 
-    def __init__(self, node: NodeRole, placement: Placement) -> None:
+    def __init__(self, node: NodeRole, placement: Placement, clock_keeper: ClockKeeper) -> None:
         self._node = node
         self._placement = placement
         self.index = RangeIndex(node)
@@ -57,11 +56,8 @@ class BackgroundTasks:
         self._decisions_seen: dict[bytes, int] = {}
         self._handles: dict[str, asyncio.TimerHandle] = {}
         self._stopped = False
-        self._clock_watch = ClockWatch(
-            node.env, node.clock, tuple(map("=".join, node.options.locality.items()))
-        )
-        self.silent_since_us = self._clock_watch.silent_since_us
-        self._comparing = False
+        self._clock_keeper = clock_keeper
+        self._clock_watch = clock_keeper.watch
         self._flush_count = 0
         self.split_queue = SplitQueue(node)
         self.garbage = GarbageCollector(node)
@@ -112,7 +108,7 @@ class BackgroundTasks:
     # -- liveness of gateways ------------------------------------------------------------------------------
 
     def _check_liveness(self) -> None:
-        self._check_clock_bound()
+        self._clock_keeper.on_time()
         if not self._node.clock.within_bound():
             self._transfer_all(self._clock_watch.serving)  # this node cannot serve, but those peers may (T1)
         elif not self._node.store.capacity.has_room:
@@ -153,30 +149,6 @@ class BackgroundTasks:
     def _check_version(self, led_replicas: Iterable[Replica]) -> None:
         if self._node.version.is_due() and any(replica.range_id == 1 for replica in led_replicas):
             self._node.spawn(self._node.version.raise_if_due(), "cluster version")
-
-    def _check_clock_bound(self) -> None:
-        if self._node.clock_bound.is_outgrown():
-            self._node.spawn(self._node.clock_bound.raise_if_due(), "clock bound")
-        if not self._comparing:
-            polls_all = compat.polls_all_members(self._node.version_in_use)
-            sample = None if polls_all else self._placement.store_pool.doubtful()
-            self._node.spawn(self.compare_clocks(sample), "clock watch")
-
-    async def compare_clocks(self, sample: Collection[NodeId] | None = None) -> None:
-        """Compare this node's clock with the other members', asking only `sample` unless one of them disagrees (T1).
-
-        The replies also tell which peers have full disks, and whether this node has been decommissioned.
-        """
-        node = self._node
-        self._comparing = True
-        try:
-            host_id = None if node.identity.left_host else node.options.host_id
-            await self._clock_watch.check(node.other_members(), host_id, sample)
-            node.store.resources.full_peers = set(self._clock_watch.full)
-            if (node.identity.cluster_id, node.node) in self._clock_watch.refused:
-                node.retire()
-        finally:
-            self._comparing = False
 
     def _ask_gateways(self, replica: Replica, leaseholder: Leaseholder, now_us: int, *, late: bool) -> None:
         node = self._node

@@ -213,6 +213,8 @@ class Membership:
                 settled_us=identity.settled_bound_us,
                 promised_version=identity.promised_version,
                 version=identity.version,
+                time_offset_us=identity.time_offset_us,
+                time_offset_changed_us=identity.time_offset_changed_us,
             )
         )
 

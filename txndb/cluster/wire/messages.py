@@ -223,3 +223,5 @@ class JoinResponse(msgspec.Struct, frozen=True, array_like=True):
     """A clock error bound that every member uses, or None if unspecified."""
     promised_version: int = 1
     version: int = 1
+    time_offset_us: int = 0
+    time_offset_changed_us: int = 0
