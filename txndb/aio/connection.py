@@ -1,4 +1,4 @@
-"""Connections for asyncio. Tasks take turns using the connection's `ProtocolSession`."""
+"""Connections for asyncio. Tasks may share a connection: a lock lets one at a time use its `ProtocolSession`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,9 @@ class Connection(ConnectionState):
         self._lock = asyncio.Lock()
 
     async def in_turn(self, steps: Steps[T]) -> T:
-        """Run a coroutine of the protocol session once no other task is using the session."""
+        """Wait until no other task is using the `ProtocolSession`, then run its coroutine `steps` and return the
+        result.
+        """
         try:
             async with self._lock:
                 return await steps

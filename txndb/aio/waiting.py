@@ -18,7 +18,9 @@ T = TypeVar("T")
 
 
 class _Wait:
-    """A wait for the events of one socket."""
+    """A pending wait for one socket to become readable or writable. The future `events` receives the event that
+    occurred, or 0 after the timeout.
+    """
 
     def __init__(self, descriptor: int, events: int, timeout_s: float | None) -> None:
         loop = asyncio.get_running_loop()
@@ -32,8 +34,9 @@ class _Wait:
             loop.add_writer(descriptor, self.end, WRITABLE)
 
     def end(self, events: int) -> None:
-        """End the wait. Only the first call has an effect, because the descriptor may later belong to another
-        socket."""
+        """Stop watching the socket, and wake the waiting task with `events`. Only the first call has an effect, because
+        the file descriptor may later belong to another socket.
+        """
         descriptor = self._descriptor
         self._descriptor = None
         if descriptor is None:

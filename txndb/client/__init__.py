@@ -1,6 +1,7 @@
-"""The PEP 249 driver: `connect`, exceptions, type objects and `run_transaction`. It uses only pgwire.
+"""The PEP 249 driver: `connect`, the exceptions, the type objects and `run_transaction`.
 
-An in-process database is opened through `txndb.server.embedded`, and then used like any other.
+The driver always talks to the database through the PostgreSQL wire protocol. That includes an in-process (embedded)
+database, which it starts through `txndb.server.embedded`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""PEP 249 connections. Threads take turns using the connection's `ProtocolSession` (threadsafety 2)."""
+"""PEP 249 connections. Threads may share a connection (threadsafety 2): a lock lets one at a time use its
+`ProtocolSession`.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +66,7 @@ class ConnectionState:
 
     @property
     def lost(self) -> bool:
-        """Whether the server was lost in the middle of a transaction. `rollback` clears this state."""
+        """Whether the connection to the server was lost during a transaction. Statements fail until `rollback`."""
         return self._session.lost
 
     @property
@@ -79,12 +81,12 @@ class ConnectionState:
 
     @property
     def parameters(self) -> dict[str, str]:
-        """The server's reported parameters."""
+        """The run-time parameters that the server has reported through ParameterStatus, such as `server_version`."""
         return dict(self._session.wire.parameters)
 
     @property
     def notices(self) -> list[str]:
-        """The server's notices since the last access, each as "SEVERITY:  text"."""
+        """The notices received since this property was last read, each as "SEVERITY:  text". Reading clears them."""
         pending = self._session.wire.notices
         self._session.wire.notices = []
         return [f"{fields.get('S', 'NOTICE')}:  {fields.get('M', '')}" for fields in pending]
@@ -151,7 +153,7 @@ class Connection(ConnectionState):
         finish(self._session.close())
 
     def cancel(self) -> None:
-        """Cancel the running statement with 57014. Call this from another thread."""
+        """Cancel the running statement, which then fails with SQLSTATE 57014. Call this from another thread."""
         finish(self._session.cancel())
 
     def clone(self, *, database: str = "", user: str = "") -> Connection:
@@ -159,7 +161,9 @@ class Connection(ConnectionState):
         return Connection(finish(self._session.clone(database, user)))
 
     def notifications(self, timeout: float | None = 0) -> list[NotificationResponse]:
-        """Return the notifications since the last call, waiting `timeout` seconds (None: forever) for the first."""
+        """Return the NOTIFY messages received since the last call. If there are none, wait up to `timeout` seconds for
+        one to arrive, or forever if `timeout` is None.
+        """
         return self._in_turn(self._session.notifications(timeout))
 
     def __enter__(self) -> Self:
@@ -169,7 +173,7 @@ class Connection(ConnectionState):
     def __exit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Commit, or roll back after an exception, and close."""
+        """Commit the transaction, or roll it back if the block raised an exception. Then close the connection."""
         self._in_turn(self._session.end(commit=kind is None))
 
     def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
@@ -177,7 +181,9 @@ class Connection(ConnectionState):
         return self._in_turn(self._session.run(sql, parameters))
 
     def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
-        """Run a statement atomically for all rows of parameters, and commit if autocommit is on."""
+        """Run a statement once for each row of parameters, all in one transaction. If autocommit is on and no
+        transaction was open, commit afterward.
+        """
         return self._in_turn(self._session.run_many(sql, rows))
 
     def copy_in(self, sql: str, chunks: Iterable[bytes]) -> str:

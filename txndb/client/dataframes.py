@@ -32,10 +32,10 @@ _DATETIMES: Final = {
     1083: (0, 0, _DAY_US - 1),
     **dict.fromkeys((1114, _TIMESTAMPTZ), tuple(days * _DAY_US for days in (10_957, *_DAYS))),
 }
-"""For each date or time type's oid: (offset, lowest, highest).
+"""Maps the OID of each date or time type to (offset, lowest, highest).
 
-Adding the offset converts a node's integer (epoch 2000) to Arrow's (epoch 1970). Values outside the two bounds are not
-converted directly, because Python could not represent them.
+Adding the offset converts the server's internal integer (epoch 2000) to Arrow's (epoch 1970). A result with a value
+outside the two bounds is converted row by row instead, because Python might not be able to represent that value.
 """
 _ARROW: Final = {
     **{16: "bool", 17: "binary", 20: "int64", 21: "int16", 23: "int32", 26: "uint32"},

@@ -1,9 +1,11 @@
-"""Opens the driver's connections: over TCP to one of the hosts in a URL, or to an embedded node inside this process.
+"""Opens the driver's connections: to one of the hosts in a URL, or to an embedded node inside this process.
 
-Hosts are tried in order. A connection stays with its host until that host fails, and tries it last when it reconnects.
+Hosts are tried in order. A connection keeps using its host until that host fails. When it then reconnects, the failed
+host is tried last.
 
-A data directory can be locked only once, so all connections of this process to one directory share an embedded node, as
-do those from `Connection.clone`. The node stops when its last connection closes.
+A data directory can be locked only once, so all connections of this process to the same directory share one embedded
+node. A connection from `Connection.clone` also shares the original's node. The node stops when its last connection
+closes.
 """
 
 from __future__ import annotations
@@ -33,7 +35,7 @@ APPLICATION_NAME: Final = "txndb"
 _REFUSALS_PASSED: Final = frozenset(
     (SqlState.CANNOT_CONNECT_NOW, SqlState.ADMIN_SHUTDOWN, SqlState.TOO_MANY_CONNECTIONS)
 )
-"""A host that returns one of these is alive but not accepting connections, so the next host is tried."""
+"""The SQLSTATEs of a host that is running but not accepting connections. After these errors, the next host is tried."""
 
 _UNFIT: Final = {
     "read-write": ("default_transaction_read_only", "in_hot_standby"),
@@ -50,8 +52,8 @@ def _fits(wanted: str, reported: dict[str, str]) -> bool:
 
 
 def more_telling(earlier: Error | None, later: Error) -> Error:
-    """Return the more informative of two connection errors. An error sent by a server is preferred to a network
-    failure.
+    """Choose which of two connection errors to report. Return `later`, unless it is a connection failure (SQLSTATE
+    class 08) and `earlier` is a server's refusal, such as "too many connections", which is more informative.
     """
     is_refusal = earlier is not None and earlier.sqlstate in _REFUSALS_PASSED
     return earlier if earlier is not None and is_refusal and later.sqlstate.startswith("08") else later
@@ -101,7 +103,7 @@ class EmbeddedNode(Protocol):
 
 
 class Dialer(Protocol):
-    """Opens the pgwire connections of a `ProtocolSession`."""
+    """Opens and logs in the connections of a `ProtocolSession`, both the first connection and those after a failure."""
 
     @property
     def where(self) -> str: ...
@@ -111,7 +113,7 @@ class Dialer(Protocol):
 
 
 class TcpDialer:
-    """A dialer for the hosts of a URL."""
+    """A `Dialer` that connects to the hosts of a URL, and moves on to the next host when one fails."""
 
     def __init__(self, target: Target) -> None:
         self._target = target

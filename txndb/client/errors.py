@@ -1,4 +1,6 @@
-"""PEP 249's exceptions, chosen by SQLSTATE; each carries the server's fields."""
+"""The PEP 249 exception classes. An error's SQLSTATE selects its class, and the exception keeps the fields of the
+server's ErrorResponse.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ class Warning(Exception):
 
 
 class Error(Exception):
-    """Base of the driver's errors. `sqlstate` is empty for errors found before anything reached a server."""
+    """The base class of the driver's errors. `sqlstate` may be empty for an error that the driver itself detects."""
 
     def __init__(
         self,
@@ -122,7 +124,7 @@ def from_node(error: TxndbError) -> DatabaseError:
 
 
 def from_fields(fields: dict[str, str]) -> DatabaseError:
-    """The exception for an ErrorResponse's fields."""
+    """Return the exception for the fields of an ErrorResponse. The SQLSTATE determines the exception's class."""
     state = fields.get("C", "")
     kind = _BY_CODE.get(state) or _BY_CLASS.get(state[:2], DatabaseError)
     position = fields.get("P", "")

@@ -1,6 +1,7 @@
-"""libpq's connection parameters, and the values of each that this driver supports.
+"""The names of libpq's connection parameters, and the values that this driver supports for each.
 
-A security requirement that the driver cannot meet is refused, never ignored. Any other name is a session setting.
+A parameter that asks for security that the driver cannot provide raises an error, and is never ignored. A URL parameter
+that is not listed here is sent to the server as a session setting.
 """
 
 from __future__ import annotations

@@ -165,7 +165,7 @@ _ELEMENT_OF: Final = {array: oid for oid, array in ARRAY_OF.items()}
 
 
 def loader(type_oid: int) -> Load:
-    """The function from the text of a built-in type to its Python value."""
+    """Return the function that converts a built-in type's text to a Python value. Unknown types are loaded as str."""
     return _LOADERS.get(type_oid, bytes.decode)
 
 
@@ -186,7 +186,7 @@ class Loaders:
         self._failed: dict[int, Load] = {}
 
     def of(self, type_oid: int) -> Load:
-        """The function from a result's text to its Python value."""
+        """Return the function that converts the text of a value of this type to a Python value."""
         return self._known.get(type_oid) or self._failed.get(type_oid, bytes.decode)
 
     def element_of(self, type_oid: int) -> int | None:
@@ -199,8 +199,8 @@ class Loaders:
         self._known |= {array: load_array(load) for array, oid in self._elements.items() if oid == type_oid}
 
     def unknown_in(self, answer: RawResult) -> list[int]:
-        """Return the type OIDs of a result that `learn` must look up: unknown types with a value that ends in "}", like
-        an array.
+        """Return the type OIDs in a result that `learn` must look up in the catalog. These are the types that have no
+        loader yet and may be arrays, because one of their values ends in "}".
         """
         return [
             column.type_oid
@@ -210,7 +210,9 @@ class Loaders:
         ]
 
     async def learn(self, oids: list[int], ask: Callable[[str], Awaitable[RawResult]]) -> None:
-        """Look up in the catalog which of the types are arrays, and their element types."""
+        """Query pg_type through `ask` to find out which of the types are arrays, and record a loader for each type. An
+        array is loaded as a list of its elements, and any other type as str.
+        """
 
         async def number(column: str, oid: int, condition: str = "true") -> int:
             rows = (

@@ -14,7 +14,7 @@ RANGES: Final = {
     1114: (3908, 4533),  # timestamp
     1184: (3910, 4534),  # timestamptz
 }
-"""Maps an element type to its range type and multirange type."""
+"""Maps the OID of an element type to the OIDs of its range type and its multirange type."""
 
 ARRAY_OF: Final = {
     **{16: 1000, 17: 1001, 2950: 2951},  # boolean, bytea, uuid

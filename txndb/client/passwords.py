@@ -48,7 +48,7 @@ class Login:
         """The signature that the server must send to prove that it knows the password too."""
 
     def answer(self, code: int, data: bytes) -> bytes | None:
-        """The body of the reply to an Authentication message, if it needs one."""
+        """Handle the server's Authentication message. Return the body of the reply, or None if no reply is due."""
         if code == _SASL_FINAL:
             self._confirmed = bool(self._server_signature) and hmac.compare_digest(
                 data, self._server_signature
@@ -82,7 +82,9 @@ class Login:
             ) from None
 
     def must_be_complete(self) -> None:
-        """Raise if the server admits the client without the proof that SCRAM or channel binding requires."""
+        """Raise `OperationalError` if SCRAM was started or channel binding is required, but the server has not proved
+        that it knows the password. Call this when the server accepts the login.
+        """
         if self._binding and not self._confirmed:
             raise OperationalError(
                 "SCRAM authentication failed: the server did not prove that it knows the password",

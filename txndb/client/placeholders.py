@@ -91,7 +91,9 @@ def arrange(sources: tuple[str | None, ...], parameters: Parameters) -> Sequence
 
 
 def call_of(name: str, count: int) -> str:
-    """Return the query that calls a function with `count` parameters. Question marks work in both styles."""
+    """Return a query that calls the function `name` with `count` parameters. The query uses `?` placeholders, which the
+    driver accepts under both paramstyles.
+    """
     if re.fullmatch(rf'(?:(?:{WORD}|"[^"%]+")\.)?(?:{WORD}|"[^"%]+")', name) is None:
         raise ProgrammingError(f"{name!r} is not the name of a function")
     return f"SELECT * FROM {name}({', '.join('?' * count)})"

@@ -1,4 +1,4 @@
-"""A connection's cache of at most STATEMENTS_MAX prepared statements, which closes the least recently used first."""
+"""A connection's cache of prepared statements. Beyond STATEMENTS_MAX, the least recently used statement is closed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,9 @@ class PreparedStatements:
         self._to_close: list[bytes] = []
 
     def use(self, key: Key) -> tuple[str, bytes]:
-        """Return the statement name to bind, and the messages that must be sent first."""
+        """Record a use of the statement. Return the name to put in its Bind message, and the Close and Parse messages
+        to send before the Bind. There are no such messages if the statement is already prepared.
+        """
         names = self._names
         name = names.get(key)
         if name is None:

@@ -1,15 +1,17 @@
-"""The logic that blocking and asyncio connections share: transactions, statements and reconnecting.
+"""The logic that blocking and asyncio connections share: running statements, tracking transactions and reconnecting.
 
-A transaction begins with the first statement after the last commit, as PEP 249 asks; its BEGIN travels in the same
-packet as that statement. With `autocommit` each statement is its own transaction unless the program says BEGIN.
+As PEP 249 requires, the first statement after a commit or rollback starts a transaction. The BEGIN is sent together
+with that statement, which saves a round trip. With `autocommit`, each statement is its own transaction unless the
+application executes BEGIN.
 
 Invariants:
-1. A statement is sent at most once: one that was lost in flight is reported (08006), never repeated.
-2. Between transactions a connection that the server has closed is noticed before anything is sent, and replaced by one
-   to the next host. Inside a transaction the loss is an error, and so is every statement until `rollback`: the second
-   half of a transaction never runs without its first.
-3. Only one caller at a time uses a session, which the connections' locks ensure.
-4. A statement whose prepared form the server no longer accepts is prepared again only when nothing ran.
+1. If the connection is lost while a statement is in flight, the statement fails (SQLSTATE 08006) and is never resent.
+2. Between transactions, the session checks before sending whether the server has closed the connection. If so, it
+   connects to the next host, unless `reconnects` is off. Inside a transaction, a lost connection is an error, and so is
+   every statement until `rollback`. So the rest of a transaction never runs without its earlier statements.
+3. Only one caller at a time uses a session, except to cancel or close it. The locks of the connections ensure this.
+4. If the server rejects a cached prepared statement as missing or outdated, the statement is prepared and sent again,
+   but only if no transaction was open before it, so that no earlier work is lost.
 """
 
 from __future__ import annotations
@@ -38,14 +40,18 @@ from txndb.pgwire.backend import NotificationResponse
 from txndb.sqlstate import SqlState
 
 BATCH_ROWS: Final = 256
-"""`executemany` sends this many rows between two reads. Their responses must fit in the socket's buffers."""
+"""The number of parameter rows that `executemany` sends before it waits for the responses. The responses to one batch
+must fit in the socket's buffers.
+"""
 
 _STALE: Final = frozenset((SqlState.INVALID_SQL_STATEMENT_NAME, SqlState.FEATURE_NOT_SUPPORTED))
 _RESHAPES: Final = ("ALTER", "CREATE", "DROP")
 
 
 class ConnectOptions(msgspec.Struct, frozen=True):
-    """The options of a protocol session. `settings` are the session parameters, which are sent to every host."""
+    """The options of a `ProtocolSession`. `settings` are the session parameters, which are sent in the startup message
+    of every connection, including after a failover.
+    """
 
     paramstyle: str
     autocommit: bool
@@ -62,7 +68,7 @@ def read_arguments(
     application_name: str = APPLICATION_NAME,
     options: Mapping[str, str] | None = None,
 ) -> tuple[Target, ConnectOptions]:
-    """Parse the arguments of `connect`."""
+    """Validate the arguments of `connect`, and return the target to connect to and the options of the session."""
     if paramstyle not in ("pyformat", "qmark"):
         raise InterfaceError(f"paramstyle {paramstyle!r} is neither pyformat nor qmark")
     parsed = parse_target(target)
@@ -102,7 +108,7 @@ class ProtocolSession:
 
     @staticmethod
     async def open(dialer: Dialer, waiter: Waiter, connect_options: ConnectOptions) -> ProtocolSession:
-        """Open a session through a dialer, which the session owns from now on."""
+        """Open a session through `dialer`. The session owns the dialer, which is closed with it or if opening fails."""
         try:
             return ProtocolSession(
                 dialer, waiter, connect_options, await dialer.open(connect_options.settings, waiter)
@@ -119,14 +125,16 @@ class ProtocolSession:
         return await ProtocolSession.open(self.dialer.share(database, user), self._waiter, connect_options)
 
     async def close(self, waiter: Waiter | None = None) -> None:
-        """Close the session. If this stops an embedded node, wait for it with `waiter` or the session's own waiter."""
+        """Close the session. Closing the last session of an embedded node also stops the node, and waits for that
+        through `waiter`, which defaults to the session's own `Waiter`.
+        """
         if not self.closed:
             self.closed = True
             self.wire.close()
             await (waiter or self._waiter).call(self.dialer.close, lambda _: None)
 
     async def end(self, *, commit: bool) -> None:
-        """End a `with` block: commit or roll back, and close."""
+        """Commit or roll back the open transaction and close the session, at the end of a `with` block."""
         if self.closed:
             return
         try:
@@ -138,14 +146,18 @@ class ProtocolSession:
             await self.close()
 
     async def cancel(self) -> None:
-        """Cancel the running statement with 57014. Unlike other methods, this may be called while the session is in
-        use.
+        """Cancel the running statement, which then fails with SQLSTATE 57014. This may be called while another thread
+        or task is using the session.
         """
         self.must_be_open()
         await self.wire.cancel()
 
     async def notifications(self, timeout_s: float | None) -> list[NotificationResponse]:
-        """Return the pending notifications. A lost connection is not replaced, because a new one would not LISTEN."""
+        """Return the NOTIFY messages received since the last call, waiting up to `timeout_s` if there are none.
+
+        This method does not reconnect after a lost connection, because the new connection would not be listening on any
+        channel.
+        """
         self.must_be_open()
         wire = self.wire
         with self._track_loss(wire, self.status != "I"):
@@ -158,13 +170,17 @@ class ProtocolSession:
 
     @property
     def status(self) -> str:
-        """The status of the last ReadyForQuery. A lost transaction counts as failed."""
+        """The transaction status in the last ReadyForQuery: "I" (idle), "T" (in a transaction) or "E" (failed). If the
+        connection was lost, the status is "E" until an interrupted transaction is rolled back, and otherwise "I".
+        """
         if self.wire.closed:
             return "E" if self.lost else "I"
         return self.wire.status
 
     def begin_with(self, modes: str) -> None:
-        """Set the transaction modes that follow BEGIN. Unlike a session setting, they survive a failover."""
+        """Set the transaction modes, such as "READ ONLY", that the session adds to BEGIN when it starts a transaction.
+        Unlike a setting made with SET, these modes still apply after a failover.
+        """
         self._begin_message = frontend.query(f"BEGIN {modes}".rstrip())
 
     async def commit(self) -> None:
@@ -199,7 +215,7 @@ class ProtocolSession:
             try:
                 await self.wire.roundtrip(_ROLLBACK)
             except errors.OperationalError:
-                # Otherwise losing the connection has already rolled back.
+                # A lost connection has rolled the transaction back, so ignore it if the session can reconnect.
                 if not (self.wire.closed and self.reconnects):
                     raise
 
@@ -227,7 +243,9 @@ class ProtocolSession:
         return wire
 
     async def _roundtrip(self, wire: Wire, request: bytes, extra: int) -> list[RawResult]:
-        """Make one round trip, and drop the first `extra` results, which belong to a prepended BEGIN."""
+        """Send `request` and return its results. `extra` is 1 if the request starts with a BEGIN that the driver added,
+        whose result is dropped, and 0 otherwise. If the connection is lost inside a transaction, set `lost`.
+        """
         inside = extra > 0 or wire.status != "I"
         try:
             return (await wire.roundtrip(request, 1 + extra))[extra:]
@@ -236,8 +254,8 @@ class ProtocolSession:
                 self.lost = inside
 
     def _begin(self, wire: Wire) -> tuple[bytes, int]:
-        """Return the BEGIN message to prepend, if one is needed, and the number of ReadyForQuery messages that it
-        adds.
+        """Return the BEGIN message to send before the next statement, and the number of ReadyForQuery messages that it
+        causes. Return (b"", 0) if autocommit is on or a transaction is already open.
         """
         if self.autocommit or wire.status != "I":
             return b"", 0
@@ -246,7 +264,8 @@ class ProtocolSession:
     async def run(self, sql: str, parameters: Parameters | None) -> list[RawResult]:
         """Run a statement (or several, if there are no parameters) and return all raw results.
 
-        As `commit` does, raise 08007 if the response to a COMMIT among them was lost.
+        If `sql` contains a COMMIT and the connection is lost during the transaction, raise SQLSTATE 08007, as `commit`
+        does: the transaction may or may not have committed.
         """
         text_bytes(sql)
         if self.status != "I" and _is_rollback(sql) and not self.wire.alive():
@@ -302,9 +321,11 @@ class ProtocolSession:
             return await self._roundtrip(wire, begin + prefix + _bind(name, adapted) + _RUN, extra)
 
     async def _run_batches(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
-        """Run a statement for many rows: prepare it once, bind it per row, and send batches of BATCH_ROWS rows.
+        """Run a statement once for each row of parameters, sending BATCH_ROWS rows per round trip. The statement is
+        parsed once per batch, and again whenever the parameter types change.
 
-        The rows are atomic: with autocommit, more than one batch gets its own transaction.
+        All rows run in one transaction. With autocommit, a single batch is an implicit transaction. For several
+        batches, this method sends BEGIN, and the caller must commit.
         """
         text_bytes(sql)
         wire = await self._ready_wire()
@@ -332,7 +353,9 @@ class ProtocolSession:
         return answers
 
     async def run_many(self, sql: str, rows: Iterable[Parameters]) -> list[RawResult]:
-        """Run a statement atomically for all rows of parameters, and commit if autocommit is on."""
+        """Run a statement once for each row of parameters, all in one transaction. If autocommit is on and no
+        transaction was open, commit afterward, or roll back after an error.
+        """
         outside = self.status == "I"
         try:
             answers = await self._run_batches(sql, rows)
@@ -404,7 +427,9 @@ def _has_commit(sql: str) -> bool:
 
 
 def _is_rollback(sql: str) -> bool:
-    """Return whether the text is one ROLLBACK. Other statements are not read beyond their first word."""
+    """Return whether `sql` is a single ROLLBACK or ABORT of the whole transaction. For speed, any other kind of
+    statement is examined only up to its first word.
+    """
     return bool(_ROLLS_BACK.match(sql, code_start(sql)) and _ROLLS_BACK.fullmatch(without_comments(sql)))
 
 

@@ -80,7 +80,7 @@ class Results(Generic[C]):
         return self._connection
 
     def nextset(self) -> bool | None:
-        """Go to the next statement's result; None when there is none."""
+        """Move to the result of the next statement and return True, or return None if there are no more results."""
         self._open()
         if not self._answers:
             self._rows = []

@@ -1,10 +1,12 @@
 """Transaction retries: `run_transaction(conn, fn)` and the decorator `transaction`.
 
-SQLSTATE 40001, 40P01, 53000 and 57P03 are retried, and so is a connection lost before COMMIT was sent, since the
-transaction had no effect then. A connection lost during COMMIT is not retried, because the outcome is unknown (08007).
+A transaction is retried after SQLSTATE 40001 (serialization failure), 40P01 (deadlock), 53000 (insufficient resources)
+and 57P03 (cannot connect now). It is also retried if the connection is lost before COMMIT is sent (08003, 08006 or
+57P01), because it then had no effect. If the connection is lost during COMMIT, the outcome is unknown (08007), and
+there is no retry.
 
 Retries use the same connection, so that the server keeps the first attempt's start time as the transaction's priority.
-Older transactions win lock conflicts (rule K3), so a retried one eventually succeeds.
+Older transactions win lock conflicts (rule K3), so a retried transaction eventually succeeds.
 """
 
 from __future__ import annotations
@@ -49,7 +51,9 @@ class RetryPolicy:
         )
 
     def pause_s(self) -> float:
-        """Return an exponential back-off with jitter, so that conflicting transactions do not retry together."""
+        """Return the seconds to wait before the next attempt. The back-off is exponential with jitter, so that
+        conflicting transactions do not retry at the same moment.
+        """
         return min(PAUSE_MAX_S, PAUSE_FIRST_S * (1 << min(self._failures, 30))) * random.random()
 
 

@@ -1,4 +1,4 @@
-"""Parses the target of `connect`: memory, a directory, or the hosts of a cluster."""
+"""Parses the `target` argument of `connect`, which names an in-memory database, a data directory or a cluster's URL."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ _SCHEMES: Final = ("txndb://", "postgresql://", "postgres://")
 
 
 class Target(msgspec.Struct, frozen=True):
-    """A connection target. Without hosts the node is embedded, and in memory if `path` is None."""
+    """The database to connect to, with the login and the connection parameters. If `hosts` is empty, the database is
+    embedded in this process, and is stored in the directory `path`, or in memory if `path` is None.
+    """
 
     hosts: tuple[tuple[str, int], ...] = ()
     path: str | None = None
@@ -96,8 +98,9 @@ def _parse_url(rest: str, scheme: str) -> Target:
 
 
 def _hosts(host_list: str, given: dict[str, str], default_port: int) -> tuple[tuple[str, int], ...]:
-    """Return the hosts and ports. As in libpq, parameters override the URL's authority, and one port serves all
-    hosts."""
+    """Return the (host, port) pairs of a URL. As in libpq, the parameters `hostaddr`, `host` and `port` override the
+    hosts and ports before the path, and a single port applies to all hosts.
+    """
     written = [_host_and_port(part) for part in host_list.split(",")]
     named = given.get("hostaddr") or given.get("host")
     hosts = named.split(",") if named else [unquote(host) for host, _ in written]

@@ -57,7 +57,9 @@ class TlsOptions(msgspec.Struct, frozen=True):
         return _ATTEMPTS.get(self.sslmode, (True,))
 
     def tunnel(self, host: str) -> Tunnel:
-        """Create the TLS state of a connection. Changed files are read again, so a pool picks up renewed ones."""
+        """Create the `Tunnel` that encrypts a new connection to `host`. Certificate and key files are read again if
+        they have changed, so that a connection pool picks up renewed certificates.
+        """
         files = (
             (self.sslrootcert, "root.crt"),
             (self.sslcrl, "root.crl"),
@@ -117,7 +119,9 @@ class TlsOptions(msgspec.Struct, frozen=True):
 
 @lru_cache(16)
 def _cached_context(tls: TlsOptions, stamps: object) -> ssl.SSLContext:
-    """Return a cached context, because creating one costs as much as the handshake."""
+    """Return a cached TLS context, because creating a context costs as much as a handshake. `stamps` is only part of
+    the cache key: it changes when a certificate, key or CRL file changes.
+    """
     return tls.new_context()
 
 

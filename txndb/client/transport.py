@@ -1,4 +1,7 @@
-"""A connection before its first message: a socket, with or without TLS. Creating one blocks."""
+"""Negotiates TLS on a newly connected socket, before the startup message is sent. The negotiation uses blocking I/O.
+
+`Transport` pairs the socket with its TLS state, if the connection is encrypted.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,9 @@ _HANDSHAKE_BYTES: Final = 16384
 
 
 def negotiate(sock: socket.socket, tls: TlsOptions, host: str) -> Tunnel | None:
-    """Negotiate TLS. Return None if the server has none and none is required; raise `OSError` on failure."""
+    """Request TLS and run the handshake. Return None if the server declines TLS and `sslmode` does not require it.
+    Raise `OSError` if the negotiation fails.
+    """
     direct = tls.sslnegotiation == "direct"
     if not direct:
         sock.sendall(frontend.ssl_request())

@@ -147,7 +147,9 @@ _ADAPTERS: Final[dict[type, Callable[[Any], Adapted]]] = {
 
 
 def adapt(value: object) -> Adapted:
-    """The type OID (0 = let the server choose) and the bytes of a parameter; bytea is binary, all else text."""
+    """Convert a Python value to a query parameter, and return its type OID and its bytes (None for NULL). OID 0 lets
+    the server infer the type. A bytea is in binary format, and every other type is in text format.
+    """
     adapter = _ADAPTERS.get(type(value))
     if adapter is None:
         for base in type(value).__mro__:

@@ -1,7 +1,7 @@
-"""The driver's waits, which are the only difference between the blocking driver and the one for asyncio.
+"""Defines how the driver waits for I/O, which is the only difference between the blocking and the asyncio driver.
 
-All higher layers are written once, as coroutines. With `BlockingWaiter` they never suspend, so `finish` runs them to
-completion without an event loop.
+All higher layers are written once, as coroutines that wait through a `Waiter`. With `BlockingWaiter` they never
+suspend, so `finish` runs them to completion without an event loop.
 """
 
 from __future__ import annotations
@@ -17,7 +17,9 @@ Steps = Coroutine[Any, Any, T]
 
 
 class Waiter(Protocol):
-    """Waits for sockets, and for calls that block."""
+    """The interface through which the driver waits for a socket or a blocking call. An implementation either blocks the
+    thread or suspends the asyncio task.
+    """
 
     blocks: bool
     """Whether the driver may call a blocking `recv` directly, which saves polling the socket first."""

@@ -1,10 +1,11 @@
-"""One pgwire connection to a server: start-up, requests, and responses up to ReadyForQuery.
+"""The client's side of one PostgreSQL protocol connection: logs in, sends requests and reads the responses.
 
-`Wire` knows pgwire messages and nothing of cursors or transactions. Invariants:
-1. After `roundtrip` returns or raises a server's error the server waits for us (ReadyForQuery was read); after any
-   other exception the wire is closed and stays closed.
-2. An interrupted wait (Ctrl-C, a cancelled task) cancels the running statement, reads its answers to the end and only
-   then re-raises the interrupt, so the connection stays synchronised.
+`Wire` handles protocol messages, and knows nothing of cursors or transactions. Invariants:
+1. When `roundtrip` returns, or raises a non-fatal error from the server, ReadyForQuery has been read and the next
+   request can be sent. After a FATAL error, an I/O error or an unexpected exception, the connection is closed for good.
+2. If the wait for a response is interrupted (by Ctrl-C or by cancelling the task), the running statement is cancelled
+   and its remaining responses are read before the interrupt is re-raised. So the client stays in sync with the server.
+   If that fails, or if a request was interrupted while being sent, the connection is closed.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ ServerMessage = backend.BackendMessage | Malformed
 
 
 class RawResult:
-    """The raw result of one statement."""
+    """The result of one statement as the server sent it: the columns, the rows with their values still encoded, and the
+    command tag. `suspended` is set after PortalSuspended, and `copy` is the message type that started a COPY ("G" for
+    FROM STDIN, "H" for TO STDOUT).
+    """
 
     __slots__ = ("columns", "copy", "rows", "suspended", "tag")
 
@@ -96,12 +100,14 @@ class Wire:
         self.notices: list[dict[str, str]] = []
         self.notifications: list[backend.NotificationResponse] = []
         self.handed: deque[Any] = deque()
-        """Results that an embedded node has passed in memory. Each is picked up when its `HANDED_OVER`
-        message arrives.
+        """The rows of results that an embedded node has passed in memory instead of through the socket. Each
+        `HANDED_OVER` message from the node assigns the oldest entry to the result that is being read.
         """
         self._key = (0, 0)
         self._copying: _ResultReader | None = None
-        """The reader of a running COPY … TO STDOUT. Any other request would receive that COPY's messages."""
+        """The reader of the COPY … TO STDOUT in progress, if any. Other requests are refused meanwhile, because they
+        would receive the COPY's messages as their responses.
+        """
 
     @property
     def closed(self) -> bool:
@@ -111,7 +117,9 @@ class Wire:
     async def start(
         self, user: str, password: str, parameters: dict[str, str], binding: str = "prefer"
     ) -> None:
-        """Run the start-up phase, and raise the server's error if it refuses."""
+        """Send the startup message, authenticate, and read up to the first ReadyForQuery. If the server refuses the
+        login, close the connection and raise the server's error. `binding` is libpq's `channel_binding`.
+        """
         await self._send(frontend.startup({"user": user, **parameters}))
         login = Login(user, password, self._transport.end_point(), binding)
         try:
@@ -159,7 +167,7 @@ class Wire:
         return bool(poll(sock, READABLE, 0))
 
     async def cancel(self) -> None:
-        """Cancel this connection's running statement with 57014, by a request over a second connection."""
+        """Send a CancelRequest over a second connection, so that the running statement fails with SQLSTATE 57014."""
         transport = await self._waiter.call(self._dial, Transport.close)
         with transport.sock as sock:
             sock.sendall(transport.sealed(frontend.cancel_request(*self._key)))
@@ -209,7 +217,9 @@ class Wire:
         return came
 
     def _read_more(self, sock: socket.socket) -> None:
-        """Read the available input. EOF is an error, because a request is still to be sent."""
+        """Read the available input and queue its messages. Raise `ConnectionResetError` at EOF, because the caller
+        still has a request to send.
+        """
         data = sock.recv(RECEIVE_BYTES)
         if not data:
             raise ConnectionResetError(errno.ECONNRESET, "the server closed the connection")
@@ -282,7 +292,9 @@ class Wire:
             self._pending.extend(await self._receive())
 
     def _handle_async_message(self, message: ServerMessage) -> None:
-        """Handle a message that may arrive at any time."""
+        """Record a ParameterStatus, notice, notification or BackendKeyData, none of which is part of a result. For a
+        malformed message, close the connection and raise `InternalError`.
+        """
         if isinstance(message, backend.ParameterStatus):
             self.parameters[message.name] = message.value
         elif isinstance(message, backend.NoticeResponse):
@@ -299,7 +311,9 @@ class Wire:
             )
 
     async def roundtrip(self, data: bytes, ready: int = 1) -> list[RawResult]:
-        """Send, read `ready` ReadyForQuery messages, and return the results. The first error is raised at the end."""
+        """Send the messages in `data`, read the responses until `ready` ReadyForQuery messages have arrived, and return
+        the results. If the server reported errors, raise the first one after all responses have been read.
+        """
         self.must_be_free()
         answers: list[RawResult] = []
         error: Error | None = None
@@ -314,8 +328,10 @@ class Wire:
         return answers
 
     async def _exchange(self, data: bytes, reader: _ResultReader, ready: int = 1) -> None:
-        """Send the data, if any, and read until the server waits for input. On an interrupt, cancel the statement and
-        read its remaining responses before re-raising.
+        """Send `data`, if any, and let `reader` read until the server waits for input.
+
+        On an interrupt, cancel the statement and read its remaining responses before re-raising. `ready` is the number
+        of ReadyForQuery messages that are still expected.
         """
         try:
             if data:
@@ -335,7 +351,7 @@ class Wire:
         sock = self._sock
         if sock is None:
             return
-        reader.stop_at_copy = False  # The reader itself ends a COPY that begins only now.
+        reader.stop_at_copy = False  # If a COPY … FROM STDIN starts after this point, the reader aborts it.
         try:
             await self.cancel()
             sock.settimeout(CANCEL_TIMEOUT_S)
@@ -359,7 +375,7 @@ class Wire:
             )
 
     async def end_copy(self) -> None:
-        """Cancel a half-read COPY … TO STDOUT, if there is one, and resynchronise."""
+        """Cancel a partly read COPY … TO STDOUT, if there is one, and discard its remaining messages."""
         reader = self._copying
         self._copying = None
         if reader is not None:
@@ -430,7 +446,11 @@ class Wire:
 
 
 class _ResultReader:
-    """Collects results up to ReadyForQuery, and can resume after an interrupt."""
+    """Collects the results and the first error from the server's messages, up to one ReadyForQuery.
+
+    After an interrupt, `run` can be called again to continue. With `stop_at_copy`, reading also stops at
+    CopyInResponse, so that the caller can send the data. Otherwise a COPY … FROM STDIN is aborted.
+    """
 
     def __init__(self, wire: Wire, stop_at_copy: bool = False) -> None:
         self._wire = wire

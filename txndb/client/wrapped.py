@@ -1,4 +1,4 @@
-"""Values of SQL for which Python has no type of its own."""
+"""Classes for the SQL values that have no built-in Python type: JSON parameters, ranges and multiranges."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Order-preserving keys and row values."""
+"""The storage formats of SQL data: keys whose byte order is the SQL sort order, and rows encoded as msgpack."""

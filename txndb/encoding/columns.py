@@ -1,7 +1,7 @@
-"""Decodes single columns of a page of rows, and converts columnar responses back to rows.
+"""Decodes individual columns from a page of rows (see `rows.join_rows`), and converts columnar responses to rows.
 
-Decoding costs several times as much as evaluating a filter, so the columns of a cached page are cached with it. Equal
-strings and numerics of a page share one object, which saves both memory and the parsing of numerics.
+Decoding costs several times as much as evaluating a filter, so the decoded columns of a cached page are cached with the
+page. Equal strings and numerics in a column share one object, which saves memory and parses each numeric only once.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ OBJECT_BYTES: Final = 40
 
 
 class ColumnSpec(NamedTuple):
-    """A column to decode. `missing` is its value in rows written before the column was added. A numeric that is
-    requested with the kind "str" is left as text.
+    """A column to decode: its position in the row (`slot`), its kind, and its value in rows that were written before
+    the column was added (`missing`). A NUMERIC column that is requested with the kind "str" is left as text.
     """
 
     slot: int
@@ -33,7 +33,7 @@ class ColumnSpec(NamedTuple):
 
 
 class DecodedColumns:
-    """The columns of one page that were decoded so far, and their approximate memory."""
+    """The cache of the columns decoded so far from one page, with their approximate memory size in bytes."""
 
     __slots__ = ("bytes", "columns")
 
@@ -46,7 +46,9 @@ ColumnReader = Callable[[bytes, DecodedColumns], list[tuple[Datum, ...]]]
 
 
 def column_reader(specs: Sequence[ColumnSpec], kinds: Sequence[str]) -> ColumnReader:
-    """Return a function that extracts the columns `specs` from a page of rows of `kinds`, and caches them."""
+    """Return a function `(page, cache)` that extracts the columns `specs` from a page of rows whose column kinds are
+    `kinds`. The function decodes only if a column is missing from the page's cache, and adds that column to the cache.
+    """
     names = list(map(repr, specs))  # unlike equality, repr distinguishes 1.0 from 1.00
     width = max([spec.slot + 1 for spec in specs], default=0)
     defaults: list[Datum] = [None] * width
@@ -73,7 +75,7 @@ def column_reader(specs: Sequence[ColumnSpec], kinds: Sequence[str]) -> ColumnRe
 
 
 def _column(values: tuple[Datum, ...], kind: str, page_bytes: int) -> tuple[tuple[Datum, ...], int]:
-    """Convert the stored values of a column, and estimate their memory."""
+    """Convert the stored values of a column to Python values. Return them with their estimated memory size in bytes."""
     if kind in ("int", "bool", "float"):
         return values, OBJECT_BYTES * len(values)
     if kind not in ("str", "bytes", "uuid", "decimal"):

@@ -1,34 +1,38 @@
 """Encodes tuples of SQL values as keys that sort like the tuples, and defines the layout of the key space.
 
-The idea is FoundationDB's tuple layer ("Developer Guide: Data Modeling", tuples) with typed columns: a column has one
-kind, an element is a tag byte and a body, and no element is a proper prefix of another, so elements are concatenated.
+The format follows FoundationDB's tuple layer ("Developer Guide: Data Modeling", tuples), but each column has a fixed
+kind (see `KINDS`). Each value is encoded as an element, which is a tag byte followed by a body. No element is a proper
+prefix of another, so a key is simply the concatenation of its elements.
 
-Elements, ascending (a descending column inverts every byte of its elements):
+The elements of ascending columns, with bytes in hexadecimal (a descending column inverts every byte of its elements):
     bool     10 false, 11 true
-    int      64-bit signed; tag 28+k, the k = 0..8 shortest big-endian bytes; negative: tag 27-k, ~n's bytes inverted
+    int      a signed 64-bit n >= 0 is the tag 28+k, then n in as few big-endian bytes as possible (k = 0..8 bytes);
+             n < 0 is the tag 27-k, then the k bytes of ~n, inverted
     float    38, then IEEE 754 with the sign bit flipped (all bits when negative); -0 = 0, NaN above infinity
-    decimal  40, class (1 -inf, 2 negative, 3 zero, 4 positive, 5 inf, 6 NaN), then for 2 and 4 the decimal exponent as
-             an int element and base-100 digits + 1 ended by 00, all inverted when negative; equal numbers have one key
-    str      50, UTF-8 with 00 -> 01 01 and 01 -> 01 02, ended by 00 (order of code points)
-    bytes    51, as str
+    decimal  40, then a class byte (1 -inf, 2 negative, 3 zero, 4 positive, 5 inf, 6 NaN). Classes 2 and 4 continue with
+             the decimal exponent as an int element, one byte per base-100 digit (the digit plus 1), and 00. Those bytes
+             are inverted for a negative number. Equal numbers have the same key.
+    str      50, then UTF-8 with the escapes 00 -> 01 01 and 01 -> 01 02, then 00; strings sort by code point
+    bytes    51, then the bytes, escaped and terminated like a str
     uuid     58, 16 bytes
-    NULL     F0: last ascending, first descending, as PostgreSQL
+    NULL     F0, which sorts last in an ascending column and first in a descending column, as in PostgreSQL
 
 Invariants
 1. encode(a) < encode(b) exactly when a < b in the order above; equal values have equal bytes.
-2. No encoded tuple of kinds K is a proper prefix of another of kinds K; the encoding of a tuple's first n elements is a
-   prefix of its encoding, so `prefix_end` bounds a span of it.
+2. Among tuples of the same kinds, no key is a proper prefix of another. The encoding of a tuple's first n values is a
+   prefix of its key, so the tuples that start with those values lie between that prefix and its `prefix_end`.
 
-The engine's key space, by first byte:
-    01 name                                store-local
+The keys in the storage engine, by first byte (a "user key" is a key that transactions read and write):
+    01 name                                store-local, not replicated
     02 range id (8 bytes) name             range-local, replicated with the range's state, not versioned
-    03 escaped user key 00 01 suffix       local, but addressed by a user key (outcome records follow their anchor key)
-    04 escaped user key 00 01 inverted ts  MVCC data; 00 -> 00 FF inside the key, so versions of different keys never
-                                           interleave whatever the keys are (one may be a prefix of another)
+    03 escaped user key 00 01 suffix       not versioned, and kept in the same range as the user key (its "anchor");
+                                           used for the records of whether transactions committed
+    04 escaped user key 00 01 inverted ts  MVCC data; 00 in the user key is escaped as 00 FF, so versions of different
+                                           keys never interleave, even if one key is a prefix of the other
 User keys, by first byte: 05 meta, 08 system, 10 tables (`index_prefix`); `KEY_MIN` <= user key < `KEY_MAX`.
 
-A hash-sharded index has an int element, the bucket, before its columns. It is `bucket_of` the encoded columns, so
-equal values get the same bucket.
+In a hash-sharded index, the columns are preceded by an int element, the bucket number. `bucket_of` computes that number
+from the encoded columns, so equal values get the same bucket.
 
 Only the "C" collation is supported. Keys drop a Decimal's scale: 1.0 and 1.00 have one key, and the row keeps the
 scale.
@@ -54,7 +58,9 @@ ANCHORED: Final = b"\x03"
 DATA: Final = b"\x04"
 
 META: Final = b"\x05"
-"""The prefix of the range index. The whole index is in range 1, so that every node can find it."""
+"""The prefix of the range index, which maps keys to ranges. The whole index is stored in range 1, so that every node
+can find it.
+"""
 META_END: Final = bytes((META[0] + 1,))
 SYSTEM: Final = b"\x08"
 CLUSTER: Final = SYSTEM + b"cluster\0"
@@ -68,7 +74,7 @@ KEY_MAX: Final = b"\xff"
 
 NULL_BYTE: Final = 0xF0
 NULL: Final = b"\xf0"
-"""An ascending NULL element; `prefix + NULL` ends the span of an ascending column's non-null values."""
+"""The encoding of NULL in an ascending column. `prefix + NULL` is the exclusive end of the column's non-NULL keys."""
 NULL_DESC: Final = b"\x0f"
 
 INT_MIN: Final = -(1 << 63)
@@ -93,7 +99,7 @@ Form = Callable[[Datum], Datum]
 
 
 class Sharding(NamedTuple):
-    """Spreads keys over `buckets` by the hash of their first `columns` elements."""
+    """The parameters of a hash-sharded index: the number of buckets, and how many leading key columns are hashed."""
 
     buckets: int
     columns: int
@@ -186,9 +192,12 @@ _ENCODERS: Final[dict[str, Callable[[Datum], bytes]]] = {
 
 
 def bucket_of(elements: bytes, buckets: int) -> int:
-    """Return the bucket of encoded key columns. This is a stored format, and must never change.
+    """Return the bucket number for the encoded key columns of a hash-sharded index. Stored keys contain the result, so
+    this function must never change.
 
-    A CRC is linear, so values in regular steps could miss buckets. Knuth's multiplicative hash mixes its bits."""
+    A CRC is linear, so evenly spaced values could leave some buckets empty. Knuth's multiplicative hash mixes the CRC's
+    bits to prevent that.
+    """
     return (crc32(elements) * 0x9E3779B1 & 0xFFFFFFFF) * buckets >> 32
 
 
@@ -331,8 +340,8 @@ def key_decoder(descending: Sequence[bool]) -> Decoder:
 
 
 def decode_key(key: bytes, descending: Sequence[bool], offset: int = 0) -> tuple[Datum, ...]:
-    """Decode a key's elements from `offset` on. Each is a bool, int, float, Decimal, str, bytes (also for a uuid) or
-    None.
+    """Decode one element of a key for each entry of `descending`, starting at `offset`. Each value is a bool, int,
+    float, Decimal, str, bytes (also for a uuid) or None.
     """
     return key_decoder(descending)(key, offset)
 
@@ -409,7 +418,7 @@ def _decode_decimal(key: bytes, offset: int, flip: int) -> tuple[Decimal, int]:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The smallest key above every key that starts with `prefix`; `KEY_MAX` for b"" and all-FF prefixes."""
+    """Return the smallest key above all keys that start with `prefix`, or `KEY_MAX` if `prefix` is empty or all FF."""
     stripped = prefix.rstrip(b"\xff")
     if not stripped:
         return KEY_MAX
@@ -417,7 +426,7 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def index_prefix(table_id: int, index_id: int) -> bytes:
-    """Return the key prefix of an index. Its entries have the user keys `TABLES table index columns…`."""
+    """Return the prefix of all user keys of an index: `TABLES`, the table id and the index id."""
     return TABLES + encode_int(table_id) + encode_int(index_id)
 
 
@@ -427,7 +436,9 @@ def table_prefix(table_id: int) -> bytes:
 
 
 def decode_table_prefix(key: bytes) -> tuple[int, int, int] | None:
-    """Return (table id, index id, offset of the first column) for a key under `TABLES`, and None for other keys."""
+    """Return the table id, the index id and the offset of the first column of an index key. Return None if the key is
+    not under `TABLES` or ends before the index id.
+    """
     if key[:1] != TABLES:
         return None
     try:
@@ -439,12 +450,12 @@ def decode_table_prefix(key: bytes) -> tuple[int, int, int] | None:
 
 
 def store_key(name: bytes) -> bytes:
-    """Return the engine key for a store-local value."""
+    """Return the storage engine key for a value that belongs to this store alone and is not replicated."""
     return STORE_LOCAL + name
 
 
 def range_key(range_id: int, name: bytes) -> bytes:
-    """Return the engine key for a range-local value."""
+    """Return the storage engine key for a range-local value, which is replicated with its range but not versioned."""
     return RANGE_LOCAL + range_id.to_bytes(8, "big") + name
 
 
@@ -455,12 +466,14 @@ def range_span(range_id: int) -> tuple[bytes, bytes]:
 
 
 def anchored_key(user_key: bytes, suffix: bytes) -> bytes:
-    """An engine key that belongs to `user_key` and moves with it when its range is split."""
+    """Return a storage engine key for unversioned data that is attached ("anchored") to `user_key`. When a range is
+    split, the data stays in the same range as `user_key`.
+    """
     return ANCHORED + user_key.replace(b"\x00", b"\x00\xff") + b"\x00\x01" + suffix
 
 
 def anchored_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The engine span of all anchored keys of user keys in [start, end)."""
+    """Return the span of storage engine keys that holds everything anchored to the user keys in [start, end)."""
     return ANCHORED + start.replace(b"\x00", b"\x00\xff"), ANCHORED + end.replace(b"\x00", b"\x00\xff")
 
 
@@ -471,7 +484,7 @@ def decode_anchored_key(key: bytes) -> tuple[bytes, bytes]:
 
 
 def data_key(user_key: bytes, timestamp: int) -> bytes:
-    """The engine key of one version of a user key; newer versions sort first."""
+    """Return the storage engine key of one MVCC version of a user key. Newer versions sort first."""
     return (
         DATA
         + user_key.replace(b"\x00", b"\x00\xff")
@@ -481,7 +494,7 @@ def data_key(user_key: bytes, timestamp: int) -> bytes:
 
 
 def data_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """The engine span of all versions of user keys in [start, end)."""
+    """Return the span of storage engine keys that holds all MVCC versions of the user keys in [start, end)."""
     return DATA + start.replace(b"\x00", b"\x00\xff"), DATA + end.replace(b"\x00", b"\x00\xff")
 
 

@@ -1,13 +1,15 @@
-"""Row values: one msgpack array by column position, with codecs generated per table.
+"""Encodes each table row as a msgpack array of its columns, with an encoder and a decoder generated for each table.
 
-A row holds every column of its table, key columns included, at the column's position. NUMERIC travels as
-str (scale kept); the other kinds are msgpack's own. A row written before a column was added is shorter than the table:
-the codec fills it with the column's immutable missing-value (rule D8). Positions are never reused; a dropped column
-stays as a position of kind "dropped", which is written as nil and read as None.
+A row holds every column of its table, including the key columns, at the column's position. NUMERIC is stored as a
+string, which keeps its scale. An interval is an array of three integers, and other scalars use msgpack's own types.
+
+A row that was written before a column was added is shorter than the table. The decoder fills in the value that ADD
+COLUMN recorded for existing rows, which never changes (rule D8). Positions are never reused: a dropped column keeps its
+position with the kind "dropped", and is written as nil and read as None.
 
 Invariants
 1. decode(encode(row)) == row for rows of the declared kinds.
-2. decode accepts every row with at most as many positions as the codec has; a longer one is refused.
+2. The decoder accepts a row with fewer columns than the table has, and raises `CorruptionError` for one with more.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from txndb.encoding.values import BoundedArray, Interval, with_bounds
 from txndb.errors import CorruptionError
 
 SKIPPED_MIN: Final = 16
-"""Partial decoding pays off from this many skipped small columns."""
+"""The number of small columns that must be skipped before partial decoding is faster than decoding the whole row."""
 ROW_KINDS: Final = (
     "bool",
     "int",
@@ -60,11 +62,12 @@ def row_codec(kinds: Sequence[str], defaults: Sequence[Datum] = ()) -> tuple[Row
 
 
 pack_row: Final[RowEncoder] = msgspec.msgpack.Encoder(decimal_format="string").encode
-"""Encodes a row without checks. The row must have the right length and no dropped columns."""
+"""Encodes a row without checks or conversions. The row must have the right length and no dropped columns, and the lower
+bounds of its arrays are not stored.
+"""
 
 
-# ---- values without a native msgpack type
-# ---------------------------------------------------------------------------
+# ---- values without a native msgpack type ----------------------------------------------------------------------------
 
 
 def is_plain(kind: str) -> bool:
@@ -73,7 +76,9 @@ def is_plain(kind: str) -> bool:
 
 
 def reader(kind: str) -> Callable[[Any], Datum] | None:
-    """Return the function that converts a decoded non-NULL field to its value, or None if it needs none."""
+    """Return the function that converts a non-NULL field of this kind from its decoded msgpack form to its SQL value,
+    or None if no conversion is needed.
+    """
     if kind.endswith("[]"):
         return _array_reader(kind.removesuffix("[]"))
     if kind == "decimal":
@@ -109,7 +114,9 @@ def _is_inner(item: Any, kind: str) -> bool:
 
 
 def written(value: Datum) -> Any:
-    """Convert a value to a form that msgpack can encode."""
+    """Return a value in the form that is stored. A `BoundedArray` becomes a dict of its lower bounds and items, and any
+    other value is unchanged.
+    """
     return {"lower": value.lower, "items": list(value)} if type(value) is BoundedArray else value
 
 
@@ -163,7 +170,9 @@ def _page_type(kind: str) -> Any:
 
 
 def pays_to_skip(kinds: Sequence[str], wanted: Collection[int]) -> bool:
-    """Return whether `narrow_decoder` is faster than decoding all columns. Skipping a few small values is not."""
+    """Return whether decoding only the `wanted` columns with `narrow_decoder` is possible and faster than decoding all
+    columns. Skipping just a few small values saves no time.
+    """
     if not all(map(is_plain, kinds)):
         return False
     skipped = [kind for slot, kind in enumerate(kinds) if slot not in wanted]
@@ -224,8 +233,8 @@ def _make_encoder(kinds: Sequence[str]) -> RowEncoder:
 
 
 def _make_decoder(kinds: Sequence[str], missing: tuple[Datum, ...]) -> RowDecoder:
-    """Generate a row decoder. It decodes untyped and then converts the few Decimals, which is faster than typed
-    decoding, where the values would be built twice.
+    """Generate a row decoder. The decoder unpacks a row without types and then converts the few fields that need it,
+    such as Decimals. That is faster than typed decoding, which would build the values twice.
     """
     unpack = msgspec.msgpack.Decoder().decode
     count = len(kinds)

@@ -1,5 +1,6 @@
-"""The PostgreSQL wire protocol (version 3.0) as a pure codec between bytes and messages, for both sides, without I/O.
+"""Encodes and decodes the messages of the PostgreSQL wire protocol (version 3.0) for clients and servers, without I/O.
 
-`framing` splits the stream, `frontend` has the messages of clients and `backend` those of servers. A server feeds
-`frontend.FrontendParser` and writes with the builders of `backend`; a client does the reverse.
+`framing` splits a byte stream into messages. `frontend` defines the messages that clients send, and `backend` those
+that servers send. A server parses its input with `frontend.FrontendParser` and builds its output with the functions of
+`backend`. A client does the reverse.
 """

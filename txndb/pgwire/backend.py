@@ -1,14 +1,15 @@
 """Backend (server) messages: their structs, the builders that a server uses, and the parser that a client uses.
 
-PostgreSQL 15 documentation, chapters 55.7 "Message Formats" and 55.8 "Error and Notice Message Fields". Values are
-bytes in both directions; their encoders and decoders are given from outside.
+See the PostgreSQL 15 documentation, chapters 55.7 "Message Formats" and 55.8 "Error and Notice Message Fields". This
+module treats column values as bytes. The caller supplies the encoder of each column, and decodes received values.
 
-The hot path is `row_encoder`: for a fixed list of column encoders it makes one function that turns rows into the bytes
-of their DataRow messages, with the columns unrolled and the lengths of short values taken from a table.
+The hot path is `row_encoder`. For a fixed list of column encoders, it generates a function that converts rows to
+DataRow messages, with the loop over the columns unrolled and the length fields of short values precomputed.
 
 Invariants:
-1. A value is None or is encoded by its column's encoder to bytes; None is length -1.
-2. An ErrorResponse always has severity (both forms), SQLSTATE and message; empty fields are left out.
+1. None (NULL) is sent as the length -1. Every other value is converted to bytes by its column's encoder.
+2. An ErrorResponse always has the severity (fields S and V), the SQLSTATE and the message, which the caller of
+   `response` must supply. Empty fields are omitted.
 """
 
 from __future__ import annotations
@@ -160,7 +161,7 @@ def notification_response(process_id: int, channel: str, payload: str) -> bytes:
 
 
 def backend_key_data(process_id: int, secret: int) -> bytes:
-    """Build BackendKeyData, which a later CancelRequest must present."""
+    """Build BackendKeyData, with the process ID and secret key that the client needs for a CancelRequest."""
     return message(b"K", pack_i32(process_id) + secret.to_bytes(4, "big"))
 
 
@@ -197,21 +198,23 @@ def response(kind: bytes, fields: Iterable[tuple[str, str]]) -> bytes:
 
 
 class Authentication(msgspec.Struct, frozen=True):
-    """Any AuthenticationXYZ: 0 ok, 3 clear-text password, 5 MD5, 10 SASL, 11 continue, 12 final."""
+    """An authentication message from the server. `code` is 0 for AuthenticationOk, 3 for CleartextPassword, 5 for
+    MD5Password, 10 for SASL, 11 for SASLContinue and 12 for SASLFinal.
+    """
 
     code: int
     data: bytes
 
 
 class BackendKeyData(msgspec.Struct, frozen=True):
-    """The key that a CancelRequest must present."""
+    """The process ID and secret key that the client must send in a CancelRequest for this connection."""
 
     process_id: int
     secret: int
 
 
 class CommandComplete(msgspec.Struct, frozen=True):
-    """The end of a statement."""
+    """Reports that a statement has finished. `tag` is its command tag, such as "INSERT 0 1"."""
 
     tag: str
 
@@ -229,19 +232,19 @@ HANDED_OVER: Final = "txndb.handed_over"
 
 
 class DataRow(msgspec.Struct, frozen=True):
-    """One row, values still encoded."""
+    """One result row. Each value is still in its text or binary wire format, and NULL is None."""
 
     values: list[bytes | None]
 
 
 class ErrorResponse(msgspec.Struct, frozen=True):
-    """An error; fields by their one-letter codes."""
+    """An error from the server. `fields` is keyed by the one-letter field codes, such as "C" for the SQLSTATE."""
 
     fields: dict[str, str]
 
 
 class NoticeResponse(msgspec.Struct, frozen=True):
-    """A notice; fields by their one-letter codes."""
+    """A notice or warning from the server. `fields` is keyed by the one-letter field codes, as in `ErrorResponse`."""
 
     fields: dict[str, str]
 
@@ -261,14 +264,16 @@ class ParameterDescription(msgspec.Struct, frozen=True):
 
 
 class ParameterStatus(msgspec.Struct, frozen=True):
-    """A reported run-time parameter."""
+    """Reports the current value of a run-time parameter, such as `client_encoding`."""
 
     name: str
     value: str
 
 
 class ReadyForQuery(msgspec.Struct, frozen=True):
-    """The server waits: "I" idle, "T" in a transaction, "E" in a failed one."""
+    """Reports that the server is ready for the next query. `status` is "I" if the session is idle, "T" in a
+    transaction, and "E" in a failed transaction.
+    """
 
     status: str
 
@@ -280,14 +285,16 @@ class RowDescription(msgspec.Struct, frozen=True):
 
 
 class Negotiate(msgspec.Struct, frozen=True):
-    """NegotiateProtocolVersion."""
+    """NegotiateProtocolVersion: the server's newest minor protocol version, and the options it did not recognize."""
 
     minor: int
     unrecognized: tuple[str, ...]
 
 
 class Done(msgspec.Struct, frozen=True):
-    """A message without a body, by its type: 1 parsed, 2 bound, 3 closed, n no data, I empty query, s suspended."""
+    """A message that has no body. `kind` is its type byte: "1" for ParseComplete, "2" for BindComplete, "3" for
+    CloseComplete, "n" for NoData, "I" for EmptyQueryResponse and "s" for PortalSuspended.
+    """
 
     kind: str
 
@@ -478,5 +485,7 @@ class BackendParser:
         self._framer: Framer[BackendMessage] = Framer(_DECODERS, _LENGTH_LIMITS)
 
     def feed(self, data: bytes) -> list[BackendMessage | Malformed]:
-        """Return the messages that `data` completes, in order. Invalid input never raises."""
+        """Add received bytes, and return the messages that are now complete, in order. Invalid input is returned as
+        `Malformed` and never raises.
+        """
         return self._framer.feed(data)

@@ -1,17 +1,20 @@
 """Splits a byte stream into PostgreSQL messages, for both clients and servers.
 
-PostgreSQL 15 documentation, chapter 55 (Frontend/Backend Protocol), "Message Formats". A message is one type byte,
-a big-endian length that counts itself, and a body. Only the first message of a frontend has no type byte.
+See the PostgreSQL 15 documentation, chapter 55 (Frontend/Backend Protocol), "Message Formats". A message consists of a
+type byte, a big-endian length that includes the length field itself, and a body. Only a client's first message has no
+type byte.
 
 Invariants:
-1. Less than one message is buffered between two calls of `feed`, and no message exceeds its limit. So `txndb.limits`
-   bounds the memory, whatever the peer sends.
-2. A body that cannot be parsed becomes a non-fatal `Malformed` in its place, and the stream stays synchronised. So does
-   an oversized message of an authenticated peer, whose bytes are dropped as they arrive. An invalid length or type
-   loses synchronisation: it gives one fatal `Malformed`, then nothing more.
+1. At most one incomplete message is buffered between two calls of `feed`, and never one that exceeds the length limit
+   of its type. So the limits in `txndb.limits` bound the memory use, whatever the peer sends.
+2. A message whose body cannot be parsed is returned as a non-fatal `Malformed`, and parsing continues with the next
+   message. The same holds for an oversized message from an authenticated peer, whose bytes are dropped as they arrive.
+   After an invalid length or type, the next message cannot be located: `feed` returns one fatal `Malformed`, and
+   nothing from then on.
 3. `feed` never raises for invalid input.
 
-This module neither interprets messages nor reads a socket. `server.pg` and `client.connection` drive it.
+This module neither interprets messages nor reads a socket. `server.pg.stream` and `client.wire` pass it the received
+bytes, through `FrontendParser` and `BackendParser`.
 """
 
 from __future__ import annotations
@@ -44,7 +47,9 @@ Decoder = Callable[[bytes, int, int], M]
 
 
 class Malformed(msgspec.Struct, frozen=True):
-    """A message of type `kind` that could not be parsed. After a fatal one the parser returns nothing more."""
+    """Stands in for a message that could not be parsed. `kind` is the message's type byte, and is empty if the error is
+    `fatal`. After a fatal error, the parser returns no more messages.
+    """
 
     error: TxndbError
     fatal: bool
@@ -95,7 +100,7 @@ def read_values(data: bytes, at: int, stop: int) -> tuple[list[bytes | None], in
 
 
 def must_end(at: int, stop: int) -> None:
-    """Raise ValueError unless the body was consumed exactly."""
+    """Raise ValueError unless the parsed fields, which end at offset `at`, fill the body exactly up to `stop`."""
     if at != stop:
         raise ValueError("message has the wrong length")
 
@@ -162,7 +167,9 @@ class Framer(Generic[M]):
         self._dropping = 0
         self._utf8_decoders = decoders
         self.joined_kind = -1
-        """Consecutive messages of this type that arrive together are decoded as one."""
+        """The type byte of messages to merge, or -1 for none. When consecutive messages of this type arrive together,
+        their bodies are concatenated and decoded as one message.
+        """
 
     def convert_strings(self, convert: Callable[[int, bytes], bytes] | None) -> None:
         """From now on, transcode message bodies to UTF-8 with `convert(kind, body)`. None turns transcoding off."""
@@ -189,7 +196,7 @@ class Framer(Generic[M]):
         return not (self._buffer or self._dropping or self._dead)
 
     def feed(self, data: bytes) -> list[M | Malformed]:
-        """Return the messages that `data` completes, in order."""
+        """Add received bytes, and return the messages that are now complete, in order."""
         buffer = self._buffer
         if self._dropping:
             dropped = min(self._dropping, len(data))

@@ -1,14 +1,16 @@
 """Frontend (client) messages: their structs, the parser that a server uses, and the builders that a client uses.
 
-PostgreSQL 15 documentation, chapter 55.7 "Message Formats". `FrontendParser.feed(bytes)` gives messages; functions
-named after the messages give bytes. Parameter values stay bytes: this layer does not interpret them.
+See the PostgreSQL 15 documentation, chapter 55.7 "Message Formats". `FrontendParser.feed` converts bytes to messages,
+and the functions named after the messages build their bytes. Parameter values stay bytes: this layer does not interpret
+them.
 
 Invariants:
-1. The first message has no type byte and at most `STARTUP_BYTES_MAX` bytes; SSLRequest and GSSENCRequest are answered
-   and followed by another first message; the parser goes on to typed messages after `Startup` alone.
-2. Statements are bounded by `statement_bytes`, other messages by `message_bytes`, messages of fixed size by that size
-   (`framing` invariant 1). Before `trust_peer()` was called no message may exceed UNTRUSTED_BYTES_MAX.
-3. Counts in a body are never trusted for an allocation: each counted item must be there.
+1. The first message has no type byte and is at most `STARTUP_BYTES_MAX` bytes long. After an SSLRequest or a
+   GSSENCRequest, the next message has that form too. The parser expects type bytes only after a `Startup`.
+2. Every message has a length limit (see invariant 1 of `framing`). Query and Parse are limited by the node's
+   `statement_bytes` and `message_bytes`, and Bind and CopyData by `message_bytes`. Sync, Flush, CopyDone and Terminate
+   must be empty. `UNTRUSTED_BYTES_MAX` limits the other types, and every type until `trust_peer()` is called.
+3. Memory is never allocated on the basis of a count in a message body. Each counted item must actually be present.
 """
 
 from __future__ import annotations
@@ -59,7 +61,7 @@ class GSSENCRequest(msgspec.Struct, frozen=True):
 
 
 class CancelRequest(msgspec.Struct, frozen=True):
-    """Cancel the running statement of another connection; never answered."""
+    """Asks the server to cancel the running statement of another connection. The server sends no response."""
 
     process_id: int
     secret: int
@@ -80,13 +82,15 @@ class Password(msgspec.Struct, frozen=True):
 
 
 class Query(msgspec.Struct, frozen=True):
-    """Simple protocol: a string of statements."""
+    """Runs one or more SQL statements with the simple query protocol."""
 
     sql: str
 
 
 class Parse(msgspec.Struct, frozen=True):
-    """Prepare a statement; param_oids may be shorter than the parameters, 0 = unspecified."""
+    """Creates a prepared statement. `param_oids` may list fewer types than the statement has parameters. The server
+    infers the type of a parameter whose OID is missing or 0.
+    """
 
     name: str
     sql: str
@@ -94,8 +98,10 @@ class Parse(msgspec.Struct, frozen=True):
 
 
 class Bind(msgspec.Struct, frozen=True):
-    """Creates a portal from a statement. No format codes mean all text, one applies to all values, and otherwise each
-    value has its own.
+    """Creates a portal from a prepared statement and parameter values.
+
+    In `param_formats` and `result_formats`, an empty tuple means that all values are text, and a single format code
+    applies to all values. Otherwise there is one code for each value.
     """
 
     portal: str
@@ -113,7 +119,7 @@ class Describe(msgspec.Struct, frozen=True):
 
 
 class Execute(msgspec.Struct, frozen=True):
-    """Run a portal; max_rows 0 = no limit."""
+    """Runs a portal and returns at most `max_rows` rows, or all rows if `max_rows` is 0."""
 
     portal: str
     max_rows: int
@@ -135,13 +141,13 @@ class Flush(msgspec.Struct, frozen=True):
 
 
 class CopyData(msgspec.Struct, frozen=True):
-    """A piece of COPY data, either direction."""
+    """A chunk of COPY data. Both clients and servers send this message."""
 
     data: bytes
 
 
 class CopyDone(msgspec.Struct, frozen=True):
-    """The end of COPY data, either direction."""
+    """Marks the end of the COPY data. Both clients and servers send this message."""
 
 
 class CopyFail(msgspec.Struct, frozen=True):
@@ -290,7 +296,9 @@ _EMPTY: Final = dict.fromkeys(map(ord, "SHcX"), 4)
 
 
 def _length_limits(message_bytes: int, statement_bytes: int) -> dict[int, int]:
-    """Return the largest length field for each type. For a statement it includes the name and the terminators."""
+    """Return the largest allowed length field for each message type. The limit of Query and Parse covers the whole
+    message, including the statement name and the string terminators.
+    """
     statements = dict.fromkeys(map(ord, "QP"), min(statement_bytes, message_bytes))
     return {**statements, **dict.fromkeys(map(ord, "Bd"), message_bytes), **_SMALL, **_EMPTY}
 
@@ -302,7 +310,7 @@ _UNTRUSTED_LENGTH_LIMITS: Final = {
 
 
 class FrontendParser:
-    """The parser of the messages that a server receives on one connection, beginning with the untyped first one."""
+    """Parses the messages that a server receives on one connection, starting with the first, which has no type byte."""
 
     __slots__ = ("_dead", "_first", "_framer", "_length_limits", "_started")
 
@@ -322,7 +330,9 @@ class FrontendParser:
         self._framer.trust_peer(self._length_limits)
 
     def join_copy_data(self) -> None:
-        """From now on, return consecutive CopyData messages as one. Many clients send one for each line."""
+        """From now on, merge consecutive CopyData messages that arrive together. Many clients send a separate message
+        for each line.
+        """
         self._framer.joined_kind = ord("d")
 
     def convert_strings(self, convert: Callable[[int, bytes], bytes] | None) -> None:
@@ -335,7 +345,9 @@ class FrontendParser:
         return len(self._first) + self._framer.buffered_bytes
 
     def feed(self, data: bytes) -> list[FrontendMessage | Malformed]:
-        """Return the messages that `data` completes, in order. Invalid input never raises."""
+        """Add received bytes, and return the messages that are now complete, in order. Invalid input is returned as
+        `Malformed` and never raises.
+        """
         if self._started:
             framer = self._framer
             if not data.endswith(_RUN_PORTAL_BYTES):
@@ -437,7 +449,7 @@ def bind(
     param_formats: tuple[int, ...] = (),
     result_formats: tuple[int, ...] = (),
 ) -> bytes:
-    """Build Bind. No format codes mean all text, a single code applies to all values, or else each value has one."""
+    """Build a Bind message. The class `Bind` explains the format codes."""
     parts = [
         zstring(portal),
         zstring(statement),
@@ -459,7 +471,7 @@ def _format_codes(formats: tuple[int, ...]) -> bytes:
 
 
 def describe(kind: str, name: str) -> bytes:
-    """Describe a statement ("S") or portal ("P")."""
+    """Build a Describe message for a prepared statement (`kind` "S") or a portal ("P")."""
     return message(b"D", kind.encode() + zstring(name))
 
 
@@ -468,7 +480,7 @@ def execute(portal: str, max_rows: int = 0) -> bytes:
 
 
 def close(kind: str, name: str) -> bytes:
-    """Close a statement ("S") or portal ("P")."""
+    """Build a Close message for a prepared statement (`kind` "S") or a portal ("P")."""
     return message(b"C", kind.encode() + zstring(name))
 
 

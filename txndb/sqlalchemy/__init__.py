@@ -1,4 +1,4 @@
-"""The dialect behind SQLAlchemy's URLs `txndb://…`, and retries of its transactions, for SQLAlchemy 2.0 and 2.1."""
+"""Support for SQLAlchemy 2.0 and 2.1: the dialect for `txndb://` URLs, and functions that retry transactions."""
 
 from __future__ import annotations
 

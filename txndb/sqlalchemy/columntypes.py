@@ -29,7 +29,9 @@ def _cast_when_bound(kind: type[Any]) -> type[Any]:
 
 
 def _as_asked(kind: types.Numeric[Any] | types.Float[Any]) -> Process:
-    """Return a processor that gives Decimal or float as the type asks, whichever the server sends."""
+    """Return a result processor that converts a number to Decimal if `kind.asdecimal` is set and to float otherwise,
+    whichever of the two the driver returned.
+    """
     if not kind.asdecimal:
         return _unless_null(float)
     scale = kind._effective_decimal_return_scale

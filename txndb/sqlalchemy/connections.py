@@ -1,6 +1,7 @@
 """Adapts the driver's connections and cursors for SQLAlchemy's connection pools.
 
-An asyncio engine calls the same synchronous methods, inside a greenlet from which they can await.
+An asyncio engine calls the same synchronous methods as a blocking engine. SQLAlchemy runs them inside a greenlet, which
+lets them wait for coroutines through `await_`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ await_: Any = getattr(util, "await_", None) or vars(util)["await_only"]  # SQLAl
 
 
 class PooledCursor(Cursor):
-    """A cursor that holds all rows of its result."""
+    """The default cursor for SQLAlchemy, which buffers the whole result on the client."""
 
     def execute(self, sql: str, parameters: Parameters | None = None) -> Self:
         if parameters is not None and not parameters:  # the text may hold several statements
@@ -35,7 +36,7 @@ class PooledCursor(Cursor):
 
 
 class StreamingCursor(PooledCursor):
-    """Fetches the rows of a query from a cursor on the server, as they are asked for."""
+    """A server-side cursor. It runs the query with DECLARE, and sends a FETCH each time that rows are requested."""
 
     server_side = True
 
@@ -78,7 +79,9 @@ class StreamingCursor(PooledCursor):
 
 
 class PooledConnection(Connection):
-    """A connection that remembers the modes in which its transactions begin."""
+    """A connection in a SQLAlchemy pool. It remembers the transaction modes to send with BEGIN, such as the isolation
+    level. It never reconnects by itself, because the pool must initialize each new session.
+    """
 
     def __init__(self, session: ProtocolSession) -> None:
         super().__init__(session)
@@ -94,7 +97,9 @@ class PooledConnection(Connection):
         return self._session.wire.closed
 
     def set_mode(self, aspect: str, words: str) -> None:
-        """Set one of the transaction modes that BEGIN sends from now on."""
+        """Set a transaction mode to send with BEGIN from now on. `words` is its SQL, such as "READ ONLY", or empty for
+        the default. It replaces the earlier mode for the same `aspect`, such as "access".
+        """
         self.modes[aspect] = words
         self._session.begin_with(" ".join(self.modes.values()))
 

@@ -28,8 +28,8 @@ _NETWORK_OIDS: Final = (650, 869)
 
 
 class _EmbeddedNodes:
-    """Keeps an engine's embedded database running even while its pool has no connections, so that all connections share
-    it.
+    """Keeps an engine's embedded database running even while the pool has no connections, so that all connections of
+    the engine use the same database.
     """
 
     def __init__(self) -> None:

@@ -28,7 +28,8 @@ def run_transaction(
 ) -> T:
     """Run `fn` in a transaction and commit it, retrying after retryable errors. Return the result of `fn`.
 
-    `fn` gets a connection of an engine, or a session of a sessionmaker, and must not commit.
+    `fn` receives a `Connection` if `source` is an engine, or a `Session` if `source` is a sessionmaker. `fn` must not
+    commit.
     """
     retries = RetryPolicy(attempts)
 

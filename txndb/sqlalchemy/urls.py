@@ -1,7 +1,7 @@
-"""SQLAlchemy's URLs as arguments of `txndb.connect`.
+"""Converts SQLAlchemy URLs to the arguments of `txndb.connect`.
 
-SQLAlchemy reads a URL before any dialect sees it, and allows one port: in `a,b:7432` it applies to all hosts. Hosts
-with different ports are written `?host=a:1&host=b:2`.
+SQLAlchemy parses a URL before the dialect sees it, and allows only one port. In `a,b:7432`, that port applies to all
+hosts. Hosts with different ports are written as `?host=a:1&host=b:2`.
 """
 
 from __future__ import annotations

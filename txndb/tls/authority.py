@@ -109,7 +109,9 @@ def files_of(identity: CertificateChain, stem: str) -> dict[str, bytes]:
 
 
 def save(directory: Path, files: dict[str, bytes]) -> None:
-    """Write each file atomically, because a running node may read it. Only certificates are readable by others."""
+    """Write `files` into `directory`. Each file is replaced atomically, because a running node may be reading it.
+    Certificates (.crt) are readable by everyone, and the other files only by their owner.
+    """
     directory.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():
         with tempfile.TemporaryDirectory(dir=directory) as private:

@@ -1,4 +1,4 @@
-"""`txndb cert`: the files that `txndb start --certs` and clients need."""
+"""The `txndb cert` command, which creates the certificates and keys for `txndb start --certs` and for clients."""
 
 from __future__ import annotations
 

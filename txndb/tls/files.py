@@ -59,7 +59,7 @@ def as_pem(certificates: list[x509.Certificate]) -> bytes:
 
 @dataclass(frozen=True)
 class CertificateChain:
-    """A certificate, followed by those of intermediate authorities, and its key."""
+    """A certificate and its private key. `chain` holds the certificate first, then any intermediate CA certificates."""
 
     chain: list[x509.Certificate]
     key: PrivateKeyTypes

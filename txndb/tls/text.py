@@ -1,4 +1,6 @@
-"""Reads small files as editors and shells save them: with or without a byte order mark, in UTF-16, with CRLF."""
+"""Reads small files such as certificates and keys. Text may be UTF-8 with or without a byte order mark, or UTF-16 with
+a byte order mark, and may have CRLF line endings, because editors and shells save files in all these forms.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +14,11 @@ from txndb.sqlstate import SqlState
 
 
 class FileError(StoreError, sqlstate=SqlState.CONFIG_FILE_ERROR):
-    """A certificate, a key or a file of rules cannot be used."""
+    """A certificate, a key, or an access file such as the host-based authentication rules is unreadable or invalid."""
 
 
 def read_bytes(path: Path, *, secret: bool = False) -> bytes:
-    """Read a file. A `secret` file may be accessible only to its owner and its group."""
+    """Read a file, or raise `FileError`. A `secret` file is refused if anyone but its owner and group has access."""
     try:
         mode = path.stat().st_mode
         if not stat.S_ISREG(mode):
@@ -29,7 +31,7 @@ def read_bytes(path: Path, *, secret: bool = False) -> bytes:
 
 
 def stamp(path: Path) -> tuple[int, ...]:
-    """Return a value that changes when the file does."""
+    """Return a file's inode number, ctime and size, for detecting changes. Return () if the file is inaccessible."""
     try:
         facts = path.stat()
     except OSError:

@@ -9,7 +9,9 @@ import ssl
 from typing import Any, Final
 
 HANDSHAKE: Final = b"\x16"
-"""The first byte of TLS. No other protocol of a node begins with it."""
+"""The first byte of a TLS handshake. No plain-text protocol that a node serves starts with this byte, so it identifies
+a TLS connection.
+"""
 POSTGRESQL: Final = "postgresql"
 """The name of PostgreSQL's protocol in ALPN."""
 NODE_NAME: Final = "txndb-node"
@@ -35,7 +37,9 @@ class Tunnel:
         self.session = context.wrap_bio(self._in, self._out, serves, server_name)
 
     def handshake(self, received: bytes) -> bool:
-        """Continue the handshake and return whether it is complete. `decrypt` returns any data that followed it."""
+        """Continue the handshake with bytes `received` from the peer, and return whether it is complete. Application
+        data that arrived after the handshake is returned by the next `decrypt`.
+        """
         self._in.write(received)
         try:
             self.session.do_handshake()
@@ -67,7 +71,9 @@ class Tunnel:
         return b"".join(pieces)
 
     def close_notify(self) -> bytes:
-        """Return the close_notify alert, which shows that nothing was truncated. The peer's reply is not awaited."""
+        """Return the close_notify alert to send, which tells the peer that the stream was not truncated. The peer's own
+        close_notify is not awaited.
+        """
         with contextlib.suppress(ssl.SSLError):
             self.session.unwrap()
         return self._out.read()
@@ -107,7 +113,7 @@ class Tunnel:
 
 
 def reason_of(error: OSError) -> str:
-    """Return OpenSSL's message without its codes and source lines."""
+    """Return a short description of a socket or TLS error, without OpenSSL's error codes and source locations."""
     if said := getattr(error, "verify_message", ""):
         return f"certificate verify failed: {said}"
     if said := getattr(error, "reason", ""):
