@@ -96,6 +96,7 @@ busy: $(STAMP)
 
 bench: $(STAMP)
 	$(BIN)/python bench/ratios.py
+	$(BIN)/python bench/hosts.py
 	$(BIN)/python bench/run.py
 	$(BIN)/python bench/realsizes.py
 	$(BIN)/python bench/placement.py

@@ -15,6 +15,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import psycopg
+from delay import delayed
 
 from txndb.testing.cluster import HOST, free_port
 
@@ -35,8 +36,11 @@ def program(name: str) -> Path | None:
 
 
 @contextmanager
-def postgresql() -> Iterator[str | None]:
-    """Run the three servers and yield the primary's URL, or None if PostgreSQL is not installed."""
+def postgresql(round_trip_s: float = 0.0) -> Iterator[str | None]:
+    """Run the three servers and yield the primary's URL, or None if PostgreSQL is not installed.
+
+    `round_trip_s` is added between the primary and its standbys.
+    """
     if program("initdb") is None:
         yield None
         return
@@ -61,9 +65,12 @@ def postgresql() -> Iterator[str | None]:
         run("initdb", "-D", "primary", "-A", "trust", "-U", "postgres")
         with Path(home, "primary", "postgresql.conf").open("a") as settings:
             settings.write(SETTINGS)
-        url = f"postgresql://postgres@{HOST}:{start('primary')}/postgres"
+        port = start("primary")
+        url = f"postgresql://postgres@{HOST}:{port}/postgres"
         for name in STANDBYS:
-            run("pg_basebackup", "-d", url, "-D", name, "--write-recovery-conf", "--checkpoint=fast")
+            standby_port = running.enter_context(delayed(port, round_trip_s)) if round_trip_s else port
+            source = f"postgresql://postgres@{HOST}:{standby_port}/postgres"
+            run("pg_basebackup", "-d", source, "-D", name, "--write-recovery-conf", "--checkpoint=fast")
             start(name)
         wait_for_standbys(url)
         yield url

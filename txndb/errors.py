@@ -142,7 +142,7 @@ class UnavailableError(TxndbError, sqlstate=SqlState.CANNOT_CONNECT_NOW, retryab
 
 
 class ClocksApartError(UnavailableError):
-    """A leaseholder refused a read whose timestamp is too far ahead of its own clock to wait for (rule T2).
+    """A leaseholder refused a read or a commit whose timestamp is too far ahead of its clock to wait for (T2, T8).
 
     This means that its clock is far behind the gateway's.
     """

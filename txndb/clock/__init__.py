@@ -5,9 +5,8 @@ and §4.2 for the bounded interval and commit wait. A clock reads physical time 
 it, so the same code runs under virtual time.
 
 Invariants:
-1. `now()` never returns a value twice, nor a smaller one than before, on one node.
-2. `earliest() <= true time <= latest()` while the node's own clock error is at most `latest_bound_us`, which is never
-   above `error_bound_us` (rule T1).
+1. `now()` never returns a value twice, nor a smaller one than before, on one node. `latest()` never decreases either.
+2. `earliest() <= true time <= latest()` while `within_bound()` holds (rules T1 and T7).
 3. `monotonic_us()` counts while the machine is suspended, so a lease can be judged by it (rule L2).
 
 Commit wait is a value here (`wait_us_until_past`), never a sleep: the caller owns the waiting.
@@ -15,39 +14,29 @@ Commit wait is a value here (`wait_us_until_past`), never a sleep: the caller ow
 
 from __future__ import annotations
 
-from typing import Protocol
-
+from txndb.clock.database_time import DatabaseTime
+from txndb.clock.source import TimeSource
 from txndb.ids import LOGICAL_BITS, LOGICAL_MASK, Timestamp
 
-
-class TimeSource(Protocol):
-    """The environment's clocks: physical time, a suspend-counting monotonic clock, and the node's own error."""
-
-    def wall_us(self) -> int:
-        """Microseconds since the Unix epoch by this node's clock."""
-
-    def monotonic_us(self) -> int:
-        """Microseconds of a clock that never steps and counts while suspended. Read fresh, never cached."""
-
-    def error_us(self, off_host: bool = False) -> int:
-        """Return the bound on this node's clock error in microseconds, which is 0 if all members share one clock.
-        With `off_host`, return the bound that would apply if they did not.
-        """
-
-    def leave_host(self) -> None:
-        """Stop assuming a shared clock, because the cluster has members on other hosts."""
+__all__ = ["Clock", "TimeSource"]
 
 
 class Clock:
-    """A node's hybrid logical clock, with the cluster-wide bound on clock error.
+    """A node's hybrid logical clock, with its own clock error and the cluster-wide bound on every node's error.
 
     `error_bound_us` is a replicated setting, which is raised before a second host joins (rule T1). While it is being
     raised, `latest_bound_us` may still be the old, smaller bound. Timestamps are limited by `latest_bound_us`, and
-    waits use `error_bound_us`.
+    waits by `error_bound_us`.
     """
 
     def __init__(self, source: TimeSource, error_bound_us: int = 0) -> None:
         self.source = source
+        self.time = DatabaseTime(source)
+        self.uses_own_error = False
+        """Whether `earliest` and `latest` use the error that the source measures, instead of the bound (rule T7).
+
+        A source that assumes a shared clock reports no error, so this is set only once the node has stopped doing so.
+        """
         self.error_bound_us = error_bound_us
         self.latest_bound_us = error_bound_us
         self.contradicted = False
@@ -57,10 +46,11 @@ class Clock:
         start (`txndb.cluster.members.host_clock`). The node does not serve meanwhile.
         """
         self._last = Timestamp(0)
+        self._latest_us = 0
 
     def now(self) -> Timestamp:
         """The next HLC value: above every value returned or observed before."""
-        wall = self.source.wall_us() << LOGICAL_BITS
+        wall = self.time.now_us() << LOGICAL_BITS
         last = self._last
         self._last = now = Timestamp(wall if wall > last else last + 1)
         return now
@@ -70,37 +60,60 @@ class Clock:
         if timestamp > self._last:
             self._last = timestamp
 
+    def own_error_us(self) -> int:
+        """Return the error that this node waits for: its measured error, or else the cluster's bound (rule T7)."""
+        if self.uses_own_error and (error_us := self.source.measured_error_us()) is not None:
+            return min(error_us, self.error_bound_us)
+        return self.error_bound_us
+
     def latest(self) -> Timestamp:
-        """The highest value true time may have now."""
-        return Timestamp((self.source.wall_us() + self.latest_bound_us) << LOGICAL_BITS | LOGICAL_MASK)
+        """The highest value true time may have now.
+
+        It does not fall when the error shrinks or the clock is set back, so it is above all earlier snapshots of this
+        node. It also covers the moment of a step that this reading detects, after which database time stands still.
+        """
+        time = self.time
+        latest_us = time.now_us()
+        bound_us = self.latest_bound_us
+        if bound_us:
+            latest_us += min(self.own_error_us(), bound_us)
+        self._latest_us = latest_us = max(latest_us, self._latest_us, time.floor_us + bound_us)
+        return Timestamp(latest_us << LOGICAL_BITS | LOGICAL_MASK)
 
     def earliest(self) -> Timestamp:
         """The lowest value true time may have now."""
-        return Timestamp((self.source.wall_us() - self.error_bound_us) << LOGICAL_BITS)
+        return Timestamp(max(0, self.time.now_us() - self.own_error_us()) << LOGICAL_BITS)
 
     def interval(self) -> tuple[Timestamp, Timestamp]:
-        """`(earliest, latest)` of one reading of the node's clock."""
-        wall = self.source.wall_us()
-        return (
-            Timestamp((wall - self.error_bound_us) << LOGICAL_BITS),
-            Timestamp((wall + self.latest_bound_us) << LOGICAL_BITS | LOGICAL_MASK),
-        )
+        """Return `(earliest, latest)`."""
+        return self.earliest(), self.latest()
+
+    def highest_allowed(self) -> Timestamp:
+        """Return the highest timestamp that a leaseholder may use now (rule T2).
+
+        The timestamp may come from another node, so the limit is the cluster's bound and not this node's own error.
+        """
+        return Timestamp((self.time.now_us() + self.latest_bound_us) << LOGICAL_BITS | LOGICAL_MASK)
 
     def within_bound(self) -> bool:
         """Return whether the node's clock error is within the bound, according to its time source and the other
-        members. If not, the node must stop serving (rule T1). While the bound is being raised the smaller one
+        members. If not, the node must stop serving (rules T1 and T8). While the bound is being raised the smaller one
         applies, because a larger error could put `latest()` in the past.
         """
-        return self.placed and not self.contradicted and self.source.error_us() <= self.latest_bound_us
+        return (
+            self.placed
+            and self.time.is_confirmed
+            and not self.contradicted
+            and self.source.error_us() <= self.latest_bound_us
+        )
 
     def wait_us_until_past(self, timestamp: Timestamp) -> int:
         """Commit wait: microseconds until `earliest()` is past `timestamp`, 0 if it is already (rule T3)."""
-        if self.earliest() > timestamp:
+        earliest = self.earliest()
+        if earliest > timestamp or not timestamp:
             return 0
-        return (timestamp >> LOGICAL_BITS) + 1 + self.error_bound_us - self.source.wall_us()
+        return (timestamp >> LOGICAL_BITS) + 1 - (earliest >> LOGICAL_BITS)
 
     def wait_us_until_allowed(self, timestamp: Timestamp) -> int:
-        """Return the microseconds until `latest()` reaches `timestamp`, or 0. It must not be used earlier (rule T2)."""
-        if timestamp <= self.latest():
-            return 0
-        return (timestamp >> LOGICAL_BITS) - self.latest_bound_us - self.source.wall_us()
+        """Return the microseconds until `highest_allowed()` reaches `timestamp`, or 0 if it has (rule T2)."""
+        return max(0, (timestamp >> LOGICAL_BITS) - self.time.now_us() - self.latest_bound_us)

@@ -36,6 +36,7 @@ present.
 COPIES: Final = 2
 _GRACE_US: Final = 1_000_000
 """A chart leaves out an interval that ended less than this long ago, as some nodes may not have sampled it yet."""
+_RECENT_SAMPLES: Final = 60_000_000 // SAMPLE_US
 _KEEP: Final = "console sample"
 _COUNTERS: Final = (
     "txndb_statements_failed_total",
@@ -116,6 +117,10 @@ def resample(samples: Iterable[Sample], window: Window) -> list[Sample]:
     return found
 
 
+def _latency_totals(metrics: dict[str, float]) -> tuple[float, float]:
+    return metrics.get("txndb_statement_seconds_total", 0), metrics.get("txndb_commit_wait_seconds_total", 0)
+
+
 class History:
     """Samples this node's metrics every five seconds, and stores them with the samples that other nodes send as
     backups.
@@ -125,6 +130,8 @@ class History:
         self._node = node
         self._metrics = metrics
         self._samples: dict[NodeId, deque[Sample]] = {}
+        self._latency_totals: deque[tuple[float, float]] = deque([(0.0, 0.0)], maxlen=_RECENT_SAMPLES)
+        """The seconds spent in statements, and in commit wait, as of each of the last minute's samples."""
         node.member_calls.answer(_KEEP, tuple[NodeId, Sample], self._keep)
         node.spawn(self._record(), "console history")
 
@@ -135,6 +142,14 @@ class History:
             found[node] = resample(samples, window)
             await asyncio.sleep(0)
         return found
+
+    def commit_wait_share(self, metrics: dict[str, float]) -> float | None:
+        """Return the share of commit wait in the last minute's statement latency, or None without statements."""
+        statement_s, waited_s = _latency_totals(metrics)
+        earlier_statement_s, earlier_waited_s = self._latency_totals[0]
+        if statement_s <= earlier_statement_s:
+            return None
+        return min(1.0, (waited_s - earlier_waited_s) / (statement_s - earlier_statement_s))
 
     async def _keep(self, news: tuple[NodeId, Sample]) -> bool:
         self._samples.setdefault(news[0], deque(maxlen=SAMPLES_MAX)).append(news[1])
@@ -153,6 +168,7 @@ class History:
             await asyncio.sleep(1 + (-wall_us() - 1_000_000) % SAMPLE_US / 1e6)
             before = began_us, histogram, metrics
             began_us, histogram, metrics = self._totals()
+            self._latency_totals.append(_latency_totals(metrics))
             durations = [now - then for now, then in zip(histogram, before[1], strict=True)]
             while durations and not durations[-1]:
                 durations.pop()

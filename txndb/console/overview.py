@@ -50,6 +50,10 @@ class NodeReport(msgspec.Struct, frozen=True):
     free_bytes: int
     led_bytes: int
     """The total size of the ranges that the node leads."""
+    clock_error_us: int | None = None
+    """The error that the node's commits wait for, or None from a release that does not report it."""
+    clock_source: str = ""
+    commit_wait_share: float | None = None
 
 
 class _Figure(NamedTuple):
@@ -118,6 +122,9 @@ class Overview:
             memory_bytes=int(metrics.get("process_resident_memory_bytes", 0)),
             free_bytes=node.store.capacity.free_bytes,
             led_bytes=sum(one.state.size_bytes for one in node.store.leaders() if one.state is not None),
+            clock_error_us=node.clock.own_error_us(),
+            clock_source=node.env.time.error_source().value,
+            commit_wait_share=self._history.commit_wait_share(metrics),
         )
 
     async def page(self, query: Query) -> object:
@@ -213,9 +220,20 @@ class Overview:
             own = ("–", "–", "–")
             if report is not None:
                 own = size(report.memory_bytes), size(report.free_bytes), age(report.uptime_us)
-            rows.append((one, labels, where, *held, *load, *own, member.binary_version if member else "–"))
+            version = member.binary_version if member else "–"
+            rows.append((one, labels, where, *held, *load, *own, *_clock_cells(report), version))
         heads = ">node", "state", "address", ">replicas", ">leases", ">statements/s", ">CPU", ">memory"
-        return table("Nodes", (*heads, ">free disk", ">uptime", ">version"), rows)
+        return table(
+            "Nodes", (*heads, ">free disk", ">uptime", ">clock error", ">commit wait", ">version"), rows
+        )
+
+
+def _clock_cells(report: NodeReport | None) -> tuple[object, str]:
+    """Return a node's clock error with its source, and the share of its statements' latency that is commit wait."""
+    if report is None or report.clock_error_us is None:
+        return "–", "–"
+    error = duration(report.clock_error_us), " ", tag("small", report.clock_source)
+    return error, "–" if report.commit_wait_share is None else f"{report.commit_wait_share:.0%}"
 
 
 def _tile(title: str, value: str, detail: object) -> Html:

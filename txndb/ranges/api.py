@@ -567,6 +567,8 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, tag=5):
     participants: list[bytes]
     start: bytes = b""
     end: bytes = b""
+    commit_wait_us: int = 0
+    """How long the leaseholder still had to wait for the clock once the commit was replicated (T3)."""
 
 
 class Resolved(msgspec.Struct, frozen=True, array_like=True, tag=6):

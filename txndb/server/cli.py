@@ -90,7 +90,8 @@ def require_node_platform() -> None:
     default="auto",
     show_default=True,
     metavar="SOURCE",
-    help="The source of the clock's error bound: auto, kernel or fixed:MICROSECONDS.",
+    help="The source of the clock's error bound: auto, kernel or fixed:MICROSECONDS. "
+    "auto may be followed by ,chronyd=IP:PORT and ,reference-error=MICROSECONDS.",
 )
 @click.option("--store", type=click.Choice(["rocksdb", "memory"]), default="rocksdb", show_default=True)
 @click.option(

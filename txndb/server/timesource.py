@@ -5,9 +5,11 @@ source:
 
 - `fixed:US`: the operator guarantees a bound in microseconds.
 - `kernel`: the `maxerror` of `adjtimex(2)`, which the time daemon maintains and which grows by 500 ppm between updates.
-  If the kernel reports an unsynchronized clock, the error is `UNBOUNDED_US`.
+  If the kernel reports an unsynchronized clock, the error is `UNBOUNDED_US`. This is only an estimate, so commits wait
+  for the cluster's bound (rule T7).
 - `auto` (default): zero while all nodes run on one host and so share a clock. `leave_host()` is called before a node on
-  another host is admitted, and switches to `kernel`.
+  another host is admitted. From then on the error comes from chronyd while it answers, and otherwise from the kernel.
+  Settings may follow, as in `auto,chronyd=IP:PORT,reference-error=US`.
 
 Invariants:
 1. `monotonic_us` never jumps when the wall clock is set, and keeps counting while the machine is suspended.
@@ -16,21 +18,28 @@ Invariants:
 
 from __future__ import annotations
 
+import ipaddress
 import time
+from typing import Final
 
+from txndb.clock.source import ErrorSource, TimeSource
 from txndb.errors import StoreError
 from txndb.ids import TIMESTAMP_MAX, physical_us
-from txndb.platform import UNBOUNDED_US, KernelClock, monotonic_ns
+from txndb.platform import LINUX, UNBOUNDED_US, KernelClock, monotonic_ns
+from txndb.server.chrony import DEFAULT_ADDRESS, REFERENCE_ERROR_US, Chronyd
+
+SLEW_PPM: Final = 0 if LINUX else 5_000
+"""How fast a time daemon moves the wall clock against the monotonic clock. Linux corrects both at the same rate."""
 
 
-class SystemTime:
+class SystemTime(TimeSource):
     """The `TimeSource` of a real node."""
+
+    drift_ppm = SLEW_PPM
 
     def __init__(self, fixed_us: int | None, kernel: KernelClock | None) -> None:
         self._fixed_us = fixed_us
         self._kernel = kernel
-        self._shares_host = False
-        """Whether the fixed error holds only while all members share one clock."""
 
     def wall_us(self) -> int:
         return time.time_ns() // 1000
@@ -39,27 +48,76 @@ class SystemTime:
         return monotonic_ns() // 1000
 
     def error_us(self, off_host: bool = False) -> int:
-        if self._fixed_us is not None and not (off_host and self._shares_host):
-            return self._fixed_us
+        return self._kernel_error_us() if self._fixed_us is None else self._fixed_us
+
+    def _kernel_error_us(self) -> int:
         return self._kernel.error_us() if self._kernel is not None else UNBOUNDED_US
 
+    def measured_error_us(self) -> int | None:
+        return self._fixed_us
+
+    def error_source(self) -> ErrorSource:
+        return ErrorSource.KERNEL if self._fixed_us is None else ErrorSource.FIXED
+
     def leave_host(self) -> None:
-        """Called before a node on another host joins, so that `--clock auto` stops assuming that all nodes share one
-        clock.
-        """
+        """Do nothing, because only `--clock auto` assumes that all nodes share one clock."""
 
 
 class AutoTime(SystemTime):
-    """The time source of `--clock auto`. It reports a clock error of zero while all nodes run on this host, and the
-    kernel's error bound once a node on another host joins.
+    """The time source of `--clock auto`. It reports a clock error of zero while all nodes run on this host, and
+    chronyd's or the kernel's error bound once a node on another host joins.
     """
 
-    def __init__(self) -> None:
-        super().__init__(0, KernelClock())
+    def __init__(self, chronyd: Chronyd | None = None) -> None:
+        super().__init__(None, KernelClock())
+        self._chronyd = chronyd or Chronyd()
         self._shares_host = True
 
+    def error_us(self, off_host: bool = False) -> int:
+        if self._shares_host and not off_host:
+            return 0
+        error_us = self._chronyd.error_us()
+        return self._kernel_error_us() if error_us is None else error_us
+
+    def measured_error_us(self) -> int | None:
+        return 0 if self._shares_host else self._chronyd.error_us()
+
+    def error_source(self) -> ErrorSource:
+        if self._shares_host:
+            return ErrorSource.SHARED
+        return ErrorSource.KERNEL if self._chronyd.error_us() is None else ErrorSource.CHRONYD
+
     def leave_host(self) -> None:
-        self._fixed_us = None
+        self._shares_host = False
+
+    def on_step(self) -> None:
+        self._chronyd.on_step()
+
+
+def _make_chronyd(spec: str) -> Chronyd:
+    """Build the client of chronyd from the settings that follow `auto`."""
+    address = DEFAULT_ADDRESS
+    reference_error_us = REFERENCE_ERROR_US
+    for setting in spec.split(",")[1:]:
+        name, _, value = setting.strip().partition("=")
+        if name == "chronyd" and (parsed := _parse_address(value)) is not None:
+            address = parsed
+        elif name == "reference-error" and value.isdecimal():
+            reference_error_us = int(value)
+        else:
+            raise StoreError(
+                f"--clock {spec}: expected chronyd=IP:PORT or reference-error=MICROSECONDS, not {setting!r}"
+            )
+    return Chronyd(address, reference_error_us)
+
+
+def _parse_address(text: str) -> tuple[str, int] | None:
+    host, _, port = text.rpartition(":")
+    try:
+        address = ipaddress.ip_address(host.strip("[]"))
+    except ValueError:
+        return None
+    return (str(address), int(port)) if port.isdecimal() and 0 < int(port) < 65536 else None
 
 
 def make_time_source(spec: str) -> SystemTime:
@@ -70,8 +128,8 @@ def make_time_source(spec: str) -> SystemTime:
             "timestamps beyond the year 2112",
             hint="Correct the clock.",
         )
-    if spec == "auto":
-        return AutoTime()
+    if spec.partition(",")[0] == "auto":
+        return AutoTime(_make_chronyd(spec))
     if spec == "kernel":
         kernel = KernelClock()
         if kernel.error_us() == UNBOUNDED_US:

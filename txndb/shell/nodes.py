@@ -16,6 +16,7 @@ from txndb.client import Connection, Error
 from txndb.server.cli import fail
 from txndb.shell.main import open_target
 from txndb.shell.recover import recover
+from txndb.shell.time_offset import time_offset
 
 _POLL_S: Final = 0.2
 _STALLED_S: Final = 30.0
@@ -86,7 +87,7 @@ def _watch(conn: Connection, node: int, what: str, is_over: Callable[[NodeRow], 
     return member
 
 
-@click.group("node", commands=[recover])
+@click.group("node", commands=[time_offset, recover])
 def command() -> None:
     """List, drain and remove the nodes of a cluster."""
 

@@ -89,6 +89,8 @@ CANARIES: Final = tuple(
         ("T3", "committed writes are visible before commit wait ends", (), (), True),
         ("T4", "the right half of a split forgets the highest applied timestamp", SPLIT),
         ("T5", "a commit timestamp may lie below a version that was read", BEYOND),
+        ("T7", "a node waits for only half of its clock's error", (), (), True),
+        ("T8", "a clock is used after a step without asking the other members", BEYOND),
         ("L1", "a new leader serves at once, with read_ts at zero", FALLS, (), True),
         ("L1-locks", "a new leader does not rebuild the locks of prepared transactions", FALLS),
         ("L2", "reads are answered without checking the lease", DEPOSED, READING),

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
+from txndb.clock import Clock
 from txndb.ids import Timestamp
 from txndb.limits import DEADLOCK_TIMEOUT_US, NodeLimits
 from txndb.ranges.api import WaitPolicy
@@ -207,7 +208,15 @@ class Txn(ReadView, Protocol):
 
     @property
     def start(self) -> Timestamp:
-        """The attempt's start timestamp (now(), CURRENT_TIMESTAMP)."""
+        """The attempt's start timestamp."""
+
+    @property
+    def commit_wait_us(self) -> int:
+        """How long the commit waited for the clock after it was replicated, or 0 before the commit."""
+
+    @property
+    def start_wall_us(self) -> int:
+        """The wall time at which the attempt started, for now() and CURRENT_TIMESTAMP."""
 
     @property
     def age(self) -> tuple[Timestamp, bytes]:
@@ -314,6 +323,10 @@ class Txn(ReadView, Protocol):
 
 class KV(Protocol):
     """A node's interface to the key space."""
+
+    @property
+    def clock(self) -> Clock:
+        """The clock from which the node takes its timestamps."""
 
     @property
     def limits(self) -> NodeLimits:

@@ -61,6 +61,8 @@ class Attempt:
         """The reason why the attempt can only be rolled back."""
         self.cleanup: asyncio.Task[None] | None = None
         """The task that releases the locks after the attempt has ended."""
+        self.commit_wait_us = 0
+        """The part of commit wait that did not overlap with replication."""
 
     @property
     def can_commit(self) -> bool:

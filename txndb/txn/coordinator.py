@@ -51,6 +51,7 @@ class Transaction:
     def __init__(self, gateway: Gateway, age: tuple[Timestamp, bytes] | None) -> None:
         self._gateway = gateway
         self.start = gateway.clock.now()
+        self.start_wall_us = gateway.clock.source.wall_us()
         attempt_id = new_attempt_id(gateway, self.start)
         self.age = age or (self.start, attempt_id)
         self.is_retry = age is not None
@@ -221,6 +222,10 @@ class Transaction:
 
     async def commit(self) -> Timestamp:
         return await commit(self._locker, is_batch=self.is_batch)
+
+    @property
+    def commit_wait_us(self) -> int:
+        return self.attempt.commit_wait_us
 
     async def rollback(self) -> None:
         state = self.attempt.state

@@ -6,9 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.support.cluster.clocks import AutoClock
 from tests.support.cluster.lease_world import LeaseWorld
+from txndb.clock import Clock
 from txndb.cluster.clocks.watch import answer
-from txndb.cluster.environment import Environment
 from txndb.errors import TxndbError
 from txndb.ids import NodeId, physical_us
 from txndb.sim.machine.clocks import EPOCH_US
@@ -81,8 +82,8 @@ def test_startup_waits_until_the_clock_passes_the_gc_threshold() -> None:
 
 def _skew_clocks(world: LeaseWorld) -> None:
     """Set the leader's clock back and node 2's clock forward, without changing the clock error that they report."""
-    world.hosts[0].clock.jump(-8_000_000)
-    world.hosts[1].clock.jump(2_500_000)
+    world.hosts[0].clock.jump(-8_000_000, as_drift=True)
+    world.hosts[1].clock.jump(2_500_000, as_drift=True)
 
 
 def test_t2_read_at_a_future_timestamp_caused_by_clock_skew_is_reported_as_unavailable() -> None:
@@ -145,7 +146,7 @@ def test_d4_ddl_does_not_wait_for_the_clock_of_a_node_that_is_ahead() -> None:
     world = LeaseWorld()
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY)")
     world.at(3, "SELECT k FROM t")
-    world.hosts[2].clock.jump(50_000_000)
+    world.hosts[2].clock.jump(50_000_000, as_drift=True)
     world.wait(2.0)
     ddl = world.start(world.connect(1).execute("CREATE TABLE u (k int PRIMARY KEY)"))
     world.wait(1.0)
@@ -162,7 +163,7 @@ def test_d1_commit_timestamped_after_catalog_lease_expiry_aborts_without_commit_
     world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t VALUES (1, 1)")
     connection = world.connect(3)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 2")
-    world.hosts[2].clock.jump(50_000_000)
+    world.hosts[2].clock.jump(50_000_000, as_drift=True)
     commit = world.start(connection.execute("COMMIT"))
     world.wait(1.0)
     world.hosts[2].clock.jump(0)
@@ -226,10 +227,11 @@ def test_t1_silent_clock_jump_is_detected_by_comparison_with_peers(jump_us: int)
 
 
 def test_t1_clock_stays_trusted_unless_a_majority_disagrees_with_it() -> None:
-    """If only two nodes are up and their clocks disagree, either clock may be the wrong one."""
+    """If only two nodes are up and their clocks drift apart, either clock may be the wrong one."""
     world = LeaseWorld(seed=3)
+    world.wait(2.0)
     world.hosts[2].kill()
-    world.hosts[1].clock.jump(300_000)
+    world.hosts[1].clock.jump(300_000, as_drift=True)
     world.wait(4.0)
     assert world.node(1).clock.within_bound()
     assert world.node(2).clock.within_bound()
@@ -269,6 +271,8 @@ def test_t1_joining_node_that_wrongly_claims_a_shared_clock_raises_the_clock_err
         machine.wipe()
     else:
         machine.kill()
+    if not declared_error_us:
+        machine.clock = AutoClock(machine, kernel_us=4_000)
     machine.clock.jump(2_000)
     machine.clock.lose_bound(declared_error_us)
     machine.start()
@@ -295,13 +299,13 @@ def test_setting_a_shared_clock_back_during_a_join_does_not_raise_the_clock_erro
         machine.wipe()
     asked = 0
 
-    def answer_after_a_step(env: Environment, node: NodeId, **state) -> bytes:
+    def answer_after_a_step(clock: Clock, node: NodeId, **state) -> bytes:
         nonlocal asked
         asked += 1
         if asked == 1:
             for host in world.hosts:
                 host.clock.jump(-500_000)
-        return answer(env, node, **state)
+        return answer(clock, node, **state)
 
     monkeypatch.setattr("txndb.cluster.clocks.watch.answer", answer_after_a_step)
     machine.start()

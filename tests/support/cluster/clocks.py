@@ -49,3 +49,29 @@ def join_request(world: LeaseWorld, admitting: int, error_us: int, host_id: str 
             binary_version=BINARY_VERSION,
         )
     )
+
+
+def pinned_world(bound_us: int, *, error_us: int) -> LeaseWorld:
+    """Return three nodes with a table `t` of 20 rows, whose clocks are right and report an error of `error_us`."""
+    world = LeaseWorld(started=0)
+    for host in world.hosts:
+        host.clock.pin(0, bound_us)
+    world.join(1)
+    for host in world.hosts:
+        host.clock.pin(0, error_us)
+    world.join(2)
+    world.join(3)
+    world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)", "INSERT INTO t SELECT generate_series(0, 19), 0")
+    world.wait(1.0)
+    return world
+
+
+def seconds_taken(world: LeaseWorld, work) -> float:
+    """Run a coroutine, and return the virtual time that it took."""
+
+    async def timed() -> float:
+        began_us = world.loop.now_us
+        await work
+        return (world.loop.now_us - began_us) / 1e6
+
+    return world.run(timed())

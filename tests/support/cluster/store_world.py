@@ -96,7 +96,7 @@ class ManualIo:
             future.set_result(call())
 
 
-class LoopTime:
+class LoopTime(TimeSource):
     """A `TimeSource` that reads the event loop's virtual clock."""
 
     def __init__(self, loop: VirtualLoop) -> None:

@@ -53,7 +53,7 @@ import msgspec
 
 from tests.support.golden import Command
 from tests.support.ranges.lock_script import format_item, items_of, make_txn, name_of
-from txndb.clock import Clock
+from txndb.clock import Clock, TimeSource
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp, make_timestamp
 from txndb.raft.types import KIND_CONFIG, KIND_NORMAL, Config, Entry
@@ -76,7 +76,7 @@ STATUS = {
 }
 
 
-class VirtualTime:
+class VirtualTime(TimeSource):
     """A simulated clock (`TimeSource`) that is advanced by the commands of a golden script."""
 
     def __init__(self) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from txndb.clock import Clock
+from txndb.clock import Clock, TimeSource
 from txndb.errors import TxndbError, UnavailableError
 from txndb.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.limits import NodeLimits
@@ -36,7 +36,7 @@ If the function returns None, the request stays unanswered.
 """
 
 
-class ManualClock:
+class ManualClock(TimeSource):
     """A `TimeSource` that the test advances. Each reading of the monotonic clock also adds a microsecond."""
 
     def __init__(self) -> None:

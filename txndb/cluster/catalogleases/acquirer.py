@@ -155,7 +155,7 @@ class Acquirer:
         if version is None:
             raise InternalError("the catalog has no version row: the cluster was not bootstrapped")
         previous = await lock_own_row(node, txn)
-        expiry = make_timestamp(node.env.time.wall_us() + lease_duration_us(node))
+        expiry = make_timestamp(node.clock.time.now_us() + lease_duration_us(node))
         if previous.incarnation != node.incarnation:
             # The previous process's commits may succeed up to that expiry, so returns must cover it (invariant 4).
             self._latest_use.record(previous.expiry)

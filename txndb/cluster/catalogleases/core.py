@@ -67,10 +67,10 @@ class NodeLeases:
         held = self._table.current
         if held is None or self._acquirer.is_stopped:
             return None
-        wall_us = self._node.env.time.wall_us()
-        if physical_us(held.not_after) - wall_us < lease_duration_us(self._node) // 4:
+        now_us = self._node.clock.time.now_us()
+        if physical_us(held.not_after) - now_us < lease_duration_us(self._node) // 4:
             return None
-        held.used_us = wall_us
+        held.used_us = now_us
         user = UserLease(self._latest_use, held, age)
         if age is not None:
             held.users[user] = None
@@ -154,7 +154,7 @@ class NodeLeases:
         if self._acquirer.is_stopped:
             return
         self._table.forget_expired(self._node.clock.earliest())
-        now_us = self._node.env.time.wall_us()
+        now_us = self._node.clock.time.now_us()
         duration_us = lease_duration_us(self._node)
         self._renew_overdue(now_us, duration_us)
         held = self._table.current

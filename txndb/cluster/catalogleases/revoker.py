@@ -161,7 +161,7 @@ class ObjectRevocation:
                 await asyncio.sleep(pause_us / 1e6)
                 pause_us = min(2 * pause_us, ASK_AGAIN_US)
                 # A holder that responds is also renewing its lease.
-                expiry = max(expiry, make_timestamp(node.env.time.wall_us() + lease_duration_us(node)))
+                expiry = max(expiry, make_timestamp(node.clock.time.now_us() + lease_duration_us(node)))
         return waited
 
     async def _find_older_users(self, holder: NodeId, row: LeaseRow) -> OlderUsers:

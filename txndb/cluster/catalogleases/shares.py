@@ -48,7 +48,7 @@ class HeldLease:
         self.not_before = not_before
         self.not_after = not_after
         self.used_us = 0
-        """The wall time at which a transaction last started to use the lease."""
+        """The database time at which a transaction last started to use the lease."""
         self.users: dict[UserLease, None] = {}
         """The read-write transactions that use the lease. Snapshots are tracked only by their timestamps (D4)."""
         self.ended: dict[LookupKey, Timestamp] = {}

@@ -1,9 +1,10 @@
 """Maintains E, the cluster-wide bound on clock error, so that every serving clock stays within it (rule T1).
 
-Every member stores E, and reads the time as an interval: `earliest` is its clock minus E, and `latest` is its clock
-plus E. While all members share one host's clock, E may be zero. Before a node on another host (or one whose time source
-reports a larger error) is admitted, the admitting member asks every member how large its error is without the shared
-clock, and raises E above all of them. Members switch to the new E at different moments, so a raise has three steps:
+Every member stores E, and reads the time as an interval: `earliest` and `latest` are its clock minus and plus its own
+error, which is at most E (rule T7). While all members share one host's clock, E may be zero. Before a node on another
+host (or one whose time source reports a larger error) is admitted, the admitting member asks every member how large its
+error is without the shared clock, and raises E above all of them. Members switch to the new E at different moments, so
+a raise has three steps:
 
 1. Every member uses the new E for `earliest`, which governs commit wait and a new leader's lowest timestamp. That only
    makes it wait longer, which is harmless while others use the old E.
@@ -186,8 +187,8 @@ class ClockBound:
         That is the case if the clocks differ by more than the error bound and the node's own reported error allow.
         """
         span_us = 2 * max(self._node.identity.error_bound_us, newcomer.error_us)
-        comparison = await compare(self._node.env, newcomer.address, span_us)
-        return comparison is not None and not comparison[1]
+        comparison = await compare(self._node.env, self._node.clock, newcomer.address, span_us)
+        return comparison is not None and not comparison.agrees
 
     async def spread(self, settled_us: int) -> None:
         """Raise the clock error bound for a cluster that now spans several hosts. `settled_us` is a bound that,
@@ -196,8 +197,16 @@ class ClockBound:
         error_us = self._node.env.time.error_us(off_host=True)
         if 0 < settled_us >= error_us:
             await self._widen(settled_us, settled_us, off_host=True, settled_us=settled_us)
-            return
-        await self._raise_above_errors(error_us, off_host=True, members=self._members_to_ask(None))
+        else:
+            await self._raise_above_errors(error_us, off_host=True, members=self._members_to_ask(None))
+        await self.wait_out_shared_clock()
+
+    async def wait_out_shared_clock(self) -> None:
+        """Wait until true time has passed every commit that was acknowledged while the members shared a clock (T7).
+
+        That clock may have been ahead by up to E, and this node's own error does not cover it.
+        """
+        await asyncio.sleep(self._node.clock.error_bound_us / 1e6)
 
     async def _raise_above_errors(self, error_us: int, *, off_host: bool, members: list[Member]) -> None:
         """Raise the bound above the clock errors of the given members and of this node."""
@@ -337,6 +346,7 @@ class ClockBound:
             clock.latest_bound_us = max(clock.latest_bound_us, latest_us)
             if off_host:
                 node.env.time.leave_host()
+                clock.uses_own_error = True
 
         # The caller may be cancelled meanwhile, but clock and identity must change together.
         await asyncio.shield(node.spawn(remember(), "clock bound"))

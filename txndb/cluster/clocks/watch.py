@@ -3,16 +3,20 @@
 This is needed because a time source can be mistaken about its error, and because members that seem to be on one host
 can have different clocks: clones of a running machine have the same boot id.
 
-Before it serves, a node asks every other member for its time. Afterwards it asks a few every second, and all of them as
-soon as one disagrees (rule F3). The remote clock is read between the request and the reply, so the difference of the
-two clocks lies between (theirs - mine at the reply) and (theirs - mine at the request). Two clocks that are both within
-the clock error bound E differ by at most 2E. So if that interval lies outside of ±2E, one of them is not within E,
-however slow the network is.
+After a start or a step of its clock, a node asks every other member for its time. Otherwise it asks a few every second,
+and all of them as soon as one disagrees (rule F3). The remote clock is read between the request and the reply, so the
+difference of the two clocks lies between (theirs - mine at the reply) and (theirs - mine at the request). Two right
+clocks differ by at most the sum of their errors. So if that interval lies outside of this sum, one of them is wrong,
+however slow the network is (rule T7).
 
-A node that disagrees with more members than it agrees with, itself counted, *fences* itself: it stops serving until
-that changes. So the minority stops, and a node that reaches too few members to decide continues. While E assumes one
-shared clock, a tie also fences the node, because both sides might serve and one of them is wrong. In that case, members
-on another host that do not serve (`host_clock`) have no vote.
+After a start or a step, the clock is used only once more machines agree with it than disagree, its own included. With
+three or more machines, another one must agree (rule T8).
+
+A running node that disagrees with more members than it agrees with, itself counted, *fences* itself: it stops serving
+until that changes. So the minority stops, and a node that reaches too few members to decide continues. A tie also
+fences the node if E assumes one shared clock, because both sides might serve, or if no other machine has agreed with
+this clock since its last start or step. With a shared clock, members on another host that do not serve (`host_clock`)
+have no vote.
 
 Invariants:
 
@@ -20,13 +24,14 @@ Invariants:
 2. Each member has one vote, from its answer in the current round, even if it is reached at several addresses. The nodes
    of one machine share a clock, and so have one vote together.
 
-This module does not measure E or correct a clock. It is driven by `txndb.cluster.housekeeping.background`.
+This module does not measure E or correct a clock. `txndb.cluster.housekeeping.clock_keeper` drives it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Coroutine, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -45,6 +50,7 @@ class ClockReading(msgspec.Struct, frozen=True, array_like=True):
     """A node's clock, read when the request arrived."""
 
     wall_us: int
+    """The wall time plus `offset_us`."""
     node: NodeId
     serves: bool
     """Whether the node trusts its clock and is not about to stop. Only then may it take over leases."""
@@ -53,6 +59,29 @@ class ClockReading(msgspec.Struct, frozen=True, array_like=True):
     refused: list[NodeId] = []
     """The ids of decommissioned nodes. Such a node learns of its removal here, because it is sent no other message."""
     cluster_id: bytes = b""
+    error_us: int | None = None
+    """The error that the node waits for, or None from a release in which that is always the cluster's bound."""
+    offset_us: int = 0
+    floor_us: int = 0
+    """The highest database time that the node knows to have been used before a start or a step."""
+
+
+class Comparison(NamedTuple):
+    """Another node's clock reading, and whether that clock and this node's can both be right."""
+
+    reading: ClockReading
+    agrees: bool
+
+
+class Vote(NamedTuple):
+    """How many other machines agreed with this node's clock, and how many disagreed."""
+
+    agree_count: int = 0
+    disagree_count: int = 0
+    ahead_us: int = 0
+    """About how far this node's clock was ahead of one that disagreed. It is negative if this clock was behind."""
+    other_offset_us: int | None = None
+    """The offset of database time on a member that disagreed, if it differs from this node's."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -60,7 +89,7 @@ _decode = msgspec.msgpack.Decoder(ClockReading).decode
 
 
 def answer(
-    env: Environment,
+    clock: Clock,
     node: NodeId,
     *,
     serves: bool,
@@ -68,25 +97,46 @@ def answer(
     refused: Sequence[NodeId] = (),
     cluster_id: bytes = b"",
 ) -> bytes:
-    """Encode the current reading of this node's clock."""
-    return _encode(ClockReading(env.time.wall_us(), node, serves, has_room, list(refused), cluster_id))
+    """Encode the current reading of this node's clock, whether or not the node trusts it."""
+    time = clock.time
+    reading = ClockReading(
+        wall_us=time.unconfirmed_us(),
+        node=node,
+        serves=serves and time.is_confirmed,
+        has_room=has_room,
+        refused=list(refused),
+        cluster_id=cluster_id,
+        error_us=clock.own_error_us(),
+        offset_us=time.offset_us,
+        floor_us=time.floor_us,
+    )
+    return _encode(reading)
 
 
-async def compare(env: Environment, address: str, span_us: int) -> tuple[ClockReading, bool] | None:
-    """Return the reading of the node at `address` and whether its clock can be within `span_us` of this one, or None if
-    it does not answer. A mismatch is checked twice, because a clock may be set back during a call."""
-    first = await _ask(env, address, span_us)
-    return first if first is None or first[1] else await _ask(env, address, span_us) or first
+async def compare(
+    env: Environment, clock: Clock, address: str, span_us: int | None = None
+) -> Comparison | None:
+    """Compare this node's clock with that of the node at `address`, or return None if it does not answer.
+
+    The clocks may differ by `span_us`, which defaults to the sum of their errors. A mismatch is checked twice, because
+    a clock may be set back during a call.
+    """
+    first = await _ask(env, clock, address, span_us)
+    return first if first is None or first.agrees else await _ask(env, clock, address, span_us) or first
 
 
-async def _ask(env: Environment, address: str, span_us: int) -> tuple[ClockReading, bool] | None:
-    time = env.time
-    asked_us = time.wall_us()
+async def _ask(env: Environment, clock: Clock, address: str, span_us: int | None) -> Comparison | None:
+    asked_us = clock.time.unconfirmed_us()
+    earlier_error_us = clock.own_error_us()
     try:
         reading = _decode(await env.transport.call(address, METHOD, b"", CALL_TIMEOUT_US))
     except (TxndbError, msgspec.MsgspecError):
         return None
-    return reading, reading.wall_us - time.wall_us() <= span_us and reading.wall_us - asked_us >= -span_us
+    answered_us = clock.time.unconfirmed_us()
+    if span_us is None:
+        their_error_us = clock.error_bound_us if reading.error_us is None else reading.error_us
+        span_us = max(earlier_error_us, clock.own_error_us()) + their_error_us
+    return Comparison(reading, asked_us - span_us <= reading.wall_us <= answered_us + span_us)
 
 
 class ClockWatch:
@@ -106,6 +156,10 @@ class ClockWatch:
         """For each member that did not answer its latest clock request, the monotonic time since which it has not
         answered.
         """
+        self.vote = Vote()
+        """The result of the last round in which all members were asked."""
+        self._vouched_step = -1
+        """The clock's `step_count` when another machine last agreed with it."""
 
     async def check(
         self, others: Mapping[NodeId, Member], host_id: str | None, sample: Collection[NodeId] | None = None
@@ -116,22 +170,82 @@ class ClockWatch:
         only those members and the ones not known to be serving are asked, unless one of them disagrees. Each round of
         requests takes at most twice `CALL_TIMEOUT_US`.
         """
+        step_count = self._clock.time.step_count
         if sample is not None and not self._clock.contradicted:
             sampled = [others[node] for node in (others.keys() - self.serving) | (others.keys() & sample)]
-            if len(sampled) < len(others) and all(agrees for _, agrees in await self._ask(sampled, others)):
-                return
-        self._update_fence(await self._ask(list(others.values()), others), others, host_id)
+            if len(sampled) < len(others):
+                comparisons = await self._ask(sampled, others, host_id)
+                if all(comparison.agrees for comparison in comparisons):
+                    if self._count(comparisons, others, host_id).agree_count:
+                        self._vouched_step = step_count
+                    return
+        comparisons = await self._ask(list(others.values()), others, host_id)
+        if step_count == self._clock.time.step_count:
+            self._update_fence(self._count(comparisons, others, host_id), host_id)
+
+    async def is_agreed(
+        self, others: Mapping[NodeId, Member], host_id: str | None, *, asks_all: bool
+    ) -> bool:
+        """Ask all members, and return whether enough of them agree with this clock for it to be used (rule T8).
+
+        Unless `asks_all` is set, this returns as soon as a majority of all machines agrees, so that a silent member
+        does not delay it.
+        """
+        machine_count = len({self._machine, *map(machine_of_member, others.values())})
+        comparisons: list[Comparison] = []
+        calls = [asyncio.ensure_future(call) for call in self._calls(others.values())]
+        try:
+            while pending := [call for call in calls if not call.done()]:
+                await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                answers = [call.result() for call in calls if call.done()]
+                comparisons = self._of_members(answers, others, host_id)
+                agree_count = self._count(comparisons, others, host_id).agree_count
+                if not asks_all and 2 * (1 + agree_count) > machine_count:
+                    break
+            else:
+                self._record(list(others.values()), others, comparisons, self._env.time.monotonic_us())
+        finally:
+            for call in calls:
+                call.cancel()
+        vote = self._count(comparisons, others, host_id)
+        self._update_fence(vote, host_id)
+        return vote.agree_count >= vote.disagree_count and (vote.agree_count > 0 or machine_count < 3)
+
+    def _calls(self, members: Iterable[Member]) -> list[Coroutine[None, None, Comparison | None]]:
+        addresses = sorted({member.address for member in members if member.address})
+        return [compare(self._env, self._clock, address) for address in addresses]
 
     async def _ask(
-        self, members: list[Member], others: Mapping[NodeId, Member]
-    ) -> list[tuple[ClockReading, bool]]:
-        span_us = 2 * self._clock.error_bound_us
+        self, members: list[Member], others: Mapping[NodeId, Member], host_id: str | None
+    ) -> list[Comparison]:
         asked_us = self._env.time.monotonic_us()
-        addresses = sorted({member.address for member in members if member.address})
-        answers = await asyncio.gather(*[compare(self._env, address, span_us) for address in addresses])
+        comparisons = self._of_members(await asyncio.gather(*self._calls(members)), others, host_id)
+        self._record(members, others, comparisons, asked_us)
+        return comparisons
+
+    def _of_members(
+        self, answers: Iterable[Comparison | None], others: Mapping[NodeId, Member], host_id: str | None
+    ) -> list[Comparison]:
+        """Return the answers that come from members. Members that share a clock also share its floor (rule T8)."""
         comparisons = [
-            comparison for comparison in answers if comparison is not None and comparison[0].node in others
+            comparison
+            for comparison in answers
+            if comparison is not None and comparison.reading.node in others
         ]
+        if host_id is not None:
+            for reading, agrees in comparisons:
+                if agrees:
+                    self._clock.time.raise_floor(reading.floor_us)
+        return comparisons
+
+    def _record(
+        self,
+        members: list[Member],
+        others: Mapping[NodeId, Member],
+        comparisons: list[Comparison],
+        asked_us: int,
+    ) -> None:
+        """Note what the answers of `members` say about them, and which of them gave none."""
         readings = {reading.node: reading for reading, _ in comparisons}
         self.refused = {
             (reading.cluster_id, refused_id)
@@ -149,23 +263,35 @@ class ClockWatch:
                 self.full[node] = None
             elif reading.serves:
                 self.serving[node] = None
-        return comparisons
 
-    def _update_fence(
-        self,
-        comparisons: list[tuple[ClockReading, bool]],
-        others: Mapping[NodeId, Member],
-        host_id: str | None,
-    ) -> None:
+    def _count(
+        self, comparisons: list[Comparison], others: Mapping[NodeId, Member], host_id: str | None
+    ) -> Vote:
+        time = self._clock.time
         votes: dict[str | NodeId, bool] = {}
+        ahead_us = 0
+        other_offset_us = None
         for reading, agrees in comparisons:
             member = others[reading.node]
             machine = machine_of_member(member)
+            if not agrees and reading.offset_us != time.offset_us:
+                other_offset_us = reading.offset_us
             if machine != self._machine and (host_id is None or member.host_id == host_id or reading.serves):
                 votes[machine] = agrees or votes.get(machine, False)
-        agree_count = 1 + sum(votes.values())
-        disagree_count = 1 + len(votes) - agree_count
-        outvoted = disagree_count > agree_count or (host_id is not None and disagree_count == agree_count)
+                if not agrees:
+                    ahead_us = time.unconfirmed_us() - reading.wall_us
+        agree_count = sum(votes.values())
+        return Vote(agree_count, len(votes) - agree_count, ahead_us, other_offset_us)
+
+    def _update_fence(self, vote: Vote, host_id: str | None) -> None:
+        self.vote = vote
+        step_count = self._clock.time.step_count
+        if vote.agree_count:
+            self._vouched_step = step_count
+        agree_count = 1 + vote.agree_count
+        disagree_count = vote.disagree_count
+        loses_a_tie = host_id is not None or self._vouched_step != step_count
+        outvoted = disagree_count > agree_count or (loses_a_tie and disagree_count == agree_count)
         if outvoted != self._clock.contradicted:
             self._clock.contradicted = outvoted
             verdict = "stops serving" if outvoted else "serves again"

@@ -95,7 +95,7 @@ class GarbageCollector:
             await self._protect_snapshots()
             if not list(self._node.store.leaders()):
                 return
-            self._protected_timestamps_read_us = self._node.env.time.wall_us()
+            self._protected_timestamps_read_us = self._node.clock.time.now_us()
             self._protected_timestamps = await self._read_protected_timestamps()
             retired = await self._read_retired()
             for replica in list(self._node.store.leaders()):
@@ -104,7 +104,7 @@ class GarbageCollector:
                 for make_command in (self._versions, self._outcomes):
                     # A clock that is ahead would remove versions that every snapshot needs (T1).
                     if replica.leaseholder is not None and self._node.clock.within_bound():
-                        command = make_command(replica.leaseholder, self._node.env.time.wall_us())
+                        command = make_command(replica.leaseholder, self._node.clock.time.now_us())
                         if command is not None:
                             await self._collect(replica, command)
         finally:
@@ -115,7 +115,7 @@ class GarbageCollector:
         half of the retention period for row versions.
         """
         node = self._node
-        cutoff = make_timestamp(max(0, node.env.time.wall_us() - node.limits.versions_us // 2))
+        cutoff = make_timestamp(max(0, node.clock.time.now_us() - node.limits.versions_us // 2))
         oldest = min((at for at in node.sql.shared_snapshots() if at < cutoff), default=0)
         if oldest == self._protected:
             return
@@ -147,7 +147,7 @@ class GarbageCollector:
         Return [] if they cannot be read. The next round tries again.
         """
         node = self._node
-        before = make_timestamp(max(0, node.env.time.wall_us() - node.limits.versions_us))
+        before = make_timestamp(max(0, node.clock.time.now_us() - node.limits.versions_us))
         try:
             async with asyncio.timeout(METADATA_TIMEOUT_S):
                 return (
@@ -168,7 +168,7 @@ class GarbageCollector:
         start = max(span.start, descriptor.start)
         end = min(span.end, descriptor.end)
         if start >= end or span.at >= (
-            threshold := self._threshold(descriptor, self._node.env.time.wall_us())
+            threshold := self._threshold(descriptor, self._node.clock.time.now_us())
         ):
             return
         if next(self._node.engine.iterate(*data_span(start, end)), None) is not None:

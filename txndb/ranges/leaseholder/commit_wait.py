@@ -40,6 +40,8 @@ class CommitWait:
         """Once `commit_ts` is past, which may be now, send the response and release the locks of `entry`, if given."""
         wait_us = self._timestamps.commit_wait_us(commit_ts)
         if wait_us > 0:
+            if isinstance(response, api.Outcome):
+                response = msgspec.structs.replace(response, commit_wait_us=wait_us)
             self.waiting.append(_WaitingCommit(commit_ts, entry, handles, response))
             self._out.append(WakeIn(wait_us))
         else:

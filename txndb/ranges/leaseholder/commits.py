@@ -150,8 +150,8 @@ class Commits:
         if self._boundaries.pending_split is not None:
             return self._waits.for_split(handle, request)
         bound = self._timestamps.choose_bound(request.candidate)
-        if self._timestamps.park_if_future(bound, handle, request):
-            return DEFERRED
+        if (reply := self._timestamps.admit_commit(bound, handle, request)) is not None:
+            return reply
         entry = self._locks.entries.get(attempt)
         command = FixBoundCommand(self._proposals.term, descriptor.generation, attempt, bound)
         self._proposals.propose(command, handle, self._complete_fix_bound, attempts=(attempt,), entry=entry)
@@ -190,8 +190,8 @@ class Commits:
         if isinstance(request, api.Prepare) and request.staged:
             return _Admitted(entry, UNBOUNDED)
         bound = self._timestamps.choose_bound(candidate)
-        if self._timestamps.park_if_future(bound, handle, request):
-            return DEFERRED
+        if (reply := self._timestamps.admit_commit(bound, handle, request)) is not None:
+            return reply
         if request.unlocked or request.absent:
             if (declined := commit_locks.decline(request, entry, self._locks, self._state)) is not None:
                 return declined

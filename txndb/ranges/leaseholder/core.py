@@ -39,7 +39,7 @@ from txndb.ranges.leaseholder.resolution import Resolution
 from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
 from txndb.ranges.leaseholder.splits import Splits
 from txndb.ranges.leaseholder.throttle import WriteThrottle
-from txndb.ranges.leaseholder.timestamps import CLOCK_POLL_US, Timestamps
+from txndb.ranges.leaseholder.timestamps import CLOCK_POLL_US, CLOCK_WAIT_MAX_US, Timestamps
 from txndb.ranges.leaseholder.waits import LEASE_POLL_US, Parked, Waits
 from txndb.ranges.locks import EntryState, LockEntry, LockTable
 from txndb.ranges.meter import Meter
@@ -281,7 +281,8 @@ class Leaseholder:
         """Return how long a new leader must wait until all applied commits lie in the past (L1)."""
         if not self._leadership.clock_trusted():
             return CLOCK_POLL_US  # With a wrong clock, `read_ts` could begin below earlier reads (T1).
-        return self._timestamps.wait_us_until_past(self.state.max_applied_ts)
+        wait_us = self._timestamps.wait_us_until_past(self.state.max_applied_ts)
+        return min(wait_us, CLOCK_WAIT_MAX_US)
 
     def freeze(self) -> bytes:
         """Stop serving for a lease transfer, and return the encoded locks and `read_ts` for the next leader (L4)."""

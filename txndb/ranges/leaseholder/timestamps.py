@@ -2,7 +2,7 @@
 
 Three rules keep transactions in order:
 1. A write goes above every timestamp at which the range was read, and above every stored version (M3, T5).
-2. A timestamp is not used while it is above the latest time that the clock considers possible (T2). A new leader can
+2. A timestamp is not used while it is above the clock plus the cluster's error bound (T2). A new leader can
    therefore tell from its own clock how high earlier leaders may have read (L1).
 3. A commit is not visible until its timestamp is certainly in the past (T3).
 """
@@ -22,6 +22,8 @@ from txndb.ranges.state import RangeState
 
 CLOCK_POLL_US: Final = 50_000
 """How often a clock that may be outside its error bound is checked again."""
+CLOCK_WAIT_MAX_US: Final = 1_000_000
+"""A longer wait for the clock is computed anew after this time, because a step or an offset may have ended it."""
 
 
 class Timestamps:
@@ -37,7 +39,10 @@ class Timestamps:
     # -- reads -----------------------------------------------------------------------------------------------
 
     def highest_earlier_read(self) -> Timestamp:
-        """Return a timestamp above which no earlier leader can have served a read (L1)."""
+        """Return a timestamp above which no earlier leader can have served a read (L1).
+
+        This concerns another node's clock, so the margin is the cluster's bound and not this node's own error (T7).
+        """
         return Timestamp(self._clock.latest() + make_timestamp(2 * self._clock.error_bound_us))
 
     def record_read(self, at: Timestamp) -> None:
@@ -71,7 +76,17 @@ class Timestamps:
 
     def highest_allowed(self) -> Timestamp:
         """Return the highest timestamp that may be used now (T2)."""
-        return self._clock.latest()
+        return self._clock.highest_allowed()
+
+    def admit_commit(self, at: Timestamp, handle: Handle, request: api.Request) -> Reply | None:
+        """Check a commit timestamp that is being chosen, and return None if it may be used now.
+
+        One that is slightly in the future waits for the clock (T2). One that is far ahead is refused (T8).
+        """
+        wait_us = self._clock.wait_us_until_allowed(at)
+        if wait_us > FUTURE_US_MAX:
+            return api.CLOCKS_APART
+        return self._waits.for_time(wait_us, handle, request) if wait_us else None
 
     def park_if_future(self, at: Timestamp, handle: Handle, request: api.Request) -> bool:
         """Park a request if the clock does not allow its timestamp yet (T2). Return whether it was parked."""
@@ -97,4 +112,4 @@ class Timestamps:
         """
         if commit_ts and not self._clock.within_bound():
             return CLOCK_POLL_US
-        return self._clock.wait_us_until_past(commit_ts)
+        return min(self._clock.wait_us_until_past(commit_ts), CLOCK_WAIT_MAX_US)

@@ -8,8 +8,8 @@ Invariants:
 
 1. A request waits in only one place.
 2. Every wait ends. A wait for another transaction or for the lease times out after `PARKED_US`, and the gateway retries
-   until its own deadline. A wait for a split ends with the term at the latest. A timed delay ends when the clock
-   reaches it.
+   until its own deadline. A wait for a split ends with the term at the latest. A timed delay ends when it has
+   passed.
 
 This module neither answers nor dispatches requests. It returns them to the leaseholder, which does.
 """
@@ -76,9 +76,9 @@ class Waits:
         return DEFERRED
 
     def for_time(self, delay_us: int, handle: Handle, request: api.Request) -> Deferred:
-        """Park a request until the wall clock has advanced by `delay_us`."""
+        """Park a request for `delay_us`. The wait uses the monotonic clock, so a step does not prolong it."""
         self._delay_order += 1
-        due_us = self._time.wall_us() + delay_us
+        due_us = self._time.monotonic_us() + delay_us
         heapq.heappush(self._delayed, (due_us, self._delay_order, (handle, request)))
         self._out.append(WakeIn(delay_us))
         return DEFERRED
@@ -124,21 +124,19 @@ class Waits:
         return waiting
 
     def take_due(self) -> list[Parked]:
-        """Remove and return the requests whose delay is over by the wall clock."""
+        """Remove and return the requests whose delay is over."""
         if not self._delayed:
             return []
-        now_us = self._time.wall_us()
+        now_us = self._time.monotonic_us()
         ready: list[Parked] = []
         while self._delayed and self._delayed[0][0] <= now_us:
             ready.append(heapq.heappop(self._delayed)[2])
         return ready
 
     def set_delay_timer(self) -> None:
-        """Set a timer for the next delayed request. An earlier timer may have fired before the request was due,
-        because the wall clock can run slower than the timer's clock.
-        """
+        """Set a timer for the next delayed request. An earlier timer may have fired before the request was due."""
         if self._delayed:
-            self._out.append(WakeIn(self._delayed[0][0] - self._time.wall_us()))
+            self._out.append(WakeIn(self._delayed[0][0] - self._time.monotonic_us()))
 
     # -- timing out ----------------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from txndb.clock import Clock
+from txndb.clock.database_time import DatabaseTime
 from txndb.ids import TIMESTAMP_MAX, AttemptId, ReplicaId, Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import api
@@ -170,6 +171,10 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
             lambda self, candidate: max(candidate, Timestamp(self.read_ts + 1)),
         )
     ],
+    "T7": [
+        Variant(Clock, "own_error_us", lambda self: min(self.source.error_us(), self.error_bound_us) // 2)
+    ],
+    "T8": [Variant(DatabaseTime, "_read_again", lambda self, on_step: self._source.wall_us())],
     "L1": [
         Variant(Leaseholder, "_serving_delay_us", lambda self: 0),
         Variant(Timestamps, "highest_earlier_read", lambda self: Timestamp(0)),

@@ -4,10 +4,13 @@ The wall clock's error is a triangle wave between -`amplitude_us` and +`amplitud
 may add a step to it, but wave and step together stay within the cluster's clock error bound (rule T1). The monotonic
 clock runs at a slightly wrong rate, which leases must allow for (`LEASE_DRIFT_PERCENT`).
 
+A clock that drifts also measures its own error (rule T7). It reports how far it is off, plus a margin that differs
+between nodes and over time, and is often zero. Any other clock reports the cluster's bound.
+
 Two faults exceed the error bound. With `lose_bound`, the clock is still right but reports that it may be off by more
 than the bound, like a kernel that has lost its time servers. The node must then stop serving. With `jump`, the clock is
-off by far more than the bound without reporting it. Transactions may then lose their real-time order, but no data may
-be lost (rule T5).
+off by far more than the bound without reporting it. The node notices such a step (rule T8), unless it is disguised as
+drift. Transactions may then lose their real-time order, but no data may be lost (rule T5).
 """
 
 from __future__ import annotations
@@ -17,10 +20,12 @@ from typing import Final
 
 import msgspec
 
+from txndb.clock import TimeSource
 from txndb.sim.machine.loop import VirtualLoop
 
 EPOCH_US: Final = 1_700_000_000_000_000
 """The Unix time, in microseconds, that a perfect wall clock shows when the simulation starts."""
+_UNLIMITED_DRIFT_PPM: Final = 10**15
 
 
 class ClockOptions(msgspec.Struct, frozen=True):
@@ -35,7 +40,7 @@ class ClockOptions(msgspec.Struct, frozen=True):
     """How much the clock of another host may differ, on top of `error_bound_us`. See `SimClock.move`."""
 
 
-class SimClock:
+class SimClock(TimeSource):
     """The simulated `TimeSource` of one node."""
 
     def __init__(self, loop: VirtualLoop, rng: Random, options: ClockOptions) -> None:
@@ -54,10 +59,18 @@ class SimClock:
         self._stated_us = 0
         self._moved_us = 0
         self._shares_host = True
+        self._true_drift_ppm = options.drift_ppm_max + options.rate_ppm_max
+        self.drift_ppm = self._true_drift_ppm
+        margins = Random(self._boot_us)
+        self._margin_max_us = margins.choice((0, 0, bound // 50, bound // 5, bound))
+        self._margin_period_us = margins.randrange(300_000, 3_000_000)
+        self._pinned: tuple[int, int] | None = None
 
     def wall_us(self) -> int:
         now = self._loop.now_us
         wrong_us = self._step_us + self._jump_us + self._moved_us
+        if self._pinned is not None:
+            return EPOCH_US + now + wrong_us + self._pinned[0]
         if not self.amplitude_us:
             return EPOCH_US + now + wrong_us
         return EPOCH_US + now + wrong_us + self._wander_us(now)
@@ -70,7 +83,22 @@ class SimClock:
 
     def error_us(self, off_host: bool = False) -> int:
         elsewhere_us = self._options.elsewhere_us if off_host or not self._shares_host else 0
-        return max(self._options.error_bound_us + elsewhere_us, self._stated_us)
+        return max(self._own_error_us() + elsewhere_us, self._stated_us)
+
+    def _own_error_us(self) -> int:
+        if self._pinned is not None:
+            return self._pinned[1]
+        bound_us = self._options.error_bound_us
+        if not self.amplitude_us or not self._options.drift_ppm_max:
+            return bound_us
+        now_us = self._loop.now_us
+        # The margin is a sawtooth, like an error that grows between the updates of a time daemon.
+        margin_us = self._margin_max_us * (now_us % self._margin_period_us) // self._margin_period_us
+        return min(bound_us, 1 + abs(self._step_us + self._wander_us(now_us)) + margin_us)
+
+    def pin(self, off_us: int, error_us: int) -> None:
+        """Make the clock stay `off_us` away from true time, and report an error of `error_us`."""
+        self._pinned = (off_us, error_us)
 
     def move(self, rng: Random) -> None:
         """Simulate moving the node's data directory to another host, by adding a random offset to the clock.
@@ -89,8 +117,12 @@ class SimClock:
         """Inject a fault: make the clock report a possible error of at least `stated_us`. Zero ends the fault."""
         self._stated_us = stated_us
 
-    def jump(self, jump_us: int) -> None:
-        """Inject a fault: add this offset to the clock. Zero ends the fault."""
+    def jump(self, jump_us: int, *, as_drift: bool = False) -> None:
+        """Inject a fault: add this offset to the clock. Zero ends the fault.
+
+        With `as_drift`, the node does not see a step, as if the clock had run away gradually between two comparisons.
+        """
+        self.drift_ppm = _UNLIMITED_DRIFT_PPM if as_drift else self._true_drift_ppm
         self._jump_us = jump_us
 
     def step_within_bound(self, rng: Random) -> int:

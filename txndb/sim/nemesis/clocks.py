@@ -9,6 +9,7 @@ from txndb.sim.machine.host import SimHost
 from txndb.sim.nemesis.scene import Scene
 
 _JUMP_MAX_US: Final = 5_000_000
+_HOUR_US: Final = 3_600_000_000
 _LASTS_MIN_US: Final = 2_000_000
 """The minimum mean duration of a clock fault, which is long enough for clients to be affected by it."""
 
@@ -42,18 +43,31 @@ async def clock_unsure(scene: Scene) -> None:
 
 
 async def clock_jump(scene: Scene) -> None:
-    """Make a clock jump far beyond the error bound, without reporting the error."""
+    """Make a clock jump far beyond the error bound, without reporting the error.
+
+    Half of the jumps are disguised as drift. Of the others, some are hours long if two more machines can outvote the
+    clock (rule T8).
+    """
     host = scene.any_host()
     if host.clock.beyond:
         return
     off_us = _drawn_us(scene)
-    host.clock.jump(off_us)
-    scene.note(f"n{host.machine} clock off by {off_us} us")
+    as_drift = scene.rng.random() < 0.5
+    if not as_drift and _can_be_outvoted(scene, host) and scene.rng.random() < 0.6:
+        off_us = scene.rng.choice((-1, 1, 1)) * scene.rng.randrange(_HOUR_US, 10 * _HOUR_US)
+    host.clock.jump(off_us, as_drift=as_drift)
+    scene.note(f"n{host.machine} clock {'drifted' if as_drift else 'stepped'} off by {off_us} us")
     try:
         await scene.wait(max(scene.options.fault_lasts_us, _LASTS_MIN_US))
     finally:
         heal(host)
         scene.note(f"n{host.machine} clock is right again")
+
+
+def _can_be_outvoted(scene: Scene, host: SimHost) -> bool:
+    if scene.options.churn_kinds or scene.options.shares_machines:
+        return False
+    return scene.options.nodes >= 3 and host.ready
 
 
 def _drawn_us(scene: Scene) -> int:

@@ -85,8 +85,8 @@ class Promises:
             self._problem(
                 f"promises: {name} answers a read of range {range_id} while its clock error exceeds the bound"
             )
-        # No read was above `latest` (rule T2), although a new leader's `read_ts` may start higher.
-        read = min(holder.read_ts, holder.clock.latest())
+        # No read was above `highest_allowed` (rule T2), although a new leader's `read_ts` may start higher.
+        read = min(holder.read_ts, holder.clock.highest_allowed())
         if read > self._read_ts.get(range_id, 0):
             self._read_ts[range_id] = read
 
@@ -120,10 +120,10 @@ class Promises:
 
     def on_use(self, name: str, holder: Leaseholder, at: Timestamp) -> None:
         """Check that a leaseholder uses no timestamp above its clock's reading plus the error bound (rule T2)."""
-        if at > holder.clock.latest():
+        if at > holder.clock.highest_allowed():
             self._problem(
-                f"promises: {name} uses timestamp {at} in range {holder.state.range_id}, above its clock's latest "
-                f"{holder.clock.latest()}"
+                f"promises: {name} uses timestamp {at} in range {holder.state.range_id}, above its clock's limit "
+                f"{holder.clock.highest_allowed()}"
             )
 
     def on_read(self, name: str, holder: Leaseholder, at: Timestamp) -> None:

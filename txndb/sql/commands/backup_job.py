@@ -205,7 +205,7 @@ async def _plan_scheduled(
     build on.
     """
     schedule = await read_schedule(services.kv.snapshot(), claim.record.schedule_id)
-    now_us = services.wall_us()
+    now_us = services.kv.clock.time.now_us()
     may_be_incremental = details.is_incremental
     details.is_incremental = False
     last = await latest_backup(services, archive, details)

@@ -137,7 +137,7 @@ class ConcurrentIndexBuild:
         if self._rows == 1:
             done = await self._transactions.autocommit(self._step)
         else:
-            young = make_timestamp(self._session.services.wall_us() + YOUNGER_US)
+            young = make_timestamp(self._session.services.kv.clock.time.now_us() + YOUNGER_US)
             block = self._transactions.new_block(age=(young, self._session.process_id.to_bytes(8, "big")))
             block.limit_waits(STEP_WAIT_US)
             try:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from txndb.errors import SessionTimeoutError, TxndbError
-from txndb.ids import physical_us
 from txndb.scheduler import Tenant
 from txndb.sql.catalog.activity import SessionState
 from txndb.sql.catalog.snapshot import Catalog
@@ -92,7 +91,7 @@ class BackendStatus:
             snapshots=self.shared_snapshots(),
         )
         if block is not None and (txn := block.txn) is not None:
-            report.transaction_us = physical_us(txn.start)
+            report.transaction_us = txn.start_wall_us
             report.attempt = txn.attempt_id
             report.age = txn.age[0]
             report.no_wound = txn.no_wound

@@ -548,6 +548,7 @@ class Block:
                     if self.advisory_lease is not None:
                         self.txn.commit_within(self.advisory_lease)
                 await self.txn.commit()
+                self.services.statements.commit_wait_us += self.txn.commit_wait_us
                 self._commit_statistics()
         except OutcomeUnknownError:
             for line in self.audited:

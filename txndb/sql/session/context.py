@@ -10,7 +10,6 @@ from contextlib import asynccontextmanager
 from typing import Protocol, cast
 
 from txndb.datum import Datum
-from txndb.ids import physical_us
 from txndb.scheduler import Job
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.expressions import ExprBinder, no_rows
@@ -181,7 +180,7 @@ class SessionContext:
             tracking = self.use_catalog(catalog, block)
         env.statement_time_us = now_us = self.services.wall_us() - UNIX_EPOCH_US
         if block.txn is not None:
-            env.txn_time_us = physical_us(block.txn.start) - UNIX_EPOCH_US
+            env.txn_time_us = block.txn.start_wall_us - UNIX_EPOCH_US
         elif block.explicit:
             if not block.time_us:
                 block.time_us = now_us
@@ -242,7 +241,7 @@ class SessionContext:
         time, and reports its writes to that statement.
         """
         if block.txn is not None:
-            self.env.txn_time_us = physical_us(block.txn.start) - UNIX_EPOCH_US
+            self.env.txn_time_us = block.txn.start_wall_us - UNIX_EPOCH_US
         exec_context = self._new_exec_context(block, self.use_catalog(catalog, block), params)
         exec_context.work.watchers = routines_of(self.env).watchers
         return exec_context

@@ -19,7 +19,7 @@ from typing import TypeVar
 
 from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError
-from txndb.ids import Timestamp, make_timestamp
+from txndb.ids import Timestamp
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
@@ -31,8 +31,8 @@ from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.planning.asof import (
     allows_later_timestamp,
     as_of_timestamp,
+    current_timestamp,
     query_timestamp,
-    trusted_now_us,
 )
 from txndb.sql.session.planning.planner import Planner, check_described_columns, columns_of
 from txndb.sql.session.planning.source import Source
@@ -168,7 +168,7 @@ class QueryRunner:
             if not allows_later_timestamp(as_of):
                 raise
             # The objects that it names are newer than the data of the local replicas.
-            block, catalog, executable = await self._plan_at(make_timestamp(trusted_now_us(services)), source)
+            block, catalog, executable = await self._plan_at(current_timestamp(services), source)
         work = partial(
             self._run_in, source, params, destination, owns_block=True, historical=(catalog, executable)
         )

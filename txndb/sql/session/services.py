@@ -179,7 +179,7 @@ class SqlServices:
         self.normalized: Cache[Normalized] = Cache(SYNTAX_CACHE_SIZE)
         """The normalized form of each text."""
         self.host = host
-        self.locks = AdvisoryLockTable(kv, self.host, wall_us, self._wake_lock_waiters)
+        self.locks = AdvisoryLockTable(kv, self.host, self._wake_lock_waiters)
         self.jobs = JobRegistry(kv, self.host, wall_us)
         self._shared: dict[type, object] = {}
         self.swept: set[int] = set()

@@ -61,6 +61,8 @@ class Statements:
         self.log: Callable[[str], None] = lambda line: None
         self.peers: ClusterStatements | None = None
         """Access to the statement statistics of the other nodes."""
+        self.commit_wait_us = 0
+        """The total time that statements have spent in commit wait."""
         self._slow_us = slow_us
         self._wall_us = wall_us
         self._total_us = 0
@@ -144,6 +146,7 @@ class Statements:
         return {
             "txndb_statements_total": sum(self.durations),
             "txndb_statement_seconds_total": self._total_us / 1e6,
+            "txndb_commit_wait_seconds_total": self.commit_wait_us / 1e6,
             "txndb_statements_failed_total": self._failures,
             "txndb_statements_slow_total": self._slow,
             "txndb_statement_batches_total": self._batches,

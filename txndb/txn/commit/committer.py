@@ -303,9 +303,11 @@ class Committer:
         If this node's clock is unreliable or far behind, ask the range that records the outcome, which waits instead.
         """
         clock = self._gateway.clock
+        waited_us = 0
         while clock.within_bound() and (wait_us := clock.wait_us_until_past(commit_ts)) <= FUTURE_US_MAX:
             if wait_us <= 0:
-                return api.Outcome(api.OutcomeStatus.COMMITTED, commit_ts, [])
+                return api.Outcome(api.OutcomeStatus.COMMITTED, commit_ts, [], commit_wait_us=waited_us)
+            waited_us += wait_us
             await asyncio.sleep(wait_us / 1e6)
         return await self._anchor.ask_outcome()
 
@@ -353,6 +355,7 @@ class Committer:
             is_implicit = state.phase is Phase.COMMIT_WAIT
             state.enter(Phase.COMMITTED)
             self._gateway.clock.observe(outcome.at)
+            self._attempt.commit_wait_us = outcome.commit_wait_us
             if is_implicit:
                 self._cleanup().after_implicit_commit(outcome.at)
             elif has_participants:

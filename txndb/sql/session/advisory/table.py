@@ -154,12 +154,9 @@ class CommitDeadline:
 class AdvisoryLockTable:
     """A node's access to the stored locks. `on_release` wakes a lock's waiters on every node."""
 
-    def __init__(
-        self, kv: KV, host: SessionHost, wall_us: Callable[[], int], on_release: Callable[[bytes], None]
-    ) -> None:
+    def __init__(self, kv: KV, host: SessionHost, on_release: Callable[[bytes], None]) -> None:
         self._kv = kv
         self.host = host
-        self._wall_us = wall_us
         self._on_release = on_release
         self._lease: SessionLease | None = None
         self._renewal_lock = asyncio.Lock()
@@ -177,7 +174,7 @@ class AdvisoryLockTable:
         return self._left_us(lease) <= 0
 
     def _left_us(self, lease: SessionLease) -> int:
-        return physical_us(lease.not_after) - self._wall_us()
+        return physical_us(lease.not_after) - self._kv.clock.time.now_us()
 
     async def join(self) -> SessionLease:
         """Add a session to the node's lease and return the lease. The caller must call `leave` later."""

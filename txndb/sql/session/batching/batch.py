@@ -354,3 +354,5 @@ class WriteBatch(Batch):
             for member in self._assuming_absent:
                 member.executable.read_first_runs = READ_FIRST_RUNS
             raise
+        # The block has counted the wait once, but every statement of the batch has waited.
+        self._queue.services.statements.commit_wait_us += self._txn.commit_wait_us * (len(self._members) - 1)

@@ -4,7 +4,8 @@ Each tenant (the role or database that admission control charges) has a read que
 more queue for each row whose lock is contended.
 
 A queue has one batch in flight, and the statements that arrive meanwhile form the next. So batches grow with the load,
-and a lone client never waits.
+and a lone client never waits. If commit wait is long, a batch spends most of its time waiting for the clock, so the
+next one starts without waiting for it.
 """
 
 from __future__ import annotations
@@ -27,6 +28,10 @@ GATHER_S: Final = 0.001
 """After a write batch of several clients, the longest that the next batch waits for those clients' next statements."""
 SLOW_S: Final = 0.02
 """If a batch has run for this long, the next one starts without waiting for it."""
+LONG_COMMIT_WAIT_S: Final = 0.004
+"""A shorter commit wait overlaps with replication, so it does not make batches last longer."""
+BATCHES_PER_COMMIT_WAIT: Final = 8
+"""How many batches of a queue may start during one long commit wait."""
 PATIENCE_S: Final = 0.5
 """A batch that has not sent its commit after this long is aborted. Each of its statements then runs in its own
 transaction, under its own timeouts.
@@ -104,6 +109,13 @@ class BatchQueue:
         else:
             del self._queues[self._name]
 
+    def _blocking_time_s(self) -> float:
+        """Return the longest that a batch holds up the next one. Reads count too, as they wait for committing rows."""
+        commit_wait_s = 2 * self.services.kv.clock.own_error_us() / 1e6
+        if commit_wait_s <= LONG_COMMIT_WAIT_S:
+            return SLOW_S
+        return min(SLOW_S, max(GATHER_S, commit_wait_s / BATCHES_PER_COMMIT_WAIT))
+
     async def _run_batch(self) -> None:
         scheduler = self.services.scheduler
         size = SHARED_MEMBERS_MAX if scheduler.is_shared and not self.busy_key else MEMBERS_MAX
@@ -114,21 +126,20 @@ class BatchQueue:
             return
         batch = WriteBatch(self, members) if self._writes else ReadBatch(self, members)
         blocks_queue = True
-        checks = 0
+        overdue_at = self._loop.time() + PATIENCE_S
         timer: asyncio.TimerHandle
 
         def check() -> None:
-            nonlocal timer, blocks_queue, checks
-            checks += 1
+            nonlocal timer, blocks_queue
             timer = self._loop.call_later(SLOW_S, check)  # noqa: F821 - it is deleted after the last call
-            is_overdue = checks * SLOW_S >= PATIENCE_S
+            is_overdue = self._loop.time() >= overdue_at
             if is_overdue or batch.is_interrupted:
                 batch.stop(dissolve=is_overdue)
             if blocks_queue and (is_overdue or not self.busy_key):
                 blocks_queue = False
                 self._start_next()
 
-        timer = self._loop.call_later(SLOW_S, check)
+        timer = self._loop.call_later(self._blocking_time_s(), check)
         try:
             answered = await scheduler.run(Job(self._tenant, lambda: True), batch.run(), waits=False)
         finally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import TypeGuard
 
@@ -44,7 +45,7 @@ def as_of_timestamp(
         at_us = trusted_now_us(services) - int(value) if negative else int(value)
         if abs(at_us) > 10**17:
             at_us //= 1000  # nanoseconds
-        return _checked_timestamp(at_us, now_us, node)
+        return _checked_timestamp(services, at_us, now_us, node)
     if not isinstance(value, str):
         raise sql_error(SqlState.SYNTAX_ERROR, "AS OF SYSTEM TIME needs a constant", position=node.pos)
     text = value.strip()
@@ -54,9 +55,9 @@ def as_of_timestamp(
         now_us = trusted_now_us(services)
         timestamptz = now_us - UNIX_EPOCH_US
         shifted = shift.fn(env, timestamptz, interval) if shift.needs else shift.fn(timestamptz, interval)
-        return _checked_timestamp(shifted + UNIX_EPOCH_US, now_us, node)
+        return _checked_timestamp(services, shifted + UNIX_EPOCH_US, now_us, node)
     timestamptz = types.parse_text(TIMESTAMPTZ, text, env)
-    return _checked_timestamp(timestamptz + UNIX_EPOCH_US, now_us, node)
+    return _checked_timestamp(services, timestamptz + UNIX_EPOCH_US, now_us, node)
 
 
 async def query_timestamp(
@@ -86,15 +87,21 @@ def follower_function(services: SqlServices) -> CatalogFunction:
     """Return `follower_read_timestamp()` for use outside AS OF SYSTEM TIME."""
 
     def at(_context: types.EvalContext) -> int:
-        return physical_us(services.admin.control.follower_timestamp()) - UNIX_EPOCH_US
+        database_us = physical_us(services.admin.control.follower_timestamp())
+        return database_us - services.kv.clock.time.offset_us - UNIX_EPOCH_US
 
     return CatalogFunction("follower_read_timestamp", (), TIMESTAMPTZ, at, reads_catalog=False)
 
 
 def trusted_now_us(services: SqlServices) -> int:
-    """Return the time, or raise 57P03 if this node's clock may be off by more than the cluster's bound (rule T1)."""
+    """Return the wall time, or raise 57P03 if this node does not trust its clock (rules T1 and T8)."""
     services.kv.snapshot().fix()  # Only a trusted clock gives a snapshot its timestamp.
     return services.wall_us()
+
+
+def current_timestamp(services: SqlServices) -> Timestamp:
+    """Return the database time as a timestamp, or raise 57P03 like `trusted_now_us`."""
+    return make_timestamp(trusted_now_us(services) + services.kv.clock.time.offset_us)
 
 
 def _follower_ts_or_now(oldest: Timestamp, follower_ts: Timestamp, services: SqlServices) -> Timestamp:
@@ -103,7 +110,7 @@ def _follower_ts_or_now(oldest: Timestamp, follower_ts: Timestamp, services: Sql
 
     In that case leaseholders must serve the read anyway, so it might as well see current data.
     """
-    return follower_ts if follower_ts >= oldest else make_timestamp(trusted_now_us(services))
+    return follower_ts if follower_ts >= oldest else current_timestamp(services)
 
 
 def _is_call(node: ast.Expr, name: str, count: int) -> TypeGuard[ast.FunctionCall]:
@@ -124,10 +131,11 @@ def _oldest_allowed(
             "with_max_staleness needs a positive interval",
             position=node.pos,
         )
-    return make_timestamp(max(1, trusted_now_us(services) - sort_key(span)))
+    return make_timestamp(max(1, physical_us(current_timestamp(services)) - sort_key(span)))
 
 
-def _checked_timestamp(at_us: int, now_us: int, node: ast.Expr) -> Timestamp:
+def _checked_timestamp(services: SqlServices, at_us: int, now_us: int, node: ast.Expr) -> Timestamp:
+    """Convert a wall time to a timestamp, by adding the offset of database time (rule T9)."""
     if at_us > now_us:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "AS OF SYSTEM TIME: cannot read the future", position=node.pos
@@ -136,7 +144,16 @@ def _checked_timestamp(at_us: int, now_us: int, node: ast.Expr) -> Timestamp:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "AS OF SYSTEM TIME: the time is out of range", position=node.pos
         )
-    return make_timestamp(at_us)
+    time = services.kv.clock.time
+    if at_us < time.offset_changed_us:
+        changed = datetime.fromtimestamp(time.offset_changed_us / 1e6, UTC)
+        raise sql_error(
+            SqlState.INVALID_PARAMETER_VALUE,
+            f"AS OF SYSTEM TIME: cannot read before {changed:%Y-%m-%d %H:%M:%S} UTC",
+            detail="The offset of database time changed then, after a clock had been wrong.",
+            position=node.pos,
+        )
+    return make_timestamp(at_us + time.offset_us)
 
 
 def _constant(node: ast.Expr, params: Sequence[Datum]) -> Datum:

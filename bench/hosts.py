@@ -1,0 +1,137 @@
+"""Measures a cluster as on several hosts: `python bench/hosts.py [--write FILE]`.
+
+A proxy adds a round trip of 1 ms between the nodes, and between PostgreSQL's primary and its standbys. Clients connect
+directly. Three clusters run in turns: one whose nodes share a clock, and two whose nodes report a clock error of 1 ms
+and 10 ms under a cluster-wide bound of 50 ms.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from statistics import median
+
+from delay import delayed
+from peer import postgresql
+from publish import replace_between
+from transactions import SPLIT, WORKLOADS, execute, load, run, settle
+
+from txndb.tools.localcluster import HOST, LocalNode, free_port, wait_replicated
+
+ROUND_TRIP_S = 0.001
+BOUND_US = 50_000
+ERRORS_US = (0, 1_000, 10_000)
+CLIENTS = 18
+CASES = (("update", 1), ("update", CLIENTS), ("tpcb", CLIENTS), ("transfer", 1), ("transfer", CLIENTS))
+SHARE_AT_1_MS_MIN = 0.8
+"""The goal for updates and transfers at an error of 1 ms, as a share of their throughput with a shared clock."""
+WAIT_AT_10_MS_MAX = 1.3
+"""The goal for the latency of an update with 18 clients at an error of 10 ms, relative to that with one client."""
+
+
+@contextmanager
+def cluster(error_us: int) -> Iterator[list[LocalNode]]:
+    """Run three nodes behind delaying proxies. A cluster keeps the bound of its first start, so it is started twice."""
+    with ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="txndb-hosts-")))
+        ports = [free_port() for _ in range(3)]
+        addresses = [f"{HOST}:{stack.enter_context(delayed(port, ROUND_TRIP_S))}" for port in ports]
+
+        def spawn(number: int, clock: str) -> LocalNode:
+            options = ["--advertise", addresses[number - 1], "--clock", clock]
+            node = LocalNode(number, directory / f"node{number}", options, rpc=f"{HOST}:{ports[number - 1]}")
+            stack.callback(node.kill)
+            node.spawn(addresses[:1] if number > 1 else ())
+            return node
+
+        nodes = []
+        for number in (1, 2, 3):
+            nodes.append(spawn(number, f"fixed:{BOUND_US}" if error_us else "auto"))
+            nodes[-1].wait_ready()
+        wait_replicated(nodes)
+        for node in nodes:
+            node.stop()
+        nodes = [spawn(number, f"fixed:{error_us}" if error_us else "auto") for number in (1, 2, 3)]
+        for node in nodes:
+            node.wait_ready()
+        yield nodes
+
+
+def measure(options: argparse.Namespace) -> dict[tuple[str, int], list[float]] | None:
+    """Return each case's throughput at each of the errors and on PostgreSQL, or None if that is not installed."""
+    with ExitStack() as stack:
+        peer = stack.enter_context(postgresql(round_trip_s=ROUND_TRIP_S))
+        if peer is None:
+            return None
+        clusters = [stack.enter_context(cluster(error_us)) for error_us in ERRORS_US]
+        sides = [*([node.url for node in nodes] for nodes in clusters), [peer] * 3]
+        for urls in sides:
+            load(urls[0], [WORKLOADS[name] for name, _ in CASES])
+        results = {}
+        is_split = False
+        for name, clients in CASES:
+            workload = WORKLOADS[name]
+            if workload.split and not is_split:
+                is_split = True
+                for nodes in clusters:
+                    execute(nodes[0].url, SPLIT)
+            settle([node.info.pid for nodes in clusters for node in nodes], quiet_s=1, bound_s=15)
+            rounds = [
+                [
+                    run(workload, urls[turn % 3 :] + urls[: turn % 3], clients, options.seconds)
+                    for urls in sides
+                ]
+                for turn in range(options.rounds)
+            ]
+            results[name, clients] = [
+                median(outcome.per_second for outcome in outcomes) for outcomes in zip(*rounds, strict=True)
+            ]
+            print(
+                name, clients, [round(rate) for rate in results[name, clients]], file=sys.stderr, flush=True
+            )
+        return results
+
+
+def format_results(results: dict[tuple[str, int], list[float]]) -> str:
+    lines = [
+        "| Workload, /s | Clients | Shared clock | Error of 1 ms | Error of 10 ms | PostgreSQL | 1 ms / shared |",
+        "| --- " * 7 + "|",
+    ]
+    for (name, clients), rates in results.items():
+        share = rates[1] / rates[0]
+        missed = " **missed**" if name != "tpcb" and share < SHARE_AT_1_MS_MIN else ""
+        cells = " | ".join(f"{rate:,.0f}" for rate in rates)
+        lines.append(f"| {WORKLOADS[name].title} | {clients} | {cells} | {share:.2f}{missed} |")
+    alone_ms = 1000 / results["update", 1][2]
+    together_ms = 1000 * CLIENTS / results["update", CLIENTS][2]
+    missed = " **missed**" if together_ms > WAIT_AT_10_MS_MAX * alone_ms else ""
+    lines += [
+        "",
+        f"At an error of 10 ms, an update takes {alone_ms:.0f} ms with one client, and {together_ms:.0f} ms with "
+        f"{CLIENTS}: {together_ms / alone_ms:.2f} times as long{missed}.",
+    ]
+    return "\n".join(lines) + "\n"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--seconds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
+    options = parser.parse_args()
+    results = measure(options)
+    if results is None:
+        print("PostgreSQL's server is not installed, so nothing is measured.", file=sys.stderr)
+        return
+    text = format_results(results)
+    print(text)
+    if options.write is not None:
+        replace_between(options.write, "hosts", text)
+
+
+if __name__ == "__main__":
+    main()

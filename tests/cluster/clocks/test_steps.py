@@ -1,0 +1,254 @@
+"""A clock that was started or stepped is not used until it is confirmed (rule T8), and timestamps from the future do
+not lock data away (rule T9).
+"""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.cluster.clocks import pinned_world, seconds_taken
+from tests.support.cluster.lease_world import LeaseWorld
+from txndb.clock.database_time import DatabaseTime
+from txndb.clock.source import TimeSource
+from txndb.errors import TxndbError
+from txndb.ids import physical_us
+from txndb.sim.machine.clocks import EPOCH_US
+from txndb.versions import Since
+
+HOUR_US = 3_600_000_000
+MONTH_US = 30 * 24 * HOUR_US
+
+
+class ScriptedTime(TimeSource):
+    """Clocks that a test sets. The process is descheduled for `pause_us` after each reading of the wall clock."""
+
+    def __init__(self):
+        self.now_us = self.step_us = self.pause_us = 0
+
+    def wall_us(self):
+        wall_us = EPOCH_US + self.now_us + self.step_us
+        self.now_us += self.pause_us
+        return wall_us
+
+    def monotonic_us(self):
+        return self.now_us
+
+
+def confirmed_time(source):
+    time = DatabaseTime(source)
+    steps = []
+    time.require_confirmation(steps.append)
+    time.confirm(0)
+    return time, steps
+
+
+@pytest.mark.parametrize("step_us", [1_500, -1_500, 5 * HOUR_US, -5 * HOUR_US])
+def test_t8_time_stands_still_from_a_step_until_it_is_confirmed(step_us):
+    source = ScriptedTime()
+    time, steps = confirmed_time(source)
+    before_us = time.now_us()
+    source.now_us += 10_000
+    source.step_us = step_us
+    assert time.now_us() == before_us
+    assert steps == [step_us]
+    assert time.floor_us >= before_us + 10_000
+    time.confirm(0)
+    assert not time.is_confirmed
+    time.confirm(1)
+    assert time.now_us() == before_us + 10_000 + step_us
+
+
+def test_t8_pauses_between_readings_and_drift_are_not_steps():
+    source = ScriptedTime()
+    source.drift_ppm = 500
+    time, steps = confirmed_time(source)
+    for pause_us in (0, 50, 5_000, 3_000_000, 0):
+        source.pause_us = pause_us
+        source.now_us += 10_000_000
+        source.step_us += 4_000
+        time.now_us()
+    assert steps == []
+
+
+def highest_commit_us(world, number):
+    slots = world.node(number).store.slots.values()
+    return (
+        max(physical_us(slot.replica.state.max_applied_ts) for slot in slots) - EPOCH_US - world.loop.now_us
+    )
+
+
+@pytest.mark.parametrize("error_us", [0, 1_000], ids=["shared clock", "own clocks"])
+def test_t8_leader_that_is_hours_ahead_harms_only_itself_and_recovers_without_a_restart(error_us):
+    world = pinned_world(50 * error_us, error_us=error_us)
+    connection = world.connect(1)
+    world.hosts[0].clock.jump(5 * HOUR_US)
+    with pytest.raises(TxndbError) as caught:
+        world.execute(connection, "UPDATE t SET v = 1", "UPDATE t SET v = 1")
+    assert caught.value.code == "57P03"
+    assert seconds_taken(world, world.connect(2).execute("UPDATE t SET v = 2")) < 5
+    assert "about 5 hours ahead of another member's" in world.node(1).health.why_not_serving()
+    assert highest_commit_us(world, 2) < 1_000_000
+    world.hosts[0].clock.jump(0)
+    world.wait(1.0)
+    assert world.at(1, "UPDATE t SET v = v + 1", "SELECT DISTINCT v FROM t") == [(3,)]
+
+
+def test_t8_node_that_starts_alone_does_not_trust_its_clock():
+    world = pinned_world(50_000, error_us=1_000)
+    for host in world.hosts:
+        host.kill()
+    world.hosts[0].clock.jump(5 * HOUR_US)
+    world.hosts[0].start()
+    world.wait(3.0)
+    assert "no other machine has confirmed the clock" in world.node(1).clock_keeper.problem()
+    world.hosts[1].start()
+    world.wait(5.0)
+    assert not any(world.node(number).clock.within_bound() for number in (1, 2))
+    world.hosts[2].start()
+    world.wait(10.0)
+    assert [host.ready for host in world.hosts] == [False, True, True]
+    assert highest_commit_us(world, 2) < 1_000_000
+
+
+def test_t8_small_step_is_confirmed_without_waiting_for_a_silent_member():
+    world = pinned_world(50_000, error_us=10_000)
+    world.hosts[2].pause()
+    world.hosts[0].clock.jump(3_000)
+    world.node(1).clock.now()
+    assert not world.node(1).clock.within_bound()
+    world.wait(0.05)
+    assert world.node(1).clock.within_bound()
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
+@pytest.mark.parametrize("step_us", [-500_000, -5_000_000])
+def test_t8_nodes_that_step_back_together_do_not_miss_each_others_commits(step_us, restarts):
+    world = pinned_world(0, error_us=0)
+    reader = world.connect(3)
+    world.execute(reader, "SELECT v FROM t WHERE k = 1")
+    world.at(1, "UPDATE t SET v = 7 WHERE k = 1")
+    for host in world.hosts:
+        if restarts:
+            host.kill()
+        host.clock.jump(step_us)
+        if restarts:
+            host.start()
+    for _ in range(100):
+        if world.hosts[2].ready and world.node(3).clock.within_bound():
+            try:
+                assert world.at(3, "SELECT v FROM t WHERE k = 1") == [(7,)]
+                return
+            except TxndbError as error:
+                assert error.code == "57P03"
+        world.wait(0.1)
+    pytest.fail("node 3 did not serve again")
+
+
+def test_t8_leaseholder_refuses_a_commit_timestamp_far_in_the_future():
+    world = pinned_world(0, error_us=0)
+
+    async def commit():
+        txn = world.node(2).begin()
+        txn.put(b"\x08probe", b"1")
+        await txn.commit()
+
+    world.hosts[1].clock.jump(HOUR_US, as_drift=True)
+    with pytest.raises(TxndbError, match="more than 10 s ahead"):
+        world.run(commit(), bound_s=5)
+    assert highest_commit_us(world, 1) < 1_000_000
+
+
+def single_node(**options):
+    world = LeaseWorld(started=1, **options)
+    world.at(1, "CREATE TABLE t (k int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
+    return world
+
+
+def move_clock(world, jump_us, *, restarts):
+    if restarts:
+        world.hosts[0].kill()
+    world.hosts[0].clock.jump(jump_us)
+    if restarts:
+        world.join(1)
+    world.wait(1.5)
+
+
+def offset_us(world):
+    return world.node(1).identity.time_offset_us
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["step", "start"])
+def test_t9_single_node_serves_after_its_clock_was_a_month_ahead(restarts):
+    world = single_node()
+    move_clock(world, MONTH_US, restarts=restarts)
+    world.at(1, "INSERT INTO t VALUES (2)")
+    move_clock(world, 0, restarts=restarts)
+    assert MONTH_US - 5_000_000 < offset_us(world) < MONTH_US + 15_000_000
+    assert seconds_taken(world, world.connect(1).execute("ALTER TABLE t ADD COLUMN v int")) < 1
+    world.at(1, "INSERT INTO t VALUES (3)")
+    world.wait(0.2)
+    world.at(1, "INSERT INTO t VALUES (4)")
+    assert world.at(1, "SELECT count(*) FROM t") == [(4,)]
+    assert world.at(1, "SELECT count(*) FROM t AS OF SYSTEM TIME '-0.15s'") == [(3,)]
+    ((now_s,),) = world.at(1, "BEGIN", "SELECT extract(epoch FROM now())::float8")
+    assert now_s == pytest.approx((EPOCH_US + world.loop.now_us) / 1e6, abs=0.1)
+    with pytest.raises(TxndbError, match="cannot read before"):
+        world.at(1, "SELECT count(*) FROM t AS OF SYSTEM TIME '-30s'")
+
+
+@pytest.mark.parametrize("restarts", [False, True], ids=["step", "start"])
+def test_t9_offset_falls_to_zero_after_boots_in_1970(restarts):
+    world = single_node()
+    for key in (2, 3, 4):
+        move_clock(world, HOUR_US - EPOCH_US, restarts=True)
+        world.at(1, f"INSERT INTO t VALUES ({key})")
+        assert offset_us(world) > EPOCH_US - 2 * HOUR_US
+        move_clock(world, key * HOUR_US, restarts=restarts)
+        assert offset_us(world) == 0
+    assert world.at(1, "SELECT count(*) FROM t") == [(4,)]
+
+
+def test_t9_gap_of_under_a_minute_is_waited_out():
+    world = single_node()
+    move_clock(world, -20_000_000, restarts=False)
+    assert "set back by less than a minute" in world.node(1).health.why_not_serving()
+    world.wait(20.0)
+    assert world.at(1, "SELECT count(*) FROM t") == [(1,)]
+    assert offset_us(world) == 0
+
+
+def test_step_of_a_single_node_fails_no_statement():
+    world = single_node()
+    connection = world.connect(1)
+    for jump_us in (50_000, -50_000, HOUR_US):
+        world.hosts[0].clock.jump(jump_us)
+        world.execute(connection, "UPDATE t SET k = k + 1")
+    assert world.execute(connection, "SELECT k FROM t") == [(4,)]
+
+
+def test_t9_node_that_holds_an_old_cluster_version_stores_no_offset_and_says_so():
+    world = single_node(binary_version=Since.TIME_OFFSET - 1)
+    move_clock(world, -MONTH_US, restarts=False)
+    assert offset_us(world) == 0
+    assert "without --hold-version" in world.node(1).health.why_not_serving()
+
+
+def test_t9_node_that_joins_gets_the_offset():
+    world = single_node()
+    move_clock(world, MONTH_US, restarts=False)
+    move_clock(world, 0, restarts=False)
+    world.join(2)
+    assert world.node(2).identity.time_offset_us == offset_us(world) > 0
+    assert world.node(2).clock.error_bound_us == 0
+    assert world.at(2, "INSERT INTO t VALUES (2)", "SELECT count(*) FROM t") == [(2,)]
+
+
+def test_t9_larger_cluster_names_the_command_that_sets_the_offset():
+    world = pinned_world(50_000, error_us=1_000)
+    for jump_us in (5 * HOUR_US, 0):
+        for host in world.hosts:
+            host.clock.jump(jump_us)
+        world.wait(5.0)
+    problem = world.node(2).clock_keeper.problem()
+    assert "5 hours ahead of the clock" in problem
+    assert "txndb node time-offset" in problem

@@ -1,0 +1,105 @@
+"""Database time: the wall clock plus a stored offset, with a check for steps at every reading (rules T8 and T9).
+
+A *step* is a jump of the wall clock against the monotonic clock. After a step, the wall clock is *unconfirmed*, and
+database time stands still at its last reading until the owner calls `confirm`. A wrong clock therefore never reaches a
+timestamp.
+
+Invariants:
+
+1. `now_us` returns only readings of a confirmed clock.
+2. `floor_us` is at least every time that the clock showed before its last step, whether or not this process read it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from txndb.clock.source import TimeSource
+
+STEP_US: Final = 1_000
+"""A jump of more than this, beyond drift, is a step."""
+JITTER_US: Final = 100
+"""The two clocks are read one after the other, so their difference varies. Up to this, it is not examined further."""
+
+
+class DatabaseTime:
+    """The time from which one node takes its timestamps."""
+
+    def __init__(self, source: TimeSource) -> None:
+        self._source = source
+        self.offset_us = 0
+        """How far database time is ahead of wall time."""
+        self.offset_changed_us = 0
+        """The wall time at which the offset last changed, or 0."""
+        self.is_confirmed = True
+        self.floor_us = 0
+        """A database time that may have been used already. New timestamps must be above it."""
+        self.step_count = 0
+        self._on_step: Callable[[int], None] | None = None
+        self._last_us = 0
+        self._checked_us = source.monotonic_us()
+        """The monotonic time of the last reading."""
+        self._difference_us = source.wall_us() - self._checked_us
+        """The wall clock minus the monotonic clock, which only drift and steps change."""
+
+    def require_confirmation(self, on_step: Callable[[int], None]) -> None:
+        """Stop the time until `confirm` is called, now and after each step. `on_step` is called with a step's size.
+
+        Without this call, the wall clock is always taken as it is.
+        """
+        self.is_confirmed = False
+        self._on_step = on_step
+
+    def now_us(self) -> int:
+        """Return the database time in microseconds since the Unix epoch. It stands still while it is unconfirmed."""
+        now_us = self.unconfirmed_us()
+        if self.is_confirmed:
+            self._last_us = now_us
+            return now_us
+        return self._last_us
+
+    def unconfirmed_us(self) -> int:
+        """Return what the wall clock shows plus the offset, even if it is unconfirmed. It is for comparisons only."""
+        source = self._source
+        wall_us = source.wall_us()
+        monotonic_us = source.monotonic_us()
+        if -JITTER_US <= wall_us - monotonic_us - self._difference_us <= JITTER_US:
+            self._checked_us = monotonic_us
+        elif self._on_step is not None:
+            wall_us = self._read_again(self._on_step)
+        return wall_us + self.offset_us
+
+    def _read_again(self, on_step: Callable[[int], None]) -> int:
+        """Read the wall clock between two readings of the monotonic clock, report a step, and return the wall time.
+
+        The process may be descheduled between any two readings. That widens the interval, but never looks like a step.
+        """
+        source = self._source
+        before_us = source.monotonic_us()
+        wall_us = source.wall_us()
+        after_us = source.monotonic_us()
+        allowed_us = STEP_US + (after_us - self._checked_us) * source.drift_ppm // 1_000_000
+        expected_us = self._difference_us
+        is_step = not wall_us - after_us - allowed_us <= expected_us <= wall_us - before_us + allowed_us
+        if is_step or after_us - before_us <= JITTER_US:
+            self._difference_us = wall_us - after_us
+            self._checked_us = after_us
+        if is_step:
+            if self.is_confirmed:
+                self.raise_floor(after_us + expected_us + allowed_us + self.offset_us)
+            self.is_confirmed = False
+            self.step_count += 1
+            source.on_step()
+            on_step(self._difference_us - expected_us)
+        return wall_us
+
+    def raise_floor(self, floor_us: int) -> None:
+        """Take note that timestamps up to this database time may have been used."""
+        self.floor_us = max(self.floor_us, floor_us)
+
+    def confirm(self, step_count: int) -> None:
+        """Let the time run again, unless the clock was stepped since `step_count` was read."""
+        self.unconfirmed_us()
+        if step_count == self.step_count:
+            self.is_confirmed = True
