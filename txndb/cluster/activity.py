@@ -72,7 +72,7 @@ class ActivityCollector:
         async def ask(peer: Member) -> T | None:
             question = _encode(ActivityRequest(node.identity.cluster_id, peer.node, process_id, terminate))
             try:
-                response = await node.env.transport.call(peer.address, METHOD, question, CALL_TIMEOUT_US)
+                response = await node.call_member(peer.node, METHOD, question, CALL_TIMEOUT_US)
                 return msgspec.msgpack.decode(response, type=answer)
             except (TxndbError, msgspec.DecodeError):
                 return None

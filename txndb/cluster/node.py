@@ -36,6 +36,7 @@ from txndb.cluster.members import claim, host_clock, joining, version
 from txndb.cluster.members.claim import check_sole_process
 from txndb.cluster.members.compat import fill_in_host
 from txndb.cluster.members.membership import Membership, decommissioned
+from txndb.cluster.members.silence import SilentPeers
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.options import NodeOptions
 from txndb.cluster.placement.placement import Placement
@@ -43,7 +44,7 @@ from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.sqlnode import SqlNode
-from txndb.cluster.wire import member_calls
+from txndb.cluster.wire import member_calls, relayed_calls
 from txndb.cluster.wire.calls import Calls, RemoteHandle
 from txndb.cluster.wire.messages import (
     AliveQuery,
@@ -56,14 +57,18 @@ from txndb.cluster.wire.messages import (
     Members,
     Notified,
     NotifyAgain,
+    Ping,
     PolicyNews,
     ProbeEnvelope,
     RaftEnvelope,
+    Relayed,
     Report,
     SessionMessage,
+    Unanswered,
     WoundNotice,
     decode_frame,
 )
+from txndb.cluster.wire.routes import Routes
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.errors import (
     CorruptionError,
@@ -111,7 +116,10 @@ class Node:
         self._identity: Identity | None = None
         self.clock = Clock(env.time, options.error_bound_us)
         self.engine = env.open_engine()
-        self.calls = Calls(env.transport, env.time)
+        self.routes = Routes(self)
+        self.relayed_calls = relayed_calls.RelayedCalls(self, self.routes)
+        self.calls = Calls(self.routes, env.time)
+        self._silent_peers = SilentPeers(self)
         self.cache = RangeCache()
         self.sender = Sender(self, self.cache, self.clock)
         self.lost_upgrades: LostUpgrades = {}
@@ -350,7 +358,7 @@ class Node:
         for gone in self._refused:
             if gone != self.node and gone in self.membership.members:
                 self.env.transport.forget(gone)
-                self.on_peer_down(gone)
+                self.routes.forget(gone)
                 if self.policy.stage(gone) is DecommissionStage.DECOMMISSIONED:
                     self.membership.remove(gone)
                     self.on_members([])
@@ -450,9 +458,12 @@ class Node:
     def call(
         self, node: NodeId, range_id: RangeId, request: api.Request, deadline_us: int
     ) -> Awaitable[tuple[api.Response, bool]]:
-        """Send a key-value request to a replica on another node. Fail at once if that node is not connected."""
+        """Send a key-value request to a replica on another node. Fail at once if it is unreachable or silent."""
         if node not in self.live_peers:
             raise UnavailableError(f"node {node} is not connected")
+        if node in self.routes.silent:
+            self._silent_peers.on_needed(node)
+            raise UnavailableError(f"node {node} does not answer")
         tenant = TENANT.get() if self.version_in_use >= Since.TENANTS else None
         answer = self.calls.call(node, range_id, request, tenant)
         recorder = self.store.recorder
@@ -461,6 +472,10 @@ class Node:
         return recorder.during(
             recorder.begin(CALL, range_id, request, (self.node, self.calls.next_number)), answer
         )
+
+    async def call_member(self, to: NodeId, method: str, payload: bytes, timeout_us: int) -> bytes:
+        """Make a unary call to another member, through a relay if its route has one."""
+        return await self.relayed_calls.call(to, method, payload, timeout_us)
 
     def ask_descriptors(self) -> None:
         """Ask every connected member for its range descriptors."""
@@ -473,6 +488,9 @@ class Node:
 
     def send(self, to: NodeId, item: Item) -> None:
         self.calls.send(to, item)
+
+    async def send_snapshot(self, to: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
+        return await self.relayed_calls.send_snapshot(to, header, chunks)
 
     def send_queued(self) -> None:
         self.calls.flush()
@@ -551,6 +569,7 @@ class Node:
             # A node that is still joining connects to no peer, which would take it for a member and count on it.
             if self._admitted and member.node not in (self.node, *self._refused) and member.address:
                 self.env.transport.set_address(member.node, member.address)
+                self.routes.add(member)
         self.engine.write(members_batch(self.membership.snapshot()))
         host_clock.on_reached(self)
 
@@ -560,11 +579,16 @@ class Node:
     # -- incoming messages (`Receiver`) --------------------------------------------------------------------
 
     def on_message(self, sender: NodeId, payload: bytes) -> None:
-        """Dispatch one frame from a peer."""
+        """Handle a frame from a peer's connection."""
+        self.routes.on_heard(sender, sender)
+        self.on_frame(sender, payload)
+
+    def on_frame(self, sender: NodeId, frame: bytes) -> None:
+        """Dispatch one frame from a peer, which may have been relayed."""
         if self._closed or sender in self._refused:
             return
         try:
-            items = decode_frame(payload)
+            items = decode_frame(frame)
         except ProtocolError as error:
             self.env.event(f"dropped a frame from node {sender}: {error.message}")
             return
@@ -642,10 +666,30 @@ class Node:
     def _on_notify_again(self, sender: NodeId, item: NotifyAgain) -> None:
         self.sql.notifier.on_again(sender, item)
 
+    def _on_relayed(self, sender: NodeId, item: Relayed) -> None:
+        self.routes.on_relayed(sender, item)
+
+    def _on_ping(self, sender: NodeId, item: Ping) -> None:
+        self.routes.on_ping(sender, item)
+
+    def _on_unanswered(self, sender: NodeId, item: Unanswered) -> None:
+        self._silent_peers.on_unanswered(item.node)
+
     def on_peer_up(self, peer: NodeId) -> None:
         """A connection came up."""
-        if peer in self._refused:
-            return
+        if peer not in self._refused:
+            self.routes.on_connected(peer)
+
+    def on_peer_down(self, peer: NodeId) -> None:
+        """A connection broke."""
+        self.routes.on_disconnected(peer)
+
+    def on_silent(self, peer: NodeId) -> None:
+        """A peer answers on no route."""
+        self._silent_peers.on_silent(peer)
+
+    def on_reachable(self, peer: NodeId) -> None:
+        """There is a new route to a peer."""
         self.live_peers[peer] = None
         self.placement.on_news()
         self.placement.store_pool.greet(peer, is_probe=True)
@@ -657,11 +701,11 @@ class Node:
         self.send(peer, Descriptors(self.store.descriptors()))
         self.sql.notifier.on_peer_up(peer)
 
-    def on_peer_down(self, peer: NodeId) -> None:
-        """A connection broke."""
+    def on_unreachable(self, peer: NodeId) -> None:
+        """The route to a peer is gone."""
         self.live_peers.pop(peer, None)
         self.store.on_peer_unreachable(peer)
-        self.calls.on_peer_down(peer)
+        self.calls.fail_all(peer, "is unreachable")
         self.placement.sender.on_peer_down(peer)
         self.sql.adopter.on_peer_down()
 
@@ -690,6 +734,8 @@ class Node:
             return self.clock_keeper.on_call(payload, cluster_id=self.cluster_id, has_room=has_room)
         if method == member_calls.METHOD:
             return await self.member_calls.on_call(payload)
+        if method == relayed_calls.METHOD:
+            return await self.relayed_calls.on_call(payload)
         if method == host_clock.METHOD:
             return host_clock.answer(self, payload)
         if method == claim.METHOD:
@@ -715,6 +761,8 @@ class Node:
         """Receive a snapshot stream from a peer."""
         if sender in self._refused:
             raise UnavailableError(f"node {sender} is decommissioned")
+        if header.startswith(relayed_calls.SNAPSHOT_PREFIX):
+            return await self.relayed_calls.on_snapshot(header, chunks)
         return await self.placement.receiver.receive(header, chunks)
 
     # -- sessions, metrics and status ----------------------------------------------------------------------
@@ -740,6 +788,7 @@ class Node:
             "txndb_cluster_version": float(self.version.in_use),
             "txndb_nearby_reads_total": self.follower_reads.served_count,
             **self.clock_keeper.metrics(),
+            **self.routes.metrics(),
             **self.health.metrics(),
             **self.placement.metrics(),
             **self.scheduler.metrics(),
@@ -758,6 +807,7 @@ class Node:
             "address": self.address,
             "members": [msgspec.to_builtins(member) for member in self.membership.snapshot()],
             "peers": sorted(self.live_peers),
+            "relays": {str(peer): relay for peer, relay in sorted(self.routes.relays.items())},
             "ranges": ranges,
             "troubles": list(self.health.troubles.values()),
         }
@@ -832,4 +882,7 @@ _ITEM_HANDLERS: dict[type[Item], Callable[..., None]] = {
     Report: Node._on_report,
     PolicyNews: Node._on_policy_news,
     ProbeEnvelope: probes.on_probe,
+    Relayed: Node._on_relayed,
+    Ping: Node._on_ping,
+    Unanswered: Node._on_unanswered,
 }

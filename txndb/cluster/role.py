@@ -16,6 +16,7 @@ from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.replicas.role import HoldingNode
 from txndb.cluster.wire.calls import Calls
 from txndb.cluster.wire.messages import Item, Member
+from txndb.cluster.wire.routes import Routes
 from txndb.ids import NodeId
 from txndb.scheduler import Scheduler
 from txndb.txn.api import KV
@@ -46,13 +47,14 @@ class NodeRole(HoldingNode, KV, Protocol):
     """A node as its components see it: a gateway, access to the key space, and the environment."""
 
     calls: Calls
+    routes: Routes
     clock_bound: ClockBound
     scheduler: Scheduler
     retired: asyncio.Event
     """Set when the node is decommissioned."""
     version: ClusterVersion
     live_peers: dict[NodeId, None]
-    """The peers that are connected."""
+    """The peers that have a route, which is direct or through a relay."""
     introduced: dict[NodeId, None]
     """The peers that have sent their member list, which shows that they have finished joining and can
     answer messages.
@@ -88,6 +90,9 @@ class NodeRole(HoldingNode, KV, Protocol):
 
     def send(self, to: NodeId, item: Item) -> None:
         """Queue one message to a peer; dropped when it is down."""
+
+    async def call_member(self, to: NodeId, method: str, payload: bytes, timeout_us: int) -> bytes:
+        """Make a unary call to another member, through a relay if its route has one."""
 
     def send_session(self, to: NodeId, payload: bytes) -> None:
         """Queue a message of the SQL layer to a peer; dropped when it is down."""

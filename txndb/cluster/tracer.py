@@ -9,6 +9,7 @@ import msgspec
 from txndb.cluster.replicas.recorder import Recorder
 from txndb.cluster.role import NodeRole
 from txndb.errors import TxndbError, UnavailableError
+from txndb.ids import NodeId
 from txndb.txn.gather import gather
 from txndb.txn.tracing import Span
 
@@ -35,15 +36,15 @@ class Tracer:
         node = self._node
         question = msgspec.msgpack.encode((node.identity.cluster_id, statement, on))
 
-        async def ask(address: str) -> list[Span]:
+        async def ask(peer: NodeId) -> list[Span]:
             try:
-                response = await node.env.transport.call(address, METHOD, question, CALL_TIMEOUT_US)
+                response = await node.call_member(peer, METHOD, question, CALL_TIMEOUT_US)
                 return msgspec.msgpack.decode(response, type=list[Span])
             except (TxndbError, msgspec.DecodeError):
                 return []
 
         parts = await gather(
-            [ask(member.address) for member in node.all_members() if member.node in node.live_peers]
+            [ask(member.node) for member in node.all_members() if member.node in node.live_peers]
         )
         return [span for part in (self._record_locally(statement, on=on), *parts) for span in part]
 

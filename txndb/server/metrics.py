@@ -60,6 +60,8 @@ BY_SUBJECT: Final = {
         "txndb_write_stalled": "1 while writes are held back until RocksDB has caught up.",
         "txndb_write_stall_seconds_total": "Time for which writes were held back.",
         "txndb_peers_connected": "Nodes that this one is connected to.",
+        "txndb_peers_relayed": "Nodes that this one reaches only through another, because the direct link is broken.",
+        "txndb_peer_forwarded_bytes_total": "Bytes of messages relayed between two other nodes.",
         "txndb_peer_sent_bytes_total": "Bytes sent to other nodes.",
         "txndb_peer_frames_dropped_total": "Messages dropped because another node was away or too slow.",
     },

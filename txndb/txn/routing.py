@@ -303,7 +303,7 @@ class Sender:
             except UnavailableError:
                 if transmissions is not None:
                     transmissions.ambiguous = True
-                await self._back_off(route, deadline_us)
+                await self._try_next_replica(route, deadline_us)
                 continue
             if type(response) not in _CORRECTIONS:
                 route.misses = 0
@@ -352,6 +352,17 @@ class Sender:
             return False
         route.misses = 0
         return False
+
+    async def _try_next_replica(self, route: Route, deadline_us: int) -> None:
+        """Turn to another replica, because a node does not answer.
+
+        The first time takes no pause, which a scan would pay for each range that the node used to lead.
+        """
+        if route.misses or self.clock.source.monotonic_us() > deadline_us:
+            await self._back_off(route, deadline_us)
+        else:
+            route.misses = 1
+            route.rotate()
 
     async def _back_off(self, route: Route, deadline_us: int, *, rotate: bool = True) -> None:
         """Sleep before retrying a request, twice as long after each failure. Raise `UnavailableError` at the deadline.

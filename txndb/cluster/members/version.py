@@ -63,6 +63,9 @@ class VersionNode(Protocol):
     def identity(self) -> Identity:
         """The node's identity. Raises `UnavailableError` before the node has one."""
 
+    async def call_member(self, to: NodeId, method: str, payload: bytes, timeout_us: int) -> bytes:
+        """Make a unary call to another member, through a relay if its route has one."""
+
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Run a coroutine as a task of the node."""
 
@@ -120,9 +123,7 @@ class ClusterVersion:
                 if member.node == self._node.node:
                     await self._apply_step(call)
                 else:
-                    await self._node.env.transport.call(
-                        member.address, METHOD, _encode(call), CALL_TIMEOUT_US
-                    )
+                    await self._node.call_member(member.node, METHOD, _encode(call), CALL_TIMEOUT_US)
 
     async def on_call(self, payload: bytes) -> bytes:
         """Apply one step of a version raise that another member runs."""

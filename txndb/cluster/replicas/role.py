@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import Protocol
 
 from txndb.cluster.environment import Environment
@@ -9,6 +10,7 @@ from txndb.cluster.options import NodeOptions
 from txndb.cluster.policy import Policy
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.member_calls import MemberCalls
+from txndb.ids import NodeId
 from txndb.storage.engine import Engine
 from txndb.txn.gateway import Gateway
 
@@ -28,3 +30,6 @@ class HoldingNode(Gateway, Protocol):
     @property
     def policy(self) -> Policy:
         """This node's copy of the cluster-wide placement settings: zones, cluster settings and decommissioned nodes."""
+
+    async def send_snapshot(self, to: NodeId, header: bytes, chunks: AsyncIterator[bytes]) -> bytes:
+        """Stream a snapshot to another member, and return its answer."""

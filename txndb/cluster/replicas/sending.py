@@ -93,7 +93,7 @@ class SnapshotSender:
             try:
                 async with asyncio.timeout(STALL_S) as self._stream_timeout:
                     chunks = self._pace_chunks(replica, outgoing, proposed)
-                    answer = await env.transport.send_snapshot(node_of(to), outgoing.header, chunks)
+                    answer = await self._node.send_snapshot(node_of(to), outgoing.header, chunks)
                 return outgoing.index if answer == b"ok" else 0
             except (UnavailableError, ProtocolError, LimitError, TimeoutError) as error:
                 if not _is_due(replica, to):

@@ -9,9 +9,9 @@ own timer.
 from __future__ import annotations
 
 import asyncio
+from typing import Protocol
 
 from txndb.clock import TimeSource
-from txndb.cluster.environment import Transport
 from txndb.cluster.wire.messages import Item, KvRequest, KvResponse, encode_frame
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId
@@ -27,6 +27,13 @@ FRAME_BYTES_GOAL = FRAME_BYTES_MAX // 4
 
 RemoteHandle = tuple[NodeId, int]
 """Identifies a request from a peer: the peer, and the number of the call there."""
+
+
+class FrameSender(Protocol):
+    """Carries frames to peers."""
+
+    def send(self, to: NodeId, payload: bytes) -> None:
+        """Send one frame, or drop it if the peer cannot be reached."""
 
 
 class PendingCall:
@@ -50,7 +57,7 @@ class PendingCall:
 class Calls:
     """The outbox of a node and its pending calls."""
 
-    def __init__(self, transport: Transport, time: TimeSource) -> None:
+    def __init__(self, transport: FrameSender, time: TimeSource) -> None:
         self._transport = transport
         self._time = time
         self._loop = asyncio.get_running_loop()
@@ -153,11 +160,12 @@ class Calls:
                 call.send_count += 1
                 self.send(call.node, call.item)
 
-    def on_peer_down(self, node: NodeId) -> None:
-        """Fail the pending calls to a peer whose connection broke."""
-        for call in list(self._pending.values()):
-            if call.node == node:
-                self._fail(call, "is unreachable")
+    def fail_all(self, node: NodeId, reason: str) -> bool:
+        """Fail the pending calls to a peer, and return whether there were any."""
+        calls = [call for call in self._pending.values() if call.node == node]
+        for call in calls:
+            self._fail(call, reason)
+        return bool(calls)
 
     @staticmethod
     def _fail(call: PendingCall, reason: str) -> None:

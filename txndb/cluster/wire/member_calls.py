@@ -7,8 +7,6 @@ from typing import Final, Protocol, TypeVar
 
 import msgspec
 
-from txndb.cluster.environment import Environment
-from txndb.cluster.wire.messages import Member
 from txndb.errors import ProtocolError, TxndbError, UnavailableError
 from txndb.ids import NodeId
 from txndb.versions import Since
@@ -28,7 +26,6 @@ class _MemberRequest(msgspec.Struct, frozen=True, array_like=True):
 class AskingNode(Protocol):
     """The part of a node that `MemberCalls` uses."""
 
-    env: Environment
     node: NodeId
     cluster_id: bytes
 
@@ -36,8 +33,8 @@ class AskingNode(Protocol):
     def version_in_use(self) -> int:
         """The cluster version. These calls exist since version 3."""
 
-    def all_members(self) -> list[Member]:
-        """Every member, this one included."""
+    async def call_member(self, to: NodeId, method: str, payload: bytes, timeout_us: int) -> bytes:
+        """Make a unary call to another member."""
 
 
 class MemberCalls:
@@ -60,11 +57,10 @@ class MemberCalls:
         payload = encode(_MemberRequest(node.cluster_id, to, subject, encode(question)))
         if to == node.node:
             return msgspec.msgpack.decode(await self.on_call(payload), type=answer)
-        address = next((member.address for member in node.all_members() if member.node == to), "")
-        if not address or node.version_in_use < Since.MEMBER_CALLS:
+        if node.version_in_use < Since.MEMBER_CALLS:
             return None
         try:
-            response = await node.env.transport.call(address, METHOD, payload, timeout_us)
+            response = await node.call_member(to, METHOD, payload, timeout_us)
             return msgspec.msgpack.decode(response, type=answer)
         except (TxndbError, msgspec.DecodeError):
             return None

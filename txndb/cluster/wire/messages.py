@@ -157,6 +157,30 @@ class ProbeEnvelope(msgspec.Struct, frozen=True, array_like=True, tag=30, gc=Fal
     probe: Probe
 
 
+class Relayed(msgspec.Struct, frozen=True, array_like=True, tag=40, gc=False):
+    """A frame on its way from `origin` to `to` through a third member. Since cluster version 11."""
+
+    origin: NodeId
+    incarnation: int
+    to: NodeId
+    frame: bytes
+
+
+class Ping(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
+    """Tests the route through `relay`, or the direct one if that is 0. Since cluster version 11."""
+
+    relay: NodeId
+    is_answer: bool = False
+
+
+class Unanswered(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=False):
+    """Says that the sender's requests wait for a silent node, which the receiver should check too. Since cluster
+    version 11.
+    """
+
+    node: NodeId
+
+
 Item = (
     RaftEnvelope
     | KvRequest
@@ -172,6 +196,9 @@ Item = (
     | Report
     | PolicyNews
     | ProbeEnvelope
+    | Relayed
+    | Ping
+    | Unanswered
 )
 
 _encoder = msgspec.msgpack.Encoder()

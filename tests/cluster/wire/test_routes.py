@@ -1,0 +1,107 @@
+"""Routes around a broken link, and the cost of a silent node, on a simulated cluster."""
+
+import pytest
+
+from txndb.testing.world import SimulatedCluster
+
+CUTS = {"both ways": [(1, 2), (2, 1)], "from 1": [(1, 2)], "from 2": [(2, 1)]}
+
+
+def node_of(world, number):
+    return world._host(number).core.node
+
+
+def relays(world):
+    return {number: dict(node_of(world, number).routes.relays) for number in world.nodes}
+
+
+def with_table(world, ranges):
+    sessions = {node: world.connect(node, autocommit=True) for node in world.nodes}
+    sessions[1].execute("CREATE TABLE t (k int PRIMARY KEY, v int)")
+    sessions[1].execute("INSERT INTO t SELECT k, 0 FROM generate_series(0, %s) k", (ranges - 1,))
+    sessions[1].execute("ALTER TABLE t SPLIT AT VALUES " + ", ".join(f"({k})" for k in range(1, ranges)))
+    world.wait(40)
+    return sessions
+
+
+def seconds(world, session, sql):
+    began = world.now_s
+    session.execute(sql)
+    return world.now_s - began
+
+
+@pytest.mark.parametrize("datagram", [False, True], ids=["breaks", "stays up"])
+@pytest.mark.parametrize("cut", CUTS)
+def test_both_ends_of_a_cut_link_serve_within_two_seconds(cut, datagram):
+    with SimulatedCluster() as world:
+        sessions = with_table(world, 6)
+        world._network.options = type(world._calm)(datagram=datagram)
+        world._network.block(CUTS[cut])
+        assert sum(seconds(world, sessions[node], "UPDATE t SET v = v + 1") for node in (2, 1, 3)) < 2
+        world.wait(5)
+        assert relays(world) == {1: {2: 3}, 2: {1: 3}, 3: {}}
+        assert node_of(world, 1).metrics()["txndb_peers_relayed"] == 1
+        assert node_of(world, 3).metrics()["txndb_peer_forwarded_bytes_total"] > 0
+        world.heal()
+        world.wait(3)
+        assert relays(world) == {1: {}, 2: {}, 3: {}}
+        assert sessions[2].execute("SELECT sum(v) FROM t").fetchall() == [(18,)]
+
+
+def test_locks_leases_and_calls_cross_a_cut_link():
+    with SimulatedCluster() as world:
+        sessions = with_table(world, 6)
+        sessions[2].execute("BEGIN")
+        sessions[2].execute("UPDATE t SET v = 7")
+        sessions[2].execute("SELECT pg_advisory_lock(5)")
+        world._network.block(CUTS["both ways"])
+        world.wait(60)
+        assert any("is reached through node 3" in line for line in world.story)
+        assert sessions[1].execute("SELECT pg_try_advisory_lock(5)").fetchall() == [(False,)]
+        sessions[2].execute("COMMIT")
+        assert seconds(world, sessions[1], "ALTER TABLE t ADD COLUMN w int") < 1
+        assert sessions[2].execute("SELECT sum(v), count(w) FROM t").fetchall() == [(42, 0)]
+        everyone = "SELECT count(*) FROM pg_stat_activity"
+        assert sessions[1].execute(everyone).fetchall() == sessions[3].execute(everyone).fetchall()
+
+
+def test_a_node_restarts_behind_a_cut_link():
+    with SimulatedCluster() as world:
+        with_table(world, 3)
+        world._network.block(CUTS["both ways"])
+        world.wait(5)
+        for number in (2, 3, 1):
+            world.restart(number)
+            assert seconds(world, world.connect(number, autocommit=True), "UPDATE t SET v = v + 1") < 3
+        assert world.connect(2).execute("SELECT sum(v) FROM t").fetchall() == [(9,)]
+
+
+def test_another_member_takes_over_from_a_frozen_relay():
+    with SimulatedCluster(nodes=4) as world:
+        world._network.block(CUTS["both ways"])
+        world.wait(5)
+        relay = relays(world)[1][2]
+        world.pause(relay)
+        world.wait(2)
+        assert relays(world)[1] == {2: 7 - relay}
+
+
+def test_a_dead_node_is_not_reached_through_a_relay():
+    with SimulatedCluster() as world:
+        world._network.block(CUTS["both ways"])
+        world.wait(5)
+        world.crash(2)
+        world.wait(5)
+        assert list(node_of(world, 1).live_peers) == [3]
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_a_frozen_node_costs_a_scan_of_idle_ranges_one_timeout(nodes):
+    with SimulatedCluster(nodes=nodes) as world:
+        sessions = with_table(world, 45)
+        sessions[1].execute("SELECT count(*) FROM t")
+        world.wait(10)
+        frozen = max(world.nodes[1:], key=lambda number: len(list(node_of(world, number).store.leaders())))
+        assert len(list(node_of(world, frozen).store.leaders())) >= 5
+        world.pause(frozen)
+        assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 2
