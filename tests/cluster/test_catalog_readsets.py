@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -357,6 +357,7 @@ def _insert_during_truncate(world: LeaseWorld) -> list[tuple[int, ...]]:
     world.execute(ddl, "BEGIN", "TRUNCATE t")
     world.execute(writer, "BEGIN", "INSERT INTO t VALUES (2, 20)")
     world.network.block(both(2, 3))
+    cast(Any, world.node(1).routes).on_relayed = lambda sender, item: None  # nor does node 1 relay for them
     world.execute(ddl, "COMMIT")
     world.wait(LEASE_S)
     world.execute(writer, "COMMIT")

@@ -66,7 +66,7 @@ def test_raft_snapshot_cancelled_before_its_task_starts_is_sent_again() -> None:
 
     def start_and_lose_the_peer(of: Replica, to: ReplicaId) -> None:
         node.start_snapshot(of, to)
-        node.on_peer_down(NodeId(3))
+        node.on_unreachable(NodeId(3))
 
     world.snapshot_wanted = start_and_lose_the_peer
     show_an_empty_log(world)
@@ -110,7 +110,7 @@ def test_raft_snapshots_are_sent_one_at_a_time() -> None:
 
 def test_queued_raft_snapshots_are_requested_again_after_the_peer_reconnects() -> None:
     world, node, wire = queue_four_snapshots()
-    world.loop.call_soon(node.on_peer_down, NodeId(3))
+    world.loop.call_soon(node.on_unreachable, NodeId(3))
     world.settle()
     assert not wire.in_progress and not node.placement.sender.in_progress
     wire.clear.set()

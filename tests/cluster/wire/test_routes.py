@@ -105,3 +105,34 @@ def test_a_frozen_node_costs_a_scan_of_idle_ranges_one_timeout(nodes):
         assert len(list(node_of(world, frozen).store.leaders())) >= 5
         world.pause(frozen)
         assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 2
+
+
+def test_a_node_that_sends_but_does_not_receive_costs_one_timeout():
+    with SimulatedCluster() as world:
+        sessions = with_table(world, 12)
+        world._network.options = type(world._calm)(datagram=True)
+        world._network.block([(1, 3), (2, 3)])
+        assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 3
+
+
+def test_a_snapshot_crosses_a_cut_link():
+    with SimulatedCluster() as world:
+        world._network.block(CUTS["both ways"])
+        world.wait(2)
+        received = []
+
+        async def receive(header, chunks):
+            received.extend([header, *[chunk async for chunk in chunks]])
+            return b"ok"
+
+        async def chunks():
+            yield b"one"
+            yield b"two"
+
+        async def send():
+            received.append(await node_of(world, 1).send_snapshot(2, b"header", chunks()))
+
+        node_of(world, 2).placement.receiver.receive = receive
+        world._host(1).core.begin(send)
+        world.wait(1)
+        assert received == [b"header", b"one", b"two", b"ok"]

@@ -85,7 +85,7 @@ class _Check:
         self.search_us = since_us + SEARCH_US
         self.is_pinged = False
         self.needs_answer = False
-        """Whether only the answer to a ping ends the check, because the route may work in one direction only."""
+        """Whether only the answer to a ping counts as hearing the peer, which may send but not receive."""
         self.offer = NO_ROUTE
         """The first other route on which a ping was answered."""
         self.offer_us = 0
@@ -203,14 +203,17 @@ class Routes:
 
     def on_heard(self, peer: NodeId, hop: NodeId) -> None:
         """Note that a frame of `peer` has arrived from `hop`."""
+        check = self._checks.get(peer)
+        if check is not None and not check.needs_answer:
+            self._end_silence(peer, check)
+            if hop == self._hops.get(peer):
+                del self._checks[peer]
+
+    def _end_silence(self, peer: NodeId, check: _Check) -> None:
+        check.heard_us = self._now_us
         if peer in self.silent:
             del self.silent[peer]
             self._slow_until_us[peer] = self._now_us + SLOW_FOR_US
-        check = self._checks.get(peer)
-        if check is not None:
-            check.heard_us = self._now_us
-            if hop == self._hops.get(peer) and not check.needs_answer:
-                del self._checks[peer]
 
     # -- checks --------------------------------------------------------------------------------------------
 
@@ -233,7 +236,8 @@ class Routes:
         return check
 
     def _ping(self, peer: NodeId, hop: NodeId) -> None:
-        self._send_over(hop, peer, encode_frame([Ping(NO_ROUTE if hop == peer else hop)]))
+        ping = Ping(NO_ROUTE if hop == peer else hop, is_missed=peer in self.silent)
+        self._send_over(hop, peer, encode_frame([ping]))
 
     def on_ping(self, peer: NodeId, ping: Ping) -> None:
         """Answer a ping on the route that it took, or note the answer to one."""
@@ -241,14 +245,18 @@ class Routes:
         current = self._hops.get(peer, NO_ROUTE)
         if not ping.is_answer:
             self._send_over(hop, peer, encode_frame([Ping(ping.relay, is_answer=True)]))
-            if ping.relay and hop != current and peer in self._members:
+            if (ping.is_missed or (ping.relay and hop != current)) and peer in self._members:
                 # The peer misses this node's frames, even if its own arrive here.
                 self._check(peer).needs_answer = True
-        elif hop == current:
+            return
+        check = self._checks.get(peer)
+        if check is not None:
+            self._end_silence(peer, check)
+        if hop == current:
             self._checks.pop(peer, None)
         elif hop == peer and peer in self._connected:
             self._switch(peer, peer)
-        elif (check := self._checks.get(peer)) is not None and not check.offer:
+        elif check is not None and not check.offer:
             check.offer = hop
             check.offer_us = self._now_us
 
