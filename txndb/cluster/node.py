@@ -32,7 +32,7 @@ from txndb.cluster.health import Health
 from txndb.cluster.housekeeping.background import BackgroundTasks
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.identity import Identity, load_identity, load_members, members_batch, save_identity
-from txndb.cluster.members import claim, host_clock, joining, version
+from txndb.cluster.members import advertised, claim, host_clock, joining, version
 from txndb.cluster.members.claim import check_sole_process
 from txndb.cluster.members.compat import fill_in_host
 from txndb.cluster.members.membership import Membership, decommissioned
@@ -753,7 +753,7 @@ class Node:
                     for range_id, (index, checksum) in self.replica_checksums().items()
                 }
             )
-        if method == "debug.status":
+        if method == advertised.STATUS_METHOD:
             return msgspec.json.encode(self.status())
         raise ProtocolError(f"unknown RPC method {method!r}")
 

@@ -13,6 +13,7 @@ from typing import Final, Protocol
 import msgspec
 
 from txndb.cluster.clocks.bound import BoundNode, ClockBound
+from txndb.cluster.members import advertised
 from txndb.cluster.members.membership import Membership, decode_join_response, encode_join
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.wire.envelopes import PROTOCOL_VERSION
@@ -47,6 +48,7 @@ async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool 
     With `id_only`, ask only for a node id, not for admission.
     """
     last_errors: dict[str, str] = {}
+    refusals = 0
     while True:
         for address in addresses:
             try:
@@ -54,6 +56,9 @@ async def ask_to_join(node: JoiningNode, addresses: list[str], *, id_only: bool 
             except (StoreError, ProtocolError):
                 raise
             except TxndbError as error:
+                refusals += advertised.is_refusal(error)
+                if refusals >= advertised.REFUSALS_MAX:
+                    raise StoreError(error.message, hint=error.hint) from None
                 if last_errors.get(address) != error.message:  # log each reason only once
                     last_errors[address] = error.message
                     node.env.event(

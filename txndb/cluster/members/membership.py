@@ -17,8 +17,9 @@ from typing import Protocol
 import msgspec
 
 from txndb.cluster.clocks.bound import ClockBound
+from txndb.cluster.environment import Environment
 from txndb.cluster.identity import Identity
-from txndb.cluster.members import compat
+from txndb.cluster.members import advertised, compat
 from txndb.cluster.members.addresses import parse_address
 from txndb.cluster.members.version import ClusterVersion
 from txndb.cluster.policy import DecommissionStage, Policy
@@ -56,6 +57,7 @@ def decommissioned(node: NodeId) -> StoreError:
 class MembershipNode(Protocol):
     """The part of a node that `Membership` uses."""
 
+    env: Environment
     node: NodeId
     cluster_id: bytes
     version: ClusterVersion
@@ -164,6 +166,9 @@ class Membership:
         if request.id_only:
             return self._encode_response(await self._new_node_id(kv))
         known = self.members.get(request.node)
+        if known is None and request.node:  # An older version, which sends node 0, answers no calls yet.
+            await advertised.check(self._node.env.transport, request)
+            known = self.members.get(request.node)
         # Record the new address first: a raise of the clock error bound must reach the node there.
         if known is not None:
             self.merge(
