@@ -146,3 +146,32 @@ def test_handshake_rejection_is_not_logged_if_the_peer_is_still_starting() -> No
         sock.close()
 
     run(scenario)
+
+
+def test_a_lookup_slower_than_the_connect_timeout_is_awaited_and_not_repeated(monkeypatch) -> None:
+    monkeypatch.setattr("txndb.server.peers.links.CONNECT_TIMEOUT_S", 0.2)
+    lookups = []
+
+    class SlowResolver(asyncio.SelectorEventLoop):
+        async def getaddrinfo(self, host, port, **options):
+            if host == "slow.test":
+                lookups.append(host)
+                await asyncio.sleep(0.5)
+            return await super().getaddrinfo("127.0.0.1", port, **options)
+
+    class CallerByName(Caller):
+        @property
+        def address(self) -> str:
+            return f"slow.test:{self.listener.getsockname()[1]}"
+
+    async def scenario() -> None:
+        caller = CallerByName()
+        try:
+            async with asyncio.timeout(WAIT_S):
+                (await caller.connect()).close()
+            assert lookups == ["slow.test"]
+        finally:
+            await caller.close()
+
+    with asyncio.Runner(loop_factory=SlowResolver) as runner:
+        runner.run(scenario())

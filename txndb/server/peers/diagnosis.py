@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from functools import partial
 from typing import Final
 
 from txndb.errors import UnavailableError
+from txndb.server.peers.names import connect_by_name
 from txndb.tls.tunnel import NODE_NAME
 
 PROBE_TIMEOUT_S: Final = 1.0
@@ -45,8 +47,9 @@ async def _speaks_tls(address: str) -> bool | None:
     host, _, port = address.rpartition(":")
     writer = None
     try:
+        connect = partial(asyncio.open_connection, port=int(port))
+        _, writer = await connect_by_name(host.strip("[]"), int(port), connect, PROBE_TIMEOUT_S)
         async with asyncio.timeout(PROBE_TIMEOUT_S):
-            _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
             await writer.start_tls(context, server_hostname=NODE_NAME)
     except (OSError, ValueError):
         return None if writer is None else False

@@ -22,6 +22,7 @@ import asyncio
 import socket
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import Final, Protocol, cast
 
 from txndb import platform
@@ -42,6 +43,7 @@ from txndb.server.peers.handshake import (
     encode_hello,
     encode_welcome,
 )
+from txndb.server.peers.names import connect_by_name
 from txndb.tls.tunnel import Tunnel
 
 CONNECT_TIMEOUT_S: Final = 2.0
@@ -319,14 +321,16 @@ class Peer:
 
     async def _dial(self) -> _Outgoing:
         """Connect and perform the handshake. A refusal raises an error with the peer's reason."""
+        host, port = parse_address(self.address)
+        return await connect_by_name(host, port, partial(self._connect, port=port), CONNECT_TIMEOUT_S)
+
+    async def _connect(self, ip_address: str, port: int) -> _Outgoing:
         local = self._local
         hello = Hello(VERSION, local.cluster_id, local.node, local.incarnation, self.node)
         connection = _Outgoing(hello, local.new_tunnel())
-        host, port = parse_address(self.address)
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                await self._loop.create_connection(lambda: connection, host, port)
-                welcome = await connection.welcome
+            await self._loop.create_connection(lambda: connection, ip_address, port)
+            welcome = await connection.welcome
             if welcome.error:
                 raise ProtocolError(welcome.error)
             if welcome.node != self.node:
