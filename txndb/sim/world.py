@@ -1,12 +1,13 @@
 """`World`, one complete simulation: machines, a network, clients and faults, all derived from one seed.
 
-A run has five phases, as in TigerBeetle's VOPR and FoundationDB's simulator:
+A run has these phases, as in TigerBeetle's VOPR and FoundationDB's simulator:
 1. *boot*: the nodes start and join, without faults, and the workload creates its tables.
 2. *safety*: clients work while the nemesis injects faults. No invariant may be violated.
 3. *heal*: the faults end, and within `PROGRESS_US` every client must complete an operation.
 4. *rest*: clients stop. Within `QUIESCE_US`, all locks and transactions must be gone, and replicas must be identical.
 5. *verdict*: all data is read once more, the Raft logs are checked for the log matching property (Ongaro §3.5), and the
    workload's checker examines the whole history.
+6. *lasting*: in some runs, one more fault begins and stays. The nodes must serve in spite of it (`txndb.sim.lasting`).
 
 The first violation ends the run. A violation is any of:
 - a finding of a checker;
@@ -36,6 +37,7 @@ from txndb.cluster.machines import TIER
 from txndb.cluster.policy import Policy
 from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError, UnavailableError
 from txndb.limits import REPLICATION_FACTOR
+from txndb.sim import lasting
 from txndb.sim.broken import without
 from txndb.sim.clients import Client, ClientBehavior, ClientOptions, ConnectionLostError, GaveUpError
 from txndb.sim.machine.clocks import EPOCH_US
@@ -338,6 +340,15 @@ class World:
         problems += judge(self.workload, self.history, real_time=options.real_time_holds and recalls)
         if problems:
             raise ViolationError("; ".join(problems[:3]))
+        await self._outlast_fault()
+
+    async def _outlast_fault(self) -> None:
+        rng = derive(self.options.seed, "lasting")
+        scene = Scene(self.loop, self.hosts, self.network, self.options, rng)
+        fault = lasting.LastingFault(scene, self.loop.problems.append)
+        if rng.random() < lasting.SHARE and self.options.fault_kinds and fault.is_possible():
+            self._enter("lasting")
+            await fault.run()
 
     def _enter(self, phase: str) -> None:
         self.phase = phase
