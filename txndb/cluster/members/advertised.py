@@ -33,15 +33,15 @@ async def check(transport: Transport, request: JoinRequest) -> None:
     """Raise `UnavailableError` unless the joining node itself answers at its address."""
     try:
         answer = await transport.call(request.address, STATUS_METHOD, b"", TIMEOUT_US)
-        found = msgspec.json.decode(answer, type=_Status)
+        status = msgspec.json.decode(answer, type=_Status)
     except TxndbError as error:
         cause = error.message
     except msgspec.MsgspecError:
         cause = "its answer is malformed"
     else:
-        if found == _Status(request.node, request.cluster_id.hex()):
+        if status == _Status(request.node, request.cluster_id.hex()):
             return
-        cause = f"another node answers there (node {found.node} of cluster {found.cluster_id})"
+        cause = f"another node answers there (node {status.node} of cluster {status.cluster_id})"
     raise UnavailableError(
         f"the cluster cannot reach this node at its advertised address {request.address}: {cause}", hint=HINT
     )

@@ -22,9 +22,9 @@ async def connect_by_name(
 
     Raises the last `OSError`, which may be a `TimeoutError`.
     """
-    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    addresses = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     failure = OSError(f"{host} has no address")
-    for *_, address in found:
+    for *_, address in addresses:
         zone = f"%{address[3]}" if len(address) == 4 and address[3] and "%" not in address[0] else ""
         try:
             async with asyncio.timeout(timeout_s):
