@@ -94,3 +94,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A backup, a restore or an index build failed on {{ $labels.instance }}; SHOW JOBS says why"
+      - alert: TxndbBackupOld
+        expr: txndb_backup_age_seconds > 26 * 3600
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} knows of no good backup in the last 26 hours; see SHOW SCHEDULES and SHOW JOBS"

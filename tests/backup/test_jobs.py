@@ -393,6 +393,24 @@ def test_finished_jobs_are_deleted_after_the_retention_period(monkeypatch):
     assert code(world, "SHOW JOB 2") == "42704"
 
 
+def test_every_node_reports_the_age_of_the_last_good_backup(monkeypatch):
+    monkeypatch.setattr(records, "FINISHED_KEPT_US", 2_000_000)
+    world = cluster_with_rows()
+
+    def ages():
+        return [world.node(number).metrics()["txndb_backup_age_seconds"] for number in (1, 2, 3)]
+
+    world.wait(2)
+    assert ages() == [float("inf")] * 3
+    world.at(1, "BACKUP TABLE t INTO 'b'")
+    world.wait(10)
+    world.at(1, "CREATE INDEX CONCURRENTLY ON t (v)")  # This job prunes the expired records.
+    world.hosts[1].kill()
+    world.hosts[1].start()
+    world.wait(10)
+    assert ages() == pytest.approx([21] * 3, abs=2)
+
+
 def test_a_job_stores_only_the_beginning_of_a_long_error():
     world = cluster_with_rows()
     world.at(1, "UPDATE t SET filler = repeat('x', 100000) WHERE k = 1")

@@ -31,6 +31,7 @@ BY_SUBJECT: Final = {
         "txndb_statements_batched_total": "Statements that ran in a batch.",
         "txndb_jobs_running": "Backups, restores and concurrent index builds that this node runs.",
         "txndb_jobs_failed_total": "Jobs that have failed on this node.",
+        "txndb_backup_age_seconds": "Time since the cluster's last successful backup began, or +Inf without one.",
         "txndb_nearby_reads_total": "Follower reads that the nearest replica answered.",
     },
     "Admission control": {

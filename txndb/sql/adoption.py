@@ -2,12 +2,14 @@
 
 Each node polls the active jobs and the schedules when it starts, when it loses a peer and when a schedule is due. It
 also polls often while any job is running, and otherwise rarely, so that an idle cluster stays quiet. Nodes may race for
-a job: a transaction on the job's record decides which one gets it.
+a job: a transaction on the job's record decides which one gets it. Each poll also reads when the last good backup
+began, for the metric of its age.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import traceback
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
@@ -23,7 +25,15 @@ from txndb.sql.commands.job_runner import LocationDetails, attending, has_jobs, 
 from txndb.sql.commands.restore_job import RestoreDetails, resume_restore
 from txndb.sql.commands.schedules import start_scheduled_job
 from txndb.sql.jobs.claims import Claim, ClaimLostError
-from txndb.sql.jobs.records import ACTIVE_JOBS, SCHEDULES, JobRecord, JobType, Status, decode_job
+from txndb.sql.jobs.records import (
+    ACTIVE_JOBS,
+    SCHEDULES,
+    JobRecord,
+    JobType,
+    Status,
+    decode_job,
+    read_last_backup,
+)
 from txndb.sql.jobs.schedules import Schedule, decode_schedule
 from txndb.sql.session.services import SqlServices
 from txndb.sql.session.session import Session
@@ -81,6 +91,8 @@ class JobAdopter:
                     elif (schedule := decode_schedule(row)).last_job_id not in active:
                         self._consider_schedule(schedule)
             self._unreachable = {job_id: at for job_id, at in self._unreachable.items() if job_id in active}
+            backup = await read_last_backup(self._services.kv.snapshot())
+            self._services.jobs.last_backup_us = -math.inf if backup is None else backup.created_us
         except TxndbError:
             self._poll_within(self._busy_poll_us)
         finally:

@@ -9,6 +9,7 @@ claimed again, paused or ended (rule J1).
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final, Protocol, TypeVar
@@ -66,11 +67,17 @@ class JobRegistry:
         self.claims: dict[int, Claim] = {}
         """The claims that are being renewed, by job id."""
         self.failed_count = 0
+        self.last_backup_us = math.nan
+        """When the last good backup began. It is minus infinity if there is none, and NaN until that is known."""
         self.poll_soon: Callable[[], None] = lambda: None
         """A callback that makes the node look soon for jobs to take over and schedules that are due."""
 
     def metrics(self) -> dict[str, float]:
-        return {"txndb_jobs_running": len(self.claims), "txndb_jobs_failed_total": self.failed_count}
+        return {
+            "txndb_jobs_running": len(self.claims),
+            "txndb_jobs_failed_total": self.failed_count,
+            "txndb_backup_age_seconds": (self.wall_us() - self.last_backup_us) / 1e6,
+        }
 
     def is_adoptable(self, record: JobRecord) -> bool:
         """Whether this node may take over a running job: the lease on it has expired, or is left from before this node

@@ -180,14 +180,29 @@ async def read_active_details(view: ReadView, kind: type[T]) -> list[T]:
     return found
 
 
+async def read_last_backup(view: ReadView) -> JobRecord | None:
+    """Return the record of the newest backup that succeeded, however old it is."""
+    async for page in view.scan(FINISHED_JOBS, prefix_end(FINISHED_JOBS), reverse=True):
+        for _, row in page:
+            record = decode_job(row)
+            if record.type is JobType.BACKUP and record.status is Status.SUCCEEDED:
+                return record
+    return None
+
+
 def _is_expired(record: JobRecord, now_us: int) -> bool:
     return record.is_finished and record.finished_us < now_us - FINISHED_KEPT_US
 
 
 async def prune_finished(kv: KV, now_us: int) -> None:
-    """Delete the records of finished jobs that are older than `FINISHED_KEPT_US`, a limited number per call."""
+    """Delete the records of finished jobs that are older than `FINISHED_KEPT_US`, a limited number per call.
+
+    The record of the last good backup stays, so that its age remains known.
+    """
     oldest = kv.snapshot().scan(FINISHED_JOBS, prefix_end(FINISHED_JOBS), limit=_PRUNED_MAX)
     keys = [key async for page in oldest for key, row in page if _is_expired(decode_job(row), now_us)]
+    if keys and (backup := await read_last_backup(kv.snapshot())) is not None:
+        keys = [key for key in keys if key != id_key(FINISHED_JOBS, backup.id)]
 
     async def delete(txn: Txn) -> None:
         for key in keys:
