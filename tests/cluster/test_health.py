@@ -55,10 +55,28 @@ def test_first_node_to_restart_keeps_waiting_for_its_peers(world, rebooted):
     for _ in range(3):
         world.wait(45)
     assert logged(world, "starting: waiting for node 2 (")
+    assert "no answer from node 2, node 3. Start those nodes" in world.node(1).health.why_not_started()
     for host in world.hosts[1:]:
         host.start()
     world.wait(20)
     assert world.at(1, "TABLE t") == [(1, 10)]
+
+
+def test_node_that_lost_its_disk_is_not_restored_until_its_replicas_are_back(world):
+    world.at(1, "ALTER TABLE t SPLIT AT VALUES (2)")
+    host = world.hosts[2]
+    host.kill()
+    host.wipe()
+    host.start()
+    world.wait(15)
+    health = world.node(3).health
+    assert health.started and not health.why_not_serving()
+    assert "this node replaces node 3" in health.why_not_restored()
+    assert not world.node(1).health.why_not_restored()
+    world.at(1, "ALTER NODE 3 DECOMMISSION")
+    world.wait(15)
+    assert not health.why_not_restored()
+    assert len(world.node(3).store.slots) == len(world.node(1).store.slots)
 
 
 def test_trace_shows_lock_waits_replication_rounds_and_syncs(world):

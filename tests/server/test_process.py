@@ -12,11 +12,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import urlopen
 
 import msgspec
 import pytest
 
 from tests.support.skips import Capability, require
+from tests.support.waiting import wait_until
 from txndb.errors import StoreError
 from txndb.server.main import ReadyInfo
 from txndb.testing.cluster import free_port
@@ -82,10 +85,28 @@ def test_node_starts_serves_http_and_exits_with_status_zero(node: LocalNode) -> 
     assert info.pid == (node.process.pid if node.process else 0)
     assert info.start_s < 10
     assert "200 OK" in page(node, "/healthz")
+    assert "200 OK" in page(node, "/readyz")
     assert "txndb_serving 1.0" in page(node, "/metrics")
     assert f'"cluster_id":"{info.cluster_id}"' in page(node, "/status")
     assert node.stop() == 0
     assert "stopped" in node.last_log_line()
+
+
+def test_node_that_cannot_join_says_why_on_its_health_checks_and_in_its_log(tmp_path: Path) -> None:
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{free_port()}"
+        node = LocalNode(1, tmp_path, [], http=address)
+        node.spawn([f"127.0.0.1:{silent.getsockname()[1]}"])
+        try:
+            wait_until(lambda: "not ready yet: it has not joined a cluster" in node.log_path.read_text())
+            for path in ("healthz", "readyz", "metrics"):
+                with pytest.raises(HTTPError, match="503") as refusal:
+                    urlopen(f"http://{address}/{path}")
+                with refusal.value as body:
+                    assert b"Check that the nodes in --join are running" in body.read()
+        finally:
+            node.kill()
 
 
 def test_node_keeps_its_ports_and_ids_when_killed_and_restarted(node: LocalNode) -> None:

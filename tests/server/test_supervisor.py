@@ -4,15 +4,14 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from urllib.request import urlopen
 
 import psycopg
 import pytest
 
 import txndb
+from tests.support.waiting import wait_until
 from txndb import platform
 from txndb.server.config import ConfigError, ServerConfig, parse_processes
 from txndb.server.disk.machinedir import MachineDir
@@ -20,15 +19,6 @@ from txndb.server.supervisor import Supervisor
 from txndb.tools.localcluster import LocalNode
 
 pytestmark = pytest.mark.process
-
-
-def wait_until(condition):
-    deadline_s = time.monotonic() + 60
-    while True:
-        with suppress(OSError, psycopg.OperationalError):
-            if condition():
-                return
-        assert time.monotonic() < deadline_s
 
 
 def query(machine, sql):

@@ -12,12 +12,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from txndb.cluster import readiness
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.housekeeping.clock_keeper import ClockKeeper
 from txndb.cluster.machines import count_machines
 from txndb.cluster.members.joining import JOIN_PAUSE_S
 from txndb.cluster.members.membership import decommissioned
 from txndb.cluster.policy import Policy
+from txndb.cluster.readiness import StartStep
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import TABLES
@@ -60,6 +62,7 @@ class Health:
         self._silent_since_us = clock_keeper.watch.silent_since_us
         self._connected_us: dict[NodeId, int] = {}
         self.started = False
+        self._start_step = StartStep.CHECKING_HOST
         self.troubles: dict[str, str] = {}
         self._logged_elections_won = self._logged_leases_lost = 0
         self._unhealthy_ranges_inputs: tuple[set[NodeId], Policy, list[Member], int] | None = None
@@ -74,13 +77,52 @@ class Health:
         node = self._node
         key = b"\x08"
         answer = None
+        self._start_step = StartStep.FINDING_RANGE_1
         while not isinstance(answer, api.Description):  # any other answer has corrected the route
             if node.retired.is_set():
                 raise decommissioned(node.node)
             with suppress(UnavailableError):
                 answer = await node.sender.send(key, api.Describe(key), node.sender.deadline_us())
+        self._start_step = StartStep.CHECKING_CLOCK
         while not node.clock.within_bound():  # noqa: ASYNC110 - the kernel offers no notification
             await asyncio.sleep(JOIN_PAUSE_S)
+        self._start_step = StartStep.READING_CATALOG
+
+    def why_not_started(self) -> str:
+        """Return what `Node.start` is waiting for, with the operator's next step."""
+        node = self._node
+        if not node.node or node.identity.joining:
+            return readiness.JOINING
+        step = self._start_step
+        away = self._away()
+        if self._has_lost_catalog():
+            return readiness.no_quorum(away)
+        if step is not StartStep.CHECKING_HOST and (clock_problem := self._clock_keeper.problem()):
+            return clock_problem
+        if not node.store.capacity.has_room:
+            return readiness.DISK_FULL
+        if away:
+            names = readiness.name_nodes(away)
+            return f"{step.value}. There is no answer from {names}: start those nodes, or repair the network"
+        return step.value
+
+    def why_not_restored(self) -> str:
+        """Return why the next node must not be stopped yet, or "": this node has taken the place of one that lost its
+        disk, and ranges still count on the lost replicas."""
+        node = self._node
+        lost = readiness.replaced_members(node.node, node.all_members()) - self.present()
+        if not lost:
+            return ""
+        count = sum(not lost.isdisjoint(descriptor.nodes()) for descriptor in node.sender.cache.descriptors())
+        if not count:
+            return ""
+        return (
+            f"this node replaces {readiness.name_nodes(lost)}, whose replicas are not rebuilt yet (ranges left: "
+            f"{count}). That begins after node_dead_after, or at once with `txndb node decommission {min(lost)}`"
+        )
+
+    def _away(self) -> set[NodeId]:
+        return {member.node for member in self._node.all_members()} - self.present()
 
     def present(self) -> set[NodeId]:
         """Return this node and the connected members that have not been unresponsive for `SILENCE_US`."""
@@ -150,10 +192,7 @@ class Health:
         is not authenticated."""
         if not self._has_lost_catalog():
             return None
-        present = self.present()
-        away = ", ".join(
-            f"node {member.node}" for member in self._node.all_members() if member.node not in present
-        )
+        away = readiness.name_nodes(self._away())
         return sql_error(
             SqlState.CANNOT_CONNECT_NOW,
             f"the cluster has no quorum: node {self._node.node} gets no answer from {away}",
@@ -170,8 +209,8 @@ class Health:
             for name, resolved_message in _RESOLVED_MESSAGES.items():
                 if self.troubles.get(name) != before.get(name):
                     self._node.env.event(self.troubles.get(name, resolved_message))
-            if "replicas" in self.troubles and not self._node.store.slots:
-                self._node.sender.client.ask_descriptors()  # the cache of a node without replicas may be stale
+            if ("replicas" in self.troubles and not self._node.store.slots) or self.why_not_restored():
+                self._node.sender.client.ask_descriptors()  # the cache may be stale for ranges that are not here
             self._log_lease_changes()
 
     def _troubles(self) -> dict[str, str]:
@@ -208,7 +247,7 @@ class Health:
         node = self._node
         (without_quorum, under_replicated) = self.ranges()
         return {
-            "txndb_members_away": len({member.node for member in node.all_members()} - self.present()),
+            "txndb_members_away": len(self._away()),
             "txndb_ranges_without_quorum": len(without_quorum),
             "txndb_ranges_short_of_replicas": len(under_replicated),
             "txndb_indexes_outdated": self._collations.outdated_count,

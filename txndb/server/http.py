@@ -1,7 +1,7 @@
-"""The HTTP listener: /healthz, /metrics (Prometheus text format), /status (JSON), and the web console.
+"""The HTTP listener: /healthz, /readyz, /metrics (Prometheus text format), /status (JSON), and the web console.
 
 It is a starlette application that uvicorn serves on the node's own event loop, without uvicorn's signal handlers.
-Importing the two libraries costs 3 MB and 40 ms, so this module is imported only after the node has opened its data.
+Importing the two libraries costs 3 MB and 40 ms, so this module is imported only by a node that starts.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, PlainTextResponse, Response
 from starlette.routing import Route
-from starlette.types import ASGIApp
+from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from txndb.console.console import PAGES, Console, path_of
@@ -69,6 +69,8 @@ class HttpSource:
         self.status = status
         self.metrics = metrics
         self.warnings: Callable[[], list[str]] = list
+        self.why_not_restored: Callable[[], str] = lambda: ""
+        """Returns why a rolling restart must wait for this node although it serves, or "" if it need not."""
         self.metrics_by_node: Callable[[], Awaitable[dict[NodeId, dict[str, float]]]] | None = None
         """Returns the metrics of all node processes of this machine. If it is set, /metrics uses it instead of
         `metrics`.
@@ -127,6 +129,11 @@ def make_app(source: HttpSource, local: bool = True) -> Starlette:
             return PlainTextResponse(f"not serving: {why}\n", 503)
         return PlainTextResponse("".join(f"warning: {text}\n" for text in source.warnings()) or "ok\n")
 
+    async def readyz(request: Request) -> Response:
+        if source.serving() and not source.trouble() and (why := source.why_not_restored()):
+            return PlainTextResponse(f"not ready: {why}\n", 503)
+        return await healthz(request)
+
     async def metrics(_: Request) -> Response:
         registry = CollectorRegistry()
         if source.metrics_by_node is None:
@@ -142,6 +149,7 @@ def make_app(source: HttpSource, local: bool = True) -> Starlette:
     return Starlette(
         routes=[
             Route("/healthz", healthz),
+            Route("/readyz", readyz),
             Route("/metrics", metrics),
             Route("/status", status),
             *(_console_routes(source.console, local) if source.console else ()),
@@ -184,16 +192,6 @@ class _Connection(H11Protocol):
             oldest.transport.abort()
 
 
-def _encrypt(
-    authenticator: Authenticator, certificates: Callable[[], Certificates], transport: asyncio.Transport
-) -> TlsLayer:
-    return TlsLayer(
-        transport,
-        Tunnel(certificates().http),
-        partial(authenticator.log_tls_failure, "http", host_of(transport)),
-    )
-
-
 class _Server(uvicorn.Server):
     """A uvicorn server that leaves the process's signals to the node."""
 
@@ -203,32 +201,62 @@ class _Server(uvicorn.Server):
 
 
 class HttpServer:
-    """A node's HTTP listener. With `certificates` it uses TLS, and `authenticator` checks the logins."""
+    """A node's HTTP listener. With `certificates` it uses TLS, and `authenticator` checks the logins.
+
+    Without a `source`, it answers every request with 503 and the text of `why_starting`, until `serve` is called.
+    """
 
     def __init__(
         self,
-        source: HttpSource,
+        source: HttpSource | None,
         authenticator: Authenticator | None = None,
         certificates: Callable[[], Certificates] | None = None,
+        why_starting: Callable[[], str] = lambda: "",
     ) -> None:
         self._source = source
+        self._why_starting = why_starting
+        self._pages: ASGIApp | None = None
+        self._host = ""
         self._authenticator = authenticator
         self._certificates = certificates
         self._server: _Server | None = None
         self._task: asyncio.Task[None] | None = None
 
-    async def start(self, host: str, port: int) -> int:
-        """Start listening and return the bound port. Raise `OSError` if the address cannot be bound."""
-        authenticator = self._authenticator
+    def serve(self, source: HttpSource, authenticator: Authenticator | None) -> None:
+        """Begin to serve the pages. The listener has been started."""
+        self._authenticator = authenticator
         certificates = self._certificates
-        app: ASGIApp = make_app(self._source, is_loopback(host) and certificates is None)
-        encrypt = None
+        pages: ASGIApp = make_app(source, is_loopback(self._host) and certificates is None)
         if certificates is not None:
             assert authenticator is not None
-            app = WebLogin(app, authenticator, lambda: certificates().token)
-            encrypt = partial(_encrypt, authenticator, certificates)
+            pages = WebLogin(pages, authenticator, lambda: certificates().token)
+        self._pages = pages
+
+    async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+        pages = self._pages or PlainTextResponse(
+            f"not serving: the node is starting: {self._why_starting()}\n", 503
+        )
+        await pages(scope, receive, send)
+
+    def _encrypt(self, certificates: Callable[[], Certificates], transport: asyncio.Transport) -> TlsLayer:
+        authenticator = self._authenticator
+        return TlsLayer(
+            transport,
+            Tunnel(certificates().http),
+            partial(authenticator.log_tls_failure, "http", host_of(transport))
+            if authenticator
+            else lambda _: None,
+        )
+
+    async def start(self, host: str, port: int) -> int:
+        """Start listening and return the bound port. Raise `OSError` if the address cannot be bound."""
+        self._host = host
+        if self._source is not None:
+            self.serve(self._source, self._authenticator)
+        encrypt = None if self._certificates is None else partial(self._encrypt, self._certificates)
         config = uvicorn.Config(
-            app,
+            self._answer,
+            interface="asgi3",
             http=cast(Any, partial(_Connection, encrypt)),
             proxy_headers=False,  # A header must not choose the address that pg_hba.conf rules match.
             lifespan="off",

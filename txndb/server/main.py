@@ -3,9 +3,10 @@
 Start-up runs in this order, and `stop` undoes the steps in reverse:
 1. The limit of open files is raised, the data directory is locked and its recorded addresses are read. Invalid options
    fail here.
-2. The --rpc address is bound, so its port is known and can be given to peers.
+2. The --rpc address is bound, so its port is known and can be given to peers. HTTP listens, and says what the node is
+   waiting for.
 3. `Node.open` recovers log and engine. `Node.start` bootstraps or joins, and returns when the node can serve.
-4. SQL and HTTP listen. The ready line is printed and the ready file is written.
+4. SQL listens, and HTTP serves its pages. The ready line is printed and the ready file is written.
 On SIGTERM or SIGINT, health checks start to fail, SQL refuses new clients and lets transactions end, the node transfers
 its leases, peers and workers close, and the lock is released. A second signal ends the process at once.
 
@@ -64,6 +65,8 @@ release also restarts the waiter's switch interval, so the thread can starve for
 sleep prevents that.
 """
 DECOMMISSION_GRACE_S: Final = 1.0
+EXPLAIN_START_EVERY_S: Final = 5.0
+"""How often a node that is not ready yet looks whether it has a new reason to log."""
 
 
 class ReadyInfo(msgspec.Struct, frozen=True):
@@ -149,11 +152,28 @@ class NodeProcess:
 
     async def start(self) -> ReadyInfo:
         """Start the node and its listeners. If a step fails, undo the earlier steps and re-raise the error."""
+        explaining = asyncio.create_task(self._log_waits())
         try:
             return await self._start()
         except BaseException:
+            explaining.cancel()
             await self.stop(drain=False)
             raise
+        finally:
+            explaining.cancel()
+
+    def _why_starting(self) -> str:
+        from txndb.cluster.readiness import OPENING
+
+        return OPENING if self._node is None else self._node.health.why_not_started()
+
+    async def _log_waits(self) -> None:
+        logged = ""
+        while True:
+            await asyncio.sleep(EXPLAIN_START_EVERY_S)
+            if (why := self._why_starting()) != logged:
+                stderr_event(f"not ready yet: {why}")
+                logged = why
 
     async def _start(self) -> ReadyInfo:
         from txndb.server.access.setup import Access
@@ -177,9 +197,10 @@ class NodeProcess:
         members = [parse_address(address) for address in config.join]
         if rpc_at.fallback and any(port == rpc_at.port and is_loopback(host) for host, port in members):
             rpc_at = Listener(rpc_at.host, 0)  # The default port belongs to the node that this one joins.
-        for name in ["sql", "http"] if self._parent is None else ["http"] * self._parent.serves_http:
-            await bind(name, listeners[name], check_bindable)  # Fail before bootstrapping or joining.
+        if self._parent is None:
+            await bind("sql", listeners["sql"], check_bindable)  # Fail before bootstrapping or joining.
         rpc = await bind("rpc", rpc_at, transport.listen)
+        http = await self._start_http(listeners["http"], access)
         self._environment = environment = RealEnvironment(
             self._data, source, transport, cache_bytes=config.cache_bytes
         )
@@ -190,7 +211,7 @@ class NodeProcess:
         await node.start(await self._to_join(node, transport, rpc), self._advertised(rpc))
         authenticator = access.authenticator(node)
         sql = await self._start_sql(node, listeners["sql"], access, authenticator)
-        http = await self._start_http(node, listeners["http"], access, authenticator)
+        self._serve_pages(node, access, authenticator)
         if config.certs is not None:
             self._advice = asyncio.create_task(access.log_password_hint(authenticator, sql))
         if self._data is not None:
@@ -279,11 +300,17 @@ class NodeProcess:
         self._parent.pass_clients_to(self._pg)
         return join_address(listener.host, listener.port)
 
-    async def _start_http(
-        self, node: Node, listener: Listener, access: Access, authenticator: Authenticator
-    ) -> str:
+    async def _start_http(self, listener: Listener, access: Access) -> str:
+        from txndb.server.http import HttpServer
+
+        if self._parent is not None and not self._parent.serves_http:
+            return ""
+        self._http = HttpServer(None, None, access.certificates, self._why_starting)
+        return await bind("http", listener, self._http.start)
+
+    def _serve_pages(self, node: Node, access: Access, authenticator: Authenticator) -> None:
         from txndb.console.console import Console
-        from txndb.server.http import HttpServer, HttpSource, process_metrics
+        from txndb.server.http import HttpSource, process_metrics
         from txndb.server.siblings import Siblings
 
         transport = self._transport
@@ -303,14 +330,13 @@ class NodeProcess:
         console = Console(node, LAST_LINES, all_metrics)
         source = HttpSource(lambda: self.serving, node.status, metrics, node.health.why_not_serving, console)
         source.warnings = node.health.warnings
+        source.why_not_restored = node.health.why_not_restored
         if self._parent is not None and self._pg is not None:
             siblings = Siblings(node, self._pg, all_metrics)
             source.trouble = siblings.why_not_serving
             source.metrics_by_node = siblings.metrics
-            if not self._parent.serves_http:
-                return ""
-        self._http = HttpServer(source, authenticator, access.certificates)
-        return await bind("http", listener, self._http.start)
+        if self._http is not None:
+            self._http.serve(source, authenticator)
 
     async def _to_join(self, node: Node, transport: ServerTransport, rpc: str) -> list[str]:
         """Return the addresses of other nodes to pass to `Node.start`, which contacts them to join or find the cluster.

@@ -1,6 +1,6 @@
 """Authentication for the HTTP port of a node that runs with `--certs`.
 
-Only /healthz needs neither a login nor TLS, so that health checks can reach it. /metrics and /status also accept the
+Only the health checks, /healthz and /readyz, need neither a login nor TLS. /metrics and /status also accept the
 monitoring token or certificate. Those are checked without a role lookup in the catalog, so they work while the cluster
 has no quorum. `trust` rules of pg_hba.conf do not apply here, because a proxy on the node's machine would make every
 client look local.
@@ -39,7 +39,7 @@ def _unauthorized(why: str) -> Response:
 
 
 class WebLogin:
-    """ASGI middleware that authenticates every HTTP request except /healthz.
+    """ASGI middleware that authenticates every HTTP request except the health checks.
 
     It finds the connection's TLS session (a `Tunnel`) in `scope["state"]["tunnel"]`, and refuses requests without one.
     """
@@ -51,7 +51,7 @@ class WebLogin:
         self._log_limiter = RateLimitedLog()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        refusal = None if scope["path"] == "/healthz" else await self._refusal(Request(scope))
+        refusal = None if scope["path"] in ("/healthz", "/readyz") else await self._refusal(Request(scope))
         await (refusal or self._pages)(scope, receive, send)
 
     async def _refusal(self, request: Request) -> Response | None:
