@@ -390,6 +390,9 @@ def test_finished_jobs_are_deleted_after_the_retention_period(monkeypatch):
     world.wait(2)
     assert code(world, "CREATE UNIQUE INDEX CONCURRENTLY ON t (v)") == "23505"
     world.wait(0.1)
+    assert world.at(1, "SHOW JOB 2")  # The last good backup stays until there is a newer one.
+    world.at(1, "BACKUP TABLE t INTO 'b'")
+    world.wait(0.1)
     assert code(world, "SHOW JOB 2") == "42704"
 
 
