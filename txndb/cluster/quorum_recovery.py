@@ -3,6 +3,9 @@
 This never happens automatically, because what the lost nodes committed without this replica is gone. Its whole log is
 applied, since any of it may have been acknowledged. Term and generation jump, to outrank any state of the range
 elsewhere, and the lost nodes are refused permanently. It may be interrupted and repeated.
+
+A range that has no replica left is *given up*: it gets an empty replica, which is withheld until the catalog shows the
+loss (`txndb.cluster.lost_ranges`). Only one node does that, the surviving member of range 1 with the lowest id.
 """
 
 from __future__ import annotations
@@ -18,16 +21,25 @@ from txndb.cluster.identity import load_identity, load_members
 from txndb.cluster.placement.keeper import COPY_KEY, encode_policy, stored_policy
 from txndb.cluster.policy import DecommissionStage, Policy
 from txndb.cluster.replicas.opening import open_log, reconcile_store
-from txndb.encoding.keys import META, META_END, table_prefix
+from txndb.encoding.keys import META, META_END, TABLES
 from txndb.errors import StoreError
 from txndb.ids import NodeId, RangeId, Timestamp
 from txndb.limits import APPLY_BYTES_MAX
 from txndb.raft import quorum
 from txndb.raft.types import KIND_CONFIG, Config
-from txndb.ranges.descriptor import RangeDescriptor, node_of
-from txndb.ranges.state import RangeState, Verdict, apply_entries
+from txndb.ranges import keys
+from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
+from txndb.ranges.state import (
+    RangeState,
+    Verdict,
+    apply_entries,
+    bootstrap_batch,
+    delete_records,
+    delete_state,
+)
 from txndb.sql.catalog import descriptors
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, descriptor_key, encode_counter
+from txndb.sql.ddl.lost_data import has_keys_in
 from txndb.storage import mvcc
 from txndb.storage.engine import Engine, WriteBatch
 from txndb.txn.routing import decode_descriptor
@@ -53,6 +65,14 @@ class UnavailableRange(NamedTuple):
     prepared_count: int
     left_because: str
     """Why this node will not recover the range, or "" if it will."""
+
+
+class LostRange(NamedTuple):
+    """A range whose voters were all on lost nodes."""
+
+    descriptor: RangeDescriptor
+    left_because: str
+    """Why this node will not give the range up, or "" if it will."""
 
 
 class QuorumRecovery:
@@ -84,6 +104,7 @@ class QuorumRecovery:
         self.node = identity.node
         self._engine = engine
         self._chosen = chosen
+        self._version = identity.version
         self._lost = {
             *lost,
             *(node for node, stage in self._policy.stages.items() if stage >= DecommissionStage.REFUSED),
@@ -124,11 +145,30 @@ class QuorumRecovery:
             descriptor for descriptor in lost if RangeState.load(self._engine, descriptor.range_id) is None
         ]
 
+    def lost_ranges(self) -> list[LostRange]:
+        """List the ranges in the local meta index that have no voter left. This changes nothing."""
+        held = self._local_descriptors()
+        known = [*self._read_meta_index(), *held]
+        return [
+            LostRange(descriptor, self._obstacle_to_giving_up(descriptor, held, known))
+            for descriptor in self.ranges_without_state()
+            if self._lost.issuperset(map(node_of, descriptor.config.electorate))
+        ]
+
+    @property
+    def has_range_1(self) -> bool:
+        """Whether this node has the meta index, and so knows of the ranges that have no replica here."""
+        return RangeState.load(self._engine, RangeId(1)) is not None
+
+    @cached_property
+    def _catalog(self) -> dict[int, descriptors.Descriptor]:
+        rows = self._scan(descriptor_key(0), descriptor_key((1 << 64) - 1))
+        return {descriptor.id: descriptor for descriptor in map(descriptors.decode_descriptor, rows)}
+
     @cached_property
     def table_names(self) -> dict[int, str]:
         """Printable names of the tables by id, as database.schema.table. It is empty without the catalog."""
-        rows = self._scan(descriptor_key(0), descriptor_key((1 << 64) - 1))
-        by_id = {descriptor.id: descriptor for descriptor in map(descriptors.decode_descriptor, rows)}
+        by_id = self._catalog
 
         def name_of(object_id: int) -> str:
             name = getattr(by_id.get(object_id), "name", "public")  # That schema may have no descriptor.
@@ -143,13 +183,18 @@ class QuorumRecovery:
     def tables_in(self, descriptor: RangeDescriptor) -> list[str]:
         """Return the names of the tables that have keys in a range."""
         return [
-            name
-            for table_id, name in self.table_names.items()
-            if table_prefix(table_id) < descriptor.end and descriptor.start < table_prefix(table_id + 1)
+            self.table_names[table.id]
+            for table in self._catalog.values()
+            if isinstance(table, descriptors.TableDesc)
+            and has_keys_in(table, descriptor.start, descriptor.end)
         ]
 
     def recover(self) -> list[RangeId]:
-        """Recover the ranges and return their ids. Applying a split from a log yields another range to recover."""
+        """Recover the ranges and return their ids. Applying a split from a log yields another range to recover.
+
+        The ids include those of the ranges that were given up.
+        """
+        announced = [lost.descriptor for lost in self.lost_ranges() if not lost.left_because]
         batch = WriteBatch()
         stages = {
             node: max(self._policy.stage(node), DecommissionStage.REFUSED) for node in sorted(self._lost)
@@ -164,7 +209,51 @@ class QuorumRecovery:
                     self._rewrite_config(state)
                     recovered.append(descriptor.range_id)
             self._sync_and_reconcile()
+        for lost in self.lost_ranges():  # Applying the log of range 1 may have changed the meta index.
+            if not lost.left_because and any(map(lost.descriptor.overlaps, announced)):
+                self._give_up(lost.descriptor)
+                recovered.append(lost.descriptor.range_id)
+        self._sync_and_reconcile()
         return recovered
+
+    def _local_descriptors(self) -> list[RangeDescriptor]:
+        states = (RangeState.load(self._engine, RangeId(range_id)) for range_id, _ in self._log.replicas())
+        return [state.descriptor for state in states if state is not None]
+
+    def _obstacle_to_giving_up(
+        self, descriptor: RangeDescriptor, held: list[RangeDescriptor], known: list[RangeDescriptor]
+    ) -> str:
+        """Return why this node must not replace a lost range with an empty one, or "" if it may."""
+        if descriptor.start < TABLES:
+            return "it holds system data, without which the cluster cannot run. Restore a backup into a new cluster"
+        if self._version < Since.LOST_RANGES:
+            return f"that needs cluster version {Since.LOST_RANGES}. Restore a backup into a new cluster"
+        for other in known:
+            if other.overlaps(descriptor) and (other.generation > descriptor.generation or other in held):
+                return f"range {other.range_id} has some of its keys"
+        if self._chosen:
+            return "" if descriptor.range_id in self._chosen else "it was not chosen"
+        if learners := set(map(node_of, descriptor.learners)) - self._lost:
+            return (
+                f"node {min(learners)} was receiving a replica. Recover the range there, or if it has none, give the "
+                f"range up here with --range {descriptor.range_id}"
+            )
+        voters = (voter for other in held if other.contains(META) for voter in other.config.electorate)
+        first = min(set(map(node_of, voters)) - self._lost, default=self.node)
+        return "" if first == self.node else f"only one node may do that, so run the command on node {first}"
+
+    def _give_up(self, lost: RangeDescriptor) -> None:
+        """Create an empty replica that outranks any state of the lost range. `reconcile_store` gives it a log."""
+        sequence = lost.next_sequence + SEQUENCES_LEFT_OUT
+        replica_id = make_replica_id(self.node, sequence)
+        descriptor = replace(lost.with_config(Config((replica_id,))), generation=lost.generation + LEAP)
+        batch = WriteBatch()
+        delete_state(batch, self._engine, lost.range_id)
+        batch.delete(keys.marker_key(lost.range_id))
+        delete_records(batch, descriptor)
+        bootstrap_batch(batch, descriptor, replica_id, Timestamp(0))
+        batch.put(keys.withheld_key(lost.range_id), b"\x01")
+        self._engine.write(batch)
 
     def _config_of(self, state: RangeState) -> Config:
         """Return the configuration in force: the latest in the log (G2)."""

@@ -10,6 +10,7 @@ from txndb.cluster.catalogleases import NodeLeases
 from txndb.cluster.collations import CollationMonitor
 from txndb.cluster.columnar.dispatch import ClusterCopies
 from txndb.cluster.follower_reads import FollowerReads
+from txndb.cluster.lost_ranges import release_withheld_ranges
 from txndb.cluster.notifier import Notifier
 from txndb.cluster.placement.control import Control
 from txndb.cluster.placement.placement import Placement
@@ -106,13 +107,15 @@ class SqlNode:
     async def start(self) -> None:
         """Write the initial catalog if the cluster has none, because it is new or its first start was interrupted.
 
-        This waits until a quorum is available and the clocks agree.
+        After a recovery, also mark the tables that have lost data. This waits until a quorum is available and the
+        clocks agree.
         """
         while True:
             try:
                 (version,) = await self._node.snapshot().get([VERSION_KEY])
                 if version is None:
                     await self._write_first_rows()
+                await release_withheld_ranges(self._node, self.services)
                 self._started = True
                 return
             except (SnapshotTooOldError, RetryError, UnavailableError, OutcomeUnknownError):

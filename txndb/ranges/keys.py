@@ -10,6 +10,7 @@ from txndb.encoding.keys import (
     decode_anchored_key,
     prefix_end,
     range_key,
+    store_key,
 )
 from txndb.ids import AttemptId, RangeId, ReplicaId
 from txndb.ranges.descriptor import RangeDescriptor, node_of
@@ -20,6 +21,11 @@ __all__ = ["prefix_end"]
 def settings_key(range_id: RangeId) -> bytes:
     """The key of the rarely changing part of the range's state."""
     return range_key(range_id, b"s")
+
+
+def withheld_key(range_id: RangeId) -> bytes:
+    """The store-local key that exists while the replacement of a lost range must serve no data."""
+    return store_key(b"withheld" + range_id.to_bytes(8, "big"))
 
 
 def applied_key(range_id: RangeId) -> bytes:

@@ -24,7 +24,7 @@ from txndb.limits import PAGE_CACHE_BYTES_MIN
 from txndb.raft import quorum
 from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
-from txndb.ranges import api, compat
+from txndb.ranges import api, compat, keys
 from txndb.ranges.command import (
     ClearCommand,
     Command,
@@ -64,6 +64,7 @@ DISTANT_AWAKE_US = 30_000_000
 Waking a quiescent range costs such a round trip.
 """
 _COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
+_SERVED_WHILE_WITHHELD = (api.Describe, api.Recover, api.Fence, api.Resolve, api.Forget, api.ForgetMany)
 RAFT_READY = RaftReady()
 PAUSE_US_MAX = 500_000
 """The longest pause between throttled writes."""
@@ -126,6 +127,8 @@ class Replica:
         self.replica_id = replica_id
         self.raft = raft
         self.state = state
+        self.is_withheld = state is not None and state.engine.get(keys.withheld_key(range_id)) is not None
+        """Whether this is the empty replacement of a lost range, and the catalog may not show the loss yet (G13)."""
         self.leaseholder: Leaseholder | None = None
         self.handover: Handover | None = None
         self.leader = ReplicaId(0)
@@ -191,6 +194,8 @@ class Replica:
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
         """Return the response to a request, or None if a `SendResponse` output will carry it later."""
         self.idle_ticks = 0
+        if self.is_withheld and not isinstance(request, _SERVED_WHILE_WITHHELD):
+            return api.NotLeaseholder(self.range_id, ReplicaId(0))
         leaseholder = self.leaseholder
         if leaseholder is None:
             if (answer := self.read_closed(request)) is not None:

@@ -24,6 +24,11 @@ _TABLES_NAMED: Final = 20
 _WARNING: Final = """\
 A transaction over several ranges may be partially applied, and indexes may disagree with their tables.
 Check the data afterwards, or restore a backup instead. The lost nodes can never come back."""
+_NO_RANGE_1: Final = """\
+This node has no replica of range 1, which lists all ranges, so it cannot tell whether one has lost every replica.
+  Run the command on the other surviving nodes too. If none has range 1, restore a backup into a new cluster."""
+_TABLES_LOST: Final = """\
+These tables lose data. They refuse queries until you drop and restore them, or run ALTER TABLE ... ACCEPT DATA LOSS:"""
 
 
 def _numbers(_context: click.Context, _parameter: click.Parameter, texts: Sequence[str]) -> list[int]:
@@ -86,7 +91,7 @@ async def _run(path: Path, lost: list[NodeId], chosen: list[int], yes: bool) -> 
                 closing(environment.open_engine()) as engine,
                 closing(QuorumRecovery(environment, engine, lost, chosen)) as recovery,
             ):
-                can_recover = _print_findings(recovery)
+                can_recover = _print_findings(recovery) | _print_ranges_without_state(recovery)
                 _print_survivors(recovery, lost)
                 if not can_recover:
                     click.echo(f"Node {recovery.node} has nothing to recover.")
@@ -122,9 +127,28 @@ def _print_findings(recovery: QuorumRecovery) -> bool:
             )
         if one.left_because:
             click.echo(f"  Not recovered here: {one.left_because}.")
-    for other in recovery.ranges_without_state():
-        click.echo(f"{_describe_range(recovery, other)} has no quorum, and no replica here.")
     return any(not one.left_because for one in findings)
+
+
+def _print_ranges_without_state(recovery: QuorumRecovery) -> bool:
+    """Print the ranges without a quorum that have no replica here. Return whether this node will give any up."""
+    if not recovery.has_range_1:
+        click.echo(_NO_RANGE_1)
+    left_because = dict(recovery.lost_ranges())
+    tables: set[str] = set()
+    for one in recovery.ranges_without_state():
+        if one not in left_because:
+            click.echo(f"{_describe_range(recovery, one)} has no quorum, and no replica here.")
+            continue
+        click.echo(f"{_describe_range(recovery, one)} has lost every replica.")
+        if left_because[one]:
+            click.echo(f"  Not given up here: {left_because[one]}.")
+        else:
+            click.echo("  It is given up: an empty range takes its place.")
+            tables.update(recovery.tables_in(one))
+    if tables:
+        click.echo("\n  ".join([_TABLES_LOST, *sorted(tables)]))
+    return not all(left_because.values())
 
 
 def _print_survivors(recovery: QuorumRecovery, lost: list[NodeId]) -> None:

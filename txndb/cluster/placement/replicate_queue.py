@@ -99,6 +99,8 @@ class ReplicateQueue:
             holder = replica.leaseholder
             if holder is None or replica.range_id in self.changing or not holder.may_change():
                 continue
+            if replica.is_withheld:  # Another node would not know that, and would serve the range.
+                continue
             descriptor = holder.state.descriptor
             if descriptor.is_changing:
                 self.changing[descriptor.range_id] = replica

@@ -477,6 +477,20 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
     recorded: Recorded = ()
     disabled_key_ids: tuple[int, ...] = ()
     """The foreign keys, from or to this table, that ignore changes of its rows (DISABLE TRIGGER ALL)."""
+    has_lost_data: bool = False
+    """Whether the table had keys in a range that lost every replica. It may then be neither read nor written, because
+    it would seem smaller. Since cluster version 11."""
+
+    def refuse_lost_data(self) -> None:
+        """Raise XX001 if the table has lost data."""
+        if self.has_lost_data:
+            raise sql_error(
+                SqlState.DATA_CORRUPTED,
+                f'table "{self.name}" may have lost rows',
+                detail="A range with some of its rows or index entries lost all its replicas, and was given up.",
+                hint="Drop the table and restore it from a backup, or keep the rows that remain with "
+                "ALTER TABLE ... ACCEPT DATA LOSS.",
+            )
 
     @property
     def stored_width(self) -> int:

@@ -129,6 +129,9 @@ async def _make_plan(
     check_same_target(archive, last, details.target)
     tables = [one for one in catalog.descriptors.values() if isinstance(one, TableDesc)]
     copied = copied_tables(backup.target, tables)
+    for table in tables:
+        if table.id in copied:
+            table.refuse_lost_data()
     spared = tuple(table.id for table in tables if table.id not in copied)
     return BackupPlan(backup, [*base.whole, *base.continued] if base else [], spared)
 

@@ -55,6 +55,9 @@ async def vacuum(
         await collect_garbage(services.kv, on_emptied=services.admin.on_emptied)
     has_written = block is not None and block.txn is not None and bool(block.txn.writes or block.own_ddl)
     for table, names in targets:
+        if any(one.has_lost_data for one in hierarchy_of(catalog, table)):
+            session.notice("WARNING", SqlState.WARNING, f'skipping "{table.name}" --- it may have lost rows')
+            continue
         if is_vacuum:
             services.statistics.cache.add(table.id, Vacuumed(services.wall_us()))
         if not analyzes:

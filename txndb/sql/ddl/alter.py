@@ -16,6 +16,7 @@ from txndb.sql.ddl.definitions import define_default, unlocated
 from txndb.sql.ddl.index_columns import expression_name
 from txndb.sql.ddl.indexes import reshard
 from txndb.sql.ddl.lookup import column_of, maybe_table
+from txndb.sql.ddl.lost_data import accept_data_loss
 from txndb.sql.ddl.options import check_tablespace, with_parameters
 from txndb.sql.ddl.partitioning.attach import attach, detach, inherit
 from txndb.sql.ddl.recursion.actions import AlterRecursion
@@ -217,6 +218,7 @@ _ACTIONS: dict[type, Action] = {
     ast.AddConstraint: constraints.add_constraint,
     ast.DropConstraint: constraints.drop_constraint,
     ast.ValidateConstraint: constraints.validate_constraint,
+    ast.AcceptDataLoss: accept_data_loss,
     ast.AlterConstraint: constraints.alter_constraint,
     ast.RenameConstraint: constraints.rename_constraint,
     ast.Attach: attach,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from txndb.errors import FeatureNotSupportedError, sql_error
 from txndb.sql.binder.collations import user_collation
 from txndb.sql.binder.scope import must_be_here
@@ -168,7 +170,7 @@ async def truncate(c: DdlContext, node: ast.Truncate) -> str:
     """Run TRUNCATE. Every index gets a new id, which turns its old data into garbage."""
     for table in truncated_tables(c, node):
         c.discard(table, *table.all_indexes)
-        c.apply([await c.with_new_index_ids(table)])
+        c.apply([await c.with_new_index_ids(replace(table, has_lost_data=False))])
         if node.restart_identity:
             await _restart_identity(c, table)
     return "TRUNCATE TABLE"

@@ -281,7 +281,7 @@ async def _reindex(c: DdlContext, table: TableDesc, chosen: Sequence[IndexDesc],
         return
     c.check_no_pending_checks(table, "REINDEX")
     if has_outdated_keys(table, table.primary):
-        await _rebuild_table(c, table, table)
+        await rebuild_table(c, table, table)
     else:
         await _rebuild_indexes(c, table, chosen)
 
@@ -291,12 +291,12 @@ async def reshard(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
     c.check_no_pending_checks(table, "ALTER INDEX")
     with c.maintaining(table):
         if index.id == table.primary.id:
-            await _rebuild_table(c, table, table.with_index(index))
+            await rebuild_table(c, table, table.with_index(index))
         else:
             await _rebuild_indexes(c, table.with_index(index), [index])
 
 
-async def _rebuild_table(c: DdlContext, old: TableDesc, new: TableDesc) -> None:
+async def rebuild_table(c: DdlContext, old: TableDesc, new: TableDesc) -> None:
     rebuilt = await c.with_new_index_ids(new)
     await rewrite_table(c, old, rebuilt, computing(c, rebuilt, bind_index_columns(c, old, old.indexes)))
     c.apply([rebuilt])

@@ -201,7 +201,7 @@ async def refresh(c: DdlContext, node: ast.Refresh) -> str:
     assert isinstance(found, TableDesc)
     if node.concurrently:
         _check_concurrent_refresh(found, node)
-    empty = await c.with_new_index_ids(replace(found, query=None))
+    empty = await c.with_new_index_ids(replace(found, query=None, has_lost_data=False))
     c.discard(found, *found.all_indexes)
     c.apply([empty])
     if node.with_data:

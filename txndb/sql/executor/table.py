@@ -172,9 +172,10 @@ class IndexCodec:
 
 
 class TableCodec:
-    """Everything needed to read and write a table's rows."""
+    """Everything needed to read and write a table's rows. A table that has lost data has no codec."""
 
     def __init__(self, table: TableDesc) -> None:
+        table.refuse_lost_data()
         self.table = table
         self.width = table.next_position
         kinds = ["dropped"] * self.width

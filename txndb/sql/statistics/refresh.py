@@ -195,7 +195,7 @@ class Refresher:
         table = reading.catalog.by_id(table_id)
         before = cache.summary(table_id)
         self._postponed.pop(table_id, None)
-        if not isinstance(table, TableDesc):
+        if not isinstance(table, TableDesc) or table.has_lost_data:
             return
         if table_id in self._service.analyzing:  # a bulk load is often followed by ANALYZE
             self._postponed[table_id] = _Postponed(self._now_us() + RETRY_US, may_hurry=False)

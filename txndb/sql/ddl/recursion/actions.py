@@ -100,7 +100,9 @@ class AlterRecursion:
                 await self._apply_to_hierarchy(table, action)
             case ast.SetNotNull():
                 await self._set_not_null(table, action)
-            case ast.SetDefault() | ast.SetColumnProperty(name="STATISTICS" | "STORAGE"):
+            case (
+                ast.SetDefault() | ast.SetColumnProperty(name="STATISTICS" | "STORAGE") | ast.AcceptDataLoss()
+            ):
                 await self._apply_to_hierarchy(table, action)
             case ast.RenameConstraint(old=name) if name in inheritable_checks(table):
                 self._must_own(table, name, parents_with_check)

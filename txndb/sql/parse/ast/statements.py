@@ -331,6 +331,10 @@ class ValidateConstraint(AlterAction, frozen=True, eq=False):
     name: str
 
 
+class AcceptDataLoss(AlterAction, frozen=True, eq=False):
+    """ACCEPT DATA LOSS, for a table that had keys in a range which lost every replica."""
+
+
 class RenameColumn(AlterAction, frozen=True, eq=False):
     old: str
     new: str

@@ -1,0 +1,180 @@
+"""Giving up a range that has lost every replica (rule G13): its tables refuse queries, and never look smaller."""
+
+import asyncio
+from contextlib import closing
+
+import pytest
+
+from tests.support.cluster.placement_world import PlaceWorld
+from txndb.cluster import lost_ranges
+from txndb.cluster.quorum_recovery import QuorumRecovery
+from txndb.errors import TxndbError
+from txndb.sql.catalog.store import SYSTEM
+
+SCHEMA = (
+    "CREATE TABLE whole (k int PRIMARY KEY, v int) PARTITION BY RANGE (k)",
+    "CREATE TABLE intact PARTITION OF whole FOR VALUES FROM (100) TO (200)",
+    "CREATE TABLE part PARTITION OF whole FOR VALUES FROM (0) TO (100)",
+    "CREATE INDEX by_v ON part (v)",
+    "CREATE TABLE children (k int PRIMARY KEY REFERENCES whole) PARTITION BY RANGE (k)",
+    "CREATE TABLE child PARTITION OF children DEFAULT",
+    "CREATE VIEW seen AS SELECT * FROM whole",
+    "INSERT INTO whole SELECT k, k FROM generate_series(0, 109) k",
+    "INSERT INTO child VALUES (10), (60)",
+    "BACKUP TABLE whole INTO 'b'",
+)
+LOST = "XX001", 'table "part" may have lost rows'
+
+
+def with_lonely_range(relation="TABLE part"):
+    """Return a cluster in which only node 4 has the keys of `relation` from 50 to 69."""
+    world = PlaceWorld(spare=1, rebalance=False)
+    world.sql(*SCHEMA, "ALTER TABLE part CONFIGURE ZONE USING num_replicas = 1")
+    world.sql(f"ALTER {relation} SPLIT AT VALUES (50), (70)")
+    range_id = world.sql(f"SHOW RANGES FROM {relation}")[1][0]
+    world.join(4)
+    move_to_node_4(world, range_id)
+    return world
+
+
+def move_to_node_4(world, range_id):
+    world.until(lambda: len(world.node(1).cache.of_range(range_id).replicas) == 1)
+    for node in world.running():
+        node.placement.replicate_queue.pinned[range_id] = (4,)
+        node.placement.on_news()
+    world.until(lambda: world.node(1).cache.of_range(range_id).nodes() == (4,))
+    world.wait(2)
+
+
+def stop_all(world):
+    """Kill all nodes, and return their environments."""
+    environments = [host.env for host in world.hosts]
+    for host in world.hosts:
+        host.kill()
+    return environments
+
+
+def recovery_in(env):
+    """Open the store of a stopped node, as `txndb node recover --lost 4` does."""
+    return closing(QuorumRecovery(env, env.open_engine(), [4]))
+
+
+def give_up(world):
+    """Lose node 4, recover on all survivors, and start them without waiting."""
+    for host, env in zip(world.hosts[:3], stop_all(world), strict=False):
+        with recovery_in(env) as recovery:
+            (lost,) = recovery.lost_ranges()
+            assert recovery.tables_in(lost.descriptor) == ["defaultdb.public.part"]
+            assert recovery.recover() == [lost.descriptor.range_id] * (host.machine == 1)
+            assert recovery.recover() == []
+        host.store.kill()
+        host.start()
+
+
+def recovered(world):
+    give_up(world)
+    world.until(lambda: len(world.running()) == 3)
+    world.session = world.connect(2)
+    return world
+
+
+def test_table_refuses_every_way_to_its_rows_until_it_is_dropped_and_restored():
+    world = with_lonely_range()
+    ((before,),) = world.sql("SELECT now()::text")
+    recovered(world)
+    for statement in (
+        "SELECT count(*) FROM part",
+        "SELECT v FROM part WHERE v = 3",
+        "SELECT count(*) FROM whole",
+        "TABLE seen",
+        "INSERT INTO whole VALUES (60, 0)",
+        "DELETE FROM part",
+        "INSERT INTO child VALUES (61)",
+        "COPY part TO STDOUT",
+        "CREATE INDEX ON part (v, k)",
+        "REINDEX TABLE part",
+        "CREATE TABLE copied AS TABLE part",
+        "BACKUP INTO 'c'",
+        "BACKUP TABLE whole INTO LATEST IN 'b'",
+    ):
+        assert world.refusal(statement) == LOST, statement
+    assert world.refusal(f"SELECT count(*) FROM part AS OF SYSTEM TIME '{before}'")[0] == "72000"
+    world.sql("SET txndb.columnar = on")
+    assert world.refusal("SELECT sum(v) FROM part") == LOST
+    world.sql("RESET txndb.columnar")
+    assert world.sql("ANALYZE", "VACUUM", "SELECT count(*) FROM intact") == [(10,)]
+    world.sql(
+        "DROP TABLE whole CASCADE", "RESTORE TABLE whole FROM LATEST IN 'b'", "VACUUM", "BACKUP INTO 'c'"
+    )
+    assert world.sql("SELECT count(*) FROM whole") == [(110,)]
+    world.assert_consistent()
+
+
+@pytest.mark.parametrize(("relation", "count"), [("TABLE part", 80), ("INDEX by_v", 100)])
+def test_accepting_the_loss_rebuilds_the_indexes_from_the_remaining_rows(relation, count):
+    world = recovered(with_lonely_range(relation))
+    assert world.refusal("TABLE part") == LOST
+    world.sql("ALTER TABLE whole ACCEPT DATA LOSS", "SET enable_seqscan = off")
+    by_index = "SELECT count(v) FROM part WHERE v >= 0"
+    assert "by_v" in str(world.sql(f"EXPLAIN {by_index}"))
+    assert world.sql(by_index) == world.at(3, "SELECT count(k) FROM part") == [(count,)]
+    ((key,),) = world.sql("SELECT conname FROM pg_constraint WHERE NOT convalidated")
+    if count < 100:
+        assert world.refusal(f"ALTER TABLE child VALIDATE CONSTRAINT {key}")[0] == "23503"
+
+
+def test_no_node_reads_the_empty_range_before_the_table_is_marked_even_across_a_restart(monkeypatch):
+    world = with_lonely_range()
+    monkeypatch.setattr(lost_ranges, "_mark_tables", lambda *_: asyncio.Event().wait())
+    give_up(world)
+    world.until(lambda: len(world.running()) == 2)
+    reading = world.start(world.connect_later(2, "SELECT count(*) FROM part"))
+    world.wait(5)
+    ((at,),) = world.at(2, "SELECT now()::text")
+    assert not reading.done()
+    monkeypatch.undo()
+    world.restart(1)
+    with pytest.raises(TxndbError):
+        world.finish(reading)
+    world.session = world.connect(3)
+    assert world.refusal("TABLE part") == LOST
+    assert world.refusal(f"SELECT * FROM part AS OF SYSTEM TIME '{at}'")[0] == "72000"
+    assert world.sql("TRUNCATE part CASCADE", "TABLE part") == []
+
+
+def test_ddl_that_was_committing_in_the_lost_range_does_not_block_the_start():
+    world = with_lonely_range()
+    world.sql("BEGIN", "UPDATE part SET v = 0 WHERE k = 60", "CREATE TABLE made (k int)")
+    world.pause(4)
+    committing = world.start(world.session.execute("COMMIT"))
+    world.until(
+        lambda: any(slot.replica.state.prepares for slot in world.node(1).store.slots.values()), step_s=0.01
+    )
+    committing.cancel()
+    recovered(world)
+    assert world.refusal("TABLE part") == LOST
+    assert world.refusal("TABLE made")[0] == "42P01"
+    world.assert_consistent()
+
+
+def test_restore_in_progress_is_canceled():
+    world = with_lonely_range()
+    world.sql("CREATE DATABASE other")
+    ((job,),) = world.sql("RESTORE TABLE whole FROM LATEST IN 'b' WITH into_db = 'other', detached")
+    world.sql(f"PAUSE JOB {job}")
+    ((_, _, _, _, status, *_),) = recovered(world).sql(f"SHOW JOB {job}")
+    assert status == "canceled"
+
+
+def test_range_with_system_data_is_not_given_up():
+    world = PlaceWorld(spare=1, rebalance=False)
+    world.sql("ALTER RANGE default CONFIGURE ZONE USING num_replicas = 1")
+    world.finish(world.hosts[0].incarnation.spawn(world.node(1).sql.split(SYSTEM)))
+    world.join(4)
+    move_to_node_4(world, world.node(1).sender.cached(SYSTEM).range_id)
+    world.until(lambda: len(world.ranges()[0].replicas) == 1)
+    (holder,) = world.ranges()[0].nodes()
+    with recovery_in(stop_all(world)[holder - 1]) as recovery:
+        (lost,) = recovery.lost_ranges()
+        assert "Restore a backup into a new cluster" in lost.left_because
+        assert recovery.recover() == []

@@ -1,0 +1,85 @@
+"""Puts into service the empty ranges that replace those which lost every replica (G13).
+
+`txndb node recover` creates such a range in a stopped node's store, and marks it as *withheld*. It cannot change the
+catalog, whose range may have other replicas. So the node does that when it starts, and before it is ready:
+
+1. It cancels the restores in progress, because rows that they have written may be gone.
+2. It marks every table with keys in the range as having lost data, in an ordinary DDL transaction.
+3. It raises the range's GC threshold above that transaction, so that no read can combine the empty range with a catalog
+   from before the marks.
+4. It stops withholding the range.
+
+Until then the range serves no data and keeps its single replica, so no node can take it for an empty one. It does tell
+the outcomes of transactions, because a DDL that was in flight at the loss may block step 2. All steps can be repeated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from txndb.cluster.housekeeping.garbage import ROWS_MAX
+from txndb.cluster.role import NodeRole
+from txndb.ranges import keys
+from txndb.ranges.command import GcCommand
+from txndb.ranges.replica import Replica
+from txndb.sql.commands.concurrent_index import ddl_context
+from txndb.sql.ddl.lost_data import mark_lost_data
+from txndb.sql.jobs.records import JobType, Status, read_jobs, set_status
+from txndb.sql.session.block import Block
+from txndb.sql.session.services import SqlServices
+from txndb.sql.startup import open_maintenance_session
+from txndb.storage.engine import WriteBatch
+from txndb.txn.gather import gather
+
+POLL_S: Final = 0.02
+
+
+async def release_withheld_ranges(node: NodeRole, services: SqlServices) -> None:
+    """Mark the tables of this node's withheld ranges, and let the ranges serve. After an error, call it again."""
+    replicas = [slot.replica for slot in node.store.slots.values() if slot.replica.is_withheld]
+    if not replicas:
+        return
+    for job in await read_jobs(node.snapshot(), services.wall_us()):
+        if job.type is JobType.RESTORE and not job.is_finished:
+            reason = "the restore was canceled, because a range has lost all its replicas"
+            await set_status(node, job.id, Status.CANCELED, services.wall_us(), reason)
+    descriptors = [replica.state.descriptor for replica in replicas if replica.state is not None]
+    for name in await _mark_tables(services, [(one.start, one.end) for one in descriptors]):
+        node.env.event(f"table {name!r} has lost data: drop it and restore it, or accept the loss")
+    await gather([_refuse_earlier_reads(node, replica) for replica in replicas])
+    batch = WriteBatch()
+    for replica in replicas:
+        batch.delete(keys.withheld_key(replica.range_id))
+    node.store.writer.write(batch)
+    await node.store.writer.sync()
+    for replica in replicas:
+        replica.is_withheld = False
+
+
+async def _mark_tables(services: SqlServices, spans: list[tuple[bytes, bytes]]) -> list[str]:
+    session = await open_maintenance_session(services, "recovery")
+
+    async def mark(block: Block) -> list[str]:
+        context = await ddl_context(session, block, "DDL")
+        names = mark_lost_data(context, spans)
+        if names:
+            block.set_catalog(context.catalog)
+        return names
+
+    try:
+        return await session.transactions.autocommit(mark)
+    finally:
+        await session.close()
+
+
+async def _refuse_earlier_reads(node: NodeRole, replica: Replica) -> None:
+    threshold = node.snapshot().fix()
+    while (state := replica.state) is not None and state.gc_threshold < threshold:
+        if replica.leaseholder is not None:
+            start = state.descriptor.start
+            command = GcCommand(
+                replica.leaseholder.term, state.descriptor.generation, threshold, start, start, ROWS_MAX
+            )
+            node.store.propose(replica, command)
+        await asyncio.sleep(POLL_S)
