@@ -79,7 +79,7 @@ spec:
             - { name: sql, containerPort: 7432 }
             - { name: rpc, containerPort: 7433 }
             - { name: http, containerPort: 7480 }
-          readinessProbe: { httpGet: { path: /healthz, port: http }, periodSeconds: 2 }
+          readinessProbe: { httpGet: { path: /readyz, port: http }, periodSeconds: 2 }
           startupProbe: { tcpSocket: { port: rpc }, periodSeconds: 2, failureThreshold: 60 }
           livenessProbe: { tcpSocket: { port: rpc }, periodSeconds: 10, failureThreshold: 6 }
           resources:

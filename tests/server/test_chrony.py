@@ -17,7 +17,7 @@ from urllib.request import urlopen
 import pytest
 
 import txndb
-from tests.support.server.waiting import until
+from tests.support.waiting import wait_until
 from txndb.clock.source import ErrorSource
 from txndb.errors import StoreError
 from txndb.server import chrony
@@ -67,7 +67,7 @@ def synchronized_chronyd(directory, *, offset_s=0.0):
         ),
         chronyd(directory, "port 0", server) as (process, address),
     ):
-        until(lambda: (report := request_report(address)) and report.error_us < 1e6 * offset_s + 5_000)
+        wait_until(lambda: (report := request_report(address)) and report.error_us < 1e6 * offset_s + 5_000)
         yield process, address, local
 
 
@@ -98,7 +98,7 @@ def test_source_falls_back_to_the_kernel_after_a_step_and_when_reports_are_old(t
         assert 0 < source.measured_error_us() < 20_000
         source.on_step()
         assert source.measured_error_us() is None
-        until(source.measured_error_us)
+        wait_until(source.measured_error_us)
         process.kill()
         process.wait()
         later_ns = chrony.monotonic_ns() + 1000 * chrony.REPORT_LASTS_US + 1000

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 import txndb
-from tests.support.server.waiting import until
+from tests.support.waiting import wait_until
 from txndb.shell.time_offset import time_offset
 from txndb.testing.cluster import faked_clock, faketime_library, write_offset
 from txndb.tools.localcluster import HOST, LocalNode, free_port
@@ -43,7 +43,7 @@ def test_cluster_whose_clock_was_a_day_ahead_serves_with_the_offset_that_the_com
             connection.execute("CREATE TABLE t AS SELECT 1 AS k")
         assert command().exit_code == 1  # the nodes are running
         write_offset(tmp_path / "clock", 0)
-        until(lambda: "txndb node time-offset" in nodes[0].log_path.read_text())
+        wait_until(lambda: "txndb node time-offset" in nodes[0].log_path.read_text())
         for node in nodes:
             node.kill()
 

@@ -191,6 +191,8 @@ CANARIES: Final = tuple(
             ("short_reigns", "first_commit"),
         ),
         ("stale-lease", "the leader's lease never expires", DEPOSED),
+        ("no-relays", "no member relays between two that cannot reach each other"),
+        ("timeout-per-range", "each request to a silent node waits for a timeout of its own"),
         ("frames-unchecked", "checksums of frames, calls and snapshots are not compared"),
     )
 )
@@ -257,6 +259,7 @@ CHECK_MESSAGES = (
     ("election safety", "Raft's election safety"),
     ("state machine safety", "Raft's state machine safety"),
     ("catalog leases, invariant", "invariant of the catalog leases"),
+    ("lasting fault: ", "progress during a lasting fault"),
     ("race: ", "columns of racing DDL"),
     ("late write: ", "a write against a new constraint"),
     ("jobs: ", "results of jobs"),

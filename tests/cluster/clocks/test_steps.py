@@ -112,7 +112,7 @@ def test_t8_node_that_starts_alone_does_not_trust_its_clock():
 
 def test_t8_small_step_is_confirmed_without_waiting_for_a_silent_member():
     world = pinned_world(50_000, error_us=10_000)
-    world.hosts[2].pause()
+    world.hosts[2].incarnation.pause()
     world.hosts[0].clock.jump(3_000)
     world.node(1).clock.now()
     assert not world.node(1).clock.within_bound()

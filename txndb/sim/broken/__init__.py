@@ -26,6 +26,7 @@ from txndb.sim.broken import (
     raft,
     raftlog,
     ranges,
+    routes,
     sql,
     stores,
     txn,
@@ -45,6 +46,7 @@ _PARTS: Final = (
     admission,
     columnar,
     wires,
+    routes,
     placement,
     jobs,
 )
