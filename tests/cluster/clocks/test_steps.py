@@ -114,10 +114,15 @@ def test_t8_small_step_is_confirmed_without_waiting_for_a_silent_member():
     world = pinned_world(50_000, error_us=10_000)
     world.hosts[2].incarnation.pause()
     world.hosts[0].clock.jump(3_000)
-    world.node(1).clock.now()
-    assert not world.node(1).clock.within_bound()
+    clock = world.node(1).clock
+
+    async def read_clock():
+        clock.now()
+        assert not clock.within_bound()
+
+    world.run(read_clock())
     world.wait(0.05)
-    assert world.node(1).clock.within_bound()
+    assert clock.within_bound()
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["running", "restarted"])
