@@ -1,6 +1,7 @@
 """A TCP proxy that delays all bytes by a fixed time, to imitate the network between hosts.
 
 It runs in a process of its own. It waits with `select`, because the timers of asyncio are rounded to milliseconds.
+A receiver that stops reading holds up all connections of the proxy.
 """
 
 from __future__ import annotations

@@ -68,9 +68,11 @@ def postgresql(round_trip_s: float = 0.0) -> Iterator[str | None]:
         port = start("primary")
         url = f"postgresql://postgres@{HOST}:{port}/postgres"
         for name in STANDBYS:
-            standby_port = running.enter_context(delayed(port, round_trip_s)) if round_trip_s else port
-            source = f"postgresql://postgres@{HOST}:{standby_port}/postgres"
-            run("pg_basebackup", "-d", source, "-D", name, "--write-recovery-conf", "--checkpoint=fast")
+            run("pg_basebackup", "-d", url, "-D", name, "--write-recovery-conf", "--checkpoint=fast")
+            if round_trip_s:
+                delayed_port = running.enter_context(delayed(port, round_trip_s))
+                with Path(home, name, "postgresql.auto.conf").open("a") as settings:
+                    settings.write(f"primary_conninfo = 'user=postgres host={HOST} port={delayed_port}'\n")
             start(name)
         wait_for_standbys(url)
         yield url
