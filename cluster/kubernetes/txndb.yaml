@@ -1,13 +1,14 @@
 # Three nodes. Build the image from cluster/compose/Dockerfile, push it to your registry, and name it in `image` below.
-# The hosts need a time daemon, or else the pods fail to start: see docs/guides/clocks.md. Then:
+# The hosts need chronyd, with `bindcmdaddress 0.0.0.0` and `cmdallow` for the pods' network. If a pod cannot reach it,
+# commits wait for the kernel's larger estimate of the clock's error: see docs/guides/clocks.md. Then:
 #   txndb cert ca && txndb cert node txndb-sql txndb-sql.default.svc txndb-0.txndb txndb-1.txndb txndb-2.txndb --out node-certs
 #   kubectl create secret generic txndb-certs --from-file node-certs
 #   kubectl apply -f cluster/kubernetes/txndb.yaml
 #   kubectl exec -it txndb-0 -- txndb sql -e '\password'
 #   kubectl exec txndb-0 -- txndb backup create /backups
 # Pod 0 founds the cluster when pods 0 to 2 are all empty. A pod that loses its volume joins the others as a new member.
-# It is ready before it has replicas, so the disruption budget does not protect the quorum then: remove the old member
-# with `txndb node decommission`, which waits for the replicas, before you stop another pod.
+# It is not ready until the lost replicas are rebuilt. To shorten that, remove the old member with
+# `txndb node decommission`.
 # A restarted pod gets ready when the others can resolve its new address, which takes 30 seconds with a DNS cache.
 # With more replicas, name them all in --join.
 # Loopback is trusted, and with it port-forward and sidecar proxies: with a service mesh, give --hba.
@@ -67,13 +68,15 @@ spec:
         - name: txndb
           image: txndb
           imagePullPolicy: IfNotPresent
+          env:
+            - { name: HOST_IP, valueFrom: { fieldRef: { fieldPath: status.hostIP } } }
           command: [sh, -c]
           args:
             - |
               join="--join txndb-0.txndb:7433,txndb-1.txndb:7433,txndb-2.txndb:7433"
               [ "$HOSTNAME" != txndb-0 ] || join="$join --init"
               exec txndb start --data /data --sql 0.0.0.0:7432 --rpc 0.0.0.0:7433 --http 0.0.0.0:7480 \
-                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock kernel $join \
+                --advertise "$HOSTNAME.txndb:7433" --certs /certs --clock "auto,chronyd=$HOST_IP:323" $join \
                 --limit transaction_bytes=128MB --limit transaction_keys=1500000 --limit transaction_locks=2000000
           ports:
             - { name: sql, containerPort: 7432 }

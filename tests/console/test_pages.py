@@ -133,6 +133,17 @@ def test_console_overview_shows_the_state_of_each_node():
     wait_for_overview(r"3 of 4.*5 \| decommissioned \|")
 
 
+def test_console_overview_shows_the_clock_error_and_the_share_of_commit_wait():
+    world = ConsoleWorld(3, seed=3)
+    for host in world.hosts:
+        host.clock.pin(0, 5_000)
+    for _ in range(5):
+        world.sql("UPDATE t SET v = 'y' WHERE k = 1")
+    cells = re.findall(r"\| 5(?:\.0+)? ms fixed \| (\S+) \|", world.text("overview"))
+    assert 20 < int(cells[0].rstrip("%")) < 100
+    assert cells[1:] == ["–", "–"]
+
+
 def test_console_shows_data_from_all_nodes_with_sql_literals_redacted_and_html_escaped():
     world = ConsoleWorld(ranges=3, rebalance=False)
     world.wait(5)  # Let the load measured during setup decay.

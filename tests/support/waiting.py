@@ -13,4 +13,3 @@ def wait_until(condition):
             if condition():
                 return
         assert time.monotonic() < deadline_s
-        time.sleep(0.02)

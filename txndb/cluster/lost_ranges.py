@@ -45,7 +45,8 @@ async def release_withheld_ranges(node: NodeRole, services: SqlServices) -> None
             reason = "the restore was canceled, because a range has lost all its replicas"
             await set_status(node, job.id, Status.CANCELED, services.wall_us(), reason)
     descriptors = [replica.state.descriptor for replica in replicas if replica.state is not None]
-    for name in await _mark_tables(services, [(one.start, one.end) for one in descriptors]):
+    spans = [(descriptor.start, descriptor.end) for descriptor in descriptors]
+    for name in await _mark_tables(services, spans):
         node.env.event(f"table {name!r} has lost data: drop it and restore it, or accept the loss")
     await gather([_refuse_earlier_reads(node, replica) for replica in replicas])
     batch = WriteBatch()

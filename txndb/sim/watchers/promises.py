@@ -5,18 +5,19 @@ answers reveals the cause at once, such as an answer from a deposed leader, or a
 simulated replica is a `WatchedReplica`, which reports its leaseholder's actions to one shared `Promises`.
 
 Below, `read_ts` is the highest timestamp at which a range has been read, and `earliest` and `latest` are a node's clock
-minus and plus the error bound. The promises for each range are:
+minus and plus its error. The promises for each range are:
 
 1. No read is answered in a Raft term after a read was answered in a later term (rules L2, L3, L4).
 2. `read_ts` never decreases, even across leader changes and splits, so nothing commits below an earlier read (rules L1,
    L4, R1). Clocks that exceed the error bound can break this promise (rule T5).
 3. A proposed commit timestamp, or a prepare's lower bound on it, is above all reads of the range (promise 2) and all
    writes that it has applied (rules M3, T5).
-4. A leaseholder uses no timestamp above its own `latest` (rule T2).
+4. A leaseholder uses no timestamp above its clock plus the error bound (rule T2).
 5. A read or validation raises `read_ts` to at least its timestamp (rules S1, M4).
 6. The right half of a split inherits `max_applied_ts`, the highest timestamp applied in the original range (rule T4).
 7. A read is answered only while true time lies between the leaseholder's `earliest` and `latest` (rule T1).
 8. A commit is reported only when true time has passed its timestamp (rules T1, T3).
+9. No timestamp is used that is a minute ahead of true time, which only a step of a clock could cause (rule T8).
 
 These checks only observe, and have no effect on a run.
 """
@@ -24,7 +25,7 @@ These checks only observe, and have no effect on a run.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, Final
 
 from txndb.ids import RangeId, Timestamp, make_timestamp
 from txndb.raft.core import Raft
@@ -46,6 +47,9 @@ from txndb.ranges.state import UNBOUNDED, Effect, RangeState
 from txndb.sim.watchers.moments import Moments
 from txndb.sim.watchers.parallel import ParallelCommits
 from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
+
+_DRIFT_MAX_US: Final = 60_000_000
+"""No simulated clock gets this far ahead without a step."""
 
 
 class Promises:
@@ -119,7 +123,11 @@ class Promises:
             )
 
     def on_use(self, name: str, holder: Leaseholder, at: Timestamp) -> None:
-        """Check that a leaseholder uses no timestamp above its clock's reading plus the error bound (rule T2)."""
+        """Check that a leaseholder uses no timestamp above its clock's reading plus the error bound (rule T2), and
+        none from a clock that was stepped far ahead (rule T8).
+        """
+        if at > make_timestamp(self._true_us() + _DRIFT_MAX_US):
+            self._problem(f"promises: {name} uses timestamp {at}, which is over a minute ahead of true time")
         if at > holder.clock.highest_allowed():
             self._problem(
                 f"promises: {name} uses timestamp {at} in range {holder.state.range_id}, above its clock's limit "
