@@ -40,6 +40,8 @@ class DatabaseTime:
         self._last_us = 0
         self._checked_us = source.monotonic_us()
         """The monotonic time of the last reading."""
+        self._last_at_us = self._checked_us
+        """The monotonic time at which `_last_us` was read."""
         self._difference_us = source.wall_us() - self._checked_us
         """The wall clock minus the monotonic clock, which only drift and steps change."""
 
@@ -56,8 +58,14 @@ class DatabaseTime:
         now_us = self.unconfirmed_us()
         if self.is_confirmed:
             self._last_us = now_us
+            self._last_at_us = self._checked_us
             return now_us
         return self._last_us
+
+    def running_us(self) -> int:
+        """Return `now_us`, continued by the monotonic clock while that stands still. It is not for timestamps."""
+        now_us = self.now_us()
+        return now_us if self.is_confirmed else now_us + self._source.monotonic_us() - self._last_at_us
 
     def unconfirmed_us(self) -> int:
         """Return what the wall clock shows plus the offset, even if it is unconfirmed. It is for comparisons only."""

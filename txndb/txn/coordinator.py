@@ -18,8 +18,9 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import filterfalse
 
+from txndb.clock import Clock
 from txndb.errors import LockTimeoutError
-from txndb.ids import AttemptId, Timestamp
+from txndb.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
 from txndb.txn import compat, held_locks, optimistic_scan, skip_locked, unlocking
 from txndb.txn.api import (
@@ -45,6 +46,11 @@ from txndb.txn.upgrades import UpgradeTracker
 from txndb.versions import Since
 
 
+def _new_age(clock: Clock, start: Timestamp) -> Timestamp:
+    """Return a new transaction's age. If time stands still (T8), `start` would let it wound all others."""
+    return start if clock.time.is_confirmed else max(start, make_timestamp(clock.time.running_us()))
+
+
 class Transaction:
     """One attempt of a read-write transaction. `txndb.txn.api.Txn` documents its methods."""
 
@@ -53,7 +59,7 @@ class Transaction:
         self.start = gateway.clock.now()
         self.start_wall_us = gateway.clock.source.wall_us()
         attempt_id = new_attempt_id(gateway, self.start)
-        self.age = age or (self.start, attempt_id)
+        self.age = age or (_new_age(gateway.clock, self.start), attempt_id)
         self.is_retry = age is not None
         self.is_batch = False
         meta = api.TxnMeta(attempt_id, *self.age, gateway.node, gateway.incarnation)

@@ -24,7 +24,7 @@ class Host:
 
 
 def table(db, node):
-    return AdvisoryLockTable(db.kv, Host(db, node), db.services.wall_us, lambda name: None)
+    return AdvisoryLockTable(db.kv, Host(db, node), lambda name: None)
 
 
 def holder(lease, number, node=1, process=1):

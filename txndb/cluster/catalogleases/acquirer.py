@@ -29,6 +29,7 @@ from txndb.ids import Timestamp, make_timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.store import VERSION_KEY, decode_counter
 from txndb.txn.api import Lock, Txn
+from txndb.txn.gateway import must_be_bounded
 from txndb.txn.run import run
 
 ACQUIRE_ATTEMPTS_MAX: Final = 100
@@ -95,6 +96,7 @@ class Acquirer:
         """
         if self.is_stopped:
             raise UnavailableError("the node is stopping")
+        must_be_bounded(self._node)
         acquisition = self.start_for(age)
         if age is not None:
             acquisition.oldest_waiter = min(age, acquisition.oldest_waiter or age)

@@ -63,11 +63,15 @@ class NodeLeases:
         """Return a transaction's share of the node's current lease, without waiting.
 
         Return None if there is no lease, the node is stopping, or less than a quarter of the lease's duration is left.
+        Also return None while time stands still after a step, because the lease would then never expire (T8).
         """
         held = self._table.current
         if held is None or self._acquirer.is_stopped:
             return None
-        now_us = self._node.clock.time.now_us()
+        time = self._node.clock.time
+        now_us = time.now_us()
+        if not time.is_confirmed:
+            return None
         if physical_us(held.not_after) - now_us < lease_duration_us(self._node) // 4:
             return None
         held.used_us = now_us
@@ -151,7 +155,7 @@ class NodeLeases:
         It is due when the lease is in use and half of its duration has passed, or when a DDL has ended the lease for
         some objects.
         """
-        if self._acquirer.is_stopped:
+        if self._acquirer.is_stopped or not self._node.clock.time.is_confirmed:
             return
         self._table.forget_expired(self._node.clock.earliest())
         now_us = self._node.clock.time.now_us()

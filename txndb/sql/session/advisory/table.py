@@ -174,7 +174,7 @@ class AdvisoryLockTable:
         return self._left_us(lease) <= 0
 
     def _left_us(self, lease: SessionLease) -> int:
-        return physical_us(lease.not_after) - self._kv.clock.time.now_us()
+        return physical_us(lease.not_after) - self._kv.clock.time.running_us()
 
     async def join(self) -> SessionLease:
         """Add a session to the node's lease and return the lease. The caller must call `leave` later."""

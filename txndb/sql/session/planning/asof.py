@@ -96,7 +96,8 @@ def follower_function(services: SqlServices) -> CatalogFunction:
 def trusted_now_us(services: SqlServices) -> int:
     """Return the wall time, or raise 57P03 if this node does not trust its clock (rules T1 and T8)."""
     services.kv.snapshot().fix()  # Only a trusted clock gives a snapshot its timestamp.
-    return services.wall_us()
+    time = services.kv.clock.time
+    return time.running_us() - time.offset_us  # The wall clock itself may have been stepped just now.
 
 
 def current_timestamp(services: SqlServices) -> Timestamp:
