@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import math
 import os
+import signal
 import statistics
 import subprocess
 import sys
@@ -206,6 +207,28 @@ def idle(cluster: LocalCluster) -> Lines:
     )
 
 
+def freeze(cluster: LocalCluster) -> Lines:
+    gateway, _, victim = cluster.nodes
+    create_table(gateway, 1000, 1000)
+    wait_until(lambda: min(load.leases for load in node_loads(gateway)) > 300)
+
+    def scan_idle_ranges_s(*, is_frozen: bool) -> float:
+        time.sleep(15)  # the ranges become quiescent
+        if is_frozen:
+            os.kill(victim.info.pid, signal.SIGSTOP)
+        began_s = time.monotonic()
+        assert sql(gateway, "SELECT count(*) FROM t") == [(1000,)]
+        return time.monotonic() - began_s
+
+    usual_s = scan_idle_ranges_s(is_frozen=False)
+    yield "a scan of 1,000 idle ranges", f"{usual_s:.1f} s", "–"
+    try:
+        frozen_s = scan_idle_ranges_s(is_frozen=True)
+    finally:
+        os.kill(victim.info.pid, signal.SIGCONT)
+    yield "its delay if the leader of a third of them has just frozen", f"{frozen_s - usual_s:.1f} s", "<= 2"
+
+
 def failover(cluster: LocalCluster) -> Lines:
     create_table(cluster.nodes[0], 1, 1)
     gaps = []
@@ -222,7 +245,7 @@ def failover(cluster: LocalCluster) -> Lines:
 
 def main() -> None:
     """Run the benchmark and print the results."""
-    measures = {measure.__name__: measure for measure in (repair, grow, move, idle, failover)}
+    measures = {measure.__name__: measure for measure in (repair, grow, move, idle, freeze, failover)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", nargs="+", choices=measures, default=list(measures))
     parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
