@@ -6,12 +6,13 @@ import pytest
 
 from tests.support.backup.databases import code, one, other, rows  # noqa: F401
 from tests.support.backup.jobs import KEY, files, outcome, until
-from tests.support.cluster.lease_world import dispose_worlds, leased
+from tests.support.cluster.lease_world import LeaseWorld, dispose_worlds, leased
 from txndb.sql.backup.archive import BackupTarget, Manifest
 from txndb.sql.backup.retention import expired_backups
 from txndb.sql.jobs import schedules
 
 JOBS = "SELECT status, description LIKE '%LATEST%' FROM txndb_internal.jobs WHERE schedule_id > 0 ORDER BY job_id"
+MONTH_US = 30 * 86_400_000_000
 
 
 @pytest.fixture
@@ -225,3 +226,21 @@ def test_scheduled_backups_fail_after_their_table_or_database_is_dropped_or_rena
     assert "does not exist" in error
     world.at(1, "DROP TABLE IF EXISTS former", f"RESTORE {target} FROM 'b' AS OF SYSTEM TIME '{then}'")
     assert world.at(1, "TABLE t") == [(1, 10)]
+
+
+def test_schedule_that_ran_under_a_future_date_runs_again_once_the_clock_is_corrected(world):
+    world = LeaseWorld(started=1, machines=1)
+    world.at(
+        1,
+        "CREATE TABLE t (k int PRIMARY KEY)",
+        "CREATE SCHEDULE s FOR BACKUP TABLE t INTO 'b' RECURRING '20' FULL BACKUP ALWAYS",
+    )
+    world.hosts[0].clock.jump(MONTH_US)
+    world.wait(40.0)
+    world.hosts[0].clock.jump(0)
+    world.wait(1.0)
+    earlier_count = len(world.at(1, JOBS))
+    world.wait(55.0)
+    assert earlier_count > 0
+    assert len(world.at(1, JOBS)) >= earlier_count + 2
+    assert {status for status, _ in world.at(1, JOBS)} == {"succeeded"}

@@ -17,6 +17,8 @@ from txndb.txn.api import Lock, ReadView, Txn
 ALWAYS: Final = "ALWAYS"
 SCHEDULES_MAX: Final = 1000
 _HOUR_US: Final = 3600 * 1_000_000
+_CLOCKS_APART_US: Final = 60_000_000
+"""More than the clocks of two serving nodes can differ."""
 _NICKNAMES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -52,7 +54,10 @@ class Schedule(msgspec.Struct, kw_only=True):
         return min(next_time(expression, now_us) for expression in expressions)
 
     def is_due(self, now_us: int) -> bool:
-        return not self.is_paused and self.next_run_us <= now_us
+        """Return whether the next run's time has come, or was chosen by a clock that was far ahead (rule T9)."""
+        if self.is_paused:
+            return False
+        return not now_us < self.next_run_us <= self.next_run_after(now_us + _CLOCKS_APART_US)
 
     def needs_full(self, last_full_us: int, now_us: int) -> bool:
         return self.full_backup == ALWAYS or next_time(self.full_backup, last_full_us) <= now_us
