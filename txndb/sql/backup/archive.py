@@ -122,6 +122,16 @@ class Manifest(msgspec.Struct, kw_only=True):
     encryption: Derivation | None = None
     schedule: int = 0
     """The id of the schedule that took the backup, if one did."""
+    time_offset_us: int = 0
+    """How far `at` and the backup's name are ahead of wall time (rule T9)."""
+    time_offset_changed_us: int = 0
+    """The wall time since which that offset applied, or 0 if the cluster has never had one."""
+
+    @property
+    def wall_times_us(self) -> tuple[int, int]:
+        """The first and the last wall time that the backup can restore."""
+        since_us, at_us = (physical_us(Timestamp(at)) - self.time_offset_us for at in (self.since, self.at))
+        return min(max(since_us, self.time_offset_changed_us), at_us), at_us
 
     def file_name(self, number: int, run: int) -> str:
         return f"{self.name}/{number:06d}{f'-{run}' if run > 1 else ''}.data"

@@ -12,7 +12,7 @@ from typing import Final
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
-from txndb.ids import Timestamp, physical_us
+from txndb.ids import make_timestamp
 from txndb.sql.backup.archive import MANIFEST, Archive, BadFileError, Manifest, name_prefix
 from txndb.sql.backup.encryption import KEY_OPTION, PASSPHRASE_OPTION, Derivation, Keyring
 from txndb.sql.backup.targets import TargetName, TargetNames
@@ -23,7 +23,7 @@ from txndb.sql.commands.restore_job import RestoreDetails, find_covering_backup,
 from txndb.sql.parse.ast.backups import BackupStatement
 from txndb.sql.session.api import ColumnInfo, Result, text_columns
 from txndb.sql.session.block import Block
-from txndb.sql.session.planning.asof import as_of_timestamp
+from txndb.sql.session.planning.asof import as_of_wall_us
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.sql.types.core import INT8, TIMESTAMPTZ
@@ -109,7 +109,7 @@ def columns(node: BackupStatement) -> tuple[ColumnInfo, ...]:
 
 
 def _row(backup: Manifest) -> tuple[Datum, ...]:
-    times = (physical_us(Timestamp(at)) - UNIX_EPOCH_US for at in (backup.since, backup.at))
+    times = (wall_us - UNIX_EPOCH_US for wall_us in backup.wall_times_us)
     kind = "incremental" if backup.base else "full"
     size = sum(file.size for file in backup.files)
     return backup.name, kind, backup.target.text, *times, size, backup.cluster
@@ -179,8 +179,8 @@ async def _restore(
     session: Session, node: BackupStatement, archive: Archive, params: Sequence[Datum]
 ) -> list[Manifest] | int:
     require_writable(session, "RESTORE")
-    at = as_of_timestamp(session.services, session.env, node.as_of, params) if node.as_of else None
-    last = await find_covering_backup(archive, at)
+    wall_us = as_of_wall_us(session.services, session.env, node.as_of, params) if node.as_of else None
+    last, at = await find_covering_backup(archive, wall_us)
     options = dict(node.options)
     if last.cluster_version > session.services.kv.version_in_use:
         raise sql_error(
@@ -191,11 +191,11 @@ async def _restore(
         marker=last.name + MANIFEST,
         key=await archive.key_for(last.name, last.encryption),
         backup=last.name,
-        at=at or last.at,
+        at=at,
         target=_target_names(session, node),
         new_db_name=options.get("new_db_name") or "",
         into_db=options.get("into_db") or "",
         skip_missing_foreign_keys="skip_missing_foreign_keys" in options,
     )
-    description = describe(node, archive, name_prefix(at) if at else "")
+    description = describe(node, archive, name_prefix(make_timestamp(wall_us)) if wall_us else "")
     return await start_restore(session, archive, last, details, description, detached="detached" in options)

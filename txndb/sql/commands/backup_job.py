@@ -125,8 +125,16 @@ async def _make_plan(
         since=base.at if base else at,
         at=at,
         encryption=details.key.derivation if details.key else None,
+        time_offset_us=kv.clock.time.offset_us,
+        time_offset_changed_us=kv.clock.time.offset_changed_us,
     )
     check_same_target(archive, last, details.target)
+    if last is not None and last.cluster != backup.cluster and last.name > backup.name:
+        raise sql_error(
+            SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE,
+            f'backup "{last.name}" has a later time than a new backup, and would still be restored in its place',
+            hint="The time of its cluster was ahead. Choose another location.",
+        )
     tables = [one for one in catalog.descriptors.values() if isinstance(one, TableDesc)]
     copied = copied_tables(backup.target, tables)
     for table in tables:
@@ -208,7 +216,8 @@ async def _plan_scheduled(
     build on.
     """
     schedule = await read_schedule(services.kv.snapshot(), claim.record.schedule_id)
-    now_us = services.kv.clock.time.now_us()
+    time = services.kv.clock.time
+    now_us = time.now_us()
     may_be_incremental = details.is_incremental
     details.is_incremental = False
     last = await latest_backup(services, archive, details)
@@ -216,7 +225,8 @@ async def _plan_scheduled(
         full_us, last_us = (physical_us(Timestamp(one.at)) for one in ((await archive.chain(last))[0], last))
         limits = services.kv.limits
         is_protected = last_us > now_us - max(limits.backup_hold_us, limits.versions_us)
-        details.is_incremental = is_protected and not schedule.needs_full(full_us, now_us)
+        needs_full = schedule.needs_full(full_us - time.offset_us, now_us - time.offset_us)
+        details.is_incremental = is_protected and not needs_full
     plan = details.plan = await _make_plan(services, archive, details, last)
     plan.manifest.schedule = claim.record.schedule_id
 

@@ -12,7 +12,8 @@ from functools import partial
 
 import msgspec
 
-from txndb.errors import sql_error
+from txndb.errors import SqlError, sql_error
+from txndb.ids import make_timestamp
 from txndb.sql.backup.archive import Archive, BackupTarget, Index, Manifest, name_prefix
 from txndb.sql.backup.backup import copied_tables
 from txndb.sql.backup.restore import Restore, RestoreCheckpoint, Writes, assign_ids, moved_indexes
@@ -62,17 +63,39 @@ class RestoreDetails(LocationDetails, kw_only=True):
     """The old and new ids of the indexes to copy."""
 
 
-async def find_covering_backup(archive: Archive, at: int | None) -> Manifest:
+async def find_covering_backup(archive: Archive, wall_us: int | None) -> tuple[Manifest, int]:
+    """Return the backup that covers a wall time, or else the latest backup, with the timestamp to restore."""
     names = await archive.require_names()
-    if at is None:
-        return await archive.manifest(names[-1])  # do not fall back to an earlier backup, which lacks commits
+    if wall_us is None:
+        last = await archive.manifest(names[-1])  # do not fall back to an earlier backup, which lacks commits
+        return last, last.at
+    offset_us, changed_us = await _offset_at(archive, names, wall_us)
+    at = make_timestamp(wall_us + offset_us)
     async for found in archive.intact([name for name in names if name >= name_prefix(at)]):
-        if found.since <= at:
-            return found
+        if found.since <= at and found.time_offset_changed_us == changed_us:
+            return found, at
     for error in archive.faults.values():
         raise error
     hint = "SHOW BACKUPS lists the times that are covered. A full backup covers its own time only."
     raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "no backup covers that time", hint=hint)
+
+
+async def _offset_at(archive: Archive, names: list[str], wall_us: int) -> tuple[int, int]:
+    """Return the offset of database time that the backups had at a wall time, and since when it applied (rule T9).
+
+    A clock that was wrong has shown some times twice. The newest backup decides which of them is meant.
+    """
+    for name in reversed(names):
+        try:
+            backup = await archive.manifest(name)
+        except SqlError:  # It is damaged or has another key, and the restore may not need it.
+            continue
+        changed_us = backup.time_offset_changed_us
+        if not changed_us:
+            break
+        if changed_us <= wall_us and (name == names[-1] or wall_us <= backup.wall_times_us[1]):
+            return backup.time_offset_us, changed_us
+    return 0, 0
 
 
 async def start_restore(

@@ -19,6 +19,7 @@ import msgspec
 from txndb.errors import RetryError, TxndbError
 from txndb.ids import Timestamp
 from txndb.sql.jobs.records import (
+    CLOCKS_APART_US,
     DETAILS_SLOT,
     FIRST_CHECKPOINT_SLOT,
     JobError,
@@ -73,10 +74,11 @@ class JobRegistry:
         """A callback that makes the node look soon for jobs to take over and schedules that are due."""
 
     def metrics(self) -> dict[str, float]:
+        age_us = self.wall_us() - self.last_backup_us
         return {
             "txndb_jobs_running": len(self.claims),
             "txndb_jobs_failed_total": self.failed_count,
-            "txndb_backup_age_seconds": (self.wall_us() - self.last_backup_us) / 1e6,
+            "txndb_backup_age_seconds": math.inf if age_us < -CLOCKS_APART_US else age_us / 1e6,
         }
 
     def is_adoptable(self, record: JobRecord) -> bool:

@@ -45,6 +45,8 @@ the job succeeds.
 DETAILS_SLOT: Final = 1
 FIRST_CHECKPOINT_SLOT: Final = 2
 
+CLOCKS_APART_US: Final = 60_000_000
+"""A stored wall time that is further ahead than this was written under a wrong clock."""
 FINISHED_KEPT_US: Final = 14 * 24 * 3600 * 1_000_000
 TEXT_CHARS_MAX: Final = 2000
 """The most characters of a statement or an error that a record keeps. It is limited because SHOW JOBS reads all

@@ -10,15 +10,13 @@ from cronsim import CronSim, CronSimError
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import sql_error
-from txndb.sql.jobs.records import SCHEDULES, JobOwner, id_key
+from txndb.sql.jobs.records import CLOCKS_APART_US, SCHEDULES, JobOwner, id_key
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, ReadView, Txn
 
 ALWAYS: Final = "ALWAYS"
 SCHEDULES_MAX: Final = 1000
 _HOUR_US: Final = 3600 * 1_000_000
-_CLOCKS_APART_US: Final = 60_000_000
-"""More than the clocks of two serving nodes can differ."""
 _NICKNAMES: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -57,7 +55,7 @@ class Schedule(msgspec.Struct, kw_only=True):
         """Return whether the next run's time has come, or was chosen by a clock that was far ahead (rule T9)."""
         if self.is_paused:
             return False
-        return not now_us < self.next_run_us <= self.next_run_after(now_us + _CLOCKS_APART_US)
+        return not now_us < self.next_run_us <= self.next_run_after(now_us + CLOCKS_APART_US)
 
     def needs_full(self, last_full_us: int, now_us: int) -> bool:
         return self.full_backup == ALWAYS or next_time(self.full_backup, last_full_us) <= now_us

@@ -35,6 +35,15 @@ def as_of_timestamp(
         return services.admin.control.follower_timestamp()
     if (oldest := _oldest_allowed(services, env, node, params)) is not None:
         return _follower_ts_or_now(oldest, services.admin.control.follower_timestamp(), services)
+    return _timestamp_at(services, as_of_wall_us(services, env, node, params), node)
+
+
+def as_of_wall_us(
+    services: SqlServices, env: types.EvalContext, node: ast.Expr, params: Sequence[Datum]
+) -> int:
+    """Like `as_of_timestamp`, but return the wall time. A backup has its own offset of database time."""
+    if _is_call(node, "follower_read_timestamp", 0) or _is_call(node, "with_max_staleness", 1):
+        return physical_us(as_of_timestamp(services, env, node, params)) - services.kv.clock.time.offset_us
     value = _constant(node, params)
     negative = False
     if isinstance(node, ast.Unary) and node.op == "-":
@@ -45,7 +54,7 @@ def as_of_timestamp(
         at_us = trusted_now_us(services) - int(value) if negative else int(value)
         if abs(at_us) > 10**17:
             at_us //= 1000  # nanoseconds
-        return _checked_timestamp(services, at_us, now_us, node)
+        return _checked_time(at_us, now_us, node)
     if not isinstance(value, str):
         raise sql_error(SqlState.SYNTAX_ERROR, "AS OF SYSTEM TIME needs a constant", position=node.pos)
     text = value.strip()
@@ -55,9 +64,9 @@ def as_of_timestamp(
         now_us = trusted_now_us(services)
         timestamptz = now_us - UNIX_EPOCH_US
         shifted = shift.fn(env, timestamptz, interval) if shift.needs else shift.fn(timestamptz, interval)
-        return _checked_timestamp(services, shifted + UNIX_EPOCH_US, now_us, node)
+        return _checked_time(shifted + UNIX_EPOCH_US, now_us, node)
     timestamptz = types.parse_text(TIMESTAMPTZ, text, env)
-    return _checked_timestamp(services, timestamptz + UNIX_EPOCH_US, now_us, node)
+    return _checked_time(timestamptz + UNIX_EPOCH_US, now_us, node)
 
 
 async def query_timestamp(
@@ -135,8 +144,7 @@ def _oldest_allowed(
     return make_timestamp(max(1, physical_us(current_timestamp(services)) - sort_key(span)))
 
 
-def _checked_timestamp(services: SqlServices, at_us: int, now_us: int, node: ast.Expr) -> Timestamp:
-    """Convert a wall time to a timestamp, by adding the offset of database time (rule T9)."""
+def _checked_time(at_us: int, now_us: int, node: ast.Expr) -> int:
     if at_us > now_us:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "AS OF SYSTEM TIME: cannot read the future", position=node.pos
@@ -145,6 +153,11 @@ def _checked_timestamp(services: SqlServices, at_us: int, now_us: int, node: ast
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "AS OF SYSTEM TIME: the time is out of range", position=node.pos
         )
+    return at_us
+
+
+def _timestamp_at(services: SqlServices, at_us: int, node: ast.Expr) -> Timestamp:
+    """Convert a wall time to a timestamp, by adding the offset of database time (rule T9)."""
     time = services.kv.clock.time
     if at_us < time.offset_changed_us:
         changed = datetime.fromtimestamp(time.offset_changed_us / 1e6, UTC)
