@@ -104,21 +104,28 @@ def _rename_relation(c: DdlContext, node: ast.Rename) -> None:
     name, schema_id = _new_place(c, found, node)
     if node.schema and schema_id == found.schema_id:
         return
-    if c.catalog.name_taken(c.info.database_id, schema_id, name):
-        where = f' in schema "{node.new}"' if node.schema else ""
-        raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{name}" already exists{where}')
     moved = [replace(found, name=name, schema_id=schema_id)]
-    if isinstance(found, TableDesc) and node.schema:  # owned sequences move with the table
-        owned = (one for one in c.catalog.dependents(found.id) if isinstance(one, SequenceDesc))
+    names = [name]
+    if isinstance(found, TableDesc) and node.schema:  # indexes and owned sequences move with the table
+        owned = [one for one in c.catalog.dependents(found.id) if isinstance(one, SequenceDesc)]
         moved += [replace(sequence, schema_id=schema_id) for sequence in owned]
+        names += [index.name for index in found.named_indexes]
+        names += [sequence.name for sequence in owned if sequence.schema_id != schema_id]
+    for new_name in names:
+        if c.catalog.name_taken(c.info.database_id, schema_id, new_name):
+            where = f' in schema "{node.new}"' if node.schema else ""
+            raise sql_error(SqlState.DUPLICATE_TABLE, f'relation "{new_name}" already exists{where}')
     c.apply(moved)
 
 
 def _rename_type(c: DdlContext, node: ast.Rename) -> None:
     found = find_type_named(c, node.name)
     name, schema_id = _new_place(c, found, node)
+    if node.schema and schema_id == found.schema_id:
+        return
     if c.catalog.type(c.info.database_id, name, schema_id) is not None:
-        raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{name}" already exists')
+        where = f' in schema "{node.new}"' if node.schema else ""
+        raise sql_error(SqlState.DUPLICATE_OBJECT, f'type "{name}" already exists{where}')
     c.apply([replace(found, name=name, schema_id=schema_id)])
 
 
