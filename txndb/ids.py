@@ -8,7 +8,7 @@ NodeId = NewType("NodeId", int)
 """The id of a cluster member. It is allocated through consensus and never reused; 0 means none."""
 
 RangeId = NewType("RangeId", int)
-"""The id of a range. Range 1 holds the meta index and the system tables."""
+"""The id of a range. Range 1 holds the meta index and the other system data."""
 
 ReplicaId = NewType("ReplicaId", int)
 """The id of a replica. It is never reused within its range; 0 means none."""

@@ -116,7 +116,7 @@ def test_follower_with_a_full_disk_accepts_only_a_limited_amount_of_table_statis
     world.wait(3)
     set_free_space(world, full, LOG_ROOM_BYTES_MIN // 2 - 1)
     world.wait(2)
-    (slot,) = world.node(full).store.slots.values()
+    slot = world.node(full).store.slots[1]
     before = slot.log.log_bytes()
     for _ in range(10):
         world.at(leads, "ANALYZE t")

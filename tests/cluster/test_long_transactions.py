@@ -44,6 +44,7 @@ def test_M6_transaction_older_than_the_retention_period_of_outcome_records_can_c
 def test_M6_transaction_too_old_to_commit_gets_a_retry_error(world: LeaseWorld) -> None:
     connection = world.connect(2)
     world.execute(connection, "BEGIN", "UPDATE t SET v = 7 WHERE k = 1")
+    world.at(1, "UPDATE t SET v = 2 WHERE k = 2")  # The range expires outcomes only if it has some.
     wait_outcome_ttls(world, OUTCOME_TTLS_MAX + 1)
     with pytest.raises(RetryError) as caught:
         world.execute(connection, "COMMIT")

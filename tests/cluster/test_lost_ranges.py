@@ -172,8 +172,8 @@ def test_range_with_system_data_is_not_given_up():
     world.finish(world.hosts[0].incarnation.spawn(world.node(1).sql.split(SYSTEM)))
     world.join(4)
     move_to_node_4(world, world.node(1).sender.cached(SYSTEM).range_id)
-    world.until(lambda: len(world.ranges()[0].replicas) == 1)
-    (holder,) = world.ranges()[0].nodes()
+    world.until(lambda: len(world.node(1).descriptors()[0].replicas) == 1)
+    (holder,) = world.node(1).descriptors()[0].nodes()
     with recovery_in(stop_all(world)[holder - 1]) as recovery:
         (lost,) = recovery.lost_ranges()
         assert "Restore a backup into a new cluster" in lost.left_because

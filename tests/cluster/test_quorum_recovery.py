@@ -25,7 +25,7 @@ def test_range_ids_are_not_reused_after_their_counter_is_lost(merged):
     world.until(lambda: len(world.ranges()) == 2 - merged)
     delete_id_counter(world, NEXT_RANGE_KEY)
     world.sql("ALTER TABLE t SPLIT AT VALUES (25)")
-    assert world.ranges()[1].range_id == 3
+    assert world.ranges()[1].range_id == 4
     world.assert_consistent()
 
 
@@ -42,11 +42,11 @@ def test_loss_of_quorum_recovery_reports_ranges_whose_local_replica_is_uninitial
     world.until(lambda: not world.node(1).background_tasks.index.due, 3)
     world.wait(0.2)
     world.isolate(3)
-    node.store.lifecycle.uninitialize(node.store.slots[2])
+    node.store.lifecycle.uninitialize(node.store.slots[3])
     world.pause(3)
     recovery = QuorumRecovery(node.env, node.engine, [1, 2])
-    assert [one.descriptor.range_id for one in recovery.findings()] == [1]
-    assert [one.range_id for one in recovery.ranges_without_state()] == [2]
+    assert [one.descriptor.range_id for one in recovery.findings()] == [1, 2]
+    assert [one.range_id for one in recovery.ranges_without_state()] == [3]
 
 
 def test_loss_of_quorum_recovery_advances_the_object_id_and_row_id_counters():

@@ -114,7 +114,7 @@ def test_percentile_handles_empty_histograms_and_the_first_and_last_bucket():
 
 
 def test_console_overview_shows_the_state_of_each_node():
-    world = ConsoleWorld(5)
+    world = ConsoleWorld(5, rebalance=False)
 
     def wait_for_overview(pattern):
         world.until(lambda: re.search(pattern, world.text("overview", 3)), step_s=1)
@@ -150,7 +150,7 @@ def test_console_shows_data_from_all_nodes_with_sql_literals_redacted_and_html_e
     for number, calls in ((2, 40), (3, 20)):
         world.execute(world.connect(number), *["SELECT v FROM t WHERE k = 99 AND v <> 'secret'"] * calls)
     world.wait(1)
-    assert re.search(r"Hot ranges.*?share / 3 \| /t/t_pkey/66 \| t \|", world.text("ranges"))
+    assert re.search(r"Hot ranges.*?share / 4 \| /t/t_pkey/66 \| t \|", world.text("ranges"))
     ((size,),) = world.sql("SELECT pg_total_relation_size('t')")
     assert f"t | defaultdb.public | healthy | 3 | 100 | 0 B | {size / 1024:.3g} kB" in world.text("tables")
     statements = world.text("statements", sort="calls")

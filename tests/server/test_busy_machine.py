@@ -35,6 +35,10 @@ CHUNK_ROWS = 1000
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with LocalCluster(tmp_path_factory.mktemp("busy"), 3) as running:
         wait_replicated(running.nodes)
+        with psycopg.connect(running.nodes[0].url, autocommit=True) as connection:
+            connection.execute(
+                "SET CLUSTER SETTING rebalance = off"
+            )  # A lease transfer also raises the term.
         yield running
 
 

@@ -57,7 +57,7 @@ def test_nodes_can_be_drained_decommissioned_and_replaced_by_a_new_node_at_the_s
     assert node("decommission", 3, "--url", second.url) == "node 3 is decommissioned\n"
     assert first.process.wait(30) == 0 and first.stop() == 0
     listed = json.loads(node("ls", "--json", "--url", new.url))
-    assert [one["replicas"] for one in listed] == [0, 2, 0, 2, 2]
+    assert [one["replicas"] for one in listed] == [0, 3, 0, 3, 3]
     assert "decommissioned" in node("ls", "--url", new.url).splitlines()[3]
     assert update_all_rows(new) == 100
     refusals = [line for line in new.log_path.read_text().splitlines() if "not node 3" in line]
@@ -77,10 +77,10 @@ def test_G13_recover_command_restores_service_from_one_survivor_and_lost_nodes_c
     output = node(*recover, "2", "--yes")
     assert "nothing to recover" in output and "need no recovery: node 3" in output and "--lost 2,3" in output
     output = node(*recover, "2,3")
-    assert output.count("may be missing") == 2 and "Nothing was changed" in output
+    assert output.count("may be missing") == 3 and "Nothing was changed" in output
     assert "tables defaultdb.public." in output and "oid" not in output
     assert output.count("Sequences may have fallen back") == 1
-    assert "Ranges recovered: 2" in node(*recover, "2,3", "--yes")
+    assert "Ranges recovered: 3" in node(*recover, "2,3", "--yes")
     assert "nothing to recover" in node(*recover, "2,3", "--yes")
     cluster.restart(first)
     with pytest.raises(StoreError, match="node 2 is decommissioned"):

@@ -67,9 +67,9 @@ def test_worker_processes_share_a_sql_address_are_restarted_if_killed_and_stop_t
     with urlopen(f"http://{machine.info.http}/metrics") as answer:
         assert b'txndb_serving{node="1"} 1.0\ntxndb_serving{node="2"} 1.0' in answer.read()
     query(machine, "CREATE TABLE t (k int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)")
-    query(machine, "ALTER TABLE t SPLIT AT VALUES (50)")
+    query(machine, "ALTER TABLE t SPLIT AT VALUES (50), (200)")
     holders = "SELECT array_agg(node_id ORDER BY node_id) FROM txndb_internal.replicas"
-    wait_until(lambda: query(machine, holders) == [([1, 2],)])
+    wait_until(lambda: query(machine, holders) == [([1, 1, 2, 2],)])
 
     # The cancel request is the next connection, so it reaches the other process.
     with psycopg.connect(machine.url, autocommit=True) as sleeper, ThreadPoolExecutor() as pool:
@@ -88,9 +88,9 @@ def test_worker_processes_share_a_sql_address_are_restarted_if_killed_and_stop_t
     wait_until(lambda: urlopen(f"http://{machine.info.http}/healthz").close() is None)
 
     pids = [worker_pid(machine, directory) for directory in (".", "processes/2")]
-    # One of the two rows belongs to the other worker, which has no client of its own.
+    # The rows lie in three ranges, so one belongs to the other worker, which has no client of its own.
     with psycopg.connect(machine.url) as writer:
-        writer.execute("INSERT INTO t VALUES (0), (101)")
+        writer.execute("INSERT INTO t VALUES (0), (101), (201)")
         machine.process.terminate()
         wait_until(lambda: machine.log_path.read_text().count("stopping: draining") == 2)
         writer.execute("SELECT pg_sleep(0.5)")

@@ -26,6 +26,9 @@ from txndb.txn.attempt import Attempt
 class Splitter(Protocol):
     """Splits ranges."""
 
+    async def separate_system_data(self) -> None:
+        """Make a range start where the tables begin (G17)."""
+
     async def split(self, cut: bytes, *, mergeable: bool = False) -> None:
         """Split a range at the key `cut`, unless a range already begins there."""
 

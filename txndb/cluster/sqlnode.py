@@ -107,14 +107,15 @@ class SqlNode:
     async def start(self) -> None:
         """Write the initial catalog if the cluster has none, because it is new or its first start was interrupted.
 
-        After a recovery, also mark the tables that have lost data. This waits until a quorum is available and the
-        clocks agree.
+        A new cluster also gets its range for tables now, so that the split disturbs no client. After a recovery, mark
+        the tables that have lost data. This waits until a quorum is available and the clocks agree.
         """
         while True:
             try:
                 (version,) = await self._node.snapshot().get([VERSION_KEY])
                 if version is None:
                     await self._write_first_rows()
+                    await self._node.split_queue.separate_system_data()
                 await release_withheld_ranges(self._node, self.services)
                 self._started = True
                 return
@@ -191,7 +192,7 @@ class SqlNode:
 
         It also migrates stored definitions, and splits hash-sharded indexes at their buckets.
         """
-        if self._collecting:
+        if self._collecting or not self._started:  # A new cluster may have no catalog yet.
             return
         self._collecting = True
         try:

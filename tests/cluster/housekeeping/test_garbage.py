@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster.lease_world import OUTCOME_TTL_US, LeaseWorld
+from tests.support.cluster.lease_world import OUTCOME_TTL_US, TABLES_RANGE, LeaseWorld
 from txndb.cluster.housekeeping.garbage import GarbageCollector
 from txndb.encoding.keys import TABLES, data_span, prefix_end
 from txndb.errors import SnapshotTooOldError
@@ -118,7 +118,7 @@ def test_cluster_startup_and_splits_do_not_trigger_an_extra_gc_scan(
     world.wait(period_s / 2)
     assert not walks
     world.wait(period_s)
-    assert len(set(walks)) == 2 and versions(world) == {ROWS}
+    assert len(set(walks)) == 3 and versions(world) == {ROWS}
 
 
 def test_old_cluster_version_deletes_a_large_table_key_by_key() -> None:
@@ -130,9 +130,17 @@ def test_old_cluster_version_deletes_a_large_table_key_by_key() -> None:
 
 def test_transaction_outcome_records_are_scanned_for_gc_once_per_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     walks, walk = [], maintenance.apply_outcome_gc
-    monkeypatch.setitem(apply._HANDLERS, OutcomeGcCommand, lambda *args: walks.append(1) or walk(*args))
+    monkeypatch.setitem(
+        apply._HANDLERS,
+        OutcomeGcCommand,
+        lambda state, *args: walks.append(state.range_id) or walk(state, *args),
+    )
     world = with_table(LeaseWorld(started=1))
     span = keys.outcome_span(TABLES, prefix_end(TABLES))
     assert list(world.node(1).engine.iterate(*span))
     world.wait(2.5 * OUTCOME_TTL_US / 1e6)
-    assert len(walks) == 3 and not list(world.node(1).engine.iterate(*span))
+    assert (
+        walks.count(1) == 3
+        and walks.count(TABLES_RANGE) == 2
+        and not list(world.node(1).engine.iterate(*span))
+    )

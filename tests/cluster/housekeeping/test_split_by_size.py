@@ -46,7 +46,9 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
     world = LeaseWorld(started=1)
     world.wait(1)
     node, scans, measure = world.node(1), [], SplitQueue._measure
-    monkeypatch.setattr(SplitQueue, "_measure", lambda *args: scans.append(1) or measure(*args))
+    monkeypatch.setattr(
+        SplitQueue, "_measure", lambda *args: scans.append(args[1].range_id) or measure(*args)
+    )
 
     async def load() -> None:
         txn = node.begin()
@@ -56,10 +58,10 @@ def test_a_range_that_is_loaded_in_bulk_is_split_evenly_without_a_scan(
 
     world.run(load())
     world.wait(3)
-    states = [slot.replica.state for slot in node.store.slots.values()]
+    states = [slot.replica.state for range_id, slot in node.store.slots.items() if range_id != 1]
     sizes = [sum(len(value) for _, value in node.engine.iterate(*state.spans()[-1])) for state in states]
     assert len(sizes) == 4 and 300_000 < min(sizes) <= max(sizes) < 400_000
-    assert not scans
+    assert not set(scans) - {1}
 
 
 def test_split_waits_for_a_long_running_transaction_in_the_range(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -98,7 +100,7 @@ def test_meta_index_is_never_split(monkeypatch: pytest.MonkeyPatch) -> None:
     assert first.state is not None
     world.finish(process.spawn(node.split_queue.check_size(first.state)))
     world.wait(1.0)
-    assert META_END <= first.state.descriptor.end < KEY_MAX
+    assert META_END <= first.state.descriptor.end < TABLES
 
 
 def _fill(world: LeaseWorld, rows: int) -> None:
@@ -208,7 +210,7 @@ def test_meta_index_write_with_an_unknown_outcome_is_retried(
     node, process = world.node(1), world.hosts[0].incarnation
     assert process is not None
     world.wait(1.0)
-    (descriptor,) = node.descriptors()
+    descriptor = node.descriptors()[-1]
     grown = msgspec.structs.replace(descriptor, generation=descriptor.generation + 1)
 
     async def lose(*arguments: object, **options: object) -> None:

@@ -15,7 +15,7 @@ from txndb.ranges.meter import Meter
 
 
 def test_rebalancing_evens_out_replicas_and_then_stops():
-    world = PlaceWorld(5, 10)
+    world = PlaceWorld(5, 9)  # With the range of system data, there are ten.
     world.until(lambda: [len(node.store.slots) for node in world.running()] == [6] * 5)
     world.wait(20)
     before = world.ranges(), [node.store.flush_loop.elections_won for node in world.running()]

@@ -10,7 +10,7 @@ def members(world):
 
 
 def test_drained_node_holds_no_range_leases_until_it_restarts():
-    world = PlaceWorld(3, 6)
+    world = PlaceWorld(3, 5)  # With the range of system data, there are six.
     world.sql("ALTER NODE 1 DRAIN")
     world.until(lambda: world.leases() == [0, 3, 3], 3)
     world.wait(12)
@@ -78,7 +78,7 @@ def test_nodes_draining_together_do_not_bounce_range_leases_between_them():
     for host in world.hosts:
         host.core.begin(host.core.node.drain)
     world.wait(3)
-    assert sum(node.store.flush_loop.elections_won for node in nodes) <= 3
+    assert sum(node.store.flush_loop.elections_won for node in nodes) <= 3 * len(nodes[0].store.slots)
 
 
 def test_new_node_can_replace_a_decommissioning_node_before_its_first_status_report(monkeypatch):

@@ -16,17 +16,21 @@ def test_ranges_have_one_replica_per_machine_as_machines_are_added(monkeypatch):
         world._until_ready(world.hosts[number - 1])
 
     monkeypatch.setattr(LeaseWorld, "join", join)
-    world = PlaceWorld(2, ranges=4, spare=2, localities=on_machines(*"aabc"))
-    world.until(lambda: sorted(world.holders()) == [[1], [1], [2], [2]])
+    world = PlaceWorld(2, ranges=3, spare=2, localities=on_machines(*"aabc"))
+
+    def holders():
+        return sorted(sorted(one.sure_nodes()) for one in world.node(1).descriptors())
+
+    world.until(lambda: holders() == [[1], [1], [2], [2]])
     world.wait(2)
     assert not world.node(1).health.troubles
     assert world.sql("SELECT sum(missing) FROM txndb_internal.ranges") == [(0,)]
     world.join(3)
     world.join(4)
-    world.until(lambda: sorted(world.holders()) == [[1, 3, 4], [1, 3, 4], [2, 3, 4], [2, 3, 4]])
+    world.until(lambda: holders() == [[1, 3, 4], [1, 3, 4], [2, 3, 4], [2, 3, 4]])
     assert world.refusal("ALTER NODE 3 DECOMMISSION")[0] == "55000"
     world.sql("ALTER NODE 2 DECOMMISSION")
-    world.until(lambda: world.holders() == [[1, 3, 4]] * 4 and len(world.running()) == 3)
+    world.until(lambda: holders() == [[1, 3, 4]] * 4 and len(world.running()) == 3)
     world.assert_consistent()
 
 

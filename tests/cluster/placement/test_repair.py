@@ -16,7 +16,7 @@ def test_G10_a_dead_node_is_replaced_and_deletes_its_stale_replicas_when_it_come
     world.restart(3)
     world.assert_consistent()
     world.wait(0.5)
-    assert not world.node(3).store.slots and len(world.node(3).store.log.tombstones()) == 3
+    assert not world.node(3).store.slots and len(world.node(3).store.log.tombstones()) == 4
     assert not list(world.node(3).engine.iterate(*data_span(KEY_MIN, KEY_MAX)))
 
 
@@ -25,7 +25,7 @@ def test_G10_unresponsive_leader_of_a_quiesced_range_is_replaced():
     world.wait(4)
     world.pause(1)
     world.until(
-        lambda: [sorted(one.sure_nodes()) for one in world.node(2).store.descriptors()] == [[2, 3, 4]] * 2
+        lambda: [sorted(one.sure_nodes()) for one in world.node(2).store.descriptors()] == [[2, 3, 4]] * 3
     )
     world.resume(1)
     world.assert_consistent()
@@ -43,13 +43,13 @@ def test_under_replicated_range_is_reported_and_repaired_when_a_node_joins():
     world.hosts[2].kill()
     world.wait(6)
     assert world.sql("SHOW RANGES FROM TABLE t WITH DETAILS") == [
-        (1, None, None, 1, "{1,2,3}", "{3}", "{}", 1)
+        (2, None, None, 1, "{1,2,3}", "{3}", "{}", 1)
     ]
     assert world.sql(
         "SELECT node_id, liveness, state, missing, l.term > 0 FROM txndb_internal.nodes "
         "JOIN txndb_internal.replicas USING (node_id) JOIN txndb_internal.ranges USING (range_id) "
         "LEFT JOIN txndb_internal.leases l USING (range_id, node_id) "
-        "WHERE node_id = ANY (dead) OR node_id = leaseholder ORDER BY 1"
+        "WHERE range_id = 2 AND (node_id = ANY (dead) OR node_id = leaseholder) ORDER BY 1"
     ) == [(1, "live", "live", 1, True), (3, "dead", "dead", 1, None)]
     world.join(4)
     world.until(lambda: world.holders() == [[1, 2, 4]], 3)
@@ -58,20 +58,20 @@ def test_under_replicated_range_is_reported_and_repaired_when_a_node_joins():
 def test_G11_range_with_the_fewest_live_voters_is_repaired_first():
     world = PlaceWorld(5, spare=1, rebalance=False)
     world.sql("CREATE TABLE u (k int)", "ALTER TABLE u CONFIGURE ZONE USING num_replicas = 5")
-    world.until(lambda: [len(nodes) for nodes in world.holders()] == [5, 5, 3])
+    world.until(lambda: [len(one.sure_nodes()) for one in world.node(1).descriptors()] == [5, 3, 5, 3])
     world.join(6)
     last = world.ranges()[-1]
     world.hosts[max(last.nodes()) - 1].kill()
     replicate_queue = world.node(1).placement.replicate_queue
     world.until(lambda: replicate_queue.queue, step_s=0.01)
-    assert next(iter(replicate_queue.changing)) == last.range_id
+    assert next(iter(replicate_queue.changing)) in (world.ranges()[0].range_id, last.range_id)
 
 
 def test_ranges_quiesce_while_a_node_is_down_and_the_node_catches_up_on_restart():
     world = PlaceWorld(3, 4)
     world.hosts[2].kill()
     world.sql("UPDATE t SET v = 'new'")
-    world.until(lambda: all(world.node(2).store.slots[one].replica.raft.quiesced for one in (2, 3, 4)))
+    world.until(lambda: all(world.node(2).store.slots[one].replica.raft.quiesced for one in (2, 3, 4, 5)))
     world.restart(3)
     world.assert_consistent()
 
@@ -82,7 +82,7 @@ def test_quiesced_ranges_are_repaired_despite_infrequent_background_checks(monke
     world = PlaceWorld(4, 6, rebalance=False)
     world.until(lambda: not any(node.store.flush_loop.awake for node in world.running()))
     world.pause(1)
-    world.until(lambda: len(world.node(4).store.descriptors()) == 6)
+    world.until(lambda: len(world.node(4).store.descriptors()) == 7)
     world.resume(1)
     world.assert_consistent()
 

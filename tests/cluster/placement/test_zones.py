@@ -22,7 +22,8 @@ def test_replicas_and_leases_follow_the_tables_zone_configuration():
     )
     world.until(
         lambda: (
-            placed(world) == [(5, [1, 2, 3, 4, 5])] * 2 and list(map(len, world.holders())) == [5, 5, 5, 3]
+            placed(world) == [(5, [1, 2, 3, 4, 5])] * 2
+            and [len(one.sure_nodes()) for one in world.node(1).descriptors()] == [5, 3, 5, 5, 3]
         )
     )
     world.sql("ALTER TABLE t CONFIGURE ZONE USING num_replicas = DEFAULT, constraints = '[-region=eu]'")

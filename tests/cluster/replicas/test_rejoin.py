@@ -70,7 +70,7 @@ def test_follower_catches_up_promptly_after_a_raft_snapshot_or_its_reply_is_lost
         world.loop.run_until_us(world.loop.now_us + 100)
     assert sender.in_progress
     if answer_only:
-        world.network.block([(away, leader)])
+        world.network.block([(away, other) for other in (1, 2, 3) if other != away])
     else:
         world.isolate(away)
     for _ in range(100):

@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 
-from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
 from tests.support.cluster.placement_world import PlaceWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings, Policy
@@ -33,8 +33,12 @@ def stored_key_count(world, number):
 
 
 def start_adding_replica(**options):
-    world = PlaceWorld(4, snapshot_rate=RATE, node_dead_after=60_000_000, **options)
+    """Return a cluster that is about to copy the table's range, and no other, to node 4."""
+    world = PlaceWorld(4, snapshot_rate=RATE, node_dead_after=60_000_000, rebalance=False, **options)
     world.node(1).placement.sender.sent_bytes = 0
+    queue = world.node(1).placement.replicate_queue
+    survey = queue.survey
+    queue.survey = lambda leaders: survey([one for one in leaders if one.range_id == TABLES_RANGE])
     world.sql("ALTER RANGE default CONFIGURE ZONE USING num_replicas = 4")
     return world
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.support.cluster.lease_world import NODES, LeaseWorld
+from tests.support.cluster.lease_world import NODES, TABLES_RANGE, LeaseWorld
 from txndb.errors import RetryError
 from txndb.ids import NodeId
 from txndb.ranges import api
@@ -31,7 +31,7 @@ def _leader(world: LeaseWorld) -> tuple[int, Replica]:
     for number in range(1, NODES + 1):
         if world.hosts[number - 1].alive:
             for replica in world.node(number).store.leaders():
-                if replica.leaseholder is not None and replica.leaseholder.serving:
+                if replica.range_id == TABLES_RANGE:
                     return number, replica
     raise AssertionError("the range has no leaseholder")
 
@@ -43,7 +43,7 @@ def _in_process(world: LeaseWorld, number: int, work: Callable[[], object]) -> N
 
 
 def _transfer(world: LeaseWorld) -> tuple[int, int]:
-    """Transfer the lease of the cluster's only range, and return the old and new leaseholders' node numbers."""
+    """Transfer the lease of the table's range, and return the old and new leaseholders' node numbers."""
     number, replica = _leader(world)
     assert replica.state is not None
     target = number % NODES + 1

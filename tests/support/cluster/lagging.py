@@ -4,34 +4,35 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.cluster.lease_world import TABLES_RANGE, LeaseWorld
 from txndb.cluster.options import RaftOptions
-from txndb.ids import RangeId
 
 
-def leader_of_range_1(world: LeaseWorld) -> int:
-    return next(n for n in (1, 2, 3) if any(r.range_id == 1 for r in world.node(n).store.leaders()))
+def leader_of_tables(world: LeaseWorld) -> int:
+    return next(
+        n for n in (1, 2, 3) if any(r.range_id == TABLES_RANGE for r in world.node(n).store.leaders())
+    )
 
 
 def follower(world: LeaseWorld) -> int:
-    return 1 + leader_of_range_1(world) % 3
+    return 1 + leader_of_tables(world) % 3
 
 
 def applied(world: LeaseWorld, number: int) -> int:
-    """Return the last Raft index that a node has applied for range 1, or 0 if its replica is uninitialized."""
-    state = world.node(number).store.slots[RangeId(1)].replica.state
+    """Return the last Raft index that a node has applied for the tables, or 0 if its replica is uninitialized."""
+    state = world.node(number).store.slots[TABLES_RANGE].replica.state
     return state.applied_index if state is not None else 0
 
 
 def fall_behind(world: LeaseWorld, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
-    """Isolate a follower of range 1 until it needs a snapshot. Return the leader's and follower's node numbers."""
-    leader, away = leader_of_range_1(world), follower(world)
+    """Isolate a follower of the tables until it needs a snapshot. Return the leader's and follower's node numbers."""
+    leader, away = leader_of_tables(world), follower(world)
     monkeypatch.setattr(world.node(leader).store.compactor, "_options", RaftOptions(keep_entries=0))
     world.isolate(away)
     writer = world.connect(leader)
     for k in range(300):
         world.execute(writer, f"INSERT INTO t VALUES ({k + 2}, 0)")
-    log = world.node(leader).store.slots[RangeId(1)].log
+    log = world.node(leader).store.slots[TABLES_RANGE].log
     for _ in range(200):
         if log.first_index() > applied(world, away):
             break

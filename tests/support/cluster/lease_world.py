@@ -14,7 +14,8 @@ import msgspec
 
 from txndb.cluster.node import Node
 from txndb.cluster.options import RaftOptions
-from txndb.cluster.policy import Policy
+from txndb.cluster.policy import ClusterSettings, Policy
+from txndb.ids import RangeId
 from txndb.server.config import parse_locality
 from txndb.sim.broken import without
 from txndb.sim.clients import SimConnection
@@ -31,6 +32,10 @@ T = TypeVar("T")
 LEASE_US = 4_000_000
 OUTCOME_TTL_US = 10_000_000
 NODES = 3
+TABLES_RANGE = RangeId(2)
+"""The range that holds all tables of a new cluster. Range 1 holds the system data."""
+NO_REBALANCING = Policy(settings=ClusterSettings(rebalance=False))
+"""With this policy, node 1 keeps the leases of both ranges until the test does something about it."""
 
 
 _live_worlds: list[tuple[VirtualLoop, ExitStack]] = []
@@ -58,7 +63,7 @@ class LeaseWorld:
         started: int = NODES,
         binary_version: int = BINARY_VERSION,
         machines: int = NODES,
-        policy: Policy = Policy(),
+        policy: Policy = NO_REBALANCING,
         localities: Sequence[str] = (),
         raft: RaftOptions = RaftOptions(),
         network: NetworkOptions = NetworkOptions(),

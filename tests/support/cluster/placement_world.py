@@ -7,6 +7,7 @@ import pytest
 from tests.support.cluster.lease_world import LeaseWorld
 from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import ClusterSettings, Policy
+from txndb.encoding.keys import TABLES
 from txndb.errors import TxndbError
 from txndb.sim.watchers.placement import misplaced
 
@@ -55,11 +56,11 @@ class PlaceWorld(LeaseWorld):
         return [self.node(host.machine) for host in self.hosts if host.ready]
 
     def ranges(self):
-        """Return the range descriptors known to node 1."""
-        return self.node(1).descriptors()
+        """Return the descriptors, as node 1 knows them, of the ranges that hold tables."""
+        return [one for one in self.node(1).descriptors() if one.start >= TABLES]
 
     def holders(self):
-        """Return the sorted ids of the nodes that hold each range."""
+        """Return the sorted ids of the nodes that hold each of `ranges`."""
         return [sorted(one.sure_nodes()) for one in self.ranges()]
 
     def leases(self):

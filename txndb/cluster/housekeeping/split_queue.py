@@ -1,4 +1,4 @@
-"""Splits ranges that have outgrown their maximum size.
+"""Splits ranges that have outgrown their maximum size, or that hold both system data and tables.
 
 A range's *size* is the total length of its keys and values, as a Raft snapshot carries them, not their space on disk.
 The decision to split uses its *weight*: the size with old row versions discounted. A split makes batches smaller and
@@ -6,6 +6,9 @@ commits span more ranges, and a small table should not incur that cost just beca
 
 Ranges are measured by a scan, in small steps and one after the other, and a size is cached until enough new data has
 been written. A range that grows by bulk loads needs no further scan (`txndb.ranges.sizes`).
+
+Every range is due for measurement when its replica is loaded. That is how the queue finds a range of an earlier release
+that holds both system data and tables.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from txndb.cluster.housekeeping.compat import VoterAdder
 from txndb.cluster.members.membership import NEXT_RANGE_KEY, take_number
 from txndb.cluster.replicas.quiescence import ScanBackoff
 from txndb.cluster.role import NodeRole
-from txndb.encoding.keys import META_END, decode_data_key
+from txndb.encoding.keys import META_END, TABLES, decode_data_key
 from txndb.errors import UnavailableError
 from txndb.ids import RangeId
 from txndb.limits import RANGE_BYTES_SPLIT
@@ -51,6 +54,7 @@ class SplitQueue:
         self._scan_backoff = ScanBackoff()
         self._last_policy = node.policy
         self._measuring = False
+        self._separating = asyncio.Lock()
         self._voter_adder = VoterAdder(node)
 
     def turn(self) -> None:
@@ -81,6 +85,12 @@ class SplitQueue:
         the transactions that hold locks there, so the split waits for long-running ones to end."""
         leaseholder = replica.leaseholder
         state = replica.state
+        if (
+            state is not None
+            and _mixes_system_data_and_tables(state)
+            and not self._node.store.capacity.has_room
+        ):
+            return False
         if leaseholder is None or state is None or state.unmeasured_bytes >= WAITING_BYTES_MAX:
             return True
         return not leaseholder.has_long_transaction()
@@ -100,6 +110,9 @@ class SplitQueue:
 
     async def check_size(self, state: RangeState) -> None:
         """Measure a range, and split it if it is too large. Its halves are then measured again."""
+        if _mixes_system_data_and_tables(state):
+            await self.separate_system_data()
+            return
         bytes_max = self._bytes_max(state)
         above = max(state.descriptor.start, META_END)
         cut: bytes | None
@@ -158,6 +171,15 @@ class SplitQueue:
         nearest = min(marks, key=lambda mark: abs(mark[0] - weight // 2), default=None)
         return size, weight, nearest[1] if nearest is not None else None
 
+    async def separate_system_data(self) -> None:
+        """Split where the tables begin, so that no table can delay catalog leases and logins (G17).
+
+        The boundary is not mergeable, which members of every release respect. UNSPLIT cannot name it, because it lies
+        in no table.
+        """
+        async with self._separating:  # A second request at the same time would use up a range id.
+            await self.split(TABLES)
+
     async def split(self, cut: bytes, *, mergeable: bool = False) -> None:
         """Make `cut` the start of a range. With `mergeable`, a later merge may remove the new boundary."""
         node = self._node
@@ -184,3 +206,7 @@ class SplitQueue:
             for descriptor in self._node.sender.cache.descriptors()
         )
         return RangeId(await take_number(self._node, NEXT_RANGE_KEY, max(known_ids, default=1) + 1))
+
+
+def _mixes_system_data_and_tables(state: RangeState) -> bool:
+    return state.descriptor.start < TABLES < state.descriptor.end

@@ -5,6 +5,9 @@ RANGES prints.
 from __future__ import annotations
 
 from txndb.encoding.keys import (
+    KEY_MAX,
+    KEY_MIN,
+    TABLES,
     decode_element,
     decode_table_prefix,
     encode_int,
@@ -90,11 +93,13 @@ def split_keys(
 
 
 def key_text(catalog: Catalog, key: bytes) -> str | None:
-    """Format a range boundary as `/table/index/values`. Return None for the ends of the key space."""
+    """Format a range boundary as `/table/index/values`. Return None for the ends of the key space, and for the key at
+    which the tables begin.
+    """
     # A zone boundary is the start of a table, and names no index.
     place = decode_table_prefix(key) or decode_table_prefix(key + encode_int(0))
     if place is None:
-        return None if key in (b"", b"\xff") else key.hex()
+        return None if key in (KEY_MIN, TABLES, KEY_MAX) else key.hex()
     table_id, index_id, at = place
     found = catalog.by_id(table_id)
     name = found.name if isinstance(found, TableDesc) else str(table_id)
