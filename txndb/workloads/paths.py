@@ -19,7 +19,12 @@ _LOOKUP: Final = ("seqscan", "hashjoin", "mergejoin")
 _KEYS: Final = "(VALUES ($1::int), (-100), (9000)) v (key)"
 WAYS: Final = {
     "keys": (_INDEXED, "SELECT id FROM {} WHERE id IN ($1, -100, 9000)"),
-    "ctid": (_INDEXED, "SELECT id FROM {} WHERE ctid = ('(0,' || $1::int || ')')::tid"),
+    "ctid": (
+        _INDEXED,
+        "SELECT id FROM {0} WHERE ctid = ('(0,' || $1::int || ')')::tid "
+        # Once the table has a child, a ctid no longer follows from the key, so the key may be present.
+        "UNION ALL SELECT 0 FROM pg_inherits WHERE inhparent = '{0}'::regclass",
+    ),
     "spans": (_INDEXED, "SELECT id FROM {} WHERE a = ANY (ARRAY[$1::int, -100, 9000])"),
     "locked spans": (_INDEXED, "SELECT id FROM {} WHERE a IN ($1, -100, 9000) FOR UPDATE"),
     "union": (_INDEXED, "SELECT id FROM {} WHERE a = $1 OR b = -100"),

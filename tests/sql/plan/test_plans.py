@@ -103,6 +103,21 @@ def test_each_query_of_the_access_path_workload_is_planned_with_the_scan_or_join
     run_async(run())
 
 
+def test_every_query_of_the_paths_workload_finds_a_row_of_an_inheritance_parent() -> None:
+    async def run() -> None:
+        session = await Database().session()
+        for sql in (
+            *set_up_statements("t"),
+            "INSERT INTO t VALUES (3, 3, 3, 3, 3, 3, NULL, '3:')",
+            "CREATE TABLE child () INHERITS (t)",
+        ):
+            await session.execute(sql)
+        for name, (_, query) in WAYS.items():
+            assert (await outcome(session, query.format("t").replace("$1", "3"))).rows, name
+
+    run_async(run())
+
+
 def test_pushing_a_limit_through_subqueries_does_not_grow_the_sort_expression_exponentially() -> None:
     query = "SELECT k FROM generate_series(1, 3) k"
     for _ in range(16):

@@ -64,6 +64,11 @@ def test_jepsen_plan_divides_the_duration_among_rounds_and_lists_skipped_faults(
     assert rounds[0].setup().small_disks == frozenset() and rounds[0].real_time
 
 
+def test_only_node_gets_the_small_disk() -> None:
+    (planned,) = plan_rounds(("bank",), ("disk-full",), {}, nodes=1, seconds=5, clients=1, seed=7)
+    assert planned.setup().small_disks == {1}
+
+
 def test_seed_selects_which_workload_runs_with_skew_beyond_the_clock_error_bound() -> None:
     workloads = ("bank", "append", "register")
     found = {

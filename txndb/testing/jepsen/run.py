@@ -94,7 +94,11 @@ class Round(msgspec.Struct, frozen=True):
     def setup(self) -> Setup:
         """Return the nodes' configuration for this round."""
         moved = "clock" in self.nemesis or "clock-beyond" in self.nemesis
-        small = derive(self.seed, "disk").randrange(2, self.nodes + 1) if "disk-full" in self.nemesis else 0
+        small = (
+            derive(self.seed, "disk").randrange(min(2, self.nodes), self.nodes + 1)
+            if "disk-full" in self.nemesis
+            else 0
+        )
         return Setup(
             error_us=ERROR_US if moved else _SHARED_CLOCK_ERROR_US,
             faked_clocks=moved,
