@@ -2,6 +2,7 @@
 
 import pytest
 
+from txndb.sim.machine.network import Network
 from txndb.testing.world import SimulatedCluster
 
 CUTS = {"both ways": [(1, 2), (2, 1)], "from 1": [(1, 2)], "from 2": [(2, 1)]}
@@ -113,6 +114,28 @@ def test_a_node_that_sends_but_does_not_receive_costs_one_timeout():
         world._network.options = type(world._calm)(datagram=True)
         world._network.block([(1, 3), (2, 3)])
         assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 3
+
+
+def test_a_link_that_is_busy_with_large_answers_stays_in_use(monkeypatch):
+    carry = Network.carry
+
+    def carry_at_4_mbit(network, connection, sender, payload):
+        direction = connection.ends.index(sender)
+        connection.last_us[direction] = max(connection.last_us[direction], network.loop.now_us) + 2 * len(
+            payload
+        )
+        carry(network, connection, sender, payload)
+
+    with SimulatedCluster() as world:
+        writer = world.connect(1, autocommit=True)
+        writer.execute("CREATE TABLE t (k int PRIMARY KEY, v text)")
+        writer.execute("INSERT INTO t SELECT k, repeat('x', 300000) FROM generate_series(1, 3) k")
+        world.wait(5)
+        monkeypatch.setattr(Network, "carry", carry_at_4_mbit)
+        for number in world.nodes:
+            session = world.connect(number, autocommit=True)
+            assert sum(seconds(world, session, f"SELECT v FROM t WHERE k = {k}") for k in (1, 2, 3)) < 4
+        assert not any("is reached through" in line for line in world.story)
 
 
 def test_a_snapshot_crosses_a_cut_link():

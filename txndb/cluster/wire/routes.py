@@ -38,6 +38,11 @@ Otherwise a request that keeps it busy for longer than `SILENT_US` would be give
 """
 HEAD_START_US: Final = 100_000
 """How long the route in use may still answer after another has. A peer that was busy answers on all at once."""
+BUSY_LINK_US: Final = 1_500_000
+"""How long a direct connection stays in use without an answer, if the peer's machine acknowledges its data.
+
+A ping may wait behind a large frame. Changing the route would give up that frame's request, again on every route.
+"""
 RELAY_LOST_US: Final = 1_000_000
 SEARCH_EVERY_US_MAX: Final = 1_000_000
 RELAYS_ASKED: Final = 3
@@ -280,7 +285,8 @@ class Routes:
         now_us = self._now_us
         hop = self._hops.get(peer, NO_ROUTE)
         waited_us = now_us - check.since_us
-        if check.offer and now_us - check.offer_us >= HEAD_START_US:
+        is_busy = hop == peer and waited_us < BUSY_LINK_US and self._transport.reachable_us(peer) > 0
+        if check.offer and now_us - check.offer_us >= HEAD_START_US and not is_busy:
             if check.offer in self._connected:
                 self._switch(peer, check.offer)
                 return
