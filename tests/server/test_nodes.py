@@ -79,6 +79,7 @@ def test_G13_recover_command_restores_service_from_one_survivor_and_lost_nodes_c
     output = node(*recover, "2,3")
     assert output.count("may be missing") == 3 and "Nothing was changed" in output
     assert "tables defaultdb.public." in output and "oid" not in output
+    assert "Range 2 (from the first table to table defaultdb.public." in output
     assert output.count("Sequences may have fallen back") == 1
     assert "Ranges recovered: 3" in node(*recover, "2,3", "--yes")
     assert "nothing to recover" in node(*recover, "2,3", "--yes")

@@ -131,6 +131,8 @@ def test_rolling_upgrade_and_downgrade_under_load_lose_no_writes(old, version, t
         use_definitions(nodes.values() if version >= 3 else ())
         stop.set()
         load.result()
+        with txndb.connect(url) as conn:
+            assert 1 not in [row[0] for row in conn.execute("SHOW RANGES FROM TABLE t")]
         with pytest.raises(
             StoreError, match="identity is unreadable" if version == 1 else f"version {BINARY_VERSION}"
         ):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from txndb.encoding.keys import KEY_MAX, decode_table_prefix, encode_int
+from txndb.encoding.keys import KEY_MAX, TABLES, decode_table_prefix, encode_int
 from txndb.errors import StoreError, TxndbError
 from txndb.ids import NodeId, physical_us
 from txndb.server.cli import fail, require_node_platform
@@ -171,7 +171,7 @@ def _describe_range(recovery: QuorumRecovery, one: RangeDescriptor) -> str:
         # The start of a table names no index.
         found = decode_table_prefix(key) or decode_table_prefix(key + encode_int(0))
         if found is None:
-            return "the end" if key == KEY_MAX else "the catalog"
+            return {TABLES: "the first table", KEY_MAX: "the end"}.get(key, "the catalog")
         name = recovery.table_names.get(found[0])
         return f"table {name}" if name else f"the table with oid {found[0]}"
 
