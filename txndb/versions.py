@@ -127,5 +127,7 @@ class Since:
     """Database time may be ahead of wall time by a stored offset (rule T9)."""
     RELAYS: Final = 11
     """A node forwards messages between two members that cannot reach each other."""
+    CALL_QUERIES: Final = 11
+    """A node asks whether an unanswered request is still running before it sends the request again."""
     LOST_RANGES: Final = 11
     """Recovery can give up ranges that have lost every replica, and records which tables lost rows."""

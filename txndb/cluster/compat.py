@@ -39,6 +39,14 @@ def is_live_without_report(version: int) -> bool:
     return version < Since.PLACEMENT
 
 
+# -- requests ----------------------------------------------------------------------------------------------
+
+
+def resends_without_asking(version: int) -> bool:
+    """Return whether an unanswered request is simply sent again. Old members cannot say whether they have it."""
+    return version < Since.CALL_QUERIES
+
+
 # -- snapshots ---------------------------------------------------------------------------------------------
 
 

@@ -49,6 +49,8 @@ from txndb.cluster.wire.calls import Calls, RemoteHandle
 from txndb.cluster.wire.messages import (
     AliveQuery,
     AliveReply,
+    CallQuery,
+    CallStatus,
     Descriptors,
     Item,
     KvRequest,
@@ -628,6 +630,12 @@ class Node:
     def _on_kv_response(self, sender: NodeId, item: KvResponse) -> None:
         self.calls.on_response(item)
 
+    def _on_call_query(self, sender: NodeId, item: CallQuery) -> None:
+        self.calls.on_query(sender, item)
+
+    def _on_call_status(self, sender: NodeId, item: CallStatus) -> None:
+        self.calls.on_status(item)
+
     def _on_wound(self, sender: NodeId, item: WoundNotice) -> None:
         txn = self.transactions.get(item.attempt)
         if txn is not None:
@@ -885,4 +893,6 @@ _ITEM_HANDLERS: dict[type[Item], Callable[..., None]] = {
     Relayed: Node._on_relayed,
     Ping: Node._on_ping,
     Unanswered: Node._on_unanswered,
+    CallQuery: Node._on_call_query,
+    CallStatus: Node._on_call_status,
 }

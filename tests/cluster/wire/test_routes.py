@@ -116,22 +116,42 @@ def test_a_node_that_sends_but_does_not_receive_costs_one_timeout():
         assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 3
 
 
-def test_a_link_that_is_busy_with_large_answers_stays_in_use(monkeypatch):
+def limit_bandwidth(monkeypatch, mbit_per_s):
+    """Give each direction of each link this bandwidth. Return a list that collects the sizes of all frames."""
     carry = Network.carry
+    sizes = []
 
-    def carry_at_4_mbit(network, connection, sender, payload):
+    def carry_slowly(network, connection, sender, payload):
         direction = connection.ends.index(sender)
-        connection.last_us[direction] = max(connection.last_us[direction], network.loop.now_us) + 2 * len(
-            payload
-        )
+        free_us = max(connection.last_us[direction], network.loop.now_us)
+        connection.last_us[direction] = free_us + 8 * len(payload) // mbit_per_s
+        sizes.append(len(payload))
         carry(network, connection, sender, payload)
 
+    monkeypatch.setattr(Network, "carry", carry_slowly)
+    return sizes
+
+
+def test_a_slow_link_carries_each_page_of_a_scan_once(monkeypatch):
+    with SimulatedCluster() as world:
+        writer = world.connect(1, autocommit=True)
+        writer.execute("CREATE TABLE t (k int PRIMARY KEY, v text)")
+        writer.execute("INSERT INTO t SELECT k, repeat('x', 1000) FROM generate_series(1, 4000) k")
+        world.wait(5)
+        leaseholder = writer.execute("SHOW RANGES FROM TABLE t").fetchone()[3]
+        reader = world.connect(leaseholder % 3 + 1, autocommit=True)
+        sizes = limit_bandwidth(monkeypatch, 8)
+        assert seconds(world, reader, "TABLE t") < 6
+        assert 4e6 < sum(sizes) < 5e6
+
+
+def test_a_link_that_is_busy_with_large_answers_stays_in_use(monkeypatch):
     with SimulatedCluster() as world:
         writer = world.connect(1, autocommit=True)
         writer.execute("CREATE TABLE t (k int PRIMARY KEY, v text)")
         writer.execute("INSERT INTO t SELECT k, repeat('x', 300000) FROM generate_series(1, 3) k")
         world.wait(5)
-        monkeypatch.setattr(Network, "carry", carry_at_4_mbit)
+        limit_bandwidth(monkeypatch, 4)
         for number in world.nodes:
             session = world.connect(number, autocommit=True)
             assert sum(seconds(world, session, f"SELECT v FROM t WHERE k = {k}") for k in (1, 2, 3)) < 4

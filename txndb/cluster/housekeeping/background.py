@@ -97,7 +97,7 @@ class BackgroundTasks:
         store.capacity.check_engine(TICK_S, store.leaders)
         store.flush_loop.tick()
         self._node.routes.on_tick()
-        self._node.calls.sweep()
+        self._node.calls.sweep(self._node.version_in_use)
         if store.flush_loop.flush_count == self._flush_count:  # under load, each flush attests the one before
             store.flush_loop.attest_when_idle()
         self._flush_count = store.flush_loop.flush_count

@@ -1,9 +1,12 @@
 """Sends key-value requests and other messages to peers, and matches responses to requests.
 
-Messages queued for one peer in the same turn of the event loop are sent together. They may be lost when a connection
-breaks, so an unanswered request is sent again (requests are idempotent). It fails after `GIVE_UP_US` without any
-response, and the caller then looks for another leaseholder. One periodic `sweep` checks all requests, so none needs its
-own timer.
+Messages queued for one peer in the same turn of the event loop are sent together. They may be lost, so a request may
+have to be sent again (requests are idempotent). But its response may also be waiting behind others on a slow link, and
+a second copy would slow that link further. So the node first asks the peer about the request. The peer's answer follows
+the response on the same link, and therefore shows that a response which has not arrived is lost.
+
+A request fails when its peer has answered no request or query for `GIVE_UP_US`, and the caller then looks for another
+leaseholder. One periodic `sweep` checks all requests, so none needs its own timer.
 """
 
 from __future__ import annotations
@@ -12,14 +15,16 @@ import asyncio
 from typing import Protocol
 
 from txndb.clock import TimeSource
-from txndb.cluster.wire.messages import Item, KvRequest, KvResponse, encode_frame
+from txndb.cluster import compat
+from txndb.cluster.wire.messages import CallQuery, CallStatus, Item, KvRequest, KvResponse, encode_frame
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId
 from txndb.limits import ANSWER_BYTES_MAX, FRAME_BYTES_MAX
 from txndb.ranges import api
 from txndb.scheduler import Tenant
 
-RESEND_US = 700_000
+QUERY_US = 700_000
+SENDS_MAX = 3
 GIVE_UP_US = 2_000_000
 INCARNATION_SHIFT = 40
 FRAME_BYTES_GOAL = FRAME_BYTES_MAX // 4
@@ -65,6 +70,8 @@ class Calls:
         self._flush_due = False
         self._last_number = 0
         self._pending: dict[int, PendingCall] = {}
+        self._answering: set[NodeId] = set()
+        """The peers that have answered a request or a query since the last sweep."""
         self._serving: dict[RemoteHandle, None] = {}
         """The requests from peers that this node has received and not yet answered."""
 
@@ -141,6 +148,7 @@ class Calls:
         call = self._pending.get(item.number)
         if call is None:
             return
+        self._answering.add(call.node)
         if isinstance(item.response, api.Waiting):
             call.heard_us = self._time.monotonic_us()
             # The request was sent only once, so `Waiting` is not the answer to a duplicate.
@@ -149,16 +157,43 @@ class Calls:
         elif not call.future.done():
             call.future.set_result(item.response)
 
-    def sweep(self) -> None:
-        """Resend calls that have had no response for a while, and fail those that have had none for too long."""
+    def on_status(self, status: CallStatus) -> None:
+        """Send a request again if the peer does not have it, which means that it or its response was lost."""
+        call = self._pending.get(status.query.number)
+        if call is None or call.future.done():
+            return
+        self._answering.add(call.node)
+        if status.is_running or status.query.send_count != call.send_count:
+            return
+        if call.send_count < SENDS_MAX:
+            self._send_again(call)
+        else:
+            self._fail(call, "does not answer")
+
+    def sweep(self, version: int) -> None:
+        """Ask about the calls that have had no response for a while, and fail those whose peer answers nothing.
+
+        `version` is the cluster version.
+        """
         now_us = self._time.monotonic_us()
-        for call in list(self._pending.values()):
+        may_ask = not compat.resends_without_asking(version)
+        for number, call in list(self._pending.items()):
+            if may_ask and call.node in self._answering:
+                call.heard_us = now_us
             if now_us - call.heard_us > GIVE_UP_US:
                 self._fail(call, "does not answer")
-            elif now_us - call.sent_us > RESEND_US:
-                call.sent_us = now_us
-                call.send_count += 1
-                self.send(call.node, call.item)
+            elif now_us - call.sent_us > QUERY_US:
+                if may_ask:
+                    call.sent_us = now_us
+                    self.send(call.node, CallQuery(number, call.send_count))
+                else:
+                    self._send_again(call)
+        self._answering.clear()
+
+    def _send_again(self, call: PendingCall) -> None:
+        call.sent_us = self._time.monotonic_us()
+        call.send_count += 1
+        self.send(call.node, call.item)
 
     def fail_all(self, node: NodeId, reason: str) -> bool:
         """Fail the pending calls to a peer, and return whether there were any."""
@@ -182,6 +217,10 @@ class Calls:
             return False
         self._serving[handle] = None
         return True
+
+    def on_query(self, sender: NodeId, query: CallQuery) -> None:
+        """Tell a peer whether its request is still running here."""
+        self.send(sender, CallStatus(query, is_running=(sender, query.number) in self._serving))
 
     def answer(self, handle: RemoteHandle, response: api.Response) -> None:
         """Answer a peer's request."""

@@ -183,6 +183,21 @@ class Unanswered(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=False)
     node: NodeId
 
 
+class CallQuery(msgspec.Struct, frozen=True, array_like=True, tag=43, gc=False):
+    """Asks whether the receiver is still working on an unanswered request. Since cluster version 11."""
+
+    number: int
+    send_count: int
+    """How often the request had been sent when the query was."""
+
+
+class CallStatus(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=False):
+    """The answer to a `CallQuery`. It follows the request's response, if that has been sent."""
+
+    query: CallQuery
+    is_running: bool
+
+
 Item = (
     RaftEnvelope
     | KvRequest
@@ -201,6 +216,8 @@ Item = (
     | Relayed
     | Ping
     | Unanswered
+    | CallQuery
+    | CallStatus
 )
 
 _encoder = msgspec.msgpack.Encoder()
