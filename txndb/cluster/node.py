@@ -25,7 +25,7 @@ from txndb.clock import Clock
 from txndb.cluster import activity, probes, tracer
 from txndb.cluster.clocks import bound
 from txndb.cluster.clocks import watch as clockwatch
-from txndb.cluster.clocks.bound import BOUND_MAX_US, ClockBound
+from txndb.cluster.clocks.bound import ClockBound
 from txndb.cluster.environment import Environment
 from txndb.cluster.follower_reads import FollowerReads
 from txndb.cluster.health import Health
@@ -286,15 +286,8 @@ class Node:
 
     async def _bootstrap(self) -> None:
         """Create a cluster: node 1, and range 1 over the whole key space."""
-        # A time source that reports an error is not a shared clock. Its error grows, so the clock error bound must be
-        # able to follow.
-        own_clock = self.env.time.error_us() > 0
-        bound_us = max(self.options.error_bound_us, self.env.time.error_us(off_host=own_clock))
-        if bound_us > BOUND_MAX_US:
-            raise StoreError(
-                "the node's clock error cannot be bounded",
-                hint="Run a time daemon, or set the maximum clock error with --clock fixed:MICROSECONDS.",
-            )
+        own_clock = self.env.time.error_us() > 0  # a shared clock reports no error
+        bound_us = max(self.options.error_bound_us, bound.first_bound_us(self.env.time))
         binary_version = self.version.binary_version  # no older member exists
         identity = Identity(
             store_id=self._random_bytes(16),

@@ -35,7 +35,14 @@ import msgspec
 from txndb.checkers.history import History
 from txndb.cluster.machines import TIER
 from txndb.cluster.policy import Policy
-from txndb.errors import CorruptionError, DiskFullError, StoreError, TxndbError, UnavailableError
+from txndb.errors import (
+    CorruptionError,
+    DiskFullError,
+    SnapshotTooOldError,
+    StoreError,
+    TxndbError,
+    UnavailableError,
+)
 from txndb.limits import REPLICATION_FACTOR
 from txndb.sim import lasting
 from txndb.sim.broken import without
@@ -375,6 +382,8 @@ class World:
             host.start()
             await self._until_ready(host)
         client = self._client(-1)
+        # A simulated CPU limit can delay a statement beyond the few seconds for which old versions are kept.
+        client.repeats_after += (SnapshotTooOldError,)
         await self._until(lambda: not self._under_replicated(), BOOT_US, self._under_replicated)
         await self._until(lambda: not self._why_not_quiet(), BOOT_US, self._why_not_quiet)
         await self.workload.set_up(client)

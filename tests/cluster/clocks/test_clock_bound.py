@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.cluster.clocks import AutoClock, join_request
 from tests.support.cluster.lease_world import LeaseWorld
+from txndb.clock.source import ErrorSource
 from txndb.cluster.clocks.bound import OUTGROWN_MAX_US, WIDEN_EARLIEST, WIDEN_LATEST, BoundCall
 from txndb.cluster.identity import (
     IDENTITY_KEY,
@@ -362,6 +363,18 @@ class _KernelClock(SimClock):
 
     def error_us(self, off_host: bool = False) -> int:
         return 1_500 + (self._loop.now_us % 64_000_000) // 2_000
+
+    def error_source(self) -> ErrorSource:
+        return ErrorSource.KERNEL
+
+
+def test_first_node_with_a_growing_clock_error_serves_from_its_start() -> None:
+    world = LeaseWorld(seed=3, started=0)
+    host = world.hosts[0]
+    host.clock = _KernelClock(host.shared.loop, derive(1, "kernel"), host.shared.clock)
+    host.start()
+    world.loop.run_until_us(500_000)
+    assert host.ready and world.node(1).clock.within_bound()
 
 
 def test_first_node_raises_the_clock_error_bound_when_its_own_clock_error_grows() -> None:

@@ -39,6 +39,7 @@ from typing import Any, Protocol
 import msgspec
 
 from txndb.clock import Clock
+from txndb.clock.source import ErrorSource, TimeSource
 from txndb.cluster import compat
 from txndb.cluster.clocks.watch import compare
 from txndb.cluster.environment import Environment
@@ -216,7 +217,7 @@ class ClockBound:
         _check_bounded(error_us)
         bound_us = self._node.identity.error_bound_us
         if not 0 < bound_us >= error_us:
-            bound_us = max(MARGIN * error_us, BOUND_MIN_US) if off_host else error_us
+            bound_us = _with_margin(error_us) if off_host else error_us
         await self._raise(bound_us, off_host, members)
 
     def _members_to_ask(self, newcomer: JoinRequest | None) -> list[Member]:
@@ -350,6 +351,21 @@ class ClockBound:
 
         # The caller may be cancelled meanwhile, but clock and identity must change together.
         await asyncio.shield(node.spawn(remember(), "clock bound"))
+
+
+def first_bound_us(time: TimeSource) -> int:
+    """Return the bound of a new cluster whose first node has this time source. Raise `StoreError` if there is none."""
+    error_us = time.error_us(off_host=time.error_us() > 0)
+    if error_us > BOUND_MAX_US:
+        raise StoreError(
+            "the node's clock error cannot be bounded",
+            hint="Run a time daemon, or set the maximum clock error with --clock fixed:MICROSECONDS.",
+        )
+    return _with_margin(error_us) if time.error_source() is ErrorSource.KERNEL else error_us
+
+
+def _with_margin(error_us: int) -> int:
+    return max(MARGIN * error_us, BOUND_MIN_US)
 
 
 def _check_bounded(error_us: int) -> None:

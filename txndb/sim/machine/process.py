@@ -188,9 +188,12 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
     # Use one host for all nodes, or one each, in which case the second to join raises the clock error bound (rule
     # T1).
     host_id = f"host{env.host.machine}" if shared.seed % 3 == 0 else "host"
+    error_bound_us = shared.clock.error_bound_us
+    if error_bound_us:  # The clocks are not shared, so their errors include that of a move from the start.
+        error_bound_us += shared.clock.elsewhere_us
     options = NodeOptions(
         host_id=f"{host_id}, left by n{env.host.machine}.{env.host.moves}" if env.host.moves else host_id,
-        error_bound_us=shared.clock.error_bound_us,
+        error_bound_us=error_bound_us,
         binary_version=env.host.binary_version,
         gc_every_us=GC_EVERY_US if real_periods else 1_000_000,
         limits=NodeLimits()
