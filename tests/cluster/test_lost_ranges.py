@@ -157,6 +157,34 @@ def test_ddl_that_was_committing_in_the_lost_range_does_not_block_the_start():
     world.assert_consistent()
 
 
+@pytest.mark.parametrize("is_anchor_lost", [True, False])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_table_is_marked_if_a_commit_in_it_can_no_longer_be_completed(monkeypatch, is_anchor_lost, restarts):
+    """The anchor is the lowest key that the transaction writes, and `ledger` lies above the lost range."""
+    world = with_lonely_range()
+    world.sql("CREATE TABLE ledger (k int PRIMARY KEY)", "CREATE TABLE other (k int PRIMARY KEY)")
+    world.session = world.connect(4)  # The gateway is lost too, before it records the outcome.
+    world.sql("BEGIN", "UPDATE part SET v = v WHERE k = 60", "INSERT INTO ledger VALUES (1)")
+    if not is_anchor_lost:
+        world.sql("UPDATE t SET v = 'changed' WHERE k = 1")
+    committing = world.start(world.session.execute("COMMIT"))
+    while not committing.done():
+        world.loop.run_until_us(world.loop.now_us + 20)
+    committing.result()
+    if restarts:
+        monkeypatch.setattr(lost_ranges, "_mark_tables", lambda *_: asyncio.Event().wait())
+    give_up(world)
+    if restarts:
+        world.wait(20)
+        monkeypatch.undo()
+        world.restart(1)
+    world.until(lambda: len(world.running()) == 3)
+    world.session = world.connect(2)
+    assert world.refusal("TABLE ledger") == ("XX001", 'table "ledger" may have lost rows')
+    assert world.sql("TABLE other") == []
+    world.sql("ALTER TABLE ledger ACCEPT DATA LOSS", "INSERT INTO ledger VALUES (1)")
+
+
 def test_restore_in_progress_is_canceled():
     world = with_lonely_range()
     world.sql("CREATE DATABASE other")

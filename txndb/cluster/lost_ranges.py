@@ -3,14 +3,18 @@
 `txndb node recover` creates such a range in a stopped node's store, and marks it as *withheld*. It cannot change the
 catalog, whose range may have other replicas. So the node does that when it starts, and before it is ready:
 
-1. It cancels the restores in progress, because rows that they have written may be gone.
-2. It marks every table with keys in the range as having lost data, in an ordinary DDL transaction.
-3. It raises the range's GC threshold above that transaction, so that no read can combine the empty range with a catalog
+1. It asks all ranges for the prepared transactions whose outcome depends on the lost range, and stores which indexes
+   they wrote. They can only be aborted, although they may have been acknowledged.
+2. It cancels the restores in progress, because rows that they have written may be gone.
+3. It marks every table with keys in the range or in those transactions as having lost data, in an ordinary DDL
+   transaction.
+4. It raises the range's GC threshold above that transaction, so that no read can combine the empty range with a catalog
    from before the marks.
-4. It stops withholding the range.
+5. It stops withholding the range.
 
-Until then the range serves no data and keeps its single replica, so no node can take it for an empty one. It does tell
-the outcomes of transactions, because a DDL that was in flight at the loss may block step 2. All steps can be repeated.
+Until then the range serves no data and keeps its single replica, so no node can take it for an empty one. The
+transactions of step 1 stay prepared and make their readers wait. Only those that wrote system data are aborted earlier,
+because they may block steps 2 and 3. All steps can be repeated.
 """
 
 from __future__ import annotations
@@ -18,9 +22,13 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
+from msgspec import msgpack
+
 from txndb.cluster.housekeeping.garbage import ROWS_MAX
 from txndb.cluster.role import NodeRole
-from txndb.ranges import keys
+from txndb.encoding.keys import KEY_MAX, KEY_MIN
+from txndb.ids import AttemptId
+from txndb.ranges import api, keys
 from txndb.ranges.command import GcCommand
 from txndb.ranges.replica import Replica
 from txndb.sql.commands.concurrent_index import ddl_context
@@ -30,6 +38,7 @@ from txndb.sql.session.block import Block
 from txndb.sql.session.services import SqlServices
 from txndb.sql.startup import open_maintenance_session
 from txndb.storage.engine import WriteBatch
+from txndb.txn.dispatch import expect, send_to_key
 from txndb.txn.gather import gather
 
 POLL_S: Final = 0.02
@@ -40,12 +49,13 @@ async def release_withheld_ranges(node: NodeRole, services: SqlServices) -> None
     replicas = [slot.replica for slot in node.store.slots.values() if slot.replica.is_withheld]
     if not replicas:
         return
+    spans = []
+    for replica in replicas:
+        spans += await _find_affected_spans(node, replica)
     for job in await read_jobs(node.snapshot(), services.wall_us()):
         if job.type is JobType.RESTORE and not job.is_finished:
             reason = "the restore was canceled, because a range has lost all its replicas"
             await set_status(node, job.id, Status.CANCELED, services.wall_us(), reason)
-    descriptors = [replica.state.descriptor for replica in replicas if replica.state is not None]
-    spans = [(descriptor.start, descriptor.end) for descriptor in descriptors]
     for name in await _mark_tables(services, spans):
         node.env.event(f"table {name!r} has lost data: drop it and restore it, or accept the loss")
     await gather([_refuse_earlier_reads(node, replica) for replica in replicas])
@@ -56,6 +66,28 @@ async def release_withheld_ranges(node: NodeRole, services: SqlServices) -> None
     await node.store.writer.sync()
     for replica in replicas:
         replica.is_withheld = False
+
+
+async def _find_affected_spans(node: NodeRole, replica: Replica) -> list[tuple[bytes, bytes]]:
+    """Return the span of a withheld range, and a span in each index that a transaction in doubt has written."""
+    assert replica.state is not None
+    lost = replica.state.descriptor
+    withheld_key = keys.withheld_key(replica.range_id)
+    index_keys = msgpack.decode(node.engine.get(withheld_key) or b"", type=set[bytes])
+    system_writers: set[AttemptId] = set()
+    key = KEY_MIN
+    while key < KEY_MAX:
+        request = api.FindInDoubt(key, lost.start, lost.end)
+        answer = expect(await send_to_key(node.sender, key, request, node.sender.deadline_us()), api.InDoubt)
+        index_keys.update(answer.index_keys)
+        system_writers.update(answer.system_writers)
+        key = answer.end
+    batch = WriteBatch()
+    batch.put(withheld_key, msgpack.encode(sorted(index_keys)))
+    node.store.writer.write(batch)
+    await node.store.writer.sync()
+    replica.abortable = system_writers
+    return [(lost.start, lost.end), *((key, key + b"\0") for key in sorted(index_keys))]
 
 
 async def _mark_tables(services: SqlServices, spans: list[tuple[bytes, bytes]]) -> list[str]:

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterator
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from txndb.cluster.environment import Environment
@@ -252,7 +253,7 @@ class QuorumRecovery:
         batch.delete(keys.marker_key(lost.range_id))
         delete_records(batch, descriptor)
         bootstrap_batch(batch, descriptor, replica_id, Timestamp(0))
-        batch.put(keys.withheld_key(lost.range_id), b"\x01")
+        batch.put(keys.withheld_key(lost.range_id), msgpack.encode([]))
         self._engine.write(batch)
 
     def _config_of(self, state: RangeState) -> Config:

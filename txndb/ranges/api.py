@@ -471,6 +471,17 @@ class ReadIndex(msgspec.Struct, frozen=True, array_like=True, tag=29):
     end: bytes
 
 
+class FindInDoubt(msgspec.Struct, frozen=True, array_like=True, tag=30):
+    """Ask the range of `key` for the prepared attempts whose outcome depends on the keys of a lost range (rule G13).
+
+    Since cluster version 11.
+    """
+
+    key: bytes
+    lost_start: bytes
+    lost_end: bytes
+
+
 Request = (
     Get
     | Scan
@@ -501,6 +512,7 @@ Request = (
     | ForgetMany
     | Settle
     | ReadIndex
+    | FindInDoubt
 )
 LockingRequest = Get | Scan | LockSpan
 SnapshotRequest = SnapshotGet | SnapshotScan | ReadIndex
@@ -696,6 +708,16 @@ class AppliedIndex(msgspec.Struct, frozen=True, array_like=True, tag=18):
     index: int
 
 
+class InDoubt(msgspec.Struct, frozen=True, array_like=True, tag=19):
+    """Answers `FindInDoubt` for a range that ends at `end`."""
+
+    end: bytes
+    index_keys: list[bytes]
+    """At least one key of each index that those attempts have written."""
+    system_writers: list[AttemptId]
+    """Those of the attempts that have written system data."""
+
+
 Response = (
     Values
     | Rows
@@ -715,4 +737,5 @@ Response = (
     | Fenced
     | Settled
     | AppliedIndex
+    | InDoubt
 )

@@ -24,7 +24,10 @@ def settings_key(range_id: RangeId) -> bytes:
 
 
 def withheld_key(range_id: RangeId) -> bytes:
-    """The store-local key that exists while the replacement of a lost range must serve no data."""
+    """The store-local key that exists while the replacement of a lost range must serve no data.
+
+    Its value lists keys outside the range whose tables have lost data too, in MessagePack.
+    """
     return store_key(b"withheld" + range_id.to_bytes(8, "big"))
 
 

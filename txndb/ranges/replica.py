@@ -14,12 +14,12 @@ It does not persist, send or wait. Driven by `txndb.cluster.replicas.store`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 from txndb.clock import Clock
 from txndb.encoding.keys import CLUSTER, META, STATISTICS
 from txndb.errors import DiskFullError, InternalError
-from txndb.ids import NodeId, RangeId, ReplicaId, make_timestamp
+from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId, make_timestamp
 from txndb.limits import PAGE_CACHE_BYTES_MIN
 from txndb.raft import quorum
 from txndb.raft.core import Raft
@@ -64,7 +64,7 @@ DISTANT_AWAKE_US = 30_000_000
 Waking a quiescent range costs such a round trip.
 """
 _COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
-_SERVED_WHILE_WITHHELD = (api.Describe, api.Recover, api.Fence, api.Resolve, api.Forget, api.ForgetMany)
+_SERVED_WHILE_WITHHELD = (api.Describe, api.FindInDoubt, api.Resolve, api.Forget, api.ForgetMany)
 RAFT_READY = RaftReady()
 PAUSE_US_MAX = 500_000
 """The longest pause between throttled writes."""
@@ -129,6 +129,8 @@ class Replica:
         self.state = state
         self.is_withheld = state is not None and state.engine.get(keys.withheld_key(range_id)) is not None
         """Whether this is the empty replacement of a lost range, and the catalog may not show the loss yet (G13)."""
+        self.abortable: Collection[AttemptId] = ()
+        """The only attempts that recovery may abort while the range is withheld."""
         self.leaseholder: Leaseholder | None = None
         self.handover: Handover | None = None
         self.leader = ReplicaId(0)
@@ -194,7 +196,7 @@ class Replica:
     def handle(self, request: api.Request, handle: Handle) -> api.Response | None:
         """Return the response to a request, or None if a `SendResponse` output will carry it later."""
         self.idle_ticks = 0
-        if self.is_withheld and not isinstance(request, _SERVED_WHILE_WITHHELD):
+        if self.is_withheld and not self._serves_while_withheld(request):
             return api.NotLeaseholder(self.range_id, ReplicaId(0))
         leaseholder = self.leaseholder
         if leaseholder is None:
@@ -212,6 +214,11 @@ class Replica:
         if meter.samples is not None:
             meter.sample(request)
         return leaseholder.handle(request, handle)
+
+    def _serves_while_withheld(self, request: api.Request) -> bool:
+        if isinstance(request, api.Recover | api.Fence):
+            return request.attempt in self.abortable
+        return isinstance(request, _SERVED_WHILE_WITHHELD)
 
     def read_closed(self, request: api.Request) -> api.Response | None:
         """Answer a historical read without a lease, if this replica can (G15)."""

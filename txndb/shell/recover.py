@@ -29,6 +29,8 @@ This node has no replica of range 1, which lists all ranges, so it cannot tell w
   Run the command on the other surviving nodes too. If none has range 1, restore a backup into a new cluster."""
 _TABLES_LOST: Final = """\
 These tables lose data. They refuse queries until you drop and restore them, or run ALTER TABLE ... ACCEPT DATA LOSS:"""
+_TABLES_IN_DOUBT: Final = """\
+So does any table that a transaction wrote together with them in the last moment. The node logs those when it starts."""
 
 
 def _numbers(_context: click.Context, _parameter: click.Parameter, texts: Sequence[str]) -> list[int]:
@@ -148,6 +150,7 @@ def _print_ranges_without_state(recovery: QuorumRecovery) -> bool:
             tables.update(recovery.tables_in(one))
     if tables:
         click.echo("\n  ".join([_TABLES_LOST, *sorted(tables)]))
+        click.echo(_TABLES_IN_DOUBT)
     return not all(left_because.values())
 
 

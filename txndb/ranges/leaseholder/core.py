@@ -23,6 +23,7 @@ from txndb.limits import GET_KEYS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.handover import encode_handover
+from txndb.ranges.in_doubt import find_in_doubt
 from txndb.ranges.leaseholder import liveness, takeover
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.closed_timestamps import ClosedTimestamps
@@ -245,6 +246,7 @@ class Leaseholder:
         )
         self._route(api.Close, self.closed_timestamps.on_close)
         self._route(api.Describe, self._on_describe)
+        self._route(api.FindInDoubt, lambda request, handle: find_in_doubt(self.state, request))
 
     # -- the beginning and the end of the term ---------------------------------------------------------------
 

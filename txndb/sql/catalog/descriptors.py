@@ -487,7 +487,8 @@ class TableDesc(_InSchema, frozen=True, tag="table"):
             raise sql_error(
                 SqlState.DATA_CORRUPTED,
                 f'table "{self.name}" may have lost rows',
-                detail="A range with some of its rows or index entries lost all its replicas, and was given up.",
+                detail="A range lost all its replicas and was given up. It held some of the table's rows or index "
+                "entries, or part of a transaction that wrote to the table.",
                 hint="Drop the table and restore it from a backup, or keep the rows that remain with "
                 "ALTER TABLE ... ACCEPT DATA LOSS.",
             )
