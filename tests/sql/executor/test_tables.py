@@ -271,7 +271,7 @@ def test_error_in_a_filter_fails_the_statement_with_its_sqlstate() -> None:
 
 def _count_exclusive_locks(db: Database, txn: Transaction) -> int:
     """Return the number of keys that the leaseholder has locked exclusively for a transaction."""
-    (replica,) = db.kv.store.leaders()
+    _, replica = db.kv.store.leaders()  # The first range holds the system data.
     entry = replica.leaseholder.locks.entries[txn.attempt_id]
     return sum(mode == EXCLUSIVE for mode in entry.points.values())
 
