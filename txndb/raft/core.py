@@ -544,6 +544,9 @@ class Raft:
                 return
             if self._is_up_to_date(message):
                 self._send(PreVoteResponse(message.sender, self.id, message.term, True))
+                if self.role is Role.PRE_CANDIDATE and message.sender < self.id:
+                    # Both would win their pre-votes, and then split the real vote.
+                    self._become_follower(self.term, NO_REPLICA)
                 return
             if self.options.bulk_us and self.role is Role.FOLLOWER:
                 self._campaign()  # a spare peer has timed out first and cannot win, so do not wait for a second timeout
