@@ -114,7 +114,11 @@ def _store(nodes: Sequence[_StoppedNode], offset_s: int) -> None:
     offset_us = offset_s * 1_000_000
     for node in nodes:
         if offset_s < node.needed_s:
-            raise StoreError(f"an offset of {offset_s} s is too small for node {node.identity.node}")
+            raise StoreError(
+                f"an offset of {offset_s} s is too small for node {node.identity.node}",
+                hint=f"Use at least {node.needed_s} s on all nodes. If the others have the smaller offset already, "
+                "leave this node stopped and try again later: the offset that it needs falls as time passes.",
+            )
         if node.wall_us + offset_us >= physical_us(TIMESTAMP_MAX):
             raise StoreError(f"an offset of {offset_s} s leads beyond the year 2112, where timestamps end")
     for node in nodes:

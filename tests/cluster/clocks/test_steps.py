@@ -222,6 +222,18 @@ def test_t9_gap_of_under_a_minute_is_waited_out():
     assert offset_us(world) == 0
 
 
+def test_single_node_survives_a_step_beyond_the_last_timestamp():
+    world = single_node()
+    move_clock(world, 1500 * MONTH_US, restarts=False)
+    with pytest.raises(TxndbError) as caught:
+        world.at(1, "INSERT INTO t VALUES (2)")
+    assert caught.value.code == "57P03"
+    assert "2112" in world.node(1).clock_keeper.problem()
+    move_clock(world, 0, restarts=False)
+    assert world.at(1, "INSERT INTO t VALUES (2)", "SELECT count(*) FROM t") == [(2,)]
+    assert offset_us(world) == 0
+
+
 def test_step_of_a_single_node_fails_no_statement():
     world = single_node()
     connection = world.connect(1)

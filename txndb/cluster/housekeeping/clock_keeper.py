@@ -22,7 +22,7 @@ from txndb.cluster.identity import Identity
 from txndb.cluster.placement.placement import Placement
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
-from txndb.ids import NodeId, physical_us
+from txndb.ids import TIMESTAMP_MAX, NodeId, physical_us
 from txndb.ranges.state import RangeState
 from txndb.versions import Since
 
@@ -85,7 +85,7 @@ class ClockKeeper:
         self._node.env.event(f"the clock was set {direction} by {problems.format_duration(abs(step_us))}")
         self._is_agreed = False
         self._stepped.set()
-        if not self._is_confirming and not self._others() and not time.offset_us and self._has_caught_up():
+        if not self._is_confirming and not self._others() and not time.offset_us and self._is_usable():
             time.confirm(time.step_count)  # there is nobody to ask, so no statement needs to fail
         self._confirm_in_background()
 
@@ -115,7 +115,7 @@ class ClockKeeper:
         self._apply_answers()
         if not others:
             await self._recompute_offset()
-        if self._is_agreed and self._has_caught_up():
+        if self._is_agreed and self._is_usable():
             time.confirm(step_count)
         self._has_run |= time.is_confirmed
         return time.is_confirmed
@@ -130,6 +130,12 @@ class ClockKeeper:
         # A clock that is right can be up to twice the error bound below another node's timestamps.
         return self._gap_us() <= CATCH_UP_US + 2 * self._node.clock.error_bound_us
 
+    def _is_beyond_timestamps(self) -> bool:
+        return self._node.clock.time.unconfirmed_us() >= physical_us(TIMESTAMP_MAX)
+
+    def _is_usable(self) -> bool:
+        return self._has_caught_up() and not self._is_beyond_timestamps()
+
     async def _recompute_offset(self) -> None:
         """Give a cluster of one process the smallest offset that passes every timestamp it has used (rule T9)."""
         node = self._node
@@ -139,9 +145,8 @@ class ClockKeeper:
         if not time.offset_us and self._gap_us() < offset.WAITED_OUT_US:
             return
         wall_us = node.env.time.wall_us()
-        lease_us = (
-            0 if self._has_run else lease_duration_us(node)
-        )  # a running process keeps its catalog lease
+        # A running process keeps its catalog lease.
+        lease_us = 0 if self._has_run else lease_duration_us(node)
         offset_us = offset.smallest_offset_us(time.floor_us, wall_us, lease_us)
         await node.remember(offset.with_offset(node.identity, offset_us, wall_us))
         time.offset_us = offset_us
@@ -172,9 +177,8 @@ class ClockKeeper:
         """Raise the clock error bound if that is due, and compare clocks. Called about once a second."""
         node = self._node
         if not self._has_caught_up() and node.clock.time.is_confirmed:
-            node.clock.time.is_confirmed = (
-                False  # a member that shares this clock has reported a higher floor
-            )
+            # A member that shares this clock has reported a higher floor.
+            node.clock.time.is_confirmed = False
             self._confirm_in_background()
         if node.clock_bound.is_outgrown():
             node.spawn(node.clock_bound.raise_if_due(), "clock bound")
@@ -216,6 +220,8 @@ class ClockKeeper:
         clock = self._node.clock
         if clock.within_bound():
             return ""
+        if self._is_beyond_timestamps():
+            return "the clock shows a date beyond the year 2112, where timestamps end. Correct it"
         if clock.source.error_us() > clock.latest_bound_us:
             return problems.describe_error(clock)
         if not clock.placed:
