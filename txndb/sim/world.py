@@ -57,6 +57,7 @@ from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.churn import Churn
 from txndb.sim.operators.operator import Operator
 from txndb.sim.options import JOB, Fault, WorldOptions, calm
+from txndb.sim.overload import overloaded
 from txndb.sim.safety import RaftWatch
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
@@ -350,6 +351,8 @@ class World:
         await self._outlast_fault()
 
     async def _outlast_fault(self) -> None:
+        if overloaded(self.options.seed):
+            return  # Admission control delays and refuses statements on purpose, so no time can be promised.
         rng = derive(self.options.seed, "lasting")
         scene = Scene(self.loop, self.hosts, self.network, self.options, rng)
         fault = lasting.LastingFault(scene, self.loop.problems.append)

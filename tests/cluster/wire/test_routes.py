@@ -2,6 +2,7 @@
 
 import pytest
 
+from txndb.cluster.wire.routes import SLOW_FOR_US
 from txndb.sim.machine.network import Network
 from txndb.testing.world import SimulatedCluster
 
@@ -114,6 +115,21 @@ def test_a_node_that_sends_but_does_not_receive_costs_one_timeout():
         world._network.options = type(world._calm)(datagram=True)
         world._network.block([(1, 3), (2, 3)])
         assert seconds(world, sessions[1], "SELECT count(*) FROM t") < 3
+
+
+def test_a_node_that_stops_receiving_is_noticed_although_it_has_been_slow():
+    with SimulatedCluster() as world:
+        sessions = with_table(world, 12)
+        for number, peer in ((1, 3), (3, 1), (2, 3), (3, 2)):
+            routes = node_of(world, number).routes
+            routes._slow_until_us[peer] = routes._now_us + SLOW_FOR_US
+        world._network.options = type(world._calm)(datagram=True)
+        world._network.block([(1, 3), (2, 3)])
+        node_of(world, 3).routes.expect(1)
+        for _ in range(35):
+            node_of(world, 1).routes.expect(3)
+            world.wait(0.1)
+        assert 3 in node_of(world, 1).routes.silent
 
 
 def limit_bandwidth(monkeypatch, mbit_per_s):

@@ -172,7 +172,7 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag=41, gc=False):
     relay: NodeId
     is_answer: bool = False
     is_missed: bool = False
-    """Whether the sender takes the receiver for silent."""
+    """Whether the sender has waited too long for a frame from the receiver."""
 
 
 class Unanswered(msgspec.Struct, frozen=True, array_like=True, tag=42, gc=False):

@@ -241,7 +241,10 @@ class Routes:
         return check
 
     def _ping(self, peer: NodeId, hop: NodeId) -> None:
-        ping = Ping(NO_ROUTE if hop == peer else hop, is_missed=peer in self.silent)
+        check = self._checks.get(peer)
+        # A slow peer is told early too. If this node cannot receive, the peer's patience then starts at once.
+        is_overdue = check is not None and self._now_us - check.heard_us > SILENT_US
+        ping = Ping(NO_ROUTE if hop == peer else hop, is_missed=peer in self.silent or is_overdue)
         self._send_over(hop, peer, encode_frame([ping]))
 
     def on_ping(self, peer: NodeId, ping: Ping) -> None:
