@@ -2,6 +2,7 @@
 
 import pytest
 
+from txndb.cluster.wire.messages import Descriptors, encode_frame
 from txndb.cluster.wire.routes import SLOW_FOR_US
 from txndb.sim.machine.network import Network
 from txndb.testing.world import SimulatedCluster
@@ -125,9 +126,10 @@ def test_a_node_that_stops_receiving_is_noticed_although_it_has_been_slow():
             routes._slow_until_us[peer] = routes._now_us + SLOW_FOR_US
         world._network.options = type(world._calm)(datagram=True)
         world._network.block([(1, 3), (2, 3)])
-        node_of(world, 3).routes.expect(1)
-        for _ in range(35):
-            node_of(world, 1).routes.expect(3)
+        request = encode_frame([Descriptors([])])
+        for _ in range(32):
+            # Node 1 answers this request, so both ends keep sending.
+            world._host(3).incarnation.context.run(node_of(world, 3).routes.send, 1, request)
             world.wait(0.1)
         assert 3 in node_of(world, 1).routes.silent
 
