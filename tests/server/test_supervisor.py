@@ -66,7 +66,9 @@ def test_worker_processes_share_a_sql_address_are_restarted_if_killed_and_stop_t
     assert gateways(machine) == {1, 2}
     with urlopen(f"http://{machine.info.http}/metrics") as answer:
         assert b'txndb_serving{node="1"} 1.0\ntxndb_serving{node="2"} 1.0' in answer.read()
-    query(machine, "CREATE TABLE t (k int PRIMARY KEY); INSERT INTO t SELECT generate_series(1, 100)")
+    # A range may be moving to the new process now, which can abort a transaction of several statements.
+    query(machine, "CREATE TABLE t (k int PRIMARY KEY)")
+    query(machine, "INSERT INTO t SELECT generate_series(1, 100)")
     query(machine, "ALTER TABLE t SPLIT AT VALUES (50), (200)")
     holders = "SELECT array_agg(node_id ORDER BY node_id) FROM txndb_internal.replicas"
     wait_until(lambda: query(machine, holders) == [([1, 1, 2, 2],)])
