@@ -10,16 +10,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from txndb import scheduler
 from txndb.errors import OverloadedError
 from txndb.scheduler import Scheduler, Share, Tenant
 from txndb.sim.broken.variants import Variant
+from txndb.sim.machine.loop import VirtualLoop
 from txndb.sim.seeds import derive
 from txndb.sql import startup
 from txndb.sql.catalog.snapshot import Catalog
-from txndb.sql.session import backend_status
+from txndb.sql.session import backend_status, tenants
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.guard import Guard
 
@@ -68,6 +69,9 @@ def overloaded(seed: int) -> tuple[Variant, ...]:
     length_max, delay_us_max = rng.choice(((1, 0), (1, 0), (2, 5_000)))
 
     def assign_tenant(context: SessionContext, catalog: Catalog) -> None:
+        if not cast(VirtualLoop, asyncio.get_running_loop()).limits_tenants:
+            tenants.assign_tenant(context, catalog)
+            return
         share = shares[context.info.backend_pid % len(shares)]
         tenant = context.job.tenant = context.services.scheduler.tenant(share)
         tenant.queue_length_max = length_max

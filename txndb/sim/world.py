@@ -38,7 +38,6 @@ from txndb.cluster.policy import Policy
 from txndb.errors import (
     CorruptionError,
     DiskFullError,
-    SnapshotTooOldError,
     StoreError,
     TxndbError,
     UnavailableError,
@@ -57,7 +56,6 @@ from txndb.sim.nemesis.scene import Scene
 from txndb.sim.operators.churn import Churn
 from txndb.sim.operators.operator import Operator
 from txndb.sim.options import JOB, Fault, WorldOptions, calm
-from txndb.sim.overload import overloaded
 from txndb.sim.safety import RaftWatch
 from txndb.sim.schedule import Schedule
 from txndb.sim.seeds import derive
@@ -351,8 +349,6 @@ class World:
         await self._outlast_fault()
 
     async def _outlast_fault(self) -> None:
-        if overloaded(self.options.seed):
-            return  # Admission control delays and refuses statements on purpose, so no time can be promised.
         rng = derive(self.options.seed, "lasting")
         scene = Scene(self.loop, self.hosts, self.network, self.options, rng)
         fault = lasting.LastingFault(scene, self.loop.problems.append)
@@ -362,6 +358,7 @@ class World:
 
     def _enter(self, phase: str) -> None:
         self.phase = phase
+        self.loop.limits_tenants = phase != "lasting"
         self.trace.note(self.loop.now_us, f"phase {phase}")
 
     async def _until(
@@ -381,12 +378,11 @@ class World:
     # --- phases ---------------------------------------------------------------------------------------------------
 
     async def _boot(self) -> None:
+        self.loop.limits_tenants = False
         for host in self.hosts:
             host.start()
             await self._until_ready(host)
         client = self._client(-1)
-        # A simulated CPU limit can delay a statement beyond the few seconds for which old versions are kept.
-        client.repeats_after += (SnapshotTooOldError,)
         await self._until(lambda: not self._under_replicated(), BOOT_US, self._under_replicated)
         await self._until(lambda: not self._why_not_quiet(), BOOT_US, self._why_not_quiet)
         await self.workload.set_up(client)

@@ -80,8 +80,6 @@ class RecordingClient(ABC):
         self._count = count
         self._clients = clients
         self.locking = locking
-        self.repeats_after: tuple[type[TxndbError], ...] = (RetryError, OverloadedError)
-        """The errors after which `single` runs its statement again. They all mean that it had no effect."""
         self._connection: OpenConnection | None = None
         self._commit_sent = False
 
@@ -161,9 +159,9 @@ class RecordingClient(ABC):
                 connection = await self._connected()
                 self._commit_sent = writes
                 return await connection.execute(sql, params)
-            except self.repeats_after as error:
+            except (RetryError, OverloadedError) as error:
                 self._commit_sent = False
-                self._count("overloaded" if isinstance(error, OverloadedError) else "retry")
+                self._count("retry" if isinstance(error, RetryError) else "overloaded")
                 await asyncio.sleep(self.rng.random() * min(0.2, 0.002 * (1 << attempt)))
         raise GaveUpError(f"gave up on the statement after {_ATTEMPTS_MAX} failed attempts")
 
