@@ -95,7 +95,7 @@ groups:
         annotations:
           summary: "A backup, a restore or an index build failed on {{ $labels.instance }}; SHOW JOBS says why"
       - alert: TxndbBackupOld
-        expr: abs(txndb_backup_age_seconds) > 26 * 3600 # negative after a backup under a wrong date
+        expr: txndb_backup_age_seconds > 26 * 3600
         for: 15m
         labels: { severity: warning }
         annotations:

@@ -715,7 +715,7 @@ class InDoubt(msgspec.Struct, frozen=True, array_like=True, tag=19):
     index_keys: list[bytes]
     """At least one key of each index that those attempts have written."""
     system_writers: list[AttemptId]
-    """Those of the attempts that have written system data."""
+    """The attempts in doubt that have written system data, such as the catalog."""
 
 
 Response = (
