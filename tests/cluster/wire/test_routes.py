@@ -2,8 +2,8 @@
 
 import pytest
 
+from txndb.cluster.wire.routes import SLOW_FOR_US
 from txndb.sim.machine.network import Network
-from txndb.sim.run import Request, run_seed
 from txndb.testing.world import SimulatedCluster
 
 CUTS = {"both ways": [(1, 2), (2, 1)], "from 1": [(1, 2)], "from 2": [(2, 1)]}
@@ -118,9 +118,20 @@ def test_a_node_that_sends_but_does_not_receive_costs_one_timeout():
 
 
 def test_a_node_that_stops_receiving_is_noticed_although_it_has_been_slow():
-    """In this run, both ends of a link have their longer patience when one of them stops receiving."""
-    report, trace = run_seed(Request(seconds=3), 907)
-    assert report.ok, trace
+    """Node 3 has given up on its only relay, so only its direct pings can tell node 1 that it receives nothing."""
+    with SimulatedCluster() as world:
+        with_table(world, 2)
+        first, third = node_of(world, 1).routes, node_of(world, 3).routes
+        first._slow_until_us[3] = first._now_us + SLOW_FOR_US
+        third._slow_until_us[1] = third._now_us + SLOW_FOR_US
+        world._network.options = type(world._calm)(datagram=True)
+        world._network.block([(1, 3), (2, 3)])
+        third.silent[2] = None
+        for _ in range(32):
+            first.expect(3)
+            third.expect(1)
+            world.wait(0.1)
+        assert 3 in first.silent
 
 
 def limit_bandwidth(monkeypatch, mbit_per_s):
