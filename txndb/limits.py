@@ -159,7 +159,7 @@ CATALOG_LEASE_US: Final = 12_000_000
 It is long compared with twice the clock error bound, a failover and the longest commit.
 """
 CATALOG_LEASE_BOUNDS: Final = 12
-"""A catalog lease lasts at least this many times the clock error bound. Acquiring one takes about twice the bound,
+"""A catalog lease lasts at least this many times the clock error bound. Acquiring one takes up to twice the bound,
 and its users' timestamps are up to one bound ahead, so a lease of three bounds would expire before use.
 """
 
