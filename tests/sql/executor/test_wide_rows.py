@@ -165,7 +165,8 @@ def test_wide_stored_rows_are_fetched_a_few_at_a_time(source: str) -> None:
         await session.execute("CREATE INDEX ON t (v)")
         for part in range(20):
             await session.execute(f"INSERT INTO t SELECT g, 1, {WIDE} FROM {SERIES} WHERE g % 20 = {part}")
-        await database.kv.store.flush_loop.flush()
+            # Moving one entry of the system range's log reads the whole flush that holds it, so keep flushes small.
+            await database.kv.store.flush_loop.flush()
         await _check(database, f"SELECT sum(length(x)) FROM {source}")
 
     run_async(run())
