@@ -25,6 +25,7 @@ RELEASES = {
     8: "acdc7a5b",
     9: "4d5801f6",
     10: "a76a5f56",
+    11: "a7836d99",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 
