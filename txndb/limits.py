@@ -38,6 +38,8 @@ ones.
 STATEMENT_MEMORY_BYTES: Final = 128 * 1024 * 1024
 """The approximate memory for one statement's sorts, joins and aggregates. Further rows spill to a temporary file."""
 QUERY_MEMORY_BYTES: Final = 256 * 1024 * 1024
+WORKING_MEMORY_BYTES: Final = 1024 * 1024 * 1024
+"""The memory for the statements and transactions of a node that has no `--memory`, as in the simulator."""
 
 # raft
 HEARTBEAT_US: Final = 100_000
@@ -258,6 +260,8 @@ class NodeLimits(msgspec.Struct, frozen=True):
     """A statement that takes longer is logged."""
     transaction_keys: int = 100_000_000
     """The most keys that a transaction may write. Each takes about 800 bytes of memory, however short it is."""
+    write_buffer_bytes: int = 32 * 1024 * 1024
+    """The memory for one transaction's writes. Further writes spill to a temporary file."""
 
 
 CEILINGS: Final = {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import threading
 from pathlib import Path
 
 import pytest
@@ -43,3 +44,21 @@ def test_writing_a_scratch_file_fails_when_the_disk_is_nearly_full(
         await io.close()
 
     asyncio.run(run())
+
+
+def test_cancelled_write_does_not_reach_a_file_that_is_opened_later(tmp_path: Path) -> None:
+    async def run() -> None:
+        io, file = await _open_scratch(tmp_path)
+        proceed = threading.Event()
+        io.run(proceed.wait)
+        write = asyncio.ensure_future(file.write(b"spilled"))
+        await asyncio.sleep(0)
+        write.cancel()
+        await asyncio.wait([write])
+        file.close()
+        with (tmp_path / "first").open("wb"), (tmp_path / "second").open("wb"):
+            proceed.set()
+            await io.close()
+
+    asyncio.run(run())
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"", b""]

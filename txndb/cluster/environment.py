@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from txndb.clock import TimeSource
 from txndb.ids import NodeId
 from txndb.limits import NodeLimits
+from txndb.memory import Scratch
 from txndb.sql.backup.archive import Location
-from txndb.sql.executor.memory import Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
 

@@ -81,6 +81,7 @@ from txndb.errors import (
     UnavailableError,
 )
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
+from txndb.memory import MemoryBudget
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.locks import LockEntry
@@ -110,6 +111,7 @@ class Node:
         self.env = env
         self.options = options
         self.limits = options.limits
+        self.memory = MemoryBudget(options.limits, env.open_scratch)
         self.node = NodeId(0)
         self.incarnation = 0
         self.cluster_id = b""

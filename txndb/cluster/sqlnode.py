@@ -32,7 +32,6 @@ from txndb.sql.compat import migrate_definitions
 from txndb.sql.ddl.compat import load_resolved
 from txndb.sql.ddl.garbage import collect_garbage
 from txndb.sql.executor import scan_spec
-from txndb.sql.executor.memory import Budget
 from txndb.sql.jobs.tables import job_tables
 from txndb.sql.session.block import reading
 from txndb.sql.session.cluster import RangeShape
@@ -80,7 +79,7 @@ class SqlNode:
             admin=self,
             virtual=virtual,
             settings=node.options.settings,
-            budget=Budget(node.options.limits, node.env.open_scratch),
+            budget=node.memory,
             host=node,
             monotonic_us=time.monotonic_us,
         )

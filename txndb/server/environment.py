@@ -24,6 +24,7 @@ from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
 from txndb.limits import PAGE_CACHE_BYTES_MIN, NodeLimits
+from txndb.memory import Scratch
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
@@ -32,7 +33,6 @@ from txndb.server.disk.scratch import FileScratch
 from txndb.server.logs import one_line
 from txndb.server.timesource import SystemTime
 from txndb.sql.backup.archive import Location
-from txndb.sql.executor.memory import Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
 

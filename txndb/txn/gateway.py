@@ -10,6 +10,7 @@ from txndb.clock import Clock
 from txndb.errors import UnavailableError
 from txndb.ids import AttemptId, NodeId, Timestamp, make_attempt_id
 from txndb.limits import NodeLimits
+from txndb.memory import MemoryBudget
 from txndb.txn.api import ProgramCompiler
 from txndb.txn.attempt import Attempt
 from txndb.txn.finishing import Finisher
@@ -29,6 +30,7 @@ class Gateway(Protocol):
     compile_program: ProgramCompiler
     limits: NodeLimits
     """The limits on a transaction's size, and its default lock timeout."""
+    memory: MemoryBudget
 
     @property
     def version_in_use(self) -> int:

@@ -10,9 +10,9 @@ import pytest
 
 from tests.support.sql.harness import Database, run_async
 from txndb.limits import NodeLimits
+from txndb.memory import MemoryBudget, MemoryKind, MemoryScratch, Scratch
 from txndb.sql.executor import memory
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.memory import Budget, MemoryScratch, Scratch
 from txndb.sql.executor.operators import sort
 
 SERIES = "generate_series(1, 9000) g"
@@ -35,7 +35,7 @@ QUERIES = (
 )
 
 
-async def _answers(budget: Budget) -> list[list[object]]:
+async def _answers(budget: MemoryBudget) -> list[list[object]]:
     database = Database()
     database.services.budget = budget
     session = await database.session()
@@ -52,24 +52,24 @@ def test_results_do_not_depend_on_the_memory_budget(monkeypatch: pytest.MonkeyPa
         return opened[-1]
 
     async def run() -> None:
-        roomy = await _answers(Budget(NodeLimits(), open_scratch))
+        roomy = await _answers(MemoryBudget(NodeLimits(), open_scratch))
         assert not opened
         monkeypatch.setattr(memory, "SPILL_BYTES_MIN", 1)
         monkeypatch.setattr(sort, "MERGED_AT_ONCE", 500)
-        little = await _answers(Budget(NodeLimits(statement_memory_bytes=100_000), open_scratch))
+        little = await _answers(MemoryBudget(NodeLimits(statement_memory_bytes=100_000), open_scratch))
         for sql, one, other in zip(QUERIES, roomy, little, strict=True):
             assert one == other, sql
         assert len(opened) >= len(QUERIES) - 1  # A sort with LIMIT may fit in memory.
-        assert not any(scratch._parts for scratch in opened)
+        assert not any(scratch.content for scratch in opened)
 
     run_async(run())
 
 
 def test_small_statement_does_not_spill_when_the_memory_budget_of_the_node_is_exhausted() -> None:
-    budget = Budget(NodeLimits(query_memory_bytes=1000))
+    budget = MemoryBudget(NodeLimits(query_memory_bytes=1000))
     with (
-        memory.MemoryAccount(memory.Usage(budget)) as large,
-        memory.MemoryAccount(memory.Usage(budget)) as small,
+        memory.MemoryAccount(budget.open(MemoryKind.QUERY, None)) as large,
+        memory.MemoryAccount(budget.open(MemoryKind.QUERY, None)) as small,
     ):
         assert large.add(memory.SPILL_BYTES_MIN)
         assert not small.add(100)

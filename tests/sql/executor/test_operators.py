@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 from tests.support.sql.harness import PAGE_ROWS, Database, run_async, short_pages
 from txndb.limits import NodeLimits
+from txndb.memory import MemoryBudget
 from txndb.sql import functions, types
 from txndb.sql.catalog.descriptors import DEFAULTDB_ID
 from txndb.sql.catalog.store import load_catalog
 from txndb.sql.executor import memory
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.operators import lookup_join, pairing
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Col, Const, Param
@@ -68,9 +68,9 @@ def loaded():
 @pytest.fixture(params=["roomy", "tight"])
 def run(request, monkeypatch, loaded):
     runner, database, catalog = loaded
-    budget = Budget()
+    budget = MemoryBudget()
     if request.param == "tight":
-        budget = Budget(NodeLimits(statement_memory_bytes=3000))
+        budget = MemoryBudget(NodeLimits(statement_memory_bytes=3000))
         monkeypatch.setattr(memory, "SPILL_BYTES_MIN", 1)
         monkeypatch.setattr(lookup_join, "GET_BYTES", 9000)
         monkeypatch.setattr(pairing, "PAUSE_ROWS", 50)

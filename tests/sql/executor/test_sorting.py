@@ -11,10 +11,10 @@ import pytest
 
 from tests.support.sql.harness import run_async
 from txndb.limits import NodeLimits
+from txndb.memory import MemoryBudget
 from txndb.sql.executor import memory
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.operators import sort
 from txndb.sql.executor.operators.base import Operator, Rows
 
@@ -90,11 +90,11 @@ def test_sort_operator_matches_a_naive_sort_with_and_without_spilling(
     )
     expected = reference_sort(rows, passes)[skip : None if limit is None else skip + limit]
 
-    async def run(budget: Budget) -> Rows:
+    async def run(budget: MemoryBudget) -> Rows:
         x = ExecContext(cast(Any, None), (), cast(Any, None), cast(Any, None), budget=budget)
         found = [row async for batch in operator.after(x, skip) for row in batch]
         assert budget.bytes == 0
         return found
 
-    assert run_async(run(Budget())) == expected
-    assert run_async(run(Budget(NodeLimits(statement_memory_bytes=20_000)))) == expected
+    assert run_async(run(MemoryBudget())) == expected
+    assert run_async(run(MemoryBudget(NodeLimits(statement_memory_bytes=20_000)))) == expected

@@ -12,7 +12,7 @@ from tests.support.sql.harness import Database, rows, run_async
 from txndb.cluster.options import RaftOptions
 from txndb.errors import SqlError
 from txndb.limits import NodeLimits
-from txndb.sql.executor.memory import Budget
+from txndb.memory import MemoryBudget
 
 WIDTH, COUNT = 200_000, 600
 TOTAL = WIDTH * COUNT
@@ -80,7 +80,7 @@ def test_wide_rows_are_not_all_in_memory_at_once(name: str, tmp_path: Path) -> N
     async def run() -> None:
         database = Database()
         limits = NodeLimits(statement_memory_bytes=8_000_000)
-        database.services.budget = Budget(limits, lambda: FileScratch(tmp_path / "scratch"))
+        database.services.budget = MemoryBudget(limits, lambda: FileScratch(tmp_path / "scratch"))
         await _check(database, QUERIES[name])
         assert database.services.budget.bytes == 0
 
@@ -102,7 +102,7 @@ _RIGHT = "SELECT g % 601 + 500 AS k, repeat('x', 2000) || g % 2 AS x FROM genera
 def test_spilling_preserves_rows_and_their_order(sql: str) -> None:
     async def run(memory: int) -> object:
         database = Database()
-        database.services.budget = Budget(NodeLimits(statement_memory_bytes=memory))
+        database.services.budget = MemoryBudget(NodeLimits(statement_memory_bytes=memory))
         return await rows(await database.session(), sql)
 
     assert run_async(run(1)) == run_async(run(1 << 30))
@@ -118,7 +118,7 @@ def test_failed_statement_promptly_frees_the_memory_of_its_cte(
 ) -> None:
     async def run() -> None:
         database = Database()
-        budget = database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
+        budget = database.services.budget = MemoryBudget(NodeLimits(statement_memory_bytes=8_000_000))
         session = await database.session()
         await session.execute("CREATE SEQUENCE q")
         with pytest.raises(SqlError) as caught:
@@ -133,7 +133,7 @@ def test_failed_statement_promptly_frees_the_memory_of_its_cte(
 def test_window_function_memory_limit_counts_a_value_shared_by_many_rows_only_once() -> None:
     async def run() -> None:
         database = Database()
-        database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
+        database.services.budget = MemoryBudget(NodeLimits(statement_memory_bytes=8_000_000))
         session = await database.session()
         for sql in (f"SELECT count(x) OVER () FROM {ROWS}", f"SELECT count({WIDE}) OVER () FROM {SERIES}"):
             with pytest.raises(SqlError) as caught:
@@ -159,7 +159,7 @@ def test_wide_stored_rows_are_fetched_a_few_at_a_time(source: str) -> None:
     async def run() -> None:
         # The Raft log is in memory too, so it must not flush the rows or grow a large segment during the query.
         database = Database(raft=RaftOptions(segment_bytes=1 << 20))
-        database.services.budget = Budget(NodeLimits(statement_memory_bytes=8_000_000))
+        database.services.budget = MemoryBudget(NodeLimits(statement_memory_bytes=8_000_000))
         session = await database.session()
         await session.execute("CREATE TABLE t (k int PRIMARY KEY, v int, x text)")
         await session.execute("CREATE INDEX ON t (v)")

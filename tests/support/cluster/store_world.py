@@ -28,6 +28,7 @@ from txndb.cluster.wire.messages import RaftEnvelope
 from txndb.encoding.keys import KEY_MAX, KEY_MIN
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
 from txndb.limits import PAGE_CACHE_BYTES_MIN
+from txndb.memory import MemoryScratch, Scratch
 from txndb.raft.types import (
     KIND_NORMAL,
     Append,
@@ -48,7 +49,6 @@ from txndb.ranges.replica import Replica
 from txndb.ranges.state import RAFT_INITIAL_INDEX, RAFT_INITIAL_TERM, Applied, Effect, bootstrap_batch
 from txndb.server.disk.memory import FREE_BYTES, MemoryDisk
 from txndb.sim.machine.loop import VirtualLoop
-from txndb.sql.executor.memory import MemoryScratch, Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine

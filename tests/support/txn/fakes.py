@@ -17,6 +17,7 @@ from txndb.clock import Clock, TimeSource
 from txndb.errors import TxndbError, UnavailableError
 from txndb.ids import NodeId, RangeId, Timestamp, make_timestamp
 from txndb.limits import NodeLimits
+from txndb.memory import MemoryBudget
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
 from txndb.ranges.state import UNBOUNDED
@@ -194,6 +195,7 @@ class FakeGateway:
     def __init__(self, *ranges: RangeDescriptor) -> None:
         self.node = NodeId(1)
         self.limits = NodeLimits(lock_wait_us=0)
+        self.memory = MemoryBudget(self.limits)
         self.incarnation = 1
         self.time = ManualClock()
         self.clock = Clock(self.time)

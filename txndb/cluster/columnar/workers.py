@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from txndb.cluster.environment import IoExecutor
 from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError, ColumnarMemoryError
-from txndb.sql.executor.memory import Budget
+from txndb.memory import MemoryBudget, MemoryKind
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -26,7 +26,7 @@ INTERRUPT_EVERY_S: Final = 0.02
 class DuckWorkers:
     """A node's DuckDB and its threads. A call that is cancelled is interrupted."""
 
-    def __init__(self, node: NodeRole, budget: Budget) -> None:
+    def __init__(self, node: NodeRole, budget: MemoryBudget) -> None:
         self._node = node
         self._budget = budget
         self._database: DuckDatabase | None = None
@@ -65,7 +65,7 @@ class DuckWorkers:
     def _load(self, spill_bytes: int) -> DuckDatabase:
         try:
             self.arrow = importlib.import_module(f"{__package__}.arrow")
-            return self._node.env.open_duckdb(self._budget.node_bytes, spill_bytes)
+            return self._node.env.open_duckdb(self._budget.query_bytes, spill_bytes)
         except ImportError as error:
             raise ColumnarError(
                 "could not import the optional packages for columnar queries (pip install "
@@ -125,11 +125,11 @@ class DuckWorkers:
         self, worker: IoExecutor, statement: Statement, inputs: Mapping[str, pa.Table], bytes_max: int
     ) -> pa.Table:
         """Run a query. It is charged a statement's whole memory budget, so that other statements spill sooner."""
-        budget = self._budget
-        budget.bytes += budget.statement_bytes
+        reservation = self._budget.open(MemoryKind.DUCKDB, None)
+        reservation.resize(self._budget.statement_bytes)
 
         def release() -> None:
-            budget.bytes -= budget.statement_bytes
+            reservation.close()
             self._idle.put_nowait(worker)
 
         try:

@@ -9,11 +9,15 @@ from __future__ import annotations
 
 import os
 import tempfile
-from typing import Final
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, TypeVar
 
 from txndb.cluster.environment import IoExecutor
 from txndb.errors import DiskFullError
 from txndb.limits import LOG_ROOM_BYTES_MIN
+
+T = TypeVar("T")
 
 ROOM_BYTES_MIN: Final = 4 * LOG_ROOM_BYTES_MIN
 """Writes to temporary files fail when less disk space than this is free. Otherwise a large sort could fill the disk so
@@ -29,12 +33,26 @@ class FileScratch:
             self._fd = os.dup(file.fileno())
         self._io = io
         self._end = 0
+        self._unfinished_calls = 0
+
+    async def _run(self, call: Callable[[], T]) -> T:
+        self._unfinished_calls += 1
+        result = await self._io.run(call)
+        self._unfinished_calls -= 1
+        return result
 
     async def write(self, data: bytes) -> int:
         """Append data and return its offset."""
         at = self._end
         self._end += len(data)
-        await self._io.run(lambda: self._write(at, data))
+        await self._run(lambda: self._write(at, data))
+        return at
+
+    def write_now(self, data: bytes) -> int:
+        """Append data in the calling thread, and return its offset."""
+        at = self._end
+        self._end += len(data)
+        self._write(at, data)
         return at
 
     def _write(self, at: int, data: bytes) -> None:
@@ -50,8 +68,18 @@ class FileScratch:
             raise DiskFullError(f"cannot write a temporary file: {error.strerror}") from None
 
     async def read(self, offset: int, size: int) -> bytes:
-        return await self._io.run(lambda: os.pread(self._fd, size, offset))
+        return await self._run(lambda: self.read_now(offset, size))
+
+    def read_now(self, offset: int, size: int) -> bytes:
+        return os.pread(self._fd, size, offset)
 
     def close(self) -> None:
-        """Close the file, which frees its space."""
+        """Close the file, which frees its space.
+
+        A cancelled write still runs. The descriptor must outlive it, or it could reach a file that reuses the number.
+        """
+        if self._unfinished_calls:
+            with suppress(RuntimeError):  # The worker is closed, so all its calls have run.
+                self._io.run(lambda: os.close(self._fd))
+                return
         os.close(self._fd)

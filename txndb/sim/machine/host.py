@@ -28,6 +28,7 @@ from txndb.cluster.options import RaftOptions
 from txndb.cluster.policy import Policy
 from txndb.errors import TxndbError
 from txndb.limits import CATALOG_LEASE_US, OUTCOME_TTL_US, PAGE_CACHE_BYTES_MIN, NodeLimits
+from txndb.memory import MemoryScratch, Scratch
 from txndb.sim.machine.bucket import Bucket
 from txndb.sim.machine.clocks import ClockOptions, SimClock
 from txndb.sim.machine.disk import PowerLostError, SimDisk
@@ -40,7 +41,6 @@ from txndb.sim.seeds import derive
 from txndb.sim.trace import Trace
 from txndb.sim.watchers.moments import Moments
 from txndb.sim.watchers.promises import Promises
-from txndb.sql.executor.memory import MemoryScratch, Scratch
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
 from txndb.storage.memory import MemoryEngine

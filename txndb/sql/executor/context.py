@@ -8,10 +8,11 @@ from typing import Any, NamedTuple, Protocol
 
 from txndb.datum import Datum
 from txndb.errors import LimitError
+from txndb.memory import MemoryBudget, MemoryKind, Reservation
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
-from txndb.sql.executor.memory import Budget, MemoryAccount, StatementRowStore, Usage
+from txndb.sql.executor.memory import MemoryAccount, StatementRowStore
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.executor.trigger_events import AfterTriggers
@@ -101,7 +102,7 @@ class StatementState:
         """How often the statement has restarted with a new snapshot at READ COMMITTED (rule K11)."""
         self.takes_arrow = False
         """Whether the caller accepts the whole result as one Arrow table (`ArrowRows`), instead of lists of tuples."""
-        self.usage: Usage | None = None
+        self.usage: Reservation | None = None
         """The statement's memory use, once it holds rows."""
 
 
@@ -131,7 +132,7 @@ class ExecContext:
         env: EvalContext,
         catalog: Catalog,
         txn: PointTxn | None = None,
-        budget: Budget | None = None,
+        budget: MemoryBudget | None = None,
         deferred: Deferred = NOTHING_DEFERRED,
     ) -> None:
         self.budget = budget
@@ -196,7 +197,7 @@ class ExecContext:
         """Return a context manager that counts an operator's rows against the memory budget."""
         work = self.work
         if work.usage is None:
-            work.usage = Usage(self.budget if self.budget is not None else Budget())
+            work.usage = (self.budget or MemoryBudget()).open(MemoryKind.QUERY, None)
         return MemoryAccount(work.usage)
 
     async def yield_to_loop(self, rows: int) -> None:

@@ -11,88 +11,25 @@ from __future__ import annotations
 import pickle
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from sys import getsizeof
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
-from txndb.limits import NodeLimits
+from txndb.memory import MemoryBudget, Reservation, Scratch
 from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
 from txndb.sqlstate import SqlState
 
 SPILL_BYTES_MIN: Final = 1024 * 1024
-"""An operator that holds less than this never spills: a file for a few rows would free little memory."""
+"""An operator that holds less than this does not spill, unless the statement's share is itself that small."""
 PARTITIONS: Final = 32
 PART_ROWS: Final = 1024
 """This many rows are written or read at once, which takes a millisecond or two."""
 RESIDENT_BUDGETS: Final = 4
 """Rows that cannot be written out may take this many times the statement's budget."""
-MODIFIED_FACTOR: Final = 4
-"""The rows that a DML statement holds in memory may take this many times the `transaction_bytes` limit.
-
-Rows are larger as Python objects than in the encoded form that the limit counts.
-"""
 WIDE_BYTES: Final = 128
 
 Ref = tuple[int, int]
 """The offset and length of a block in a scratch file."""
-
-
-class Scratch(Protocol):
-    """A temporary file that disappears when it is closed or the process ends."""
-
-    async def write(self, data: bytes) -> int:
-        """Append data, and return its offset. Raises `DiskFullError`."""
-
-    async def read(self, offset: int, size: int) -> bytes:
-        """Read data that was written earlier."""
-
-    def close(self) -> None:
-        """Free the file's space."""
-
-
-class MemoryScratch:
-    """A `Scratch` in memory, for nodes without a disk, tests and the simulator."""
-
-    def __init__(self) -> None:
-        self._parts: dict[int, bytes] = {}
-        self._end = 0
-
-    async def write(self, data: bytes) -> int:
-        at = self._end
-        self._parts[at] = data
-        self._end += len(data)
-        return at
-
-    async def read(self, offset: int, size: int) -> bytes:
-        return self._parts[offset]
-
-    def close(self) -> None:
-        self._parts.clear()
-
-
-class Budget:
-    """A node's memory limits, and the memory that its statements hold."""
-
-    def __init__(
-        self, limits: NodeLimits | None = None, open_scratch: Callable[[], Scratch] = MemoryScratch
-    ) -> None:
-        limits = limits if limits is not None else NodeLimits()
-        self.statement_bytes = limits.statement_memory_bytes
-        self.node_bytes = limits.query_memory_bytes
-        self.modified_bytes = max(MODIFIED_FACTOR * limits.transaction_bytes, self.statement_bytes)
-        self.open_scratch = open_scratch
-        self.bytes = 0
-        """The bytes that all statements hold."""
-
-
-class Usage:
-    """The memory that all operators of one statement hold."""
-
-    __slots__ = ("budget", "bytes")
-
-    def __init__(self, budget: Budget) -> None:
-        self.budget = budget
-        self.bytes = 0
 
 
 class MemoryAccount:
@@ -100,32 +37,29 @@ class MemoryAccount:
 
     __slots__ = ("_scratch", "_usage", "bytes")
 
-    def __init__(self, usage: Usage) -> None:
+    def __init__(self, usage: Reservation) -> None:
         self._usage = usage
         self._scratch: Scratch | None = None
         self.bytes = 0
 
     @property
-    def budget(self) -> Budget:
+    def budget(self) -> MemoryBudget:
         """The node's budget."""
         return self._usage.budget
 
     def add(self, size: int) -> bool:
         """Count `size` more bytes, and return whether the operator should spill."""
         usage = self._usage
-        budget = usage.budget
         self.bytes += size
-        usage.bytes += size
-        budget.bytes += size
-        return self.bytes >= SPILL_BYTES_MIN and (
-            usage.bytes > budget.statement_bytes or budget.bytes > budget.node_bytes
+        return usage.resize(usage.spillable_bytes + size) and self.bytes >= min(
+            SPILL_BYTES_MIN, usage.budget.statement_bytes // 4
         )
 
     def clear(self) -> None:
         """Release the counted bytes, after the rows were spilled or dropped."""
-        self._usage.bytes -= self.bytes
-        self._usage.budget.bytes -= self.bytes
-        self.bytes = 0
+        if self.bytes:
+            self._usage.resize(self._usage.spillable_bytes - self.bytes)
+            self.bytes = 0
 
     async def write(self, rows: Any) -> Ref:
         """Append rows to the operator's scratch file."""
@@ -216,7 +150,7 @@ class ResidentRows:
 
     __slots__ = ("_bytes", "_estimate", "_limit", "_pending", "_seen", "_what")
 
-    def __init__(self, budget: Budget, what: str) -> None:
+    def __init__(self, budget: MemoryBudget, what: str) -> None:
         self._limit = RESIDENT_BUDGETS * budget.statement_bytes
         self._what = what
         self._estimate = self._bytes = 0

@@ -6,6 +6,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from typing import Final, Generic, Protocol, TypeVar
 
+from txndb.memory import MemoryBudget
 from txndb.scheduler import Scheduler
 from txndb.sql.backup.archive import Location
 from txndb.sql.catalog.columnar import ColumnarCopies
@@ -13,7 +14,6 @@ from txndb.sql.catalog.leases import CatalogLeases
 from txndb.sql.catalog.store import IdAllocator
 from txndb.sql.catalog.virtual import VirtualSchemas
 from txndb.sql.executor.executable import Executable
-from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.sequence_cache import SequenceCache
 from txndb.sql.executor.sequences import sequence_functions
 from txndb.sql.jobs.claims import JobRegistry
@@ -139,7 +139,7 @@ class SqlServices:
         admin: Admin,
         server_version: str = f"15.0 (txndb {RELEASE})",
         settings: dict[str, str] | None = None,
-        budget: Budget,
+        budget: MemoryBudget,
         host: SessionHost,
         monotonic_us: Callable[[], int],
     ) -> None:

@@ -11,9 +11,9 @@ from sys import getsizeof
 from typing import Final
 
 from txndb.errors import LimitError
+from txndb.memory import MemoryBudget
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.memory import Budget
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.sizes import rows_bytes, value_bytes
 
@@ -33,7 +33,8 @@ class _BoundedRows:
     def __init__(self, x: ExecContext) -> None:
         self.rows: Rows = []
         self._x = x
-        self._bytes_max = (x.budget or Budget()).modified_bytes
+        budget = x.budget or MemoryBudget()
+        self._bytes_max = max(4 * budget.limits.transaction_bytes, budget.statement_bytes)
         self._measured_count = self._measured_bytes = self._estimated_bytes = 0
         self._wide_ids: set[int] = set()
         """The wide values that were measured. A join puts the same object into many rows."""

@@ -1,0 +1,46 @@
+"""A node's memory budget tells holders when to spill, and refuses the largest consumer first."""
+
+import pytest
+
+from txndb.errors import TxndbError
+from txndb.limits import NodeLimits
+from txndb.memory import MemoryBudget, MemoryKind, Reservation
+
+MB = 1024 * 1024
+
+
+def _assert_refused(reservation: Reservation, size: int) -> None:
+    before = reservation.budget.bytes
+    with pytest.raises(TxndbError) as raised:
+        reservation.pin(size)
+    assert raised.value.code == "53200"
+    assert reservation.budget.bytes == before
+
+
+def test_tiny_share_makes_a_write_buffer_spill_and_refuses_nothing() -> None:
+    budget = MemoryBudget(NodeLimits(write_buffer_bytes=300))
+    buffer = budget.open(MemoryKind.WRITE_BUFFER, b"a")
+    assert not buffer.resize(300)
+    assert buffer.resize(301)
+    buffer.pin(10 * MB)
+    buffer.close()
+    assert (budget.bytes, budget.reservations) == (0, {})
+
+
+def test_holders_within_their_shares_spill_when_the_node_is_short() -> None:
+    budget = MemoryBudget(working_bytes=80 * MB)
+    spills = [budget.open(MemoryKind.WRITE_BUFFER, bytes([number])).resize(9 * MB) for number in range(5)]
+    assert spills == [False, False, False, False, True]
+    assert not budget.open(MemoryKind.QUERY, 1).resize(1000)
+
+
+def test_largest_consumer_is_refused_first_and_the_overdraft_is_bounded() -> None:
+    budget = MemoryBudget(working_bytes=80 * MB)
+    large, medium, small = (budget.open(MemoryKind.QUERY, session) for session in (1, 2, 3))
+    large.pin(70 * MB)
+    medium.pin(20 * MB)
+    _assert_refused(large, 70 * MB + 1)
+    _assert_refused(medium, 21 * MB)
+    small.pin(1000)
+    large.close()
+    medium.pin(70 * MB)
