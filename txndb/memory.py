@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import StrEnum
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from txndb.errors import TxndbError, sql_error
 from txndb.limits import WORKING_MEMORY_BYTES, NodeLimits
@@ -40,6 +40,31 @@ class MemoryKind(StrEnum):
     RESULT = "result"
     VALUE = "value"
     DUCKDB = "duckdb"
+
+
+class MemoryPlan(NamedTuple):
+    """How a node's memory is divided. Each cache keeps to its size, and a `MemoryBudget` shares out the rest."""
+
+    program_bytes: int = 0
+    block_cache_bytes: int = 0
+    page_cache_bytes: int = 0
+    memtables_bytes: int = 0
+    log_cache_bytes: int = 0
+    working_bytes: int = WORKING_MEMORY_BYTES
+
+    @property
+    def total_bytes(self) -> int:
+        return sum(self)
+
+    def set_aside(self) -> dict[str, int]:
+        """Return the parts other than the working memory, by the names that operators see."""
+        return {
+            "program": self.program_bytes,
+            "block cache": self.block_cache_bytes,
+            "page cache": self.page_cache_bytes,
+            "memtables": self.memtables_bytes,
+            "raft log cache": self.log_cache_bytes,
+        }
 
 
 class Scratch(Protocol):
@@ -96,7 +121,8 @@ class MemoryBudget:
         working_bytes: int = WORKING_MEMORY_BYTES,
     ) -> None:
         self.limits = limits = limits if limits is not None else NodeLimits()
-        self.open_scratch = open_scratch
+        self._open_scratch = open_scratch
+        self.spills = 0
         self.working_bytes = working_bytes
         self.spill_above_bytes = working_bytes // 2
         self.query_bytes = min(limits.query_memory_bytes, self.spill_above_bytes)
@@ -111,6 +137,22 @@ class MemoryBudget:
         self.reservations: dict[Reservation, None] = {}
         """The reservations that hold any memory."""
         self.refusals = 0
+        self.interrupt: Callable[[Owner, TxndbError], bool] = lambda owner, error: False
+        """Fails an owner's running statement, and returns whether there was one that was not already failing."""
+
+    def metrics(self) -> dict[str, float]:
+        return {
+            "txndb_memory_working_bytes": self.working_bytes,
+            "txndb_memory_used_bytes": self.bytes,
+            "txndb_memory_pinned_bytes": self.pinned_bytes,
+            "txndb_memory_spills_total": self.spills,
+            "txndb_memory_refusals_total": self.refusals,
+        }
+
+    def open_scratch(self) -> Scratch:
+        """Open a temporary file."""
+        self.spills += 1
+        return self._open_scratch()
 
     @property
     def bytes(self) -> int:
@@ -121,26 +163,28 @@ class MemoryBudget:
         """Return an empty reservation. The budget does not know of it while it is empty."""
         return Reservation(self, kind, owner)
 
-    def admit(self, kind: MemoryKind, owner: Owner, more_bytes: int) -> None:
+    def admit(self, owner: Owner, more_bytes: int) -> None:
         """Raise 53200 unless `owner` may pin `more_bytes` in addition to what it holds."""
         needed = min(self.spillable_bytes, self.spill_above_bytes) + self.pinned_bytes + more_bytes
         if needed <= self.working_bytes:
             return
         pinned = {owner: more_bytes}
-        for reservation in self.reservations:
+        for reservation in list(self.reservations):  # A finalizer may close one meanwhile.
             pinned[reservation.owner] = pinned.get(reservation.owner, 0) + reservation.pinned_bytes
         if pinned[owner] < SMALL_BYTES:
             return
         largest = max(pinned, key=pinned.__getitem__)
+        if largest != owner:
+            self.refusals += self.interrupt(largest, self._refusal(pinned[largest]))
         if largest == owner or needed > self.working_bytes + self.working_bytes // OVERDRAFT_DIVISOR:
-            raise self._refuse(kind, pinned[owner])
+            self.refusals += 1
+            raise self._refusal(pinned[owner])
 
-    def _refuse(self, kind: MemoryKind, size: int) -> TxndbError:
-        self.refusals += 1
+    def _refusal(self, size: int) -> TxndbError:
         return sql_error(
             SqlState.OUT_OF_MEMORY,
             "out of memory",
-            detail=f"{size} bytes of {kind} memory cannot be moved to disk. "
+            detail=f"{size} bytes cannot be moved to disk. "
             f"The node has {self.working_bytes} bytes for all statements and transactions.",
             hint="Use smaller values, or start the node with more --memory.",
         )
@@ -178,7 +222,7 @@ class Reservation:
         """Set the size of the memory that cannot spill. Growth may raise 53200, which leaves the size as it was."""
         growth = size - self.pinned_bytes
         if growth > 0:
-            self.budget.admit(self.kind, self.owner, growth)
+            self.budget.admit(self.owner, growth)
         self.pinned_bytes = size
         self.budget.pinned_bytes += growth
         self._record(growth)

@@ -76,6 +76,7 @@ def check_activity_pages(browser, cluster, home):
         ("traces", "Prepare log round"),
         ("jobs", "No job has ended"),
         ("logs", "elections won"),
+        ("memory", "Largest consumers"),
         ("copies", "No query has asked for one"),
     ):
         browser.get(home + page)

@@ -13,7 +13,7 @@ import txndb
 from txndb import platform
 from txndb.errors import StoreError
 from txndb.server import resources
-from txndb.server.config import ConfigError, parse_cache
+from txndb.server.config import ConfigError, parse_size
 from txndb.storage import rocks
 from txndb.storage.engine import WriteBatch
 from txndb.testing.cluster import free_port
@@ -92,10 +92,10 @@ def test_default_cache_size_follows_the_cgroup_memory_limit_and_the_cache_option
     monkeypatch.setattr(platform, "_CGROUPS", tmp_path)
     (tmp_path / "memory.max").write_text(f"{256 << 20}\n")
     assert resources.default_cache_bytes() == 32 << 20
-    assert parse_cache("1.5GB") == 3 << 29
+    assert parse_size("--cache", "1.5GB") == 3 << 29
     for text in ("100", "1 TB", "much", "-1GB"):
         with pytest.raises(ConfigError):
-            parse_cache(text)
+            parse_size("--cache", text)
 
 
 @pytest.mark.parametrize("file", ["systemd/node.env", "compose/compose.yaml", "kubernetes/txndb.yaml"])

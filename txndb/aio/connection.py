@@ -101,9 +101,10 @@ async def connect(
     database: str | None = None,
     application_name: str = APPLICATION_NAME,
     options: Mapping[str, str] | None = None,
+    memory: str | None = None,
 ) -> Connection:
     """Open a connection, as `txndb.connect` does."""
     where, connect_options = read_arguments(
-        target, paramstyle, autocommit, user, password, database, application_name, options
+        target, paramstyle, autocommit, user, password, database, application_name, options, memory
     )
     return Connection(await ProtocolSession.connect(where, AsyncioWaiter(), connect_options))

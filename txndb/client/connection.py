@@ -211,14 +211,16 @@ def connect(
     database: str | None = None,
     application_name: str = APPLICATION_NAME,
     options: Mapping[str, str] | None = None,
+    memory: str | None = None,
 ) -> Connection:
     """Open a connection.
 
     `target` is None or ":memory:" for an in-memory database, which ends with its last connection; a path for an
     embedded database in that directory; or `txndb://[user@]host[:port][,host[:port]…]/database` for a cluster, where
     the next host takes over when one fails. `options` are session parameters, such as {"statement_timeout": "5s"}.
+    `memory` is the memory budget of an embedded database, such as "512MB".
     """
     where, connect_options = read_arguments(
-        target, paramstyle, autocommit, user, password, database, application_name, options
+        target, paramstyle, autocommit, user, password, database, application_name, options, memory
     )
     return Connection(finish(ProtocolSession.connect(where, BLOCKING, connect_options)))

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from txndb import platform, silence
-from txndb.client.errors import Error, OperationalError, from_node, lost
+from txndb.client.errors import Error, InterfaceError, OperationalError, from_node, lost
 from txndb.client.handover import HandedRows
 from txndb.client.target import Target
 from txndb.client.transport import Transport, negotiate
@@ -204,9 +204,10 @@ class TcpDialer:
 class _SharedNode:
     """One embedded node and how many connections use it."""
 
-    def __init__(self, node: EmbeddedNode, path: str | None) -> None:
+    def __init__(self, node: EmbeddedNode, path: str | None, memory: str | None) -> None:
         self.node = node
         self.path = path
+        self.memory = memory
         self.users = 0
 
 
@@ -220,21 +221,23 @@ class EmbeddedDialer:
     def __init__(self, target: Target, shared: _SharedNode | None = None) -> None:
         self._target = target
         with self._lock:
-            self._shared: _SharedNode | None = shared or self._find(target.path)
+            self._shared: _SharedNode | None = shared or self._find(target.path, target.memory)
             self._shared.users += 1
 
-    def _find(self, path: str | None) -> _SharedNode:
+    def _find(self, path: str | None, memory: str | None) -> _SharedNode:
         found = self._open_paths.get(path) if path is not None else None
         if found is None:
             try:
                 platform.check_nodes_can_run()
                 from txndb.server.embedded import open_embedded
 
-                found = _SharedNode(open_embedded(path), path)
+                found = _SharedNode(open_embedded(path, memory=memory), path, memory)
             except TxndbError as error:
                 raise from_node(error) from error
             if path is not None:
                 self._open_paths[path] = found
+        elif memory not in (None, found.memory):
+            raise InterfaceError(f"{path} is already open in this process with memory={found.memory!r}")
         return found
 
     @property

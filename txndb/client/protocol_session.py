@@ -67,12 +67,15 @@ def read_arguments(
     database: str | None = None,
     application_name: str = APPLICATION_NAME,
     options: Mapping[str, str] | None = None,
+    memory: str | None = None,
 ) -> tuple[Target, ConnectOptions]:
     """Validate the arguments of `connect`, and return the target to connect to and the options of the session."""
     if paramstyle not in ("pyformat", "qmark"):
         raise InterfaceError(f"paramstyle {paramstyle!r} is neither pyformat nor qmark")
     parsed = parse_target(target)
-    changes = {"user": user, "password": password, "database": database}
+    if memory is not None and not parsed.embedded:
+        raise InterfaceError("memory applies only to an embedded database; start a server with --memory")
+    changes = {"user": user, "password": password, "database": database, "memory": memory}
     given = {name: value for name, value in changes.items() if value is not None}
     parsed = msgspec.structs.replace(parsed, **given)
     settings = {"application_name": application_name, "client_encoding": "UTF8", "DateStyle": "ISO"}

@@ -39,6 +39,8 @@ class Target(msgspec.Struct, frozen=True):
     tls: TlsOptions = TlsOptions()
     names: tuple[str, ...] = ()
     """The name that each host's certificate must have, when `hostaddr` gives the addresses."""
+    memory: str | None = None
+    """The memory budget of an embedded node, such as "512MB"."""
 
     @property
     def embedded(self) -> bool:

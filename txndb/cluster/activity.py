@@ -1,10 +1,11 @@
-"""Collects sessions and locks from all nodes (`txndb.sql.session.registry.Peers`).
+"""Collects sessions, locks and memory use from all nodes (`txndb.sql.session.registry.Peers`).
 
 A node that does not answer is left out, with its sessions and the locks of the ranges that it leads.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, TypeVar
@@ -15,9 +16,10 @@ from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import TxndbError, UnavailableError
+from txndb.memory import Owner
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.locks import LockTable
-from txndb.sql.catalog.activity import ClusterActivity, RowLocks
+from txndb.sql.catalog.activity import ClusterActivity, MemoryUse, RowLocks
 from txndb.sql.session.registry import Sessions
 from txndb.txn.gather import gather
 
@@ -58,6 +60,7 @@ class ActivityCollector:
         for part in parts:
             activity.sessions += part.sessions
             activity.locks += part.locks
+            activity.memory += part.memory
         return activity
 
     async def signal(self, process_id: int, *, terminate: bool) -> bool:
@@ -95,7 +98,29 @@ class ActivityCollector:
     def _local_activity(self) -> ClusterActivity:
         holders = [replica.leaseholder for replica in self._node.store.leaders()]
         locks = [lock for holder in holders if holder is not None for lock in _locks_of(holder.locks)]
-        return ClusterActivity(self._sessions.states(), locks)
+        activity = ClusterActivity(self._sessions.states(), locks)
+        activity.memory = list(self._memory_uses(activity))
+        return activity
+
+    def _memory_uses(self, activity: ClusterActivity) -> Iterator[MemoryUse]:
+        node = self._node
+        for kind, size in node.options.memory.set_aside().items():
+            if size:
+                yield MemoryUse(node.node, kind, None, size)
+        process_ids: dict[Owner, int] = {
+            session.process_id: session.process_id for session in activity.sessions
+        }
+        for attempt, session in activity.by_attempt().items():
+            process_ids[attempt] = session.process_id
+        pinned = Counter[tuple[str, int | None]]()
+        spillable = Counter[tuple[str, int | None]]()
+        for reservation in list(node.memory.reservations):
+            user = reservation.kind.value, process_ids.get(reservation.owner)
+            pinned[user] += reservation.pinned_bytes
+            spillable[user] += reservation.spillable_bytes
+        for user, size in spillable.items():
+            yield MemoryUse(node.node, *user, pinned[user] + size, size)
+        yield MemoryUse(node.node, "free", None, max(0, node.memory.working_bytes - node.memory.bytes))
 
     def on_time(self) -> None:
         """Look for deadlocks if a session's request is stuck. Called about once a second."""

@@ -98,7 +98,7 @@ class Environment(Protocol):
     """Whether the Raft log and the engine are in memory only, so that there is no need to wait for a flush."""
     rand: Rand
     page_cache_bytes: int
-    """The size of the cache of scanned pages. It is known once the engine is open."""
+    """The size of the cache of scanned pages."""
 
     def open_engine(self) -> Engine:
         """Open (creating if missing) the node's engine."""

@@ -111,7 +111,7 @@ class Node:
         self.env = env
         self.options = options
         self.limits = options.limits
-        self.memory = MemoryBudget(options.limits, env.open_scratch)
+        self.memory = MemoryBudget(options.limits, env.open_scratch, options.memory.working_bytes)
         self.node = NodeId(0)
         self.incarnation = 0
         self.cluster_id = b""
@@ -797,6 +797,7 @@ class Node:
             **self.scheduler.metrics(),
             **self.sql.services.statements.metrics(),
             **self.sql.services.jobs.metrics(),
+            **self.memory.metrics(),
         }
 
     def status(self) -> dict[str, Any]:

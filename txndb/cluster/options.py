@@ -24,6 +24,7 @@ from txndb.limits import (
     OUTCOME_TTL_US,
     NodeLimits,
 )
+from txndb.memory import MemoryPlan
 from txndb.ranges.replica import Replica
 from txndb.versions import BINARY_VERSION
 
@@ -67,6 +68,7 @@ class NodeOptions(msgspec.Struct, frozen=True):
     catalog_lease_us: int = CATALOG_LEASE_US
     raft: RaftOptions = RaftOptions()
     limits: NodeLimits = NodeLimits()
+    memory: MemoryPlan = MemoryPlan()
     settings: dict[str, str] = {}
     """This node's defaults for session parameters."""
     new_replica: Callable[..., Replica] = Replica

@@ -1,7 +1,8 @@
-"""The web console's pages that list SQL sessions and recent log lines from all nodes."""
+"""The web console's pages that list SQL sessions, their memory and recent log lines from all nodes."""
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from typing import Final
 
@@ -9,9 +10,11 @@ from txndb.cluster.node import Node
 from txndb.console.markup import Html, state, table, tag
 from txndb.console.peers import ask_all
 from txndb.console.query import ROWS, Query
-from txndb.console.units import duration
+from txndb.console.units import duration, size
+from txndb.memory import MemoryKind
 
 _LOG: Final = "console log"
+_WORKING_KINDS: Final = tuple(MemoryKind)
 _SESSION_STATES: Final = {"active": "busy", "idle": "quiet"}
 
 
@@ -59,6 +62,33 @@ class ActivityPages:
         return (
             table("Lock waits", wait_heads, waits, "No session is waiting for a lock."),
             table(title, heads, rows, "No client is connected.", note=note),
+            pages,
+        )
+
+    async def memory(self, query: Query) -> object:
+        survey = await self._node.sql.services.sessions.survey()
+        by_node: dict[int, Counter[str]] = defaultdict(Counter)
+        for use in survey.memory:
+            by_node[use.node]["in use" if use.kind in _WORKING_KINDS else use.kind] += use.bytes
+        parts = [*self._node.options.memory.set_aside(), "in use", "free"]
+        budgets = [
+            (node, size(sizes.total()), *(size(sizes[part]) for part in parts))
+            for node, sizes in sorted(by_node.items())
+        ]
+        sessions = {session.process_id: session for session in survey.sessions}
+        working = [use for use in survey.memory if use.kind in _WORKING_KINDS]
+        shown, pages = query.paginate(sorted(working, key=lambda use: -use.bytes))
+        consumers = []
+        for use in shown:
+            owner: tuple[object, ...] = ("–", "–", "–")
+            if use.process_id is not None and (session := sessions.get(use.process_id)):
+                owner = (session.process_id, f"{session.user}@{session.database}", tag("code", session.query))
+            consumers.append((use.node, use.kind, size(use.bytes), size(use.spillable_bytes), *owner))
+        heads = ">node", "kind", ">size", ">can spill", ">pid", "user", "*last statement"
+        note = "The program and the caches have fixed shares. Statements and transactions use the rest."
+        return (
+            table("Budgets", (">node", ">total", *(f">{part}" for part in parts)), budgets, note=note),
+            table("Largest consumers", heads, consumers, "No statement or transaction holds memory."),
             pages,
         )
 

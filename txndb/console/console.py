@@ -20,7 +20,18 @@ from txndb.console.overview import Overview
 from txndb.console.query import Query
 from txndb.console.statements import StatementPages
 
-PAGES: Final = ("overview", "tables", "ranges", "statements", "sessions", "jobs", "traces", "copies", "logs")
+PAGES: Final = (
+    "overview",
+    "tables",
+    "ranges",
+    "statements",
+    "sessions",
+    "memory",
+    "jobs",
+    "traces",
+    "copies",
+    "logs",
+)
 _STALE: Final = "This node does not answer, so the page is out of date."
 
 
@@ -43,6 +54,7 @@ class Console:
             "ranges": data.ranges,
             "statements": statements.statements,
             "sessions": activity.sessions,
+            "memory": activity.memory,
             "jobs": JobsPage(node).page,
             "traces": statements.traces,
             "copies": data.copies,

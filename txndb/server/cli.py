@@ -95,7 +95,15 @@ def require_node_platform() -> None:
 )
 @click.option("--store", type=click.Choice(["rocksdb", "memory"]), default="rocksdb", show_default=True)
 @click.option(
-    "--cache", metavar="SIZE", help="The size of RocksDB's block cache.  [default: 1/8 of a core's memory]"
+    "--memory",
+    metavar="SIZE",
+    help="The memory for caches, statements and transactions, which all --processes share.  "
+    "[default: 1/2 of the machine's memory, or 3/4 of the container's limit]",
+)
+@click.option(
+    "--cache",
+    metavar="SIZE",
+    help="The size of RocksDB's block cache.  [default: 1/8 of --memory if given, or of a core's memory]",
 )
 @click.option(
     "--ready-file",
@@ -144,6 +152,7 @@ def start(
     drain_seconds: float,
     limits: tuple[str, ...],
     settings: tuple[str, ...],
+    memory: str | None,
     cache: str | None,
     processes: str,
     **as_given: Any,
@@ -175,7 +184,8 @@ def start(
             drain_timeout_s=drain_seconds,
             limits=configs.parse_limits(limits),
             settings=configs.parse_settings(settings),
-            cache_bytes=configs.parse_cache(cache) if cache is not None else None,
+            memory_bytes=configs.parse_size("--memory", memory) if memory is not None else None,
+            cache_bytes=configs.parse_size("--cache", cache) if cache is not None else None,
             **as_given,
         )
     except TxndbError as e:

@@ -72,11 +72,13 @@ class ServerConfig:
     hba: Path | None = None
     """A pg_hba.conf that replaces the default rules."""
     cache_bytes: int | None = None
-    """The size of RocksDB's block cache. None derives it from the machine's memory."""
+    """The size of RocksDB's block cache. None derives it from the node's memory."""
     init: bool = False
     """`--init`: whether this node, if it has no data, creates the cluster. It does so once all nodes in `join` have
     reported that they do not belong to a cluster yet.
     """
+    memory_bytes: int | None = None
+    """The node's memory budget. None derives it from the machine's memory or the container's limit."""
 
     def listeners(self, remembered: dict[str, str]) -> dict[str, Listener]:
         """Return the addresses to listen on for "sql", "rpc" and "http".
@@ -188,12 +190,12 @@ def parse_limits(texts: Sequence[str]) -> NodeLimits:
     return NodeLimits(**given)
 
 
-def parse_cache(text: str) -> int:
-    """Parse the size of `--cache`, such as 512MB."""
+def parse_size(option: str, text: str) -> int:
+    """Parse the value of `--cache` or `--memory`, such as 512MB."""
     found = _NUMBER.match(text.strip())
     size = int(float(found[1]) * _BYTES.get(found[2], 0)) if found else 0
     if not _BYTES["MB"] <= size < 1 << 50:
-        raise ConfigError(f"--cache {text}: expected a size of at least 1MB, with a unit: kB, MB, GB")
+        raise ConfigError(f"{option} {text}: expected a size of at least 1MB, with a unit: kB, MB, GB")
     return size
 
 

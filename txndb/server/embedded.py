@@ -28,10 +28,12 @@ from typing import TYPE_CHECKING, Final
 from txndb.cluster.environment import Receiver
 from txndb.errors import ShutdownError, StoreError, UnavailableError
 from txndb.ids import NodeId
+from txndb.server.config import parse_size
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.machinedir import MachineDir
 from txndb.server.environment import RealEnvironment, exception_handler
 from txndb.server.main import new_event_loop
+from txndb.server.resources import plan_memory
 from txndb.server.timesource import make_time_source
 
 if TYPE_CHECKING:
@@ -70,7 +72,10 @@ class NoPeers:
 class Embedded:
     """A running embedded node. Made by `open_embedded`; `close` it, or use it as a context manager."""
 
-    def __init__(self, path: Path | None, event: Callable[[str], None]) -> None:
+    def __init__(
+        self, path: Path | None, event: Callable[[str], None], memory_bytes: int | None = None
+    ) -> None:
+        self._memory = plan_memory(memory_bytes, has_disk=path is not None)
         self._path = path
         self._event = event
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -148,7 +153,7 @@ class Embedded:
             if data is not None:
                 stack.callback(data.close)
             environment = RealEnvironment(
-                data, make_time_source("auto"), NoPeers(), self._event, self._on_fatal
+                data, make_time_source("auto"), NoPeers(), self._event, self._on_fatal, self._memory
             )
             stack.push_async_callback(environment.close)
             node = await self._open_node(environment)
@@ -171,7 +176,7 @@ class Embedded:
         from txndb.cluster.node import Node
         from txndb.cluster.options import NodeOptions
 
-        return await Node.open(environment, NodeOptions())
+        return await Node.open(environment, NodeOptions(memory=self._memory))
 
     def _on_fatal(self, error: BaseException) -> None:
         """Handle a fatal error by stopping the node instead of exiting the host program, whose connections
@@ -183,8 +188,14 @@ class Embedded:
             self._loop.call_soon_threadsafe(self._stop.set)
 
 
-def open_embedded(path: str | None, event: Callable[[str], None] = lambda _: None) -> Embedded:
-    """Start a node in this process: in memory, or in the directory `path`. Its log lines go to `event`."""
-    embedded = Embedded(Path(path) if path is not None else None, event)
+def open_embedded(
+    path: str | None, event: Callable[[str], None] = lambda _: None, *, memory: str | None = None
+) -> Embedded:
+    """Start a node in this process: in memory, or in the directory `path`. Its log lines go to `event`.
+
+    `memory` is a size such as "512MB", and means the same as `--memory`.
+    """
+    memory_bytes = parse_size("memory", str(memory)) if memory is not None else None
+    embedded = Embedded(Path(path) if path is not None else None, event, memory_bytes)
     embedded.start()
     return embedded

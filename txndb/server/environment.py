@@ -23,14 +23,15 @@ from txndb import platform
 from txndb.clock import TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.errors import CorruptionError, InternalError, StoreError
-from txndb.limits import PAGE_CACHE_BYTES_MIN, NodeLimits
-from txndb.memory import Scratch
+from txndb.limits import NodeLimits
+from txndb.memory import MemoryPlan, Scratch
 from txndb.server.disk.datadir import DataDir
 from txndb.server.disk.io import InlineIo, ThreadIo
 from txndb.server.disk.locations import open_location
 from txndb.server.disk.memory import MemoryDisk
 from txndb.server.disk.scratch import FileScratch
 from txndb.server.logs import one_line
+from txndb.server.resources import plan_memory
 from txndb.server.timesource import SystemTime
 from txndb.sql.backup.archive import Location
 from txndb.storage.disk import Disk
@@ -108,11 +109,11 @@ class RealEnvironment:
         transport: Transport,
         event: Callable[[str], None] = stderr_event,
         fatal: Callable[[BaseException], None] = end_process,
-        cache_bytes: int | None = None,
+        memory: MemoryPlan | None = None,
     ) -> None:
-        self._cache_bytes = cache_bytes
+        self.memory = memory or plan_memory(has_disk=data is not None)
         self.is_volatile = data is None
-        self.page_cache_bytes = PAGE_CACHE_BYTES_MIN
+        self.page_cache_bytes = self.memory.page_cache_bytes
         self._workers: tuple[ThreadIo | InlineIo, ...] = (
             (InlineIo(), InlineIo()) if data is None else (ThreadIo("txndb-log"), ThreadIo("txndb-engine"))
         )
@@ -135,12 +136,9 @@ class RealEnvironment:
             from txndb.storage.memory import MemoryEngine
 
             return MemoryEngine()
-        from txndb.server.resources import default_cache_bytes
         from txndb.storage.rocks import RocksEngine
 
-        cache_bytes = self._cache_bytes or default_cache_bytes()
-        self.page_cache_bytes = max(PAGE_CACHE_BYTES_MIN, cache_bytes // 2)
-        return RocksEngine(str(self._data.engine_path), self.fatal, cache_bytes)
+        return RocksEngine(str(self._data.engine_path), self.fatal, self.memory.block_cache_bytes)
 
     def open_scratch(self) -> Scratch:
         """Open a temporary file for spilling. The first call starts the I/O thread that all such files share."""

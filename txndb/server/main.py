@@ -43,6 +43,7 @@ from txndb.server.environment import LAST_LINES, RealEnvironment, end_process, e
 from txndb.server.heap import trim_heap
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
+from txndb.server.resources import plan_memory
 from txndb.server.timesource import make_time_source
 from txndb.versions import RELEASE
 
@@ -187,6 +188,7 @@ class NodeProcess:
         source = make_time_source(config.clock)
         self._limits = descriptors.fit(config.limits, stderr_event)
         in_memory = config.data_dir is None or config.store == "memory"
+        memory = plan_memory(config.memory_bytes, config.cache_bytes, config.limits, has_disk=not in_memory)
         listeners = config.listeners({})
         access = Access(config, stderr_event)
         if not in_memory and config.data_dir is not None:
@@ -201,9 +203,7 @@ class NodeProcess:
             await bind("sql", listeners["sql"], check_bindable)  # Fail before bootstrapping or joining.
         rpc = await bind("rpc", rpc_at, transport.listen)
         http = await self._start_http(listeners["http"], access)
-        self._environment = environment = RealEnvironment(
-            self._data, source, transport, cache_bytes=config.cache_bytes
-        )
+        self._environment = environment = RealEnvironment(self._data, source, transport, memory=memory)
         environment.has_peers = lambda: bool(transport.peers)
         self._node = node = await self._open_node(environment)
         if self._parent is not None:
@@ -275,6 +275,7 @@ class NodeProcess:
             locality=dict(config.locality),
             host_id=host_id(),
             limits=self._limits,
+            memory=environment.memory,
             settings=dict(config.settings),
             binary_version=min(config.hold_version or BINARY_VERSION, BINARY_VERSION),
         )

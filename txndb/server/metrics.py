@@ -40,6 +40,13 @@ BY_SUBJECT: Final = {
         "txndb_admission_wait_seconds_total": "Time spent waiting for the processor.",
         "txndb_admission_refused_total": "Statements rejected with 53000.",
     },
+    "Memory": {
+        "txndb_memory_working_bytes": "The part of --memory that is for statements and transactions.",
+        "txndb_memory_used_bytes": "The working memory in use.",
+        "txndb_memory_pinned_bytes": "The working memory in use that cannot spill to disk.",
+        "txndb_memory_spills_total": "Temporary files opened for data that did not fit in memory.",
+        "txndb_memory_refusals_total": "Statements that failed with 53200.",
+    },
     "Replication": {
         "txndb_ranges": "Replicas on this node.",
         "txndb_leases": "Ranges of which this node is the leaseholder.",

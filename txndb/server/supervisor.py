@@ -45,7 +45,7 @@ from txndb.server.main import (
     run_service,
     stop_at_end_of_input,
 )
-from txndb.server.resources import default_cache_bytes
+from txndb.server.resources import plan_memory
 from txndb.server.worker import Status
 
 BACKLOG: Final = 1024
@@ -238,11 +238,13 @@ class Supervisor:
     def _shared_config(self, sql: str) -> ServerConfig:
         config = self._config
         count = len(self._workers)
+        memory = plan_memory(config.memory_bytes, config.cache_bytes, config.limits, processes=count)
         return dataclasses.replace(
             config,
             sql=sql,
             locality={**config.locality, TIER: self._directory.machine_id()},
-            cache_bytes=config.cache_bytes // count if config.cache_bytes else default_cache_bytes(count),
+            memory_bytes=memory.total_bytes,
+            cache_bytes=memory.block_cache_bytes,
             ready_file=None,
             stop_with_stdin=True,
         )

@@ -17,6 +17,7 @@ from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators import sort
 from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.types import EvalContext
 
 SORT_ORDERS = [(descending, nulls_first) for descending in (False, True) for nulls_first in (False, True)]
 
@@ -91,7 +92,7 @@ def test_sort_operator_matches_a_naive_sort_with_and_without_spilling(
     expected = reference_sort(rows, passes)[skip : None if limit is None else skip + limit]
 
     async def run(budget: MemoryBudget) -> Rows:
-        x = ExecContext(cast(Any, None), (), cast(Any, None), cast(Any, None), budget=budget)
+        x = ExecContext(cast(Any, None), (), EvalContext(), cast(Any, None), budget=budget)
         found = [row async for batch in operator.after(x, skip) for row in batch]
         assert budget.bytes == 0
         return found

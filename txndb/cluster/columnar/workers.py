@@ -29,6 +29,9 @@ class DuckWorkers:
     def __init__(self, node: NodeRole, budget: MemoryBudget) -> None:
         self._node = node
         self._budget = budget
+        self._buffer_bytes = min(budget.query_bytes, budget.working_bytes // 4)
+        self._buffers = budget.open(MemoryKind.DUCKDB, None)
+        """DuckDB's cache and operators, which count in full for as long as it runs."""
         self._database: DuckDatabase | None = None
         self._writer: IoExecutor | None = None
         self._idle: asyncio.Queue[IoExecutor] = asyncio.Queue()
@@ -61,11 +64,12 @@ class DuckWorkers:
             if self._database is None:
                 spill_bytes = min(limits.columnar_bytes, self._node.store.capacity.free_bytes // 2)
                 self._database = await self._writer.run(partial(self._load, spill_bytes))
+                self._buffers.resize(self._buffer_bytes)
 
     def _load(self, spill_bytes: int) -> DuckDatabase:
         try:
             self.arrow = importlib.import_module(f"{__package__}.arrow")
-            return self._node.env.open_duckdb(self._budget.query_bytes, spill_bytes)
+            return self._node.env.open_duckdb(self._buffer_bytes, spill_bytes)
         except ImportError as error:
             raise ColumnarError(
                 "could not import the optional packages for columnar queries (pip install "
@@ -83,6 +87,7 @@ class DuckWorkers:
                 await asyncio.wait(list(self._running.values()))
             if database is not None and self._writer is not None:
                 await self._writer.run(database.close)
+            self._buffers.close()
 
     async def write(self, statements: Sequence[Statement], inputs: Mapping[str, pa.Table]) -> list[int]:
         """Run statements after all earlier ones, and return how many rows each has changed."""
@@ -124,7 +129,7 @@ class DuckWorkers:
     async def _query(
         self, worker: IoExecutor, statement: Statement, inputs: Mapping[str, pa.Table], bytes_max: int
     ) -> pa.Table:
-        """Run a query. It is charged a statement's whole memory budget, so that other statements spill sooner."""
+        """Run a query. Its result is charged a statement's whole share, so that other statements spill sooner."""
         reservation = self._budget.open(MemoryKind.DUCKDB, None)
         reservation.resize(self._budget.statement_bytes)
 

@@ -1,4 +1,4 @@
-"""The schema `txndb_internal`: nodes, ranges, replicas, leases, queues, zones and columnar copies as SQL tables."""
+"""The schema `txndb_internal`: nodes, ranges, replicas, leases, queues, zones, columnar copies and memory."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import INTERNAL, VirtualColumn, VirtualTable
 from txndb.sql.ddl.spans import key_text
 from txndb.sql.session.cluster import RangeShape
+from txndb.sql.session.registry import Sessions
 from txndb.sql.types.core import lookup_type
 from txndb.sql.types.datetime.calendar import UNIX_EPOCH_US
 
@@ -35,6 +36,7 @@ _COLUMNS: Final = {
     "zones": "table_id:oid table_name:text num_replicas constraints:text lease_preferences:text range_max_bytes",
     "columnar_copies": "node_id table_id:oid table_name:text state:text progress:float8 versions pending_versions "
     "size_bytes detail:text",
+    "memory": "node_id kind:text pid:int4 bytes spillable_bytes",
 }
 """The columns of each table. A column without a type is an int8."""
 
@@ -64,7 +66,10 @@ def shape_of(
 class InternalTables:
     """The tables of `txndb_internal`. Each scan asks all nodes, and leaves out those that do not answer."""
 
-    def __init__(self, node: NodeRole, store_pool: StorePool, columnar: ClusterCopies) -> None:
+    def __init__(
+        self, node: NodeRole, store_pool: StorePool, columnar: ClusterCopies, sessions: Sessions
+    ) -> None:
+        self._sessions = sessions
         self._columnar = columnar
         self._node = node
         self._store_pool = store_pool
@@ -79,6 +84,7 @@ class InternalTables:
             "queues": self._queues,
             "zones": self._zones,
             "columnar_copies": self._columnar_copies,
+            "memory": self._memory,
         }
         return [
             VirtualTable(
@@ -103,6 +109,10 @@ class InternalTables:
             ranges,
             {report.range_id: report for report in leaders if report.range_id in present},
         )
+
+    async def _memory(self, catalog: Catalog) -> Rows:
+        uses = (await self._sessions.survey()).memory
+        return [(use.node, use.kind, use.process_id, use.bytes, use.spillable_bytes) for use in uses]
 
     async def _nodes(self, catalog: Catalog) -> Rows:
         _, ranges, leaders = await self._collect()

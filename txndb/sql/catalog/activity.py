@@ -95,11 +95,23 @@ class RowLocks(msgspec.Struct, frozen=True):
     blockers: tuple[bytes, ...] = ()
 
 
+class MemoryUse(msgspec.Struct, frozen=True):
+    """A part of a node's memory budget. The parts of one node add up to its `--memory`, unless that is overdrawn."""
+
+    node: int
+    kind: str
+    process_id: int | None
+    bytes: int
+    spillable_bytes: int = 0
+
+
 class ClusterActivity(msgspec.Struct):
     """The activity of one node, or of all nodes that responded."""
 
     sessions: list[SessionState] = []
     locks: list[RowLocks] = []
+    memory: list[MemoryUse] = []
+    """A node of an older release neither reports nor reads this."""
 
     def by_attempt(self) -> dict[bytes, SessionState]:
         """Map the id of each running transaction attempt to its session."""

@@ -197,7 +197,7 @@ class ExecContext:
         """Return a context manager that counts an operator's rows against the memory budget."""
         work = self.work
         if work.usage is None:
-            work.usage = (self.budget or MemoryBudget()).open(MemoryKind.QUERY, None)
+            work.usage = (self.budget or MemoryBudget()).open(MemoryKind.QUERY, self.env.process_id)
         return MemoryAccount(work.usage)
 
     async def yield_to_loop(self, rows: int) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from txndb.errors import SessionTimeoutError, TxndbError
+from txndb.memory import Owner
 from txndb.scheduler import Tenant
 from txndb.sql.catalog.activity import SessionState
 from txndb.sql.catalog.snapshot import Catalog
@@ -119,6 +120,13 @@ class BackendStatus:
             if txn is not None and txn.no_wound and txn.waits.pending_request
             else None
         )
+
+    def is_running_for(self, owner: Owner) -> bool:
+        """Whether a statement is running, uninterrupted, in the session or transaction that owns some memory."""
+        block = self._open_block()
+        txn = block.txn if block is not None else None
+        is_owner = owner == self.process_id or (txn is not None and owner == txn.attempt_id)
+        return is_owner and self._guard.can_interrupt
 
     def interrupt(self, error: TxndbError) -> None:
         """End the running statement with `error`."""

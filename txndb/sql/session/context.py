@@ -73,6 +73,7 @@ class SessionContext:
             random=services.random,
             random_bytes=services.random_bytes,
             names=CatalogNames(self.functions),
+            process_id=info.backend_pid,
             user=info.user,
             database=info.database,
             session=self.functions,

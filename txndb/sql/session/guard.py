@@ -66,6 +66,11 @@ class Guard:
         return self._task is not None or self._interrupt_batched is not None
 
     @property
+    def can_interrupt(self) -> bool:
+        """Whether a statement is running in its own task, and has not been interrupted yet."""
+        return self._task is not None and self._interrupt_reason is None
+
+    @property
     def is_ending(self) -> bool:
         """Whether the session may run no more statements."""
         return self._termination is not None

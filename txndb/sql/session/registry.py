@@ -10,6 +10,7 @@ from typing import Final, Protocol
 
 from txndb.datum import Datum
 from txndb.errors import TxndbError, sql_error
+from txndb.memory import Owner
 from txndb.scheduler import Tenant
 from txndb.sql.bridge import wait
 from txndb.sql.catalog.activity import ClusterActivity, SessionState
@@ -50,6 +51,9 @@ class RegisteredSession(Protocol):
         """Return (transaction attempt id, request number) if the session is waiting for a lock under READ COMMITTED,
         else None.
         """
+
+    def is_running_for(self, owner: Owner) -> bool:
+        """Whether a statement is running, uninterrupted, in the session or transaction that owns some memory."""
 
     def interrupt(self, error: TxndbError) -> None:
         """End the running statement with `error`."""
@@ -109,6 +113,14 @@ class Sessions:
         if self.signal_here(process_id, terminate=terminate):
             return True
         return self.peers is not None and await self.peers.signal(process_id, terminate=terminate)
+
+    def interrupt_owner(self, owner: Owner, error: TxndbError) -> bool:
+        """Fail the statement of the session or transaction that owns some memory. Return whether there was one."""
+        for session in self.here:
+            if session.is_running_for(owner):
+                session.interrupt(error)
+                return True
+        return False
 
     def has_stuck_request(self) -> bool:
         """Return whether a READ COMMITTED session still waits for the same lock request as at the last call, about a

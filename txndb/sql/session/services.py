@@ -161,6 +161,7 @@ class SqlServices:
         ):
             self.virtual.register_function(function)
         self.sessions = Sessions()
+        budget.interrupt = self.sessions.interrupt_owner
         self.scheduler = Scheduler(monotonic_us)
         self.statements = Statements(kv.limits.slow_statement_us, wall_us)
         self.notifications = Notifications(kv)

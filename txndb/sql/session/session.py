@@ -136,6 +136,7 @@ class Session:
     @process_id.setter
     def process_id(self, number: int) -> None:
         self.context.info.backend_pid = number
+        self.context.env.process_id = number
 
     def notice(self, severity: str, sqlstate: str, message: str, hint: str = "", detail: str = "") -> None:
         """Queue a notice for the client, unless `client_min_messages` suppresses it."""

@@ -97,6 +97,8 @@ class EvalContext:
     random: Callable[[], float] = _no_random
     random_bytes: Callable[[int], bytes] = _no_random_bytes
     names: Names | None = None
+    process_id: int | None = None
+    """The session to which the memory of its statements is attributed."""
     user: str = ""
     database: str = ""
     schema: str = "public"

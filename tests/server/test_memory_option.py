@@ -1,0 +1,47 @@
+"""`--memory` is divided among processes, caches and statements, and the system table shows who uses it."""
+
+from pathlib import Path
+
+import pytest
+
+import txndb
+from txndb import platform
+from txndb.limits import NodeLimits
+from txndb.server.config import ConfigError
+from txndb.server.resources import MB, plan_memory
+
+
+def test_processes_share_the_memory_and_the_cache() -> None:
+    assert plan_memory(1024 * MB, processes=2) == plan_memory(512 * MB)
+    plan = plan_memory(2048 * MB, 400 * MB, processes=2)
+    assert (plan.total_bytes, plan.block_cache_bytes) == (1024 * MB, 200 * MB)
+    assert plan_memory(plan.total_bytes, plan.block_cache_bytes) == plan
+
+
+def test_memory_that_leaves_too_little_for_statements_is_refused() -> None:
+    plan_memory(320 * MB)
+    with pytest.raises(ConfigError, match="--memory is too small"):
+        plan_memory(512 * MB, 400 * MB)
+
+
+def test_default_memory_follows_the_container_and_grows_to_fit_other_options(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(platform, "memory_limit_bytes", lambda: 800 * MB)
+    assert plan_memory().total_bytes == 600 * MB
+    plan = plan_memory(None, 700 * MB, NodeLimits(query_memory_bytes=500 * MB))
+    assert (plan.block_cache_bytes, plan.working_bytes) == (700 * MB, 1000 * MB)
+
+
+def test_system_table_shows_the_budget_of_an_embedded_database_and_its_consumers(tmp_path: Path) -> None:
+    with txndb.connect(tmp_path / "data", memory="400MB") as conn:
+        conn.execute("DECLARE c CURSOR FOR SELECT g FROM generate_series(1, 20000) g ORDER BY -g")
+        conn.execute("FETCH c")
+        assert conn.execute("SELECT sum(bytes) FROM txndb_internal.memory").fetchall() == [(400 * MB,)]
+        mine = "SELECT kind FROM txndb_internal.memory WHERE pid = pg_backend_pid() AND bytes > 1e6"
+        assert conn.execute(mine).fetchall() == [("query",)]
+        conn.commit()
+        # The event loop closes the cursor's operators one after the other, within a few iterations.
+        assert any(conn.execute(mine).fetchall() == [] for _ in range(20))
+        with pytest.raises(txndb.InterfaceError, match="already open"):
+            txndb.connect(tmp_path / "data", memory="1GB")
