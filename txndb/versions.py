@@ -131,3 +131,6 @@ class Since:
     """A node asks whether an unanswered request is still running before it sends the request again."""
     LOST_RANGES: Final = 11
     """Recovery can give up ranges that have lost every replica, and records which tables lost rows."""
+
+    LIVE_ROWS: Final = 12
+    """A store keeps the newest versions of live rows apart from their history."""

@@ -7,6 +7,7 @@ from random import Random
 
 import msgspec
 
+from tests.support.storage.versioned import migrated
 from txndb.sql.catalog import descriptors
 from txndb.sql.catalog.renumber import holds_ids
 from txndb.storage import history, mvcc
@@ -19,7 +20,7 @@ def test_mvcc_history_pages_of_any_size_return_each_version_exactly_once():
     for _ in range(200):
         keys = [b"a", b"a\0", b"a\0\1", b"ab", b"b"]
         written = [(rng.choice(keys), ts, rng.choice((None, b"", b"\0", b"v"))) for ts in range(1, 90)]
-        engine, batch = MemoryEngine(), WriteBatch()
+        engine, batch = migrated(MemoryEngine()), WriteBatch()
         for key, ts, value in written:
             mvcc.write_all(batch, [(key, value)], ts)
         engine.write(batch)

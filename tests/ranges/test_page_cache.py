@@ -19,6 +19,7 @@ from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api
 from txndb.ranges.pages import PageCache, PageLru
 from txndb.storage import mvcc
+from txndb.storage.engine import WriteBatch
 
 KINDS = ("int", "decimal")
 
@@ -54,13 +55,14 @@ def test_pushdown_scan_with_cached_pages_matches_a_plain_scan(
         low, high = (b"a", b"z") if rng.random() < 0.5 else sorted(rng.sample([b"a", *keys, b"z"], 2))
         at = rng.choice((TIMESTAMP_MAX, stamp(now), stamp(rng.randrange(1, now + 1))))
         plain = mvcc.scan(script.engine, low, high, at)
+        timestamps = [mvcc.get(script.engine, key, at)[1] for key in keys if low <= key < high]
         found, newest = b"", 0
         while low:
             cache_hits += state.pages.at(low, high, at) is not None
             page = holder._reader.page(api.SnapshotScan(at, low, high, 0, False, b"digest"), at)
             found, newest, low = found + page.rows[0][1], max(newest, page.newest), page.resume
         assert found == b"".join(value for _, value in plain.rows)
-        assert newest >= plain.max_version_ts
+        assert newest >= max(timestamps, default=0)
         _check_invariants(state.pages, lru)
     assert cache_hits > 20
 
@@ -94,3 +96,14 @@ def test_decoded_columns_are_dropped_when_they_exceed_the_cache_size() -> None:
     ]
     lru.use(page)
     assert not page.decoded.columns and lru.bytes == page.size < 1000
+
+
+def test_commit_of_many_scattered_rows_invalidates_only_their_pages() -> None:
+    state, lru = start_range().at.state, PageLru()
+    starts = [b"k%03d" % number for number in range(300)]
+    for start in starts:
+        state.pages.keep(start, start + b"5", stamp(1), b"", lru)
+    inside = [start + rest for start in starts[::3] for rest in (b"4", b"")]
+    between = [start + b"5" for start in starts]
+    state.write_versions(WriteBatch(), [(key, b"v") for key in [*between, *inside, b"b"]], stamp(2))
+    assert state.pages.starts == [start for start in starts if start not in inside]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,7 +18,7 @@ from txndb.ranges import api
 from txndb.ranges.leaseholder.core import REDISPATCH_US_MAX
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN
 from txndb.storage import mvcc
-from txndb.storage.engine import WriteBatch
+from txndb.storage.engine import Cursor, WriteBatch
 from txndb.storage.memory import MemoryEngine
 
 KEYS = [b"k%04d" % number for number in range(GET_KEYS_MAX)]
@@ -25,18 +26,18 @@ ROWS_PER_RESPONSE = ANSWER_BYTES_MAX // ROW_BYTES_MAX
 
 
 class CountingEngine(MemoryEngine):
-    """A storage engine that counts its lookups. A point read makes one lookup per key."""
+    """A storage engine that counts the wide values that are looked up. A point read makes one lookup per key."""
 
     lookups = 0
 
-    def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        self.lookups += 1
-        return super().iterate(start, end, reverse=reverse)
+    def cursor(self, end: bytes) -> Cursor:
+        cursor = super().cursor(end)
 
-    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
-        for pair in super().first_pairs(spans):
+        def value() -> bytes:
             self.lookups += 1
-            yield pair
+            return cursor.value()
+
+        return Mock(wraps=cursor, value=value)
 
 
 @pytest.fixture
@@ -55,7 +56,7 @@ def script(monkeypatch: pytest.MonkeyPatch) -> RangeScript:
 
 def send(script: RangeScript, request: api.Request) -> tuple[api.Response | None, int]:
     """Send a request, and return its response and the number of engine lookups that it caused."""
-    engine = script.engine
+    engine = script.engine.physical
     assert isinstance(engine, CountingEngine)
     before = engine.lookups
     return script.at.leaseholder.handle(request, 1), engine.lookups - before
@@ -123,4 +124,5 @@ def test_reading_consecutive_keys_in_one_pass_matches_point_reads(seed: int) -> 
                 mvcc.put(batch, key, stamp(at), rng.randbytes(3))
     script.engine.write(batch)
     holder = script.at.leaseholder
-    assert holder._reader.gather_run(keys, TIMESTAMP_MAX) == holder._reader.gather(keys, TIMESTAMP_MAX)
+    values, timestamps = zip(*[mvcc.get(script.engine, key) for key in keys], strict=True)
+    assert holder._reader.gather(keys, TIMESTAMP_MAX) == (list(values), max(timestamps))

@@ -37,6 +37,7 @@ from txndb.sim.broken import without
 from txndb.storage import mvcc
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
+from txndb.storage.versioned import VersionedEngine
 
 LETTERS = [bytes([letter]) for letter in b"bcdefgh"]
 
@@ -83,7 +84,12 @@ def has_fresh_range_id(command: Command, seen_ids: list[int]) -> bool:
     return True
 
 
-def run_once(entries: list[Entry]) -> tuple[MemoryEngine, list[Verdict]]:
+def image(engine: VersionedEngine) -> list[tuple[bytes, bytes]]:
+    """Return all pairs as they are stored."""
+    return list(engine.physical.iterate(b"", b"\xff"))
+
+
+def run_once(entries: list[Entry]) -> tuple[VersionedEngine, list[Verdict]]:
     engine = bootstrap_engine()
     state = load(engine)
     verdicts = [verdict for each in entries for verdict in apply(state, [each])]
@@ -123,7 +129,7 @@ def test_stored_state_is_independent_of_batching_and_log_replay(
     entries = make_log(drawn)
     reference, verdicts = run_once(entries)
     engine = bootstrap_engine()
-    images = [engine.image()]
+    images = [image(engine)]
     state = load(engine)
     position = 0
     found: list[Verdict] = []
@@ -132,14 +138,16 @@ def test_stored_state_is_independent_of_batching_and_log_replay(
         found += apply(state, entries[position : position + size])
         state.validate()
         position += size
-        images.append(engine.image())
+        images.append(image(engine))
     assert found == verdicts
-    assert engine.image() == reference.image()
-    crashed = MemoryEngine.from_image(data.draw(st.sampled_from(images), label="what the crash left"))
+    assert image(engine) == image(reference)
+    crashed = VersionedEngine(
+        MemoryEngine.from_image(data.draw(st.sampled_from(images), label="what the crash left"))
+    )
     state = load(crashed)
     while (done := state.applied_index - RAFT_INITIAL_INDEX) < len(entries):
         apply(state, entries[done : done + data.draw(st.integers(1, len(entries)), label="replayed")])
-    assert crashed.image() == reference.image()
+    assert image(crashed) == image(reference)
 
 
 @settings(max_examples=60)
@@ -301,17 +309,17 @@ def test_R1_replica_added_after_a_split_keeps_only_the_left_half() -> None:
     assert RangeState.load(engine, RangeId(2)) is None
     assert state.descriptor.end == b"m" and state.prepares[attempt(1)].writes == [(b"b", b"1")]
     assert mvcc.get(engine, b"q") == (None, 0) and outcomes(state, 2, b"q") == 0
-    assert {key[1:9] for key, _ in engine.image() if key[:1] == RANGE_LOCAL} == {(1).to_bytes(8, "big")}
+    assert {key[1:9] for key, _ in image(engine) if key[:1] == RANGE_LOCAL} == {(1).to_bytes(8, "big")}
 
 
 # -- garbage collection of outcomes --------------------------------------------------------------------------------
 
 
-class CountingEngine(MemoryEngine):
+class CountingEngine(VersionedEngine):
     """A storage engine that counts the key-value pairs that its iterators yield."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__(MemoryEngine())
         self.given = 0
 
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:

@@ -126,12 +126,13 @@ def test_cursor_returns_the_same_pairs_as_fresh_iterators(engine: Engine) -> Non
         )
 
 
-def test_first_pairs_returns_the_first_key_and_value_of_each_span(engine: Engine) -> None:
-    write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 100, 5)))
+def test_get_all_returns_the_value_of_each_key(engine: Engine) -> None:
+    write(engine, *(("put", b"%03d" % i, b"v%d" % i) for i in range(0, 100, 2)))
     rng = random.Random(1)
-    for count in (1, 1, 1, 2, 3, 200):
-        spans = [(b"%03d" % at, b"%03d" % (at + rng.randrange(6))) for at in rng.choices(range(110), k=count)]
-        assert list(engine.first_pairs(spans)) == [next(engine.iterate(*span), None) for span in spans]
+    for count in (0, 1, 3, 16, 20, 200):
+        keys = [b"%03d" % at for at in rng.choices(range(110), k=count)]
+        for ordered in (keys, sorted(keys)):
+            assert list(engine.get_all(ordered)) == [engine.get(key) for key in ordered]
 
 
 def test_sync_and_memtable_flushes_change_nothing_visible(engine: Engine) -> None:

@@ -7,30 +7,33 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from tests.support.storage.versioned import migrated
 from txndb.encoding.keys import data_span
 from txndb.ids import TIMESTAMP_MAX
 from txndb.storage import mvcc
-from txndb.storage.engine import Engine, WriteBatch
+from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.rocks import RocksEngine
+from txndb.storage.versioned import VersionedEngine
 
 KEY_END = b"\xff"
 
 
-@pytest.fixture(params=["memory", "rocks"])
-def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
-    made: Engine = MemoryEngine() if request.param == "memory" else RocksEngine(str(tmp_path / "db"))
-    yield made
-    made.close()
+@pytest.fixture(params=["memory", "rocks", "old layout"])
+def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[VersionedEngine]:
+    physical = RocksEngine(str(tmp_path / "db")) if request.param == "rocks" else MemoryEngine()
+    yield VersionedEngine(physical) if request.param == "old layout" else migrated(physical)
+    physical.close()
 
 
-def put(engine: Engine, key: bytes, ts: int, value: bytes | None) -> None:
+def put(engine: VersionedEngine, key: bytes, ts: int, value: bytes | None) -> None:
     batch = WriteBatch()
     if value is None:
         mvcc.delete(batch, key, ts)
@@ -39,7 +42,7 @@ def put(engine: Engine, key: bytes, ts: int, value: bytes | None) -> None:
     engine.write(batch)
 
 
-def scan_all(engine: Engine, ts: int, **options: Any) -> tuple[list[tuple[bytes, bytes]], int]:
+def scan_all(engine: VersionedEngine, ts: int, **options: Any) -> tuple[list[tuple[bytes, bytes]], int]:
     """Scan all keys page by page, and return the rows and the highest version timestamp."""
     rows: list[tuple[bytes, bytes]] = []
     newest = 0
@@ -58,7 +61,7 @@ def scan_all(engine: Engine, ts: int, **options: Any) -> tuple[list[tuple[bytes,
             start = page.resume_key
 
 
-def test_a_read_sees_the_newest_version_at_or_below_its_timestamp(engine: Engine) -> None:
+def test_a_read_sees_the_newest_version_at_or_below_its_timestamp(engine: VersionedEngine) -> None:
     put(engine, b"k", 10, b"a")
     put(engine, b"k", 20, None)
     put(engine, b"k", 30, b"c")
@@ -71,7 +74,9 @@ def test_a_read_sees_the_newest_version_at_or_below_its_timestamp(engine: Engine
 
 
 @pytest.mark.parametrize("value", [b"", b"\x00", b"\x00\x00x", b"\x01", b"\x93abc"])
-def test_values_round_trip_and_are_never_mistaken_for_tombstones(engine: Engine, value: bytes) -> None:
+def test_values_round_trip_and_are_never_mistaken_for_tombstones(
+    engine: VersionedEngine, value: bytes
+) -> None:
     put(engine, b"k", 1, value)
     assert mvcc.get(engine, b"k") == (value, 1)
     assert mvcc.scan(engine, b"", KEY_END).rows == [(b"k", value)]
@@ -81,7 +86,7 @@ def test_values_round_trip_and_are_never_mistaken_for_tombstones(engine: Engine,
 
 
 def test_newest_timestamp_reported_by_a_scan_counts_tombstones_but_not_future_versions(
-    engine: Engine,
+    engine: VersionedEngine,
 ) -> None:
     put(engine, b"a", 10, b"1")
     put(engine, b"b", 50, None)
@@ -90,11 +95,11 @@ def test_newest_timestamp_reported_by_a_scan_counts_tombstones_but_not_future_ve
     for reverse in (False, True):
         page = mvcc.scan(engine, b"a", b"z", 60, reverse=reverse, predicate=lambda key, value: value == b"1")
         assert (page.rows, page.max_version_ts, page.resume_key) == ([(b"a", b"1")], 50, None)
-        assert mvcc.scan(engine, b"x", b"z", 60, reverse=reverse).max_version_ts == 0
+        assert mvcc.scan(engine, b"x", b"z", 60, reverse=reverse).max_version_ts == engine.deletions.newest_ts
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_scan_resumes_after_reaching_a_page_limit(engine: Engine, reverse: bool) -> None:
+def test_scan_resumes_after_reaching_a_page_limit(engine: VersionedEngine, reverse: bool) -> None:
     for i in range(30):
         for version in range(1, 4):
             put(engine, b"k%02d" % i, version * 10, b"v%d" % version)
@@ -111,7 +116,7 @@ def test_scan_resumes_after_reaching_a_page_limit(engine: Engine, reverse: bool)
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_scan_seeks_past_keys_with_many_versions(engine: Engine, reverse: bool) -> None:
+def test_scan_seeks_past_keys_with_many_versions(engine: VersionedEngine, reverse: bool) -> None:
     batch = WriteBatch()
     for i in range(5):
         for version in range(1, 2001):
@@ -126,7 +131,7 @@ def test_scan_seeks_past_keys_with_many_versions(engine: Engine, reverse: bool) 
     assert mvcc.newest_version_ts(engine, b"x", b"y") == 0
 
 
-def test_gc_keeps_a_tombstone_while_older_versions_remain(engine: Engine) -> None:
+def test_gc_keeps_a_tombstone_while_older_versions_remain(engine: VersionedEngine) -> None:
     """Garbage collection runs in batches, and must remove a key's deletion marker (tombstone) last.
 
     Otherwise a read between two batches would see an older value of the deleted key.
@@ -147,7 +152,9 @@ def test_gc_keeps_a_tombstone_while_older_versions_remain(engine: Engine) -> Non
     assert calls > 2 and list(engine.iterate(*data_span(b"", KEY_END))) == []
 
 
-def test_gc_keeps_versions_above_the_threshold_and_continues_from_its_resume_key(engine: Engine) -> None:
+def test_gc_keeps_versions_above_the_threshold_and_continues_from_its_resume_key(
+    engine: VersionedEngine,
+) -> None:
     for i in range(6):
         for ts in range(1, 41):
             put(engine, b"k%d" % i, ts, b"v%d" % ts)
@@ -168,7 +175,7 @@ def test_gc_keeps_versions_above_the_threshold_and_continues_from_its_resume_key
 class CountingEngine:
     """Wraps an engine and counts the iterators that are created."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: VersionedEngine) -> None:
         self.engine, self.count = engine, 0
 
     def get(self, key: bytes) -> bytes | None:
@@ -179,7 +186,9 @@ class CountingEngine:
         return self.engine.iterate(start, end, reverse=reverse)
 
 
-def test_skipping_many_rows_newer_than_the_read_timestamp_uses_one_iterator(engine: Engine) -> None:
+def test_skipping_many_rows_newer_than_the_read_timestamp_creates_no_iterators(
+    engine: VersionedEngine,
+) -> None:
     """Skipping a row must not create a new storage iterator, which costs as much as reading fifty key-value pairs."""
     batch = WriteBatch()
     for i in range(1000):
@@ -187,10 +196,11 @@ def test_skipping_many_rows_newer_than_the_read_timestamp_uses_one_iterator(engi
     engine.write(batch)
     counted = CountingEngine(engine)
     assert mvcc.gc(counted, WriteBatch(), b"", KEY_END, 20, rows_max=1000).resume_key is None
-    assert mvcc.scan(counted, b"", KEY_END, 20).rows == []
-    assert counted.count == 2
-    mvcc.page(counted, b"", KEY_END, 20)
-    assert counted.count == 3
+    assert counted.count == 1
+    with patch.object(engine.physical, "cursor", wraps=engine.physical.cursor) as cursor:
+        assert mvcc.scan(engine, b"", KEY_END, 20).rows == []
+        mvcc.Scanner(engine, b"", KEY_END, 20).page(b"", KEY_END)
+    assert cursor.call_count == 4  # Each scan has one for the live rows and one for the history.
 
 
 KEYS = st.sampled_from([b"", b"\x00", b"a", b"a\x00", b"a\x00\x01", b"a\x01", b"ab", b"b", b"b\xff", b"c"])
@@ -205,7 +215,10 @@ class MvccMachine(RuleBasedStateMachine):
     @initialize()
     def start(self) -> None:
         self.directory = tempfile.TemporaryDirectory()
-        self.engines: list[Engine] = [MemoryEngine(), RocksEngine(os.path.join(self.directory.name, "db"))]
+        self.engines: list[VersionedEngine] = [
+            VersionedEngine(MemoryEngine()),
+            migrated(RocksEngine(os.path.join(self.directory.name, "db"))),
+        ]
         self.model: dict[bytes, dict[int, bytes | None]] = {}
         self.threshold = 0
 
@@ -264,7 +277,8 @@ class MvccMachine(RuleBasedStateMachine):
                     break
                 low, high = (low, page.resume_key) if reverse else (page.resume_key, high)
             assert rows == (expected[::-1] if reverse else expected)
-            assert newest == max((version for _, version in decided.values()), default=0)
+            exact = max((version for _, version in decided.values()), default=0)
+            assert newest in (exact, max(exact, min(ts, engine.deletions.newest_ts)))
 
     @rule(start=KEYS, end=KEYS, ts=STAMPS, pairs_max=st.sampled_from([1, 3, 1000]))
     def pages(self, start: bytes, end: bytes, ts: int, pairs_max: int) -> None:
@@ -273,13 +287,14 @@ class MvccMachine(RuleBasedStateMachine):
         for engine in self.engines:
             values, newest, low = [], 0, start
             while low < end:
-                page = mvcc.page(engine, low, end, ts, pairs_max)
+                page = mvcc.Scanner(engine, low, end, ts).page(low, end, pairs_max)
                 assert low < page.end <= end
                 values.append(page.rows[5:])
                 newest = max(newest, page.newest)
                 low = page.end
             assert b"".join(values) == b"".join([value for value, _ in decided if value is not None])
-            assert newest == max((version for _, version in decided), default=0)
+            exact = max((version for _, version in decided), default=0)
+            assert newest in (exact, max(exact, min(ts, engine.deletions.newest_ts)))
 
     @rule(start=KEYS, end=KEYS)
     def newest(self, start: bytes, end: bytes) -> None:
@@ -329,7 +344,7 @@ TestMvccMachine.settings = settings(max_examples=25, stateful_step_count=20)
 
 @pytest.mark.parametrize("reverse", [False, True])
 def test_scan_page_ends_at_its_time_limit_even_without_matching_rows(reverse: bool) -> None:
-    engine = MemoryEngine()
+    engine = migrated(MemoryEngine())
     batch = WriteBatch()
     for number in range(1000):
         mvcc.put(batch, b"%04d" % number, 1, b"v")
@@ -342,8 +357,8 @@ def test_scan_page_ends_at_its_time_limit_even_without_matching_rows(reverse: bo
         return time_checks % 4 == 0
 
     while start < end:
-        page = mvcc.scan(
-            engine, start, end, reverse=reverse, predicate=lambda key, value: False, is_over=is_over
+        page = mvcc.Scanner(engine, start, end, TIMESTAMP_MAX).scan(
+            start, end, reverse=reverse, predicate=lambda key, value: False, is_over=is_over
         )
         assert not page.rows and page.examined <= 4 * mvcc.LOOK_EVERY
         pages += 1

@@ -15,7 +15,7 @@ from txndb.limits import NodeLimits
 from txndb.memory import Scratch
 from txndb.sql.backup.archive import Location
 from txndb.storage.disk import Disk
-from txndb.storage.engine import Engine
+from txndb.storage.versioned import VersionedEngine
 
 if TYPE_CHECKING:
     from txndb.storage.duck import DuckDatabase
@@ -100,7 +100,7 @@ class Environment(Protocol):
     page_cache_bytes: int
     """The size of the cache of scanned pages."""
 
-    def open_engine(self) -> Engine:
+    def open_engine(self) -> VersionedEngine:
         """Open (creating if missing) the node's engine."""
 
     def open_scratch(self) -> Scratch:

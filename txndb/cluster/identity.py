@@ -11,7 +11,8 @@ from txndb.cluster.wire.messages import Member
 from txndb.encoding.keys import store_key
 from txndb.errors import CorruptionError, StoreError
 from txndb.ids import NodeId
-from txndb.storage.engine import Engine, WriteBatch
+from txndb.storage.engine import WriteBatch
+from txndb.storage.versioned import VersionedEngine
 from txndb.versions import BINARY_VERSION
 
 IDENTITY_KEY = store_key(b"identity")
@@ -81,7 +82,7 @@ _decode_identity = msgspec.msgpack.Decoder(Identity).decode
 _decode_members = msgspec.msgpack.Decoder(list[Member]).decode
 
 
-def load_identity(engine: Engine, binary_version: int = BINARY_VERSION) -> Identity | None:
+def load_identity(engine: VersionedEngine, binary_version: int = BINARY_VERSION) -> Identity | None:
     """Return the store's identity, or None for a new store. Raises `StoreError` if this binary is too old for it."""
     value = engine.get(IDENTITY_KEY)
     if value is None:
@@ -102,7 +103,9 @@ def load_identity(engine: Engine, binary_version: int = BINARY_VERSION) -> Ident
         ) from error
 
 
-def save_identity(engine: Engine, identity: Identity, initial_data: WriteBatch | None = None) -> None:
+def save_identity(
+    engine: VersionedEngine, identity: Identity, initial_data: WriteBatch | None = None
+) -> None:
     """Write the identity, atomically with the store's initial data if that is given. The caller syncs."""
     batch = initial_data if initial_data is not None else WriteBatch()
     value = _encode(identity)
@@ -113,7 +116,7 @@ def save_identity(engine: Engine, identity: Identity, initial_data: WriteBatch |
     engine.write(batch)
 
 
-def load_members(engine: Engine) -> list[Member]:
+def load_members(engine: VersionedEngine) -> list[Member]:
     """The members this store last knew."""
     value = engine.get(MEMBERS_KEY)
     return [] if value is None else _decode_members(value)

@@ -64,6 +64,8 @@ class NodeOptions(msgspec.Struct, frozen=True):
     binary_version: int = BINARY_VERSION
     """The newest cluster version that the node supports. It is lowered only to imitate an older binary."""
     gc_every_us: int = GC_EVERY_US
+    migration_step_keys: int = 2048
+    """How many keys of an older release's store are converted in each tick (`txndb.storage.versioned`)."""
     outcome_ttl_us: int = OUTCOME_TTL_US
     catalog_lease_us: int = CATALOG_LEASE_US
     raft: RaftOptions = RaftOptions()

@@ -42,7 +42,8 @@ from txndb.sql.catalog import descriptors
 from txndb.sql.catalog.store import NEXT_ID_KEY, ROWID_KEY, decode_counter, descriptor_key, encode_counter
 from txndb.sql.ddl.lost_data import has_keys_in
 from txndb.storage import mvcc
-from txndb.storage.engine import Engine, WriteBatch
+from txndb.storage.engine import WriteBatch
+from txndb.storage.versioned import VersionedEngine
 from txndb.txn.routing import decode_descriptor
 from txndb.versions import Since
 
@@ -83,7 +84,11 @@ class QuorumRecovery:
     """
 
     def __init__(
-        self, env: Environment, engine: Engine, lost: Collection[NodeId], chosen: Collection[int] = ()
+        self,
+        env: Environment,
+        engine: VersionedEngine,
+        lost: Collection[NodeId],
+        chosen: Collection[int] = (),
     ) -> None:
         identity = load_identity(engine)
         if identity is None:

@@ -29,6 +29,8 @@ The keys in the storage engine, by first byte (a "user key" is a key that transa
                                            used for the records of whether transactions committed
     04 escaped user key 00 01 inverted ts  MVCC data; 00 in the user key is escaped as 00 FF, so versions of different
                                            keys never interleave, even if one key is a prefix of the other
+    0f escaped user key 00 01              the newest version of a live row; `txndb.storage.versioned` presents it as
+                                           MVCC data, and hides all keys from 0f on
 User keys, by first byte: 05 meta, 08 system, 10 tables (`index_prefix`); `KEY_MIN` <= user key < `KEY_MAX`.
 
 In a hash-sharded index, the columns are preceded by an int element, the bucket number. `bucket_of` computes that number
@@ -56,6 +58,7 @@ STORE_LOCAL: Final = b"\x01"
 RANGE_LOCAL: Final = b"\x02"
 ANCHORED: Final = b"\x03"
 DATA: Final = b"\x04"
+LIVE: Final = b"\x0f"
 
 META: Final = b"\x05"
 """The prefix of the range index, which maps keys to ranges. The whole index is stored in range 1, so that every node

@@ -4,8 +4,8 @@ Stepping through the engine's pairs costs several times as much as reading the r
 pages of some hundred rows. Each page is cached as one array until one of its keys is written or it is evicted.
 
 Invariants:
-1. A page holds the rows of all keys in [start, end) that are visible at its `newest`, the highest timestamp of their
-   versions, and at any later one.
+1. A page holds the rows of all keys in [start, end) that are visible at its `newest`, an upper bound on the
+   timestamps of their versions, and at any later one.
 2. Pages of a range do not overlap.
 3. A node's pages and their decoded columns take at most `PageLru.bytes_max`. The least recently used is evicted first.
 
@@ -129,10 +129,16 @@ class PageCache:
             if page.end > lowest:
                 self.remove(page)
 
-    def on_write(self, key: bytes) -> None:
-        """Invalidate the page of a key that was written."""
-        place = bisect_right(self.starts, key) - 1
-        if place >= 0:
-            page = self._pages[self.starts[place]]
-            if key < page.end:
+    def on_keys_written(self, keys: list[bytes]) -> None:
+        """Invalidate the pages of the keys that were written, and no others."""
+        if not self.starts:
+            return
+        keys = sorted(keys)
+        position = 0
+        while position < len(keys):
+            key = keys[position]
+            place = bisect_right(self.starts, key)
+            # The other keys before the next page can lie only in the same page as this one.
+            position = bisect_left(keys, self.starts[place]) if place < len(self.starts) else len(keys)
+            if place and key < (page := self._pages[self.starts[place - 1]]).end:
                 self.remove(page)

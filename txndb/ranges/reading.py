@@ -5,10 +5,8 @@ It checks neither locks nor the lease, so the caller must decide whether a resul
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Final
 
 import msgspec
 
@@ -20,11 +18,7 @@ from txndb.ranges import api
 from txndb.ranges.pages import PageLru
 from txndb.ranges.state import RangeState
 from txndb.storage import history, mvcc
-from txndb.storage.engine import Reader
 from txndb.storage.mvcc import PAGE_ROWS_MAX, SCAN_EXAMINED_MAX
-
-DEAD_PAIRS_MIN: Final = 256
-"""A scan that examined at least this many stored versions records a leading run of deleted rows in `DeadSpans`."""
 
 Matcher = Callable[[bytes], bool] | mvcc.ScanReducer
 
@@ -48,33 +42,16 @@ class ReplicaReader:
         gathered = mvcc.get_all(self.state.engine, keys, at, ANSWER_BYTES_MAX)
         return gathered and (gathered[0], Timestamp(gathered[1]))
 
-    def gather_run(self, keys: list[bytes], at: Timestamp) -> tuple[list[bytes | None], Timestamp] | None:
-        """Like `gather`, for consecutive keys: one scan replaces a lookup per key."""
-        page = mvcc.scan(
-            self.state.engine,
-            keys[0],
-            keys[-1] + b"\0",
-            at,
-            limit=len(keys) + 1,
-            bytes_max=ANSWER_BYTES_MAX + 1 + len(keys) * len(keys[0]),
-            examined_max=sys.maxsize,
-        )
-        if page.resume_key is not None:
-            return None
-        rows = dict(page.rows)
-        return [rows.get(key) for key in keys], Timestamp(page.max_version_ts)
-
     def page(self, request: api.Scan | api.SnapshotScan, at: Timestamp) -> api.Rows:
         """Return one page of a scan as of `at`, plus the first pages of its additional spans (`more`) while
         they fit.
         """
         deadline_us = self.clock.source.monotonic_us() + SCAN_PAGE_US_MAX
-        first = self._first_page(request, at, deadline_us)
+        walk = self._walker(request, at, deadline_us)
+        page = walk(request.start, request.end)
+        first = api.Rows(b"", page.rows, Timestamp(page.max_version_ts), page.resume_key or b"")
         if not request.more or (first.resume and len(first.rows) != request.limit):
             return first
-        walk = self._walker(
-            request, at, deadline_us, mvcc.cursor(self.state.engine, api.bounding_span(request)[1])
-        )
         monotonic_us = self.clock.source.monotonic_us
         more: list[api.Rows] = []
         rows = first.rows
@@ -91,38 +68,18 @@ class ReplicaReader:
             more.append(api.Rows(b"", rows, Timestamp(page.max_version_ts), page.resume_key or b""))
         return msgspec.structs.replace(first, more=tuple(more))
 
-    def _first_page(self, request: api.Scan | api.SnapshotScan, at: Timestamp, deadline_us: int) -> api.Rows:
-        """Return a page of the first span. Spans known to be deleted are skipped."""
-        start = request.start
-        end = request.end
-        dead = self.state.dead
-        dead_span = dead.at(start, at) if dead.spans and not request.reverse else None
-        if dead_span is not None:
-            start = min(dead_span.end, end)
-            if start == end:
-                return api.Rows(b"", [], dead_span.newest, b"")
-        page = self._walker(request, at, deadline_us, self.state.engine)(start, end)
-        newest = Timestamp(page.max_version_ts)
-        if dead_span is not None:
-            newest = max(newest, dead_span.newest)
-        if not request.reverse and not request.program and (dead_span or page.examined >= DEAD_PAIRS_MIN):
-            live = page.rows[0][0] if page.rows else page.resume_key or end
-            if start < live and at >= self.state.max_applied_ts:  # no newer version was skipped
-                dead.add(start, live, newest, page.examined - len(page.rows))
-        return api.Rows(b"", page.rows, newest, page.resume_key or b"")
-
     def _walker(
-        self, request: api.Scan | api.SnapshotScan, at: Timestamp, deadline_us: int, reader: Reader
+        self, request: api.Scan | api.SnapshotScan, at: Timestamp, deadline_us: int
     ) -> Callable[[bytes, bytes], mvcc.ScanPage]:
-        """Return a function that reads a page of a span."""
+        """Return a function that reads a page of one of the request's spans."""
+        start, end = api.bounding_span(request)
+        scanner = mvcc.Scanner(self.state.engine, start, end, at, self.state.max_applied_ts)
         matches = self._compile(request.program) if request.program else None
         if isinstance(matches, mvcc.ScanReducer):
-            return partial(self._reduce, matches, reader, at, deadline_us)
+            return partial(self._reduce, matches, scanner, at, deadline_us)
         monotonic_us = self.clock.source.monotonic_us
         return partial(
-            mvcc.scan,
-            reader,
-            ts=at,
+            scanner.scan,
             limit=min(request.limit or SCAN_PAGE_ROWS_MAX, SCAN_PAGE_ROWS_MAX),
             reverse=request.reverse,
             predicate=None if matches is None else (lambda _, value: matches(value)),
@@ -132,7 +89,7 @@ class ReplicaReader:
     def _reduce(
         self,
         reducer: mvcc.ScanReducer,
-        reader: Reader,
+        scanner: mvcc.Scanner,
         at: Timestamp,
         deadline_us: int,
         start: bytes,
@@ -157,7 +114,7 @@ class ReplicaReader:
                 reached = page.end
                 newest = max(newest, page.newest)
             else:
-                scanned = mvcc.page(reader, start, cache.boundary(start, end), at, reducer.rows_max)
+                scanned = scanner.page(start, cache.boundary(start, end), reducer.rows_max)
                 rows = scanned.rows
                 reached = scanned.end
                 newest = max(newest, Timestamp(scanned.newest))

@@ -35,7 +35,7 @@ from txndb.server.resources import plan_memory
 from txndb.server.timesource import SystemTime
 from txndb.sql.backup.archive import Location
 from txndb.storage.disk import Disk
-from txndb.storage.engine import Engine
+from txndb.storage.versioned import VersionedEngine
 
 if TYPE_CHECKING:
     from txndb.storage.duck import DuckDatabase
@@ -130,15 +130,17 @@ class RealEnvironment:
         """Whether other nodes exist that could rebuild this node's data."""
         self.log_disk: Disk = self._open_disk()
 
-    def open_engine(self) -> Engine:
+    def open_engine(self) -> VersionedEngine:
         """Open the node's engine, creating it if it is missing."""
         if self._data is None:
             from txndb.storage.memory import MemoryEngine
 
-            return MemoryEngine()
+            return VersionedEngine(MemoryEngine())
         from txndb.storage.rocks import RocksEngine
 
-        return RocksEngine(str(self._data.engine_path), self.fatal, self.memory.block_cache_bytes)
+        return VersionedEngine(
+            RocksEngine(str(self._data.engine_path), self.fatal, self.memory.block_cache_bytes)
+        )
 
     def open_scratch(self) -> Scratch:
         """Open a temporary file for spilling. The first call starts the I/O thread that all such files share."""

@@ -17,12 +17,12 @@ from txndb.server.cli import fail, require_node_platform
 
 if TYPE_CHECKING:
     from txndb.cluster.identity import Identity
-    from txndb.storage.engine import Engine
+    from txndb.storage.versioned import VersionedEngine
 
 
 class _StoppedNode(NamedTuple):
     path: Path
-    engine: Engine
+    engine: VersionedEngine
     identity: Identity
     wall_us: int
     needed_s: int

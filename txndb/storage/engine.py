@@ -7,9 +7,10 @@ up to some point and none after it (rule P3).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 from typing import Protocol
 
+Pair = tuple[bytes, bytes]
 Op = tuple[int, bytes, bytes]
 PUT = 0
 DELETE = 1
@@ -46,7 +47,7 @@ class WriteBatch:
 
 
 class Reader(Protocol):
-    """The read interface of an `Engine`, which the cursors from `Engine.cursor` also implement."""
+    """The read interface of an `Engine`."""
 
     def get(self, key: bytes) -> bytes | None:
         """The value at `key`."""
@@ -59,24 +60,30 @@ class Reader(Protocol):
         """
 
 
+class Cursor(Protocol):
+    """A position among the keys below some end, for a series of short reads. They are fastest in ascending order.
+
+    A cursor is valid only until the engine's next write.
+    """
+
+    def seek(self, start: bytes) -> bytes:
+        """Move to the first key at or above `start`, and return it. Return the cursor's end if there is none."""
+
+    def value(self) -> bytes:
+        """Return the value of the key that `seek` has just found."""
+
+    def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
+        """Like `Reader.iterate`, up to the cursor's end at most. The cursor's next use invalidates the iterator."""
+
+
 class Engine(Reader, Protocol):
     """An ordered, crash-consistent key-value store."""
 
-    on_write: Callable[[WriteBatch], None] | None
-    """If set, this is called after each batch."""
+    def cursor(self, end: bytes) -> Cursor:
+        """Return a cursor over the keys below `end`."""
 
-    def cursor(self, end: bytes) -> Reader:
-        """Return a reader that is faster for a series of short scans of keys below `end`, especially in ascending
-        order.
-
-        It is valid only until the next write, and each call of its `iterate` invalidates the previous iterator.
-        """
-
-    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
-        """For each (start, end) span, yield its first (key, value) pair, or None if it holds no keys.
-
-        `spans` must not be empty, and the engine must not be written to during the iteration.
-        """
+    def get_all(self, keys: list[bytes]) -> Iterator[bytes | None]:
+        """Yield the value of each key, which is fastest if they are sorted. Do not write during the iteration."""
 
     def write(self, batch: WriteBatch) -> None:
         """Apply a batch atomically; durable after the next `sync()`."""

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import os
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator
 
 import msgspec
 from sortedcontainers import SortedDict
 
 from txndb.errors import StoreError
-from txndb.storage.engine import DELETE, PUT, Reader, WriteBatch
+from txndb.storage.engine import DELETE, PUT, Cursor, Pair, WriteBatch
 
 _IMAGE_NAME = "image.msgpack"
 
@@ -29,7 +29,6 @@ class MemoryEngine:
         self._map: SortedDict[bytes, bytes] = SortedDict()
         self._open: weakref.WeakSet[_Scan] = weakref.WeakSet()
         self._closed = False
-        self.on_write: Callable[[WriteBatch], None] | None = None
 
     # ---- reading
 
@@ -44,14 +43,11 @@ class MemoryEngine:
         self._open.add(scan)
         return scan
 
-    def cursor(self, end: bytes) -> Reader:
-        return self
+    def cursor(self, end: bytes) -> Cursor:
+        return _Cursor(self._map, end)
 
-    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
-        data = self._map
-        for start, end in spans:
-            key = next(data.irange(start), end)
-            yield (key, data[key]) if key < end else None
+    def get_all(self, keys: list[bytes]) -> Iterator[bytes | None]:
+        return map(self._map.get, keys)
 
     # ---- writing
 
@@ -71,8 +67,6 @@ class MemoryEngine:
             else:
                 for doomed in list(data.irange(key, value, inclusive=(True, False))):
                     del data[doomed]
-        if self.on_write is not None:
-            self.on_write(batch)
 
     def sync(self) -> None:
         """Do nothing, because this engine is not durable."""
@@ -124,6 +118,27 @@ class MemoryEngine:
 
     def close(self) -> None:
         self._closed = True
+
+
+class _Cursor:
+    """A `Cursor` over the keys below `end`."""
+
+    def __init__(self, data: SortedDict[bytes, bytes], end: bytes) -> None:
+        self._map = data
+        self._end = end
+        self._key = end
+
+    def seek(self, start: bytes) -> bytes:
+        self._key = min(next(self._map.irange(start), self._end), self._end)
+        return self._key
+
+    def value(self) -> bytes:
+        value: bytes = self._map[self._key]
+        return value
+
+    def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
+        data = self._map
+        return ((key, data[key]) for key in data.irange(start, end, inclusive=(True, False), reverse=reverse))
 
 
 class _Scan:

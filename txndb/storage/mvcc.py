@@ -1,19 +1,22 @@
-"""Multi-version reads and writes. Each version of a user key is one key-value pair in the engine, newest first.
+"""Multi-version reads and writes.
 
-`txndb.encoding.keys.data_key` defines the engine key. A deletion is stored as an empty value, called a tombstone. A
+Each version of a user key is written as one pair, under `txndb.encoding.keys.data_key`. Reads use the live rows and the
+history, as `txndb.storage.versioned` stores them. A deletion is stored as an empty value, called a tombstone. A
 real value that is empty or begins with a zero byte is prefixed with a zero byte. All other values, including all
 rows, are stored unchanged, which avoids copying them.
 
 `get` and `scan` return each key's newest version at or below the read timestamp, and omit the key if that version is
-a tombstone. A page's `max_version_ts` is the highest timestamp among those versions, including tombstones and rows
-that the predicate rejected. A transaction needs it to commit above every version that it saw (rule T5).
+a tombstone. They also return the highest timestamp among those versions, including tombstones and rows that the
+predicate rejected. A transaction needs it to commit above every version that it saw (rule T5). For point reads it is
+exact. A scan does not visit deleted keys, so its `max_version_ts` is an upper bound, which includes the store's newest
+deletion. `newest_version_ts` gives the exact value for a span.
 
 Garbage collection removes only versions that no read at or above the GC threshold can see. It removes a tombstone
 only together with all older versions of the key.
 
-After stepping over `WALK_MAX` versions of one key, a scan seeks ahead with a new iterator, so a long history stays
-cheap. No function here awaits, so a call on the event loop sees a consistent state. A reader in a worker must use a
-timestamp at which nothing is being written.
+A scan reads only the live rows, and looks up in the history those that were changed or deleted after its timestamp. If
+the store no longer knows which keys were deleted since then, the scan visits every key in the history too. No function
+here awaits, so a call on the event loop sees a consistent state.
 
 This module does not handle conflicts, locks or intents (prepared writes are in the lock table). Callers choose the
 timestamps.
@@ -21,44 +24,42 @@ timestamps.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from typing import Final
 
 import msgspec
 
 from txndb.encoding.columns import DecodedColumns
-from txndb.encoding.keys import DATA, data_key, data_span
+from txndb.encoding.keys import DATA, LIVE, data_key, data_span
 from txndb.encoding.rows import join_rows
 from txndb.errors import CorruptionError
 from txndb.ids import TIMESTAMP_MAX
 from txndb.limits import SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX
-from txndb.storage.engine import PUT, Engine, Op, Reader, WriteBatch
+from txndb.storage.engine import PUT, Cursor, Op, Pair, Reader, WriteBatch
+from txndb.storage.versioned import IN_HISTORY, VersionedEngine, stamp_of, timestamp_of, versions_end
 
 WALK_MAX: Final = 8
 """How many unneeded versions of one key a scan steps over before it seeks past them. A seek costs about ten steps."""
 SCAN_EXAMINED_MAX: Final = 65_536
-"""The most row versions that a scan examines per page, so that a filter that rejects most rows cannot block the event
+"""The most keys that a scan examines per page, so that a filter that rejects most rows cannot block the event
 loop.
 """
 LOOK_EVERY: Final = 16
-"""A scan checks its deadline once per this many row versions.
+"""A scan checks its deadline once per this many keys.
 
-A check costs a fifth of reading one version, so it is not made every time. It cannot be rare either, because filtering
+A check costs a fifth of reading one key, so it is not made every time. It cannot be rare either, because filtering
 a single row may take a millisecond.
 """
 
 TOMBSTONE: Final = b""
 _ESCAPE: Final = b"\x00"
-_LATEST: Final = b"\x00" * 8
-_AFTER_VERSIONS: Final = b"\x02"
-"""Turns a key's prefix into a seek target just past its versions.
-
-An encoded user key ends with the bytes 00 01, followed by the timestamp. Replacing 01 with this byte gives a key that
-sorts after all of those versions, and before the next user key.
-"""
+_NO_VERSION: Final = stamp_of(0)
+"""The entry of a key without a visible version, which reads as a tombstone at timestamp 0."""
 
 PAGE_ROWS_MAX: Final = 256
-"""The default number of row versions that one call of `page` examines, which takes a fraction of a millisecond."""
+"""The default number of keys that one call of `Scanner.page` examines, which takes a fraction of a millisecond."""
 
 Predicate = Callable[[bytes, bytes], bool]
 
@@ -146,59 +147,213 @@ def write_all(batch: WriteBatch, writes: Sequence[tuple[bytes, bytes | None]], t
 # ---- points --------------------------------------------------------------------------------------------------------
 
 
-def cursor(engine: Engine, end: bytes) -> Reader:
-    """Return a reader for many short reads of user keys below `end`."""
-    return engine.cursor(data_span(end, end)[1])
-
-
-def get(reader: Reader, key: bytes, ts: int = TIMESTAMP_MAX) -> tuple[bytes | None, int]:
+def get(engine: VersionedEngine, key: bytes, ts: int = TIMESTAMP_MAX) -> tuple[bytes | None, int]:
     """Return (value, timestamp) of the newest version at or below `ts`. The value is None for a tombstone, and the
     result is (None, 0) if there is no version.
     """
-    raw = DATA + key.replace(b"\x00", b"\x00\xff") + b"\x00\x01"
-    start = raw + (TIMESTAMP_MAX - ts).to_bytes(8, "big")
-    for engine_key, stored in reader.iterate(start, raw[:-1] + _AFTER_VERSIONS):
-        version_ts = TIMESTAMP_MAX - int.from_bytes(engine_key[-8:], "big")
-        if not stored:
-            return None, version_ts
-        return (stored if stored[0] else stored[1:]), version_ts
-    return None, 0
+    live_key = LIVE + key.replace(b"\x00", b"\x00\xff") + b"\x00\x01"
+    stamp = stamp_of(ts)
+    entry = engine.physical.get(live_key)
+    if entry is None or entry < stamp:
+        entry = _look_up(engine.physical.cursor(versions_end(live_key)), live_key, stamp)
+    stored = entry[8:]
+    return (decode_value(stored) if stored else None), timestamp_of(entry)
 
 
 def get_all(
-    engine: Engine, keys: Sequence[bytes], ts: int, bytes_max: int
+    engine: VersionedEngine, keys: Sequence[bytes], ts: int, bytes_max: int
 ) -> tuple[list[bytes | None], int] | None:
     """Read several keys at `ts`. Return their values (None if absent) and the highest timestamp among the versions
     read.
 
     That timestamp includes tombstones. Return None instead if the values together exceed `bytes_max`.
     """
-    suffix = b"\x01" + (TIMESTAMP_MAX - ts).to_bytes(8, "big")
-    spans = [
-        ((raw := DATA + key.replace(b"\x00", b"\x00\xff") + b"\x00") + suffix, raw + _AFTER_VERSIONS)
-        for key in keys
-    ]
-    values: list[bytes | None] = []
-    newest = b"\xff" * 8
-    for pair in engine.first_pairs(spans) if spans else ():
-        if pair is None:
-            values.append(None)
+    stamp = stamp_of(ts)
+    live_keys = [LIVE + key.replace(b"\x00", b"\x00\xff") + b"\x00\x01" for key in keys]
+    values: list[bytes | None] = [None] * len(keys)
+    missing: list[int] = []
+    newest = _NO_VERSION
+    for place, entry in enumerate(engine.physical.get_all(live_keys)):
+        if entry is None or entry < stamp:
+            missing.append(place)
             continue
-        engine_key, stored = pair
-        if (version := engine_key[-8:]) < newest:
-            newest = version
-        value = (stored if stored[0] else stored[1:]) if stored else None
-        values.append(value)
-        if value and (bytes_max := bytes_max - len(value)) < 0:
+        if entry < newest:
+            newest = entry
+        values[place] = value = entry[8:] if entry[8] else entry[9:]
+        if (bytes_max := bytes_max - len(value)) < 0:
             return None
-    return values, TIMESTAMP_MAX - int.from_bytes(newest, "big")
+    for place, entry in _look_up_all(engine, live_keys, missing, stamp) if missing else ():
+        if entry < newest:
+            newest = entry
+        if stored := entry[8:]:
+            values[place] = value = decode_value(stored)
+            if (bytes_max := bytes_max - len(value)) < 0:
+                return None
+    return values, timestamp_of(newest)
+
+
+def _look_up(history: Cursor, live_key: bytes, stamp: bytes) -> bytes:
+    """Return, as an entry, the newest version of a key in the history that is not newer than `stamp`."""
+    prefix = DATA + live_key[1:]
+    key = history.seek(prefix + stamp)
+    return key[-8:] + history.value() if key.startswith(prefix) else _NO_VERSION
+
+
+def _look_up_all(
+    engine: VersionedEngine, live_keys: list[bytes], places: list[int], stamp: bytes
+) -> Iterator[tuple[int, bytes]]:
+    """Like `_look_up`, for the keys at `places`. Yield the place and the entry of each key that has such a version."""
+    places = sorted(places, key=live_keys.__getitem__)
+    history = engine.physical.cursor(versions_end(live_keys[places[-1]]))
+    next_in_history = b""
+    for place in places:
+        live_key = live_keys[place]
+        if live_key < next_in_history:
+            continue
+        prefix = DATA + live_key[1:]
+        key = history.seek(prefix + stamp)
+        if key.startswith(prefix):
+            yield place, key[-8:] + history.value()
+        else:
+            next_in_history = LIVE + key[1:].partition(b"\x00\x01")[0]
 
 
 # ---- scans ---------------------------------------------------------------------------------------------------------
 
 
+class JoinedPage(msgspec.Struct, gc=False):
+    """The values of one page of visible rows, packed into one byte string by `txndb.encoding.rows.join_rows`.
+
+    The page covers the keys before `end`. `newest` is an upper bound on the timestamps of the visible versions,
+    including tombstones.
+    """
+
+    rows: bytes
+    end: bytes
+    newest: int
+
+
+class Scanner:
+    """Scans spans within [start, end) as of `ts`. It is valid until the engine's next write.
+
+    `written_ts` is an upper bound on the timestamps of the versions in [start, end), if the caller knows one.
+    """
+
+    def __init__(
+        self, engine: VersionedEngine, start: bytes, end: bytes, ts: int, written_ts: int = TIMESTAMP_MAX
+    ) -> None:
+        low, high = _live_span(start, end)
+        self._physical = engine.physical
+        self._stamp = stamp_of(ts)
+        self._live = engine.physical.cursor(high)
+        self._history_end = DATA + high[1:]
+        self._history: Cursor | None = None
+        self._deleted: list[bytes] | None = None
+        """The keys that may be visible although they are not live, or None if any key in the history may be."""
+        self._deleted_ts = 0
+        """An upper bound on the timestamps of the visible tombstones that scans do not visit."""
+        if self._history_end <= engine.migrated_end:
+            self._deleted = [] if ts >= written_ts else engine.deletions.since(ts, low, high)
+        if self._deleted is not None:
+            self._deleted_ts = min(engine.deletions.newest_ts, ts, written_ts)
+
+    def scan(
+        self,
+        start: bytes,
+        end: bytes,
+        *,
+        limit: int = SCAN_PAGE_ROWS_MAX,
+        bytes_max: int = SCAN_PAGE_BYTES_MAX,
+        reverse: bool = False,
+        predicate: Predicate | None = None,
+        examined_max: int = SCAN_EXAMINED_MAX,
+        is_over: Callable[[], bool] = lambda: False,
+    ) -> ScanPage:
+        """Return a page of the visible rows with start <= key < end, in key order or descending with `reverse`.
+
+        The page ends after `limit` rows, after `bytes_max` bytes of keys and values, after examining `examined_max`
+        keys, or when the deadline check `is_over()` returns True. A row larger than `bytes_max` is still returned. Rows
+        that `predicate(key, value)` rejects are left out, but count as examined.
+        """
+        stamp = self._stamp
+        rows: list[tuple[bytes, bytes]] = []
+        newest = _NO_VERSION
+        examined = size = 0
+        look_at = min(LOOK_EVERY, examined_max)
+        entries = self._entries(start, end, reverse=reverse)
+        for live_key, candidate in entries:
+            examined += 1
+            entry = self._look_up(live_key) if candidate < stamp else candidate
+            if entry < newest:
+                newest = entry
+            key = live_key[1:-2].replace(b"\x00\xff", b"\x00")
+            if stored := entry[8:]:
+                value = stored if stored[0] else stored[1:]
+                if predicate is None or predicate(key, value):
+                    rows.append((key, value))
+                    size += len(key) + len(value)
+                    if len(rows) >= limit or size >= bytes_max:
+                        break
+            if examined >= look_at:
+                look_at = min(examined + LOOK_EVERY, examined_max)
+                if examined >= examined_max or is_over():
+                    break
+        else:
+            return ScanPage(rows, max(timestamp_of(newest), self._deleted_ts), None, examined)
+        if reverse:
+            resume = key if next(entries, None) else None
+        else:
+            resume = key + b"\x00" if key + b"\x00" < end else None
+        return ScanPage(rows, max(timestamp_of(newest), self._deleted_ts), resume, examined)
+
+    def page(self, start: bytes, end: bytes, keys_max: int = PAGE_ROWS_MAX) -> JoinedPage:
+        """Return the values of the first visible rows of [start, end), packed into one byte string.
+
+        The page ends after examining `keys_max` keys, or at about `SCAN_PAGE_BYTES_MAX` bytes.
+        """
+        stamp = self._stamp
+        values: list[bytes] = []
+        newest = _NO_VERSION
+        size = 0
+        for examined, (live_key, candidate) in enumerate(self._entries(start, end, reverse=False), 1):
+            entry = self._look_up(live_key) if candidate < stamp else candidate
+            if entry < newest:
+                newest = entry
+            if stored := entry[8:]:
+                values.append(stored if stored[0] else stored[1:])
+                size += len(stored)
+            if examined >= keys_max or size >= SCAN_PAGE_BYTES_MAX:
+                end = user_key(live_key) + b"\x00"
+                break
+        return JoinedPage(join_rows(values), end, max(timestamp_of(newest), self._deleted_ts))
+
+    def _entries(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[Pair]:
+        """Iterate over the keys that may be visible, with their entries.
+
+        If an entry sorts before the scan's stamp, the caller must look the key up in the history.
+        """
+        low, high = _live_span(start, end)
+        live = self._live.iterate(low, high, reverse=reverse)
+        if self._deleted is None:
+            walk = _walk_history_backward if reverse else _walk_history
+            others = walk(
+                self._physical.cursor(DATA + high[1:]), DATA + low[1:], DATA + high[1:], self._stamp
+            )
+        elif self._deleted:
+            deleted = self._deleted[bisect_left(self._deleted, low) : bisect_left(self._deleted, high)]
+            others = ((live_key, IN_HISTORY) for live_key in (reversed(deleted) if reverse else deleted))
+        else:
+            return live
+        return _merge_entries(live, others, self._stamp, reverse=reverse)
+
+    def _look_up(self, live_key: bytes) -> bytes:
+        if self._history is None:
+            self._history = self._physical.cursor(self._history_end)
+        return _look_up(self._history, live_key, self._stamp)
+
+
 def scan(
-    reader: Reader,
+    engine: VersionedEngine,
     start: bytes,
     end: bytes,
     ts: int = TIMESTAMP_MAX,
@@ -208,231 +363,84 @@ def scan(
     reverse: bool = False,
     predicate: Predicate | None = None,
     examined_max: int = SCAN_EXAMINED_MAX,
-    is_over: Callable[[], bool] = lambda: False,
 ) -> ScanPage:
-    """Return a page of the rows visible at `ts` with start <= key < end, in key order or descending with `reverse`.
-
-    The page ends after `limit` rows, after `bytes_max` bytes of keys and values, after examining `examined_max`
-    versions, or when the deadline check `is_over()` returns True. A row larger than `bytes_max` is still returned. Rows
-    that `predicate(key, value)` rejects are left out, but count as examined.
-    """
-    scan_page = _scan_reverse if reverse else _scan_forward
-    return scan_page(reader, start, end, ts, predicate, (limit, bytes_max, examined_max, is_over))
-
-
-class JoinedPage(msgspec.Struct, gc=False):
-    """The values of one page of visible rows, packed into one byte string by `txndb.encoding.rows.join_rows`.
-
-    The page covers the keys before `end`. `newest` is the highest timestamp among the visible versions, including
-    tombstones.
-    """
-
-    rows: bytes
-    end: bytes
-    newest: int
+    """Return a single page of the rows that are visible at `ts`, as `Scanner.scan` does."""
+    return Scanner(engine, start, end, ts).scan(
+        start,
+        end,
+        limit=limit,
+        bytes_max=bytes_max,
+        reverse=reverse,
+        predicate=predicate,
+        examined_max=examined_max,
+    )
 
 
-def page(reader: Reader, start: bytes, end: bytes, ts: int, pairs_max: int = PAGE_ROWS_MAX) -> JoinedPage:
-    """Return the values of the first rows of [start, end) that are visible at `ts`, packed into one byte string.
-
-    The page ends after examining about `pairs_max` versions, or at about `SCAN_PAGE_BYTES_MAX` bytes.
-    """
-    low, high = data_span(start, end)
-    stamp = _LATEST if ts >= TIMESTAMP_MAX else (TIMESTAMP_MAX - ts).to_bytes(8, "big")
-    newest = b"\xff" * 8
-    decided = b""
-    passed = b""
-    seen = walked = held = 0
-    values: list[bytes] = []
-    reached = end
-    at: bytes | None = low
-    while at is not None:
-        pairs = reader.iterate(at, high)
-        at = None
-        for engine_key, stored in pairs:
-            raw = engine_key[:-8]
-            version = engine_key[-8:]
-            seen += 1
-            if raw == decided or version < stamp:
-                if raw != passed:
-                    passed = raw
-                    walked = 0
-                walked += 1
-                if walked >= WALK_MAX:  # seek to the next version that may be relevant
-                    walked = 0
-                    at = raw[:-1] + _AFTER_VERSIONS if raw == decided else raw + stamp
-                    break
-                if seen >= pairs_max and raw != decided and user_key(raw) > start:
-                    reached = user_key(raw)
-                    break
-                continue
-            decided = raw
-            walked = 0
-            if version < newest:
-                newest = version
-            if stored:
-                values.append(stored if stored[0] else stored[1:])
-                held += len(stored)
-            if seen >= pairs_max or held >= SCAN_PAGE_BYTES_MAX:
-                reached = min(user_key(raw) + b"\x00", end)
-                break
-    return JoinedPage(join_rows(values), reached, TIMESTAMP_MAX - int.from_bytes(newest, "big"))
-
-
-PageBounds = tuple[int, int, int, Callable[[], bool]]
-"""The limits of one scan page: the most rows, bytes and examined versions, and a function that says when time is up."""
-
-
-def _scan_forward(
-    reader: Reader,
-    start: bytes,
-    end: bytes,
-    ts: int,
-    predicate: Predicate | None,
-    bounds: PageBounds,
-) -> ScanPage:
-    limit, bytes_max, examined_max, is_over = bounds
-    low, high = data_span(start, end)
-    stamp = _LATEST if ts >= TIMESTAMP_MAX else (TIMESTAMP_MAX - ts).to_bytes(8, "big")
-    rows: list[tuple[bytes, bytes]] = []
-    newest = b"\xff" * 8
-    decided = b""
-    passed = b""
-    examined = walked = size = 0
-    look_at = min(LOOK_EVERY, examined_max)
-    full = False
-    resume: bytes | None = None
-    iterator = reader.iterate(low, high)
-    while (pair := next(iterator, None)) is not None:
-        engine_key, stored = pair
-        raw = engine_key[:-8]
-        version = engine_key[-8:]
-        examined += 1
-        if raw == decided:
-            walked += 1
-            if walked >= WALK_MAX:
-                walked = 0
-                iterator = reader.iterate(raw[:-1] + _AFTER_VERSIONS, high)
-            continue
-        if version < stamp:  # newer than the snapshot
-            walked = walked + 1 if raw == passed else 1
-            passed = raw
-            if walked >= WALK_MAX:
-                walked = 0
-                iterator = reader.iterate(raw + stamp, high)
-            if examined >= look_at:
-                look_at = min(examined + LOOK_EVERY, examined_max)
-                if examined >= examined_max or is_over():
-                    resume = raw[1:-2].replace(b"\x00\xff", b"\x00")
-                    if resume > start:  # else the page would make no progress
-                        break
-                    resume = None
-            continue
-        decided = raw
-        walked = 0
-        if version < newest:
-            newest = version
-        if stored:
-            key = raw[1:-2].replace(b"\x00\xff", b"\x00")
-            value = stored if stored[0] else stored[1:]
-            if predicate is None or predicate(key, value):
-                rows.append((key, value))
-                size += len(key) + len(value)
-        if examined >= look_at:
-            look_at = min(examined + LOOK_EVERY, examined_max)
-            full = examined >= examined_max or is_over()
-        if full or len(rows) >= limit or size >= bytes_max:
-            resume = raw[1:-2].replace(b"\x00\xff", b"\x00") + b"\x00"
-            break
-    if resume is not None and resume >= end:
-        resume = None
-    return ScanPage(rows, TIMESTAMP_MAX - int.from_bytes(newest, "big"), resume, examined)
-
-
-def _scan_reverse(
-    reader: Reader,
-    start: bytes,
-    end: bytes,
-    ts: int,
-    predicate: Predicate | None,
-    bounds: PageBounds,
-) -> ScanPage:
-    """Implement `scan` in descending order. A key's versions then come oldest first, so the last one at or below `ts`
-    is used.
-    """
-    limit, bytes_max, examined_max, is_over = bounds
-    low, high = data_span(start, end)
-    stamp = _LATEST if ts >= TIMESTAMP_MAX else (TIMESTAMP_MAX - ts).to_bytes(8, "big")
-    rows: list[tuple[bytes, bytes]] = []
-    newest = b"\xff" * 8
-    examined = size = 0
-    look_at = min(LOOK_EVERY, examined_max)
-    full = False
-    iterator = reader.iterate(low, high, reverse=True)
-    pair = next(iterator, None)
-    while pair is not None:
-        raw = pair[0][:-8]
-        version: bytes | None = None
-        stored = TOMBSTONE
-        walked = 0
-        while pair is not None and pair[0][:-8] == raw:
-            examined += 1
-            walked += 1
-            if walked > WALK_MAX:
-                version, stored = _newest_at(reader, raw, stamp)
-                iterator = reader.iterate(low, raw, reverse=True)
-                pair = next(iterator, None)
-                break
-            if pair[0][-8:] >= stamp:
-                version = pair[0][-8:]
-                stored = pair[1]
-            pair = next(iterator, None)
-        if version is not None:
-            newest = min(newest, version)
-        key = raw[1:-2].replace(b"\x00\xff", b"\x00")
-        if stored:
-            value = stored if stored[0] else stored[1:]
-            if predicate is None or predicate(key, value):
-                rows.append((key, value))
-                size += len(key) + len(value)
-        if examined >= look_at:
-            look_at = min(examined + LOOK_EVERY, examined_max)
-            full = examined >= examined_max or is_over()
-        if pair is not None and (full or len(rows) >= limit or size >= bytes_max):
-            return ScanPage(rows, TIMESTAMP_MAX - int.from_bytes(newest, "big"), key, examined)
-    return ScanPage(rows, TIMESTAMP_MAX - int.from_bytes(newest, "big"), None, examined)
-
-
-def _newest_at(reader: Reader, raw: bytes, stamp: bytes) -> tuple[bytes | None, bytes]:
-    """Find the newest version of one key at or below a timestamp, and return its encoded timestamp and stored value.
-
-    `raw` is the engine key without a timestamp, and `stamp` is the read timestamp in its inverted 8-byte encoding.
-    Return (None, TOMBSTONE) if there is no such version.
-    """
-    for engine_key, stored in reader.iterate(raw + stamp, raw[:-1] + _AFTER_VERSIONS):
-        return engine_key[-8:], stored
-    return None, TOMBSTONE
-
-
-def newest_version_ts(reader: Reader, start: bytes, end: bytes) -> int:
+def newest_version_ts(engine: VersionedEngine, start: bytes, end: bytes) -> int:
     """The highest timestamp of any version, tombstones included, of the keys in [start, end); 0 when there is none."""
     low, high = data_span(start, end)
-    newest = b"\xff" * 8
-    decided = b""
-    walked = 0
-    iterator = reader.iterate(low, high)
-    while (pair := next(iterator, None)) is not None:
-        raw = pair[0][:-8]
-        if raw != decided:
-            decided = raw
-            walked = 0
-            if pair[0][-8:] < newest:
-                newest = pair[0][-8:]
-            continue
-        walked += 1
-        if walked >= WALK_MAX:
-            iterator = reader.iterate(raw[:-1] + _AFTER_VERSIONS, high)
-    return TIMESTAMP_MAX - int.from_bytes(newest, "big")
+    history = _walk_history(engine.physical.cursor(high), low, high, stamp_of(TIMESTAMP_MAX))
+    live = engine.physical.iterate(*_live_span(start, end))
+    return timestamp_of(min((entry for _, entry in chain(live, history) if entry), default=_NO_VERSION))
+
+
+def _live_span(start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    return LIVE + start.replace(b"\x00", b"\x00\xff"), LIVE + end.replace(b"\x00", b"\x00\xff")
+
+
+def _merge_entries(
+    live: Iterator[Pair], others: Iterator[Pair], stamp: bytes, *, reverse: bool
+) -> Iterator[Pair]:
+    """Merge the live rows with entries from the history. If both have a key, the live row wins if it is visible."""
+    other = next(others, None)
+    for pair in live:
+        live_key = pair[0]
+        while other is not None and (other[0] > live_key if reverse else other[0] < live_key):
+            yield other
+            other = next(others, None)
+        if other is not None and other[0] == live_key:
+            yield other if pair[1] < stamp else pair
+            other = next(others, None)
+        else:
+            yield pair
+    if other is not None:
+        yield other
+        yield from others
+
+
+def _walk_history(history: Cursor, low: bytes, high: bytes, stamp: bytes) -> Iterator[Pair]:
+    """Yield each key that has versions in a span of the history, with the result of `_look_up` for it."""
+    key = history.seek(low)
+    while key < high:
+        prefix = key[:-8]
+        live_key = LIVE + prefix[1:]
+        if key[-8:] < stamp:
+            key = history.seek(prefix + stamp)
+        if key.startswith(prefix):
+            yield live_key, key[-8:] + history.value()
+            key = history.seek(versions_end(live_key))
+        else:
+            yield live_key, _NO_VERSION
+
+
+def _walk_history_backward(history: Cursor, low: bytes, high: bytes, stamp: bytes) -> Iterator[Pair]:
+    """Like `_walk_history`, in descending order, in which the versions of a key come oldest first."""
+    pairs = history.iterate(low, high, reverse=True)
+    pair = next(pairs, None)
+    while pair is not None:
+        prefix = pair[0][:-8]
+        live_key = LIVE + prefix[1:]
+        entry = _NO_VERSION
+        walked = 0
+        while pair is not None and pair[0].startswith(prefix):
+            walked += 1
+            if walked > WALK_MAX:
+                entry = _look_up(history, live_key, stamp)
+                pairs = history.iterate(low, prefix, reverse=True)
+            elif pair[0][-8:] >= stamp:
+                entry = pair[0][-8:] + pair[1]
+            pair = next(pairs, None)
+        yield live_key, entry
 
 
 # ---- garbage collection --------------------------------------------------------------------------------------------

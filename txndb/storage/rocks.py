@@ -17,6 +17,10 @@ once it is freed, the scan silently ends at an arbitrary key. Third, `items` sto
 engine uses raw iterators, which cost about the same and report the damage, so a scan either completes or raises an
 error.
 
+When a cursor meets a long run of deleted keys (`txndb.storage.rocks_cursor`), the engine *covers* this gap with a range
+deletion. That changes no data, but RocksDB then skips the gap's keys in all older files with one seek. It still steps
+over those in the same memtable, until a flush drops them, so costly gaps make `needs_flush` true early.
+
 RocksDB must never stall a write, because that would block the event loop. Its stall thresholds are set too high to
 be reached. Instead, the caller checks `is_behind` and delays new writes itself.
 
@@ -28,9 +32,9 @@ from __future__ import annotations
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from operator import itemgetter
+from operator import le
 from typing import Final
 
 from rocksdict import (
@@ -48,7 +52,8 @@ from rocksdict import WriteBatch as RocksBatch
 
 from txndb.errors import CorruptionError, StoreError, TxndbError
 from txndb.platform import flush_drive_cache
-from txndb.storage.engine import DELETE, PUT, Reader, WriteBatch
+from txndb.storage.engine import DELETE, PUT, WriteBatch
+from txndb.storage.rocks_cursor import RocksCursor
 
 CACHE_BYTES_MIN: Final = 16 * 1024 * 1024
 FLUSH_BYTES: Final = 16 * 1024 * 1024
@@ -74,8 +79,14 @@ rewrites all of the next level.
 """
 BULK_S: Final = 4.0
 """A memtable that fills within this many seconds indicates a bulk load."""
-STEPS_BEFORE_SEEK: Final = 6
-_END: Final = itemgetter(1)
+CURSOR_KEYS_MIN: Final = 16
+"""From this many sorted keys on, one cursor is faster than a point read for each."""
+COVERED_GAPS_MAX: Final = 512
+"""The most gaps that one memtable covers. RocksDB sorts a memtable's range deletions again after each new one."""
+FLUSH_GAPS: Final = 64
+SLOW_GAP_S: Final = 0.0005
+"""The memtable is flushed early once it covers `FLUSH_GAPS` gaps, or one that took this long to cross."""
+EARLY_FLUSH_EVERY_S: Final = 2.0
 _OUT_OF_REACH: Final = 1 << 20
 
 
@@ -91,7 +102,6 @@ class RocksEngine:
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._db = _open(path, _options(cache_bytes))
-        self.on_write: Callable[[WriteBatch], None] | None = None
         self._may_be_behind = True
         self._monotonic_s = monotonic_s
         self._bulk_until_s = 0.0
@@ -100,6 +110,9 @@ class RocksEngine:
         self._path = path
         self._lock = threading.Lock()
         self._unflushed_bytes = 0
+        self._covered_gaps = 0
+        self._has_slow_gap = False
+        self._early_flush_from_s = 0.0
         self._writes = 0
         self._synced_writes = 0
         self._failed = ""
@@ -111,7 +124,7 @@ class RocksEngine:
         try:
             value: bytes | None = self._db.get(key)
         except Exception as error:  # the binding raises plain Exception
-            raise self._read_failed(error) from error
+            raise self.report_read_failure(error) from error
         return value
 
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
@@ -122,21 +135,35 @@ class RocksEngine:
         at = self._db.iter(options)  # the view is pinned here, before the first pair is asked for
         return self._backward(at, start, end, options) if reverse else self._forward(at, start, options)
 
-    def cursor(self, end: bytes) -> Reader:
-        options = ReadOptions()
-        options.set_iterate_upper_bound(end)
-        return _Cursor(self, self._db.iter(options), options)
+    def cursor(self, end: bytes) -> RocksCursor:
+        return RocksCursor(self, self._db, end, reports_gaps=self._covered_gaps < COVERED_GAPS_MAX)
 
-    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
-        options = ReadOptions()
-        options.set_iterate_upper_bound(max(spans, key=_END)[1])
-        at = self._db.iter(options)
-        for start, end in spans:
-            at.seek(start)
-            key = at.key()
-            if key is None:
-                self._must_be_at_the_end(at)
-            yield (key, at.value()) if key is not None and key < end else None
+    def get_all(self, keys: list[bytes]) -> Iterator[bytes | None]:
+        if len(keys) < CURSOR_KEYS_MIN or not all(map(le, keys, keys[1:])):
+            return map(self.get, keys)
+        return self.cursor(keys[-1] + b"\0").get_all(keys)
+
+    def cross_gap(self, start: bytes, end: bytes, *, reverse: bool) -> bytes | None:
+        """Return the first key in [start, end), or the last one with `reverse`, and cover the deleted keys on the way
+        to it with a range deletion.
+        """
+        with self._lock:  # No key may appear in the gap before it is covered.
+            pairs = self.iterate(start, end, reverse=reverse)
+            began_s = time.thread_time()
+            key, _ = next(pairs, (None, None))
+            self._has_slow_gap |= time.thread_time() - began_s >= SLOW_GAP_S
+            if key is not None:
+                start, end = (key + b"\0", end) if reverse else (start, key)
+            if start < end and self._covered_gaps < COVERED_GAPS_MAX:
+                self._covered_gaps += 1
+                native = RocksBatch(raw_mode=True)
+                native.delete_range(start, end)
+                try:
+                    self._write_native(native)
+                except StoreError as error:
+                    self._on_read_failure(error)
+                    raise
+        return key
 
     def _forward(self, at: RdictIter, start: bytes, options: ReadOptions) -> Iterator[tuple[bytes, bytes]]:
         """Yield pairs in ascending order from `start`. `options` is unused, but must be kept alive as long as the
@@ -174,9 +201,9 @@ class RocksEngine:
         try:
             at.status()
         except Exception as error:  # the binding raises plain Exception
-            raise self._read_failed(error) from error
+            raise self.report_read_failure(error) from error
 
-    def _read_failed(self, error: Exception) -> TxndbError:
+    def report_read_failure(self, error: Exception) -> TxndbError:
         failure = _unreadable(self._path, error)
         if not self._closed:
             self._on_read_failure(failure)
@@ -195,18 +222,20 @@ class RocksEngine:
             elif key < value:
                 native.delete_range(key, value)
         with self._lock:
-            if self._failed:
-                raise StoreError(self._failed)
-            try:
-                self._db.write(native)
-            except Exception as error:  # the binding raises plain Exception
-                raise self._poison("a write", error) from error
-            self._writes += 1
+            self._write_native(native)
             self._unflushed_bytes += batch.bytes + OP_OVERHEAD_BYTES * len(batch.ops)
             if self._unflushed_bytes >= FORCED_FLUSH_BYTES:
                 self._switch_memtable()
-        if self.on_write is not None:
-            self.on_write(batch)
+
+    def _write_native(self, native: RocksBatch) -> None:
+        """Write a batch. The caller holds the lock."""
+        if self._failed:
+            raise StoreError(self._failed)
+        try:
+            self._db.write(native)
+        except Exception as error:  # the binding raises plain Exception
+            raise self._poison("a write", error) from error
+        self._writes += 1
 
     def sync(self) -> None:
         if self._failed:
@@ -237,9 +266,15 @@ class RocksEngine:
             self._db.flush(False)
         except Exception as error:  # the binding raises plain Exception
             raise self._poison("a memtable flush", error) from error
+        is_early = self._unflushed_bytes < FLUSH_BYTES and self.needs_flush()
         self._unflushed_bytes = 0
         self._may_be_behind = True
         now_s = self._monotonic_s()
+        self._covered_gaps = 0
+        self._has_slow_gap = False
+        self._early_flush_from_s = now_s + EARLY_FLUSH_EVERY_S
+        if is_early:
+            return
         if now_s < self._bulk_until_s:
             self._compact_at(LEVEL0_FILES_IN_BULK)
         self._bulk_until_s = now_s + BULK_S
@@ -265,7 +300,10 @@ class RocksEngine:
         return behind
 
     def needs_flush(self) -> bool:
-        return self._unflushed_bytes >= FLUSH_BYTES
+        if self._unflushed_bytes >= FLUSH_BYTES:
+            return True
+        has_costly_gaps = self._has_slow_gap or self._covered_gaps >= FLUSH_GAPS
+        return has_costly_gaps and self._monotonic_s() >= self._early_flush_from_s
 
     def checkpoint(self, path: str) -> None:
         """Write a checkpoint to `path`. Writes are blocked meanwhile, because RocksDB switches the memtable for it."""
@@ -318,56 +356,6 @@ class RocksEngine:
     def _poison(self, what: str, error: Exception) -> StoreError:
         self._failed = f"{what} of the store in {self._path} failed: {_words(error)}"
         return StoreError(self._failed)
-
-
-class _Cursor:
-    """A `Reader` for many short scans, which reuses one RocksDB iterator because creating one costs more than a seek.
-
-    A seek in turn costs as much as eight `next` calls. So if recent scans have started close together, it tries to
-    reach the next scan's start with `next`, and seeks only if that fails.
-    """
-
-    def __init__(self, engine: RocksEngine, at: RdictIter, options: ReadOptions) -> None:
-        self.get = engine.get
-        self._engine = engine
-        self._at = at
-        self._options = options
-        self._moves = at.key, at.value, at.next, at.seek
-        self._passed = b"\xff"
-        """An upper bound on the keys that the iterator has moved past. A scan that starts at or above it can be reached
-        by `next`.
-        """
-        self._seeks = 0
-        """How many scans in a row have needed a seek. After two, reaching the start with `next` is only tried
-        occasionally.
-        """
-
-    def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        key, value, following, seek = self._moves
-        is_ahead = start >= self._passed
-        self._passed = max(start, end)
-        if reverse:
-            self._passed = b"\xff"
-            yield from self._engine._backward(self._at, start, end, self._options)
-            return
-        found = None
-        if is_ahead and (self._seeks < 2 or not self._seeks % 16):
-            for _ in range(STEPS_BEFORE_SEEK):
-                if (found := key()) is None or found >= start:
-                    break
-                following()
-        if found is None or found < start:
-            self._seeks += 1
-            seek(start)
-            found = key()
-        else:
-            self._seeks = 0
-        while found is not None and found < end:
-            yield found, value()
-            following()
-            found = key()
-        if found is None:
-            self._engine._must_be_at_the_end(self._at)
 
 
 def _overlap_share(first: bytes, last: bytes, start: bytes, end: bytes) -> float:

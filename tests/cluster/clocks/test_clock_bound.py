@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.cluster.clocks import AutoClock, join_request
 from tests.support.cluster.lease_world import LeaseWorld
+from tests.support.storage.versioned import migrated
 from txndb.clock.source import ErrorSource
 from txndb.cluster.clocks.bound import OUTGROWN_MAX_US, WIDEN_EARLIEST, WIDEN_LATEST, BoundCall
 from txndb.cluster.identity import (
@@ -226,7 +227,7 @@ def test_old_identity_record_without_host_fields_is_readable() -> None:
     When such a record is loaded, a nonzero clock error bound is taken to mean that the nodes are on different hosts.
     """
     for bound_us in (0, 10_000):
-        engine = MemoryEngine()
+        engine = migrated(MemoryEngine())
         save_identity(engine, Identity(b"s", b"c", NodeId(2), 7, bound_us, bound_us))
         written = engine.get(IDENTITY_KEY)
         assert written is not None

@@ -3,13 +3,13 @@
 import pytest
 
 from tests.support.cluster.placement_world import PlaceWorld
-from txndb.encoding.keys import KEY_MAX, TABLES, data_span
+from txndb.encoding.keys import KEY_MAX, LIVE, TABLES
 from txndb.storage.engine import WriteBatch
 
 
 def lose_a_row(world, number):
-    engine, batch = world.node(number).engine, WriteBatch()
-    batch.delete(list(engine.iterate(*data_span(TABLES, KEY_MAX)))[number][0])
+    engine, batch = world.node(number).engine.physical, WriteBatch()
+    batch.delete(list(engine.iterate(LIVE + TABLES, KEY_MAX))[number][0])
     engine.write(batch)
 
 

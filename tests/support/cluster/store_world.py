@@ -17,6 +17,7 @@ from typing import Any, TypeVar, cast
 
 import msgspec
 
+from tests.support.storage.versioned import migrated
 from txndb.clock import Clock, TimeSource
 from txndb.cluster.environment import IoExecutor, Rand, Transport
 from txndb.cluster.node import Node
@@ -53,6 +54,7 @@ from txndb.storage.disk import Disk
 from txndb.storage.engine import WriteBatch
 from txndb.storage.memory import MemoryEngine
 from txndb.storage.raftlog import Options, RaftLog
+from txndb.storage.versioned import VersionedEngine
 
 T = TypeVar("T")
 TERM = 6
@@ -133,11 +135,11 @@ class AdjustableDisk(MemoryDisk):
         return self.free
 
 
-class RecordingEngine(MemoryEngine):
+class RecordingEngine(VersionedEngine):
     """A storage engine that records the order of its writes, syncs and flushes."""
 
     def __init__(self, story: list[str]) -> None:
-        super().__init__()
+        super().__init__(migrated(MemoryEngine()).physical)
         self.story = story
         self.grown = False
 
@@ -331,7 +333,7 @@ class StoreWorld:
     def open_scratch(self) -> Scratch:
         return MemoryScratch()
 
-    def open_engine(self) -> MemoryEngine:
+    def open_engine(self) -> VersionedEngine:
         return self.engine
 
     def event(self, message: str) -> None:

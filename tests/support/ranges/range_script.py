@@ -53,6 +53,7 @@ import msgspec
 
 from tests.support.golden import Command
 from tests.support.ranges.lock_script import format_item, items_of, make_txn, name_of
+from tests.support.storage.versioned import migrated
 from txndb.clock import Clock, TimeSource
 from txndb.errors import UnavailableError
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp, make_timestamp
@@ -277,7 +278,7 @@ class RangeScript:
     def _do_range(self, command: Command) -> None:
         self.time = VirtualTime()
         self.clock = Clock(self.time, int(command.options.get("E", "0")))
-        self.engine = MemoryEngine()
+        self.engine = migrated(MemoryEngine())
         replica = make_replica_id(NodeId(1), 1)
         batch = WriteBatch()
         descriptor = RangeDescriptor(RangeId(1), b"a", b"z", (replica,), 1, 2)

@@ -12,8 +12,8 @@ from txndb.ids import RangeId, Timestamp, physical_us
 from txndb.raft.types import KIND_CONFIG
 from txndb.ranges import command as commands
 from txndb.ranges.state import UNBOUNDED, RangeState
-from txndb.storage.engine import Engine
 from txndb.storage.raftlog.log import RaftLog
+from txndb.storage.versioned import VersionedEngine
 from txndb.versions import Since
 
 WAITED_OUT_US: Final = 60_000_000
@@ -21,7 +21,9 @@ WAITED_OUT_US: Final = 60_000_000
 _READ_BYTES: Final = 4 << 20
 
 
-def highest_stored_us(engine: Engine, log: RaftLog, states: Iterable[RangeState] | None = None) -> int:
+def highest_stored_us(
+    engine: VersionedEngine, log: RaftLog, states: Iterable[RangeState] | None = None
+) -> int:
     """Return the highest time in the replicas of a store, and in the log entries that they have yet to apply.
 
     Without `states`, the replicas are loaded from the engine.

@@ -30,8 +30,9 @@ from txndb.encoding.keys import data_span
 from txndb.errors import ColumnarError
 from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.sql.catalog.columnar import ColumnSummary, CopiedTable
-from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Engine, Op
+from txndb.storage.engine import DELETE, DELETE_RANGE, PUT, Op
 from txndb.storage.mvcc import WALK_MAX, decode_value
+from txndb.storage.versioned import VersionedEngine
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -63,7 +64,7 @@ class Copy:
     """A table's row versions in DuckDB. Once built, it can answer queries at any timestamp from `lowest` on."""
 
     def __init__(
-        self, table: CopiedTable, name: str, engine: Engine, workers: DuckWorkers, lowest: Timestamp
+        self, table: CopiedTable, name: str, engine: VersionedEngine, workers: DuckWorkers, lowest: Timestamp
     ) -> None:
         self.table = table
         self.lowest = lowest

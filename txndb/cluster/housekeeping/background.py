@@ -7,6 +7,7 @@ are correct without this work, but it keeps the cluster healthy. It:
   resolves the writes of committed ones (M5);
 - maintains the meta index, runs replica placement, closes timestamps (G15) and splits ranges by size;
 - garbage-collects old row versions and transaction outcomes;
+- converts the store of an older release, so that its live rows are apart from their history;
 - compacts the Raft log (P3), and records in it that the latest flush was synced (P6).
 """
 
@@ -103,8 +104,20 @@ class BackgroundTasks:
         self._flush_count = store.flush_loop.flush_count
         if not store.compactor.running_count and store.engine.needs_flush():
             self._compact()  # before the engine would sync all of it by itself, on the event loop
+        if not store.engine.is_migrated:
+            self._migrate_engine()
         self.index.on_tick()
         self._placement.on_tick()
+
+    def _migrate_engine(self) -> None:
+        """Move some live rows out of the history, once no older release can open the store."""
+        node = self._node
+        capacity = node.store.capacity
+        if node.identity.version >= Since.LIVE_ROWS and capacity.has_room and not capacity.is_stalled:
+            try:
+                node.engine.migrate(node.options.migration_step_keys)
+            except (OSError, TxndbError) as error:
+                node.env.fatal(error)
 
     # -- liveness of gateways ------------------------------------------------------------------------------
 

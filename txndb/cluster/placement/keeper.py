@@ -22,7 +22,8 @@ from txndb.errors import sql_error
 from txndb.ids import TIMESTAMP_MAX, NodeId
 from txndb.sqlstate import SqlState
 from txndb.storage import mvcc
-from txndb.storage.engine import Engine, WriteBatch
+from txndb.storage.engine import WriteBatch
+from txndb.storage.versioned import VersionedEngine
 from txndb.versions import Since
 
 ROW_KEY: Final = CLUSTER + b"policy"
@@ -32,7 +33,7 @@ encode_policy: Final = msgspec.msgpack.Encoder().encode
 decode_policy: Final = msgspec.msgpack.Decoder(Policy).decode
 
 
-def stored_policy(engine: Engine) -> Policy | None:
+def stored_policy(engine: VersionedEngine) -> Policy | None:
     """Return the copy of the policy in a store."""
     value = engine.get(COPY_KEY)
     return None if value is None else decode_policy(value)

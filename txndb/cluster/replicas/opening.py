@@ -8,8 +8,9 @@ from txndb.ids import RangeId
 from txndb.limits import LOG_RESERVE_BYTES, LOG_REWRITE_BYTES_MAX, LOG_SEGMENT_BYTES
 from txndb.ranges import keys
 from txndb.ranges.state import delete_state, read_applied, read_marker
-from txndb.storage.engine import Engine, WriteBatch
+from txndb.storage.engine import WriteBatch
 from txndb.storage.raftlog import AppliedState, DeleteData, Options, RaftLog, apply_actions, reconcile
+from txndb.storage.versioned import VersionedEngine
 
 
 def open_log(
@@ -36,7 +37,7 @@ def open_log(
     return RaftLog.open(env.log_disk, store_id, create=create, rand_bytes=rand_bytes, options=options)
 
 
-def reconcile_store(engine: Engine, log: RaftLog) -> None:
+def reconcile_store(engine: VersionedEngine, log: RaftLog) -> None:
     """Make engine and log agree. The caller syncs the engine and flushes the log before it serves.
 
     Raises `CorruptionError` when they contradict each other.
@@ -62,7 +63,7 @@ def reconcile_store(engine: Engine, log: RaftLog) -> None:
     apply_actions(log, actions)
 
 
-def _reconcile_markers(engine: Engine, log: RaftLog) -> set[int]:
+def _reconcile_markers(engine: VersionedEngine, log: RaftLog) -> set[int]:
     """Clean up the replicas that the engine marks as having no state, and return the ids of those that await a
     snapshot.
 

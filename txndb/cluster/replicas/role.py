@@ -11,7 +11,7 @@ from txndb.cluster.policy import Policy
 from txndb.cluster.replicas.store import Store
 from txndb.cluster.wire.member_calls import MemberCalls
 from txndb.ids import NodeId
-from txndb.storage.engine import Engine
+from txndb.storage.versioned import VersionedEngine
 from txndb.txn.gateway import Gateway
 
 
@@ -20,7 +20,7 @@ class HoldingNode(Gateway, Protocol):
 
     env: Environment
     options: NodeOptions
-    engine: Engine
+    engine: VersionedEngine
     member_calls: MemberCalls
 
     @property

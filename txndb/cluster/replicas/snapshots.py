@@ -25,7 +25,7 @@ from txndb.ranges import keys
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import read_applied, read_settings
-from txndb.storage.engine import Engine
+from txndb.storage.versioned import VersionedEngine
 
 CHUNK_BYTES = 256 * 1024
 RESEND_CHUNKS_MAX = 16
@@ -61,7 +61,7 @@ _decode_chunk: Callable[[bytes], Pairs | int] = msgspec.msgpack.Decoder(Pairs | 
 class OutgoingSnapshot:
     """A Raft snapshot being sent: a consistent view of a range's data, which is read in chunks."""
 
-    def __init__(self, engine: Engine, replica: Replica, to: ReplicaId) -> None:
+    def __init__(self, engine: VersionedEngine, replica: Replica, to: ReplicaId) -> None:
         state = replica.state
         settings = engine.get(keys.settings_key(replica.range_id))
         applied = engine.get(keys.applied_key(replica.range_id))

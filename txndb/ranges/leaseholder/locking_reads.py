@@ -56,15 +56,12 @@ class LockingReads:
             return self._locking.explain_loss(request.txn.attempt, keys[0])
         if mode == compat.FREE_ONLY:
             return self._get_skip_locked(request, entry, handle)
-        gather = self._reader.gather
         if len(keys) < RUN_MIN and self._locks.are_unwanted(keys, mode):
             self._locks.take(entry, keys, mode)
         elif request.wait_policy == api.WaitPolicy.SKIP_LOCKED:
             return self._get_skip_locked(request, entry, handle)
         else:
             items = items_of_keys(keys, mode)
-            if items[0][1] is not None:  # The keys are consecutive, and became one span.
-                gather = self._reader.gather_run
             if len(items) >= RUN_MIN and mode == EXCLUSIVE and are_ascending(keys) and entry.has_many_points:
                 items = self._locks.covering_span(entry, keys) or items
             if not self._locking.acquire(entry, items, handle, request):
@@ -72,7 +69,7 @@ class LockingReads:
         if not request.want_values:
             # The locks are for writes, whose bound will be above all versions here anyway (M3, T4).
             return api.Values(entry.token, [], Timestamp(0), waited=entry.waited)
-        gathered = gather(keys, TIMESTAMP_MAX)
+        gathered = self._reader.gather(keys, TIMESTAMP_MAX)
         if gathered is None:
             return api.ANSWER_TOO_LARGE
         values, newest = gathered

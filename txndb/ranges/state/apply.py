@@ -72,7 +72,8 @@ _HANDLERS = dict(
     ]
 )
 
-_READ_THE_ENGINE = (GcCommand, OutcomeGcCommand, ChecksumCommand)
+_COLLECT = (GcCommand, OutcomeGcCommand)
+_READ_THE_ENGINE = (*_COLLECT, ChecksumCommand)
 
 
 def apply_entries(state: RangeState, entries: Sequence[Entry]) -> list[Effect]:
@@ -101,7 +102,7 @@ def apply_entries(state: RangeState, entries: Sequence[Entry]) -> list[Effect]:
             if effects[-1].verdict is Verdict.NO_NEIGHBOUR:
                 state.applied_index -= 1
                 break
-            if isinstance(command, OutcomeGcCommand):  # the next entry must not see what it collects
+            if isinstance(command, _COLLECT):  # the next entry must not see what it collects
                 state.write_out(batch, entry.index)
                 batch = WriteBatch()
     state.write_out(batch, state.applied_index)

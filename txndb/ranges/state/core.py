@@ -15,7 +15,6 @@ from txndb.ids import AttemptId, RangeId, ReplicaId, Timestamp, attempt_start
 from txndb.raft.types import Config
 from txndb.ranges import keys
 from txndb.ranges.api import Write, key_of
-from txndb.ranges.deadspans import DeadSpans
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.pages import PageCache
 from txndb.ranges.sizes import SizeSketch
@@ -33,10 +32,8 @@ from txndb.ranges.state.records import (
     read_settings,
 )
 from txndb.storage import mvcc
-from txndb.storage.engine import Engine, WriteBatch
-
-WRITTEN_APART_MAX = 64
-"""A write of more keys than this invalidates the scan caches for the whole span it covers, instead of key by key."""
+from txndb.storage.engine import WriteBatch
+from txndb.storage.versioned import VersionedEngine
 
 
 class RangeState:
@@ -44,7 +41,7 @@ class RangeState:
 
     def __init__(
         self,
-        engine: Engine,
+        engine: VersionedEngine,
         replica_id: ReplicaId,
         settings: RangeSettings,
         applied: Applied,
@@ -61,8 +58,6 @@ class RangeState:
         self.applied_term = applied.term
         self.max_applied_ts = applied.max_applied_ts
         self.prepares: dict[bytes, PreparedAttempt] = {}
-        self.dead = DeadSpans()
-        """The spans in which scans have found only deleted rows."""
         self.pages = PageCache()
         self.measured_bytes = 0
         """The size of the range's stored data when it was last measured."""
@@ -94,7 +89,7 @@ class RangeState:
             self.decisions[decision.attempt] = decision
 
     @classmethod
-    def load(cls, engine: Engine, range_id: RangeId) -> RangeState | None:
+    def load(cls, engine: VersionedEngine, range_id: RangeId) -> RangeState | None:
         """Read a range's state; None where this store holds no initialised replica of it."""
         settings = engine.get(keys.settings_key(range_id))
         applied = engine.get(keys.applied_key(range_id))
@@ -139,13 +134,13 @@ class RangeState:
     def write_versions(self, batch: WriteBatch, writes: Sequence[Write], at: Timestamp) -> None:
         if writes:
             keys = list(map(key_of, writes))
-            self.invalidate_caches(min(keys), max(keys), keys if len(keys) <= WRITTEN_APART_MAX else None)
+            self.invalidate_caches(min(keys), max(keys), keys)
             mvcc.write_all(batch, writes, at)
         if at > self.max_applied_ts:
             self.max_applied_ts = at  # replicated, so that every later leader goes above it (T4)
 
     def invalidate_caches(self, lowest: bytes, highest: bytes, written: list[bytes] | None = None) -> None:
-        """Invalidate the scan caches (pages and spans of deleted rows) for the `written` keys.
+        """Invalidate the cached pages of the `written` keys.
 
         If `written` is None, invalidate every key from `lowest` to `highest`.
         """
@@ -153,12 +148,8 @@ class RangeState:
         if lowest < self.descriptor.start or highest >= self.descriptor.end:
             raise InternalError(f"range {self.range_id}: a write lies outside the range's boundaries")
         if written is not None:
-            for key in written if self.dead.spans else ():
-                self.dead.on_write(key)
-            for key in written if self.pages.starts else ():
-                self.pages.on_write(key)
+            self.pages.on_keys_written(written)
         else:
-            self.dead.on_writes(lowest, highest)
             self.pages.on_writes(lowest, highest)
 
     # -- transaction records -------------------------------------------------------------------------------

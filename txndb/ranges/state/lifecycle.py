@@ -15,7 +15,8 @@ from txndb.ranges.state.records import (
     encode_record,
     read_settings,
 )
-from txndb.storage.engine import Engine, WriteBatch
+from txndb.storage.engine import WriteBatch
+from txndb.storage.versioned import VersionedEngine
 
 RAFT_INITIAL_INDEX = 10
 """A new range's log begins after this index, so that a fresh replica always needs a snapshot."""
@@ -41,7 +42,7 @@ def delete_records(batch: WriteBatch, descriptor: RangeDescriptor) -> None:
         batch.delete_range(start, end)
 
 
-def delete_state(batch: WriteBatch, engine: Engine, range_id: RangeId) -> None:
+def delete_state(batch: WriteBatch, engine: VersionedEngine, range_id: RangeId) -> None:
     """Delete whatever the engine holds of a range, including a partial snapshot."""
     settings = engine.get(keys.settings_key(range_id))
     marker = read_marker(engine, range_id)
@@ -61,7 +62,7 @@ def put_marker(batch: WriteBatch, range_id: RangeId, marker: UninitializedMarker
     batch.put(keys.marker_key(range_id), encode_record(marker))
 
 
-def read_marker(engine: Engine, range_id: RangeId) -> UninitializedMarker | None:
+def read_marker(engine: VersionedEngine, range_id: RangeId) -> UninitializedMarker | None:
     """Return the marker that `put_marker` wrote, if any."""
     value = engine.get(keys.marker_key(range_id))
     return None if value is None else msgspec.msgpack.decode(value, type=UninitializedMarker)

@@ -36,7 +36,6 @@ def _raise_gc_threshold(state: RangeState, batch: WriteBatch, threshold: Timesta
 def apply_clear(state: RangeState, batch: WriteBatch, entry: Entry, command: ClearCommand) -> Effect:
     _raise_gc_threshold(state, batch, command.threshold)
     batch.delete_range(*data_span(command.start, command.end))
-    state.dead.on_writes(command.start, command.end)
     state.pages.on_writes(command.start, command.end)
     state.sketch = SizeSketch()
     return Effect(entry.index, entry.term, command, Verdict.APPLIED)

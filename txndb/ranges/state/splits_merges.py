@@ -144,7 +144,6 @@ def apply_merge(state: RangeState, batch: WriteBatch, entry: Entry, command: Mer
     )
     state.set_descriptor(batch, merged)
     # What was cached for these keys before a split is out of date.
-    state.dead.on_writes(right.start, right.end)
     state.pages.on_writes(right.start, right.end)
     state.unmeasured_bytes = 0
     state.sketch = SizeSketch()

@@ -22,7 +22,7 @@ from txndb.raft.types import Config
 from txndb.ranges import stale
 from txndb.ranges.replica import Replica
 from txndb.sim.broken.variants import Variant
-from txndb.storage.engine import Engine
+from txndb.storage.versioned import VersionedEngine
 
 _view = OutgoingSnapshot.__init__
 
@@ -37,13 +37,13 @@ async def _silence_is_proof(self: ReplicaGC, slot: Any, known: Any) -> bool:
     return True
 
 
-_sent: Final[WeakKeyDictionary[Engine, dict[tuple[bytes, bytes], Pairs]]] = WeakKeyDictionary()
+_sent: Final[WeakKeyDictionary[VersionedEngine, dict[tuple[bytes, bytes], Pairs]]] = WeakKeyDictionary()
 
 
 class _Resumed:
     """An engine wrapper that returns stale data, from the previous Raft snapshot, for the first half of a key span."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: VersionedEngine) -> None:
         self._engine = engine
         self.get = engine.get
 
@@ -56,7 +56,7 @@ class _Resumed:
         return [pair for pair in before if not rest or pair[0] < rest[0][0]] + rest
 
 
-def _of_many_views(self: OutgoingSnapshot, engine: Engine, replica: Replica, to: ReplicaId) -> None:
+def _of_many_views(self: OutgoingSnapshot, engine: VersionedEngine, replica: Replica, to: ReplicaId) -> None:
     """Break rule G8: build a Raft snapshot from a mix of old and current data, instead of one consistent view."""
     resumed: Any = _Resumed(engine)
     _view(self, resumed, replica, to)

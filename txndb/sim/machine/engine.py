@@ -12,12 +12,12 @@ Invariants:
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from random import Random
 from typing import Final
 
 from txndb.errors import StoreError, UnavailableError
-from txndb.storage.engine import Engine, Reader, WriteBatch
+from txndb.storage.engine import Cursor, Engine, WriteBatch
 
 _COPY_PAIRS: Final = 4096
 _LAST: Final = b"\xff" * 64
@@ -114,7 +114,6 @@ class CrashEngine:
         self._unflushed_bytes = 0
         self._written_since_sync = False
         self.dead = False
-        self.on_write: Callable[[WriteBatch], None] | None = None
 
     def get(self, key: bytes) -> bytes | None:
         return self._engine.get(key)
@@ -122,11 +121,11 @@ class CrashEngine:
     def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self._engine.iterate(start, end, reverse=reverse)
 
-    def cursor(self, end: bytes) -> Reader:
+    def cursor(self, end: bytes) -> Cursor:
         return self._engine.cursor(end)
 
-    def first_pairs(self, spans: Sequence[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes] | None]:
-        return self._engine.first_pairs(spans)
+    def get_all(self, keys: list[bytes]) -> Iterator[bytes | None]:
+        return self._engine.get_all(keys)
 
     def write(self, batch: WriteBatch) -> None:
         self._check()
@@ -137,8 +136,6 @@ class CrashEngine:
         self._engine.write(batch)
         self._unflushed_bytes += batch.bytes
         self._written_since_sync = True
-        if self.on_write is not None:
-            self.on_write(batch)
 
     def sync(self) -> None:
         self._check()

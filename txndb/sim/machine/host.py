@@ -44,6 +44,7 @@ from txndb.sim.watchers.promises import Promises
 from txndb.storage.disk import Disk
 from txndb.storage.engine import Engine
 from txndb.storage.memory import MemoryEngine
+from txndb.storage.versioned import VersionedEngine
 
 if TYPE_CHECKING:
     from txndb.storage.duck import DuckDatabase
@@ -221,8 +222,8 @@ class SimEnvironment:
         self.rand: Rand = SimRand(derive(shared.seed, "node", host.machine, boot))
         self.clock_error_bound_us = shared.clock.error_bound_us
 
-    def open_engine(self) -> Engine:
-        return self.host.store.open(self.host.shared.engine_flush_bytes)
+    def open_engine(self) -> VersionedEngine:
+        return VersionedEngine(self.host.store.open(self.host.shared.engine_flush_bytes))
 
     async def open_location(self, address: str, limits: NodeLimits) -> Bucket:
         name = f"n{self.host.machine}:{address}" if address.startswith("/local/") else address

@@ -14,14 +14,16 @@ from txndb.raft.types import (
 )
 from txndb.ranges.command import decode_command
 from txndb.ranges.replica import NodeResources, Replica, brings_data, stores_statistics
-from txndb.storage.engine import Engine
 from txndb.storage.raftlog import RaftLog
+from txndb.storage.versioned import VersionedEngine
 
 
 class Capacity:
     """The state of a store's disk and engine at their last checks."""
 
-    def __init__(self, env: Environment, engine: Engine, log: RaftLog, resources: NodeResources) -> None:
+    def __init__(
+        self, env: Environment, engine: VersionedEngine, log: RaftLog, resources: NodeResources
+    ) -> None:
         self._env = env
         self._engine = engine
         self._log = log

@@ -19,9 +19,9 @@ from txndb.limits import (
 from txndb.raft.types import (
     Role,
 )
-from txndb.storage.engine import Engine
 from txndb.storage.raftlog import RaftLog, ReplicaLog
 from txndb.storage.raftlog.log import DROP_FLUSHES_MAX
+from txndb.storage.versioned import VersionedEngine
 
 
 class LogCompactor:
@@ -31,7 +31,7 @@ class LogCompactor:
         self,
         *,
         env: Environment,
-        engine: Engine,
+        engine: VersionedEngine,
         log: RaftLog,
         options: RaftOptions,
         slots: Mapping[RangeId, Slot],

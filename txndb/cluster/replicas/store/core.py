@@ -55,8 +55,8 @@ from txndb.ranges.replica import NodeResources, Replica
 from txndb.ranges.state import (
     PreparedAttempt,
 )
-from txndb.storage.engine import Engine
 from txndb.storage.raftlog import RaftLog
+from txndb.storage.versioned import VersionedEngine
 
 WAKE_MIN_US: Final = 50
 
@@ -68,7 +68,7 @@ class Store:
         self,
         env: Environment,
         owner: StoreNode,
-        engine: Engine,
+        engine: VersionedEngine,
         log: RaftLog,
         clock: Clock,
         node: NodeId,

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from txndb.cluster.environment import Environment
 from txndb.errors import TxndbError
-from txndb.storage.engine import Engine, WriteBatch
+from txndb.storage.engine import WriteBatch
+from txndb.storage.versioned import VersionedEngine
 
 
 class EngineWriter:
     """Writes and syncs the engine, for changes that do not come from applying log entries."""
 
-    def __init__(self, env: Environment, engine: Engine) -> None:
+    def __init__(self, env: Environment, engine: VersionedEngine) -> None:
         self._env = env
         self.engine = engine
 

@@ -1,0 +1,69 @@
+"""Cursors cross runs of deleted keys correctly, and the RocksDB engine makes later reads skip them."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from itertools import islice
+from pathlib import Path
+from random import Random
+from unittest.mock import patch
+
+import pytest
+
+from txndb.storage.engine import WriteBatch
+from txndb.storage.memory import MemoryEngine
+from txndb.storage.rocks import FLUSH_GAPS, RocksEngine
+from txndb.storage.rocks_cursor import GAP_ENTRIES_MIN
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_cursor_reads_match_the_memory_engine_among_gaps_and_overwritten_keys(
+    seed: int, tmp_path: Path
+) -> None:
+    rng = Random(seed)
+    keys = [b"%04d" % number for number in range(1500)]
+    model = MemoryEngine()
+    with closing(RocksEngine(str(tmp_path / "db"))) as engine:
+        for turn in range(60):
+            batch = WriteBatch()
+            first = rng.randrange(len(keys))
+            for key in keys[first : first + 3 * GAP_ENTRIES_MIN]:
+                batch.delete(key)
+            for key in rng.sample(keys, 2) * rng.choice((1, 2 * GAP_ENTRIES_MIN)):
+                batch.put(key, b"%d" % turn)
+            engine.write(batch)
+            model.write(batch)
+            if rng.random() < 0.1:
+                engine.flush_memtables()
+            if rng.random() < 0.3:
+                wanted = sorted(rng.choices(keys, k=500))
+                assert list(engine.get_all(wanted)) == list(model.get_all(wanted))
+            cursor = engine.cursor(keys[-1])
+            for _ in range(3):
+                start, end = sorted(rng.sample(keys, 2))
+                reverse = rng.random() < 0.5
+                pairs = islice(cursor.iterate(start, end, reverse=reverse), 3)
+                assert list(pairs) == list(model.iterate(start, end, reverse=reverse))[:3]
+                assert cursor.seek(end) == model.cursor(keys[-1]).seek(end)
+        del cursor, pairs  # An iterator keeps the directory locked.
+    with closing(RocksEngine(str(tmp_path / "db"))) as engine:
+        assert list(engine.iterate(b"", b"z")) == model.image()
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_gaps_are_crossed_once_and_bring_the_flush_forward(reverse: bool, tmp_path: Path) -> None:
+    batch = WriteBatch()
+    for gap in range(FLUSH_GAPS):
+        batch.put(b"%03d" % gap, b"v")
+        for number in range(2 * GAP_ENTRIES_MIN):
+            batch.delete(b"%03d/%03d" % (gap, number))
+    with closing(RocksEngine(str(tmp_path / "db"))) as engine:
+        engine.write(batch)
+        assert not engine.needs_flush()
+        with patch.object(engine, "cross_gap", wraps=engine.cross_gap) as cross_gap:
+            for _ in range(2):
+                assert len(list(engine.cursor(b"z").iterate(b"", b"z", reverse=reverse))) == FLUSH_GAPS
+        assert cross_gap.call_count == FLUSH_GAPS
+        assert engine.needs_flush()
+        engine.flush_memtables()
+        assert not engine.needs_flush()

@@ -1,0 +1,135 @@
+"""Storing the live rows apart changes no result, and makes scans independent of the history's size."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from tests.support.storage.versioned import migrated
+from txndb.encoding.keys import KEY_MAX, LIVE, data_key, data_span, decode_data_key
+from txndb.errors import InternalError
+from txndb.storage import deletions, mvcc
+from txndb.storage.engine import WriteBatch
+from txndb.storage.memory import MemoryEngine
+from txndb.storage.rocks import RocksEngine
+from txndb.storage.versioned import LIVE_VALUE_BYTES_MAX, VersionedEngine
+
+KEYS = sorted(
+    first + rest
+    for first in (b"", b"a", b"b")
+    for rest in (b"", b"\0", b"\0\1", b"\0\2", b"\0\xff", b"\1", b"z")
+)
+WIDE = b"w" * (LIVE_VALUE_BYTES_MAX + 1)
+
+
+def write(engine: VersionedEngine, keys: list[bytes], ts: int, value: bytes | None) -> None:
+    batch = WriteBatch()
+    mvcc.write_all(batch, [(key, value) for key in keys], ts)
+    engine.write(batch)
+
+
+def random_batch(rng: Random, now: int) -> WriteBatch:
+    """Return range deletions and versions, some of which are out of order or replace an existing version."""
+    batch = WriteBatch()
+    for _ in range(rng.randint(1, 4)):
+        if rng.random() < 0.03:
+            batch.delete_range(*data_span(*sorted(rng.sample(KEYS, 2))))
+        values = (None, None, b"", b"v%d" % now, WIDE + b"%d" % now)
+        writes = [(key, rng.choice(values)) for key in rng.sample(KEYS, rng.choice((1, 1, 3, 18)))]
+        mvcc.write_all(batch, writes, now - rng.choice((0, 0, 1, 2, 9)))
+    return batch
+
+
+def check_reads(rng: Random, engine: VersionedEngine, plain: MemoryEngine, ts: int) -> None:
+    """Compare the reads of `engine` with the versions in `plain`, which has received the same batches."""
+    reverse = rng.random() < 0.5
+    low, high = sorted(data_key(rng.choice(KEYS), ts + rng.randrange(3)) for _ in range(2))
+    for span in ((low, high), data_span(b"", KEY_MAX)):
+        assert list(engine.iterate(*span, reverse=reverse)) == list(plain.iterate(*span, reverse=reverse))
+    assert engine.get(low) == plain.get(low)
+
+    values: dict[bytes, bytes | None] = dict.fromkeys(KEYS)
+    timestamps = dict.fromkeys(KEYS, 0)
+    for engine_key, stored in reversed(plain.image()):
+        key, version_ts = decode_data_key(engine_key)
+        if version_ts <= ts:
+            values[key] = mvcc.decode_value(stored) if stored else None
+            timestamps[key] = version_ts
+    for keys in (KEYS, rng.choices(KEYS, k=3)):
+        expected = [values[key] for key in keys], max(timestamps[key] for key in keys)
+        assert mvcc.get_all(engine, keys, ts, 1 << 20) == expected
+
+    scanner = mvcc.Scanner(engine, b"", rng.choice((KEYS[-1], KEY_MAX)), ts)
+    for _ in range(2):
+        start, end = sorted(rng.sample(KEYS, 2))
+        keys = [key for key in sorted(KEYS, reverse=reverse) if start <= key < end]
+        for page in (
+            scanner.scan(start, end, reverse=reverse),
+            mvcc.scan(engine, start, end, ts, reverse=reverse),
+        ):
+            assert page.rows == [(key, values[key]) for key in keys if values[key] is not None]
+            assert max(timestamps[key] for key in keys) <= page.max_version_ts <= ts
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_reads_match_a_plain_engine_through_migration_restarts_and_collection(
+    seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(deletions, "BYTES_MAX", 5000)
+    rng = Random(seed)
+    plain = MemoryEngine()
+    with closing(MemoryEngine() if seed % 2 else RocksEngine(str(tmp_path / "db"))) as physical:
+        engine = VersionedEngine(physical)
+        for now in range(20, 140):
+            if rng.random() < 0.1:
+                batch = WriteBatch()
+                mvcc.gc(engine, batch, rng.choice(KEYS), KEY_MAX, now - 10, rows_max=rng.choice((2, 500)))
+            else:
+                batch = random_batch(rng, now)
+            engine.write(batch)
+            plain.write(batch)
+            if now > 30 and rng.random() < 0.4:
+                engine.migrate(rng.randint(1, 3))
+            if rng.random() < 0.1:
+                engine = VersionedEngine(physical)
+            check_reads(rng, engine, plain, now - rng.choice((0, 1, 2, 3, 10)))
+        assert engine.is_migrated
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_scan_examines_only_live_rows_and_those_deleted_since_its_timestamp(reverse: bool) -> None:
+    engine = migrated(MemoryEngine())
+    keys = [b"%03d" % number for number in range(300)]
+    for ts in range(1, 6):
+        write(engine, keys, ts, b"job")
+    write(engine, keys[:100] + keys[103:], 6, None)
+    engine = VersionedEngine(engine.physical)
+    write(engine, [b"101"], 8, None)
+    for ts, count in ((7, 3), (8, 2)):
+        page = mvcc.scan(engine, b"", KEY_MAX, ts, reverse=reverse)
+        assert len(page.rows) == page.examined == count
+
+
+def test_store_keeps_the_old_layout_until_its_migration_begins() -> None:
+    physical = MemoryEngine()
+    engine = VersionedEngine(physical)
+    write(engine, [b"k"], 1, b"v")
+    write(engine, [b"k"], 2, None)
+    assert physical.image() == [(data_key(b"k", 2), b""), (data_key(b"k", 1), b"v")]
+
+
+def test_wide_value_is_not_stored_among_the_live_rows() -> None:
+    engine = migrated(MemoryEngine())
+    write(engine, [b"k"], 1, WIDE)
+    assert [entry for _, entry in engine.physical.iterate(LIVE, KEY_MAX)] == [b""]
+
+
+def test_batch_that_adds_and_removes_single_versions_is_refused() -> None:
+    batch = WriteBatch()
+    batch.delete(data_key(b"k", 2))
+    mvcc.put(batch, b"k", 1, b"v")
+    with pytest.raises(InternalError, match="both adds and removes"):
+        migrated(MemoryEngine()).write(batch)

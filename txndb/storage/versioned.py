@@ -1,0 +1,271 @@
+"""Stores the live rows apart from their history, so that reading current data does not step over old versions.
+
+To its callers, a `VersionedEngine` has one pair for each version, under `txndb.encoding.keys.data_key`. Raft commands,
+Raft snapshots, checksums, backups and columnar copies all use that form. The engine below it has two key spaces:
+
+- The *live rows* have one *entry* for each key whose newest version is not a tombstone. The entry is that version's
+  *stamp* (its inverted timestamp in 8 bytes, so that a newer one sorts first), followed by its stored value.
+- The *history* has all other versions, under their data keys.
+
+A write moves the version that it supersedes to the history. To limit the cost of that, a value of more than
+`LIVE_VALUE_BYTES_MAX` is stored in the history from the start, and its entry is `IN_HISTORY`.
+
+Before cluster version 12, all versions are in the history. `migrate` then moves the live rows in key order, while the
+node serves. The layout is local to a store, so the replicas of a range need not agree on it.
+
+Invariants:
+1. Each version is stored exactly once.
+2. If a key has an entry, its newest version is not a tombstone. The entry is that version, or `IN_HISTORY`.
+3. A key below `migrated_end` that has no entry has no versions, or its newest one is a tombstone at or below
+   `deletions.newest_ts`.
+4. Each batch becomes one batch of the engine below, so the invariants hold after a crash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from heapq import merge
+from typing import Final
+
+from txndb.encoding.keys import DATA, LIVE, prefix_end, store_key
+from txndb.errors import InternalError
+from txndb.ids import TIMESTAMP_MAX
+from txndb.storage.deletions import RecentDeletions
+from txndb.storage.engine import DELETE, PUT, Cursor, Engine, Op, Pair, WriteBatch
+
+LIVE_VALUE_BYTES_MAX: Final = 512
+IN_HISTORY: Final = b""
+"""The entry of a key whose versions must be looked up in the history. It sorts before every stamp."""
+MIGRATION_STEP_BYTES: Final = 1024 * 1024
+
+DATA_END: Final = prefix_end(DATA)
+LIVE_END: Final = prefix_end(LIVE)
+_MIGRATED_END_KEY: Final = store_key(b"live rows end")
+_DELETED_TS_KEY: Final = store_key(b"newest deletion")
+
+
+def stamp_of(ts: int) -> bytes:
+    """Encode a timestamp as it is stored."""
+    return (TIMESTAMP_MAX - ts).to_bytes(8, "big")
+
+
+def timestamp_of(entry: bytes) -> int:
+    """Return the timestamp of a stamp, or of an entry."""
+    return TIMESTAMP_MAX - int.from_bytes(entry[:8], "big")
+
+
+def versions_end(live_key: bytes) -> bytes:
+    """Return a data key above all versions of a key, and below those of the next key.
+
+    An escaped key ends with the bytes 00 01, and contains 00 02 nowhere.
+    """
+    return DATA + live_key[1:-1] + b"\x02"
+
+
+class VersionedEngine:
+    """A node's storage engine. The methods without a docstring are those of `Engine`."""
+
+    def __init__(self, physical: Engine) -> None:
+        self.physical = physical
+        """The engine below, in which the live rows and the history are apart."""
+        self.on_write: Callable[[WriteBatch], None] | None = None
+        """If set, this is called after each batch."""
+        self.migrated_end = physical.get(_MIGRATED_END_KEY) or b""
+        """The data key up to which the live rows are complete, or b"" while older releases can read the store."""
+        self.deletions = RecentDeletions(int.from_bytes(physical.get(_DELETED_TS_KEY) or b"", "big"))
+
+    # ---- reading
+
+    def get(self, key: bytes) -> bytes | None:
+        if key >= DATA and (entry := self.physical.get(LIVE + key[1:-8])) and entry[:8] == key[-8:]:
+            return entry[8:]
+        return self.physical.get(key)
+
+    def iterate(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Pair]:
+        others = self.physical.iterate(start, min(end, LIVE), reverse=reverse)
+        if end <= DATA or not self.migrated_end:
+            return others
+        # `start` may lie among the versions of a key, whose entry must then be read too.
+        escaped_key, terminator, _ = start.partition(b"\x00\x01")
+        entries = self.physical.iterate(
+            _live_bound(escaped_key + terminator), _live_bound(end), reverse=reverse
+        )
+        versions = (
+            (key, entry[8:])
+            for live_key, entry in entries
+            if entry and start <= (key := DATA + live_key[1:] + entry[:8]) < end
+        )
+        return iter(merge(versions, others, reverse=reverse))
+
+    def approximate_bytes(self, start: bytes, end: bytes) -> int:
+        live_bytes = self.physical.approximate_bytes(_live_bound(start), _live_bound(end))
+        return live_bytes + self.physical.approximate_bytes(start, min(end, LIVE))
+
+    # ---- writing
+
+    def write(self, batch: WriteBatch) -> None:
+        """Apply a batch atomically. Versions may be written in any order, and more than once.
+
+        A range deletion must cover all versions of a key or none. Single versions may be deleted only as garbage
+        collection does it: without changing a key's current value, and in a batch that writes no versions.
+        """
+        self.physical.write(self._translate(batch) if self.migrated_end else batch)
+        if self.on_write is not None:
+            self.on_write(batch)
+
+    def _translate(self, batch: WriteBatch) -> WriteBatch:
+        """Return the batch for the engine below."""
+        translated = WriteBatch()
+        translated.bytes = batch.bytes
+        versions: dict[bytes, bytes] = {}
+        cleared: list[tuple[bytes, bytes]] = []
+        removes_versions = False
+        for op in batch.ops:
+            kind, key, value = op
+            if kind == PUT:
+                if DATA <= key < DATA_END:
+                    versions[key] = value
+                else:
+                    translated.ops.append(op)
+            elif kind == DELETE:
+                translated.ops.append(op)
+                if DATA <= key < DATA_END:
+                    removes_versions = True
+            else:
+                translated.delete_range(key, min(value, LIVE))
+                if value > DATA:
+                    translated.delete_range(_live_bound(key), _live_bound(value))
+                    cleared.append((key, value))
+                    versions = {
+                        other: stored for other, stored in versions.items() if not key <= other < value
+                    }
+        if versions and removes_versions:
+            raise InternalError("a write batch both adds and removes single row versions")
+        for start, end in cleared:
+            if replacements := {key: versions.pop(key) for key in list(versions) if start <= key < end}:
+                self._place(translated, replacements, is_cleared=True)
+        if versions:
+            self._place(translated, versions, is_cleared=False)
+        return translated
+
+    def _place(self, batch: WriteBatch, versions: dict[bytes, bytes], *, is_cleared: bool) -> None:
+        """Add the operations that store `versions`. With `is_cleared`, the batch has removed their keys' others."""
+        keys = sorted(versions)
+        live_keys = [LIVE + key[1:-8] for key in keys]
+        entries = [None] * len(keys) if is_cleared else self.physical.get_all(live_keys)
+        # A key without an entry has no version that is newer than this (invariant 3).
+        deleted_stamp = stamp_of(self.deletions.newest_ts) if keys[-1] < self.migrated_end else b""
+        history: Cursor | None = None
+        live_ops: list[Op] = []
+        history_ops = batch.ops
+        tombstones: list[bytes] = []
+        moved_bytes = 0
+        previous = b""
+        for key, live_key, entry in zip(keys, live_keys, entries, strict=True):
+            stored = versions[key]
+            stamp = key[-8:]
+            if live_key == previous:
+                newest_stamp = b""  # The batch has a newer version.
+            elif entry:
+                newest_stamp = entry[:8]
+                if stamp < newest_stamp:
+                    history_ops.append((PUT, key[:-8] + newest_stamp, entry[8:]))
+                    moved_bytes += len(key) + len(entry)
+            elif (entry is None and stamp < deleted_stamp) or is_cleared:
+                newest_stamp = stamp
+            else:
+                history = history or self.physical.cursor(versions_end(live_keys[-1]))
+                newest_key = history.seek(key[:-8])
+                newest_stamp = newest_key[-8:] if newest_key < key else stamp
+                if newest_key == key:
+                    history_ops.append((DELETE, key, b""))
+            previous = live_key
+            if not stored:
+                tombstones.append(key)
+            if newest_stamp < stamp:
+                history_ops.append((PUT, key, stored))
+            elif not stored:
+                history_ops.append((PUT, key, stored))
+                if entry is not None:
+                    live_ops.append((DELETE, live_key, b""))
+            elif len(stored) <= LIVE_VALUE_BYTES_MAX:
+                live_ops.append((PUT, live_key, stamp + stored))
+            else:
+                history_ops.append((PUT, key, stored))
+                live_ops.append((PUT, live_key, IN_HISTORY))
+        batch.add(live_ops, moved_bytes)
+        if tombstones:
+            self._record_deletions(batch, tombstones)
+
+    def _record_deletions(self, batch: WriteBatch, tombstones: list[bytes]) -> None:
+        """Record the sorted data keys of tombstones."""
+        newest_ts = timestamp_of(min([key[-8:] for key in tombstones]))
+        if newest_ts > self.deletions.newest_ts:
+            batch.put(_DELETED_TS_KEY, newest_ts.to_bytes(8, "big"))
+        self.deletions.add([LIVE + key[1:-8] for key in tombstones], newest_ts)
+
+    # ---- migrating
+
+    @property
+    def is_migrated(self) -> bool:
+        """Whether all live rows are stored apart from the history."""
+        return self.migrated_end == DATA_END
+
+    def migrate(self, keys_max: int) -> None:
+        """Move the live rows among the next `keys_max` keys out of the history.
+
+        After the first call, releases before `Since.LIVE_ROWS` would misread the store.
+        """
+        history = self.physical.cursor(DATA_END)
+        batch = WriteBatch()
+        tombstones: list[bytes] = []
+        position = self.migrated_end or DATA
+        read_bytes = 0
+        for _ in range(keys_max):
+            key = history.seek(position)
+            if key == DATA_END:
+                position = DATA_END
+                break
+            live_key = LIVE + key[1:-8]
+            position = versions_end(live_key)
+            stored = history.value()
+            if self.physical.get(live_key) is None:
+                if not stored:
+                    tombstones.append(key)
+                elif len(stored) <= LIVE_VALUE_BYTES_MAX:
+                    batch.put(live_key, key[-8:] + stored)
+                    batch.delete(key)
+                else:
+                    batch.put(live_key, IN_HISTORY)
+            read_bytes += len(stored)
+            if read_bytes >= MIGRATION_STEP_BYTES:
+                break
+        if tombstones:
+            self._record_deletions(batch, tombstones)
+        batch.put(_MIGRATED_END_KEY, position)
+        self.physical.write(batch)
+        self.migrated_end = position
+
+    # ---- durability
+
+    def sync(self) -> None:
+        self.physical.sync()
+
+    def flush_memtables(self) -> None:
+        self.physical.flush_memtables()
+
+    def needs_flush(self) -> bool:
+        return self.physical.needs_flush()
+
+    def is_behind(self) -> bool:
+        return self.physical.is_behind()
+
+    def close(self) -> None:
+        self.physical.close()
+
+
+def _live_bound(bound: bytes) -> bytes:
+    """Convert the start or end of a span of engine keys to the same place among the live rows."""
+    if bound >= DATA_END:
+        return LIVE_END
+    return LIVE + bound[1:] if bound >= DATA else LIVE
