@@ -13,9 +13,9 @@ import msgspec
 # keys and values
 KEY_BYTES_MAX: Final = 16 * 1024
 ROW_BYTES_MAX: Final = 8 * 1024 * 1024
-TRANSACTION_BYTES_MAX: Final = 1024 * 1024 * 1024
+TRANSACTION_BYTES_MAX: Final = 1024**4
 TRANSACTION_LOCKS_MAX: Final = 10_000_000
-"""The most keys and spans that one transaction may lock. Each takes memory at the gateway and the leaseholder."""
+"""The most keys and spans that one transaction may hold locked after escalation (rule W2)."""
 STATEMENT_BYTES_MAX: Final = 16 * 1024 * 1024
 PARAMETERS_MAX: Final = 65_535
 STATEMENT_TOKENS_MAX: Final = 500_000
@@ -258,8 +258,8 @@ class NodeLimits(msgspec.Struct, frozen=True):
     """How long a request to S3 is retried after transient errors."""
     slow_statement_us: int = 1_000_000
     """A statement that takes longer is logged."""
-    transaction_keys: int = 100_000_000
-    """The most keys that a transaction may write. Each takes about 800 bytes of memory, however short it is."""
+    transaction_keys: int = 10_000_000_000
+    """The most keys that a transaction may write."""
     write_buffer_bytes: int = 32 * 1024 * 1024
     """The memory for one transaction's writes. Further writes spill to a temporary file."""
 

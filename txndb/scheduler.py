@@ -320,9 +320,11 @@ class Scheduler:
             except BaseException as raised:  # noqa: BLE001 - a cancel is forwarded
                 error = raised
 
-    async def run_for(self, tenant: Tenant, work: Callable[[], Awaitable[T]]) -> T:
+    async def run_for(
+        self, tenant: Tenant, work: Callable[[], Awaitable[T]], *, holds_locks: bool = False
+    ) -> T:
         """Run work as a new job of a tenant."""
-        return await self.run(Job(tenant), work(), waits=not self.may_run(tenant))
+        return await self.run(Job(tenant, lambda: holds_locks), work(), waits=not self.may_run(tenant))
 
     def in_background(self, work: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Run work that no statement waits for."""
@@ -422,9 +424,11 @@ class Scheduler:
 _VIRTUAL_TIME: Final = attrgetter("virtual_time")
 
 
-def for_same_tenant(work: Callable[[], Coroutine[Any, Any, T]]) -> Coroutine[Any, Any, T]:
+def for_same_tenant(
+    work: Callable[[], Coroutine[Any, Any, T]], *, holds_locks: bool = False
+) -> Coroutine[Any, Any, T]:
     """Wrap `work` so that, when run as a new task, its CPU time is charged to the current task's tenant, if there is
     one.
     """
     tenant = TENANT.get()
-    return work() if tenant is None else tenant.scheduler.run_for(tenant, work)
+    return work() if tenant is None else tenant.scheduler.run_for(tenant, work, holds_locks=holds_locks)

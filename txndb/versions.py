@@ -134,3 +134,5 @@ class Since:
 
     LIVE_ROWS: Final = 12
     """A store keeps the newest versions of live rows apart from their history."""
+    LOCK_ESCALATION: Final = 12
+    """A gateway can ask leaseholders to replace a transaction's locks by covering spans (rule W2)."""

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.ranges import locks
+from txndb.txn import escalation
 from txndb.txn.commit import write_set
 from txndb.txn.commit.committer import Committer
 from txndb.txn.commit.participants import Participants
@@ -43,15 +43,15 @@ def test_r5_commit_survives_a_split_that_creates_a_range_with_none_of_the_transa
     assert calls and world.at(2, "SELECT count(*) FROM z") == [(2,)]
 
 
-@pytest.mark.parametrize(("points_max", "is_older"), [(1_000_000, False), (100, False), (100, True)])
+@pytest.mark.parametrize(("records_max", "is_older"), [(1_000_000, False), (100, False), (100, True)])
 def test_large_commit_does_not_lock_an_unrelated_table_whose_keys_lie_between_the_written_tables(
-    monkeypatch: pytest.MonkeyPatch, points_max: int, is_older: bool
+    monkeypatch: pytest.MonkeyPatch, records_max: int, is_older: bool
 ) -> None:
     """While a large transaction commits its writes to tables a and z, another transaction inserts into table m.
 
     If the inserting transaction is younger, it must not wait. If it is older, it must not abort (wound) the large one.
     """
-    monkeypatch.setattr(locks, "POINTS_MAX", points_max)
+    monkeypatch.setattr(escalation, "RECORDS_MAX", records_max)
     world = LeaseWorld()
     for table in ("a", "m", "z"):
         world.at(

@@ -70,7 +70,7 @@ def test_M7_split_just_before_transaction_recovery_runs_does_not_stop_the_node()
     """
     txn = TxnMeta(AttemptId(bytes(16)), Timestamp(1), bytes(16), NodeId(9), 1)
     record = PreparedAttempt(ListingPrepareRecord(txn, Timestamp(5), b"a", [(b"b", b"1")]))
-    record.add(0, [(b"b", b"1")])
+    record.add(0, [(b"b", b"1")], size_bytes=2)
     world = StoreWorld(descriptor(1, b"a", b"z"))
     world.transport = cast(Any, None)
     node = node_over(world)

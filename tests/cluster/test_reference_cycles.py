@@ -14,7 +14,7 @@ from tests.support.cluster.lease_world import leased
 from txndb.encoding.keys import index_prefix
 from txndb.errors import KeyExistsError
 from txndb.txn.api import Lock
-from txndb.txn.write_buffer import WriteBuffer
+from txndb.txn.buffer.write_buffer import WriteBuffer
 
 KEY = index_prefix(9_000, 1) + b"k"
 
@@ -45,4 +45,4 @@ def test_write_buffers_are_freed_after_successful_and_failed_commits(world):
     assert world.run(insert())
     assert world.run(insert()) is None
     world.wait(1)
-    assert [buffer for buffer in instances(WriteBuffer) if KEY in buffer.writes] == []
+    assert [buffer for buffer in instances(WriteBuffer) if buffer.values_at(None, [KEY])] == []

@@ -29,9 +29,9 @@ def test_new_leader_covers_prepared_writes_to_nonconsecutive_keys_with_few_locks
     """
     table = LockTable(RangeId(1), 1)
     keys = [b"t" + (3 * number).to_bytes(8, "big") for number in range(100_000)]
-    entry = table.adopt_prepared(make_txn("load", 1), Timestamp(5), [keys])
+    entry = table.adopt_prepared(make_txn("load", 1), Timestamp(5), [], [(keys[0], keys[-1])])
     assert entry.holds_all_exclusive(keys)
-    assert len(entry.points) + len(entry.spans) < len(keys) // 4
+    assert len(entry.points) + len(entry.spans) == 1
 
 
 def test_commit_without_writes_applies_without_error() -> None:

@@ -13,7 +13,6 @@ from tests.support.golden import golden_paths, run_golden
 from tests.support.ranges.canaries import canaries_of
 from tests.support.ranges.range_script import RangeScript
 from txndb.errors import InternalError
-from txndb.ranges import locks
 from txndb.sim.broken import without
 
 PATHS = golden_paths("leaseholder")
@@ -21,14 +20,8 @@ PATHS = golden_paths("leaseholder")
 
 @pytest.mark.golden
 @pytest.mark.parametrize("path", PATHS, ids=lambda path: path.stem)
-def test_leaseholder_matches_the_golden_script(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run one script against a leaseholder, and compare the output with the output recorded in the script.
-
-    In scripts named `*_pages`, every transaction counts as large, so it takes one span lock per batch of keys instead
-    of a lock per key.
-    """
-    if path.stem.endswith("_pages"):
-        monkeypatch.setattr(locks, "POINTS_MAX", 0)
+def test_leaseholder_matches_the_golden_script(path: Path) -> None:
+    """Run one script against a leaseholder, and compare the output with the output recorded in the script."""
     run_golden(path, RangeScript().handle)
 
 

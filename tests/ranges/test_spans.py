@@ -140,7 +140,7 @@ def test_new_leader_restores_the_locks_of_a_bulk_load_cheaply() -> None:
     timeout, every new leader would be deposed.
     """
     table, keys = LockTable(RangeId(1), 1), [row(number) for number in range(HELD)]
-    assert steps_of(lambda: table.adopt_prepared(make_txn("load", 1), Timestamp(5), [keys])) < 100 * HELD
+    assert steps_of(lambda: table.adopt_prepared(make_txn("load", 1), Timestamp(5), keys)) < 100 * HELD
     assert table.committing(row(0), row(1), Timestamp(9))
 
 

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.support.ranges.range_script import prepared_writes
 from tests.support.ranges.state import REPLICA, TERM, attempt, bootstrap_engine, entry, load, meta
 from txndb.encoding.keys import RANGE_LOCAL
 from txndb.errors import InternalError
@@ -279,11 +280,11 @@ def test_R1_range_split_divides_prepared_writes_and_transaction_records_by_key()
     apply(state, [entry(index, command) for index, command in enumerate(log)])
     right = RangeState.load(engine, RangeId(2))
     assert right is not None
-    assert {a: r.writes for a, r in state.prepares.items()} == {
+    assert {a: prepared_writes(state, r) for a, r in state.prepares.items()} == {
         attempt(1): [(b"b", b"1")],
         attempt(2): [(b"c", b"1")],
     }
-    assert {a: r.writes for a, r in right.prepares.items()} == {attempt(1): [(b"p", b"1")]}
+    assert {a: prepared_writes(right, r) for a, r in right.prepares.items()} == {attempt(1): [(b"p", b"1")]}
     assert right.prepares[attempt(1)].bound == 5 and right.prepares[attempt(1)].anchor == b"p"
     assert right.max_applied_ts == state.max_applied_ts == 30
     assert right.outcome_gc_ts == 1 and right.gc_threshold == 2
@@ -307,7 +308,9 @@ def test_R1_replica_added_after_a_split_keeps_only_the_left_half() -> None:
     effects = apply_entries(state, entries)
     assert effects[2].verdict is Verdict.APPLIED and effects[2].right is None, "unexpected right replica"
     assert RangeState.load(engine, RangeId(2)) is None
-    assert state.descriptor.end == b"m" and state.prepares[attempt(1)].writes == [(b"b", b"1")]
+    assert state.descriptor.end == b"m" and prepared_writes(state, state.prepares[attempt(1)]) == [
+        (b"b", b"1")
+    ]
     assert mvcc.get(engine, b"q") == (None, 0) and outcomes(state, 2, b"q") == 0
     assert {key[1:9] for key, _ in image(engine) if key[:1] == RANGE_LOCAL} == {(1).to_bytes(8, "big")}
 

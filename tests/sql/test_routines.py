@@ -107,7 +107,7 @@ def test_deep_recursion_works_and_infinite_recursion_hits_the_depth_limit() -> N
 def test_scan_does_not_see_the_writes_of_a_function_in_its_select_list(
     order: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("txndb.sql.executor.statement_snapshot.PAUSE_ROWS", 3)
+    monkeypatch.setattr("txndb.ranges.reading.SCAN_PAGE_ROWS_MAX", 3)
 
     async def scenario() -> None:
         session = await Database().session()

@@ -341,10 +341,10 @@ def test_rollback_to_a_savepoint_undoes_only_later_writes() -> None:
         txn.put(b"b", b"inner")
         txn.delete(b"c")
         txn.rollback_to(inner)
-        assert txn.writes == {b"b": b"outer", b"c": b"outer"}
+        assert next(txn.attempt.buffer.pages()) == {b"b": b"outer", b"c": b"outer"}
         txn.put(b"d", b"again")
         txn.rollback_to(outer)
-        assert txn.writes == {b"b": b"before"}
+        assert next(txn.attempt.buffer.pages()) == {b"b": b"before"}
         await txn.rollback()
 
     run(scenario)

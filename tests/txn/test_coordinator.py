@@ -193,7 +193,7 @@ def test_K7_a_rollback_to_a_savepoint_does_not_revive_a_wounded_transaction() ->
         with pytest.raises(RetryError) as caught:
             txn.rollback_to(mark)
         assert caught.value.code == "40001" and "an older transaction" in caught.value.detail
-        assert txn.writes == {b"b": b"1"}
+        assert list(txn.attempt.buffer.pages()) == [{b"b": b"1"}]
         await txn.rollback()
 
     run(scenario)

@@ -4,31 +4,81 @@ the transaction size limit only while a savepoint needs them.
 
 from __future__ import annotations
 
+import asyncio
 from random import Random
 
 import pytest
 from msgspec.structs import replace
 
 from tests.support.cluster.lease_world import LeaseWorld
-from txndb.errors import LimitError
+from txndb.errors import DiskFullError, LimitError, TxndbError
 from txndb.limits import NodeLimits
-from txndb.txn.write_buffer import WriteBuffer
+from txndb.memory import MemoryBudget, MemoryScratch
+from txndb.txn.buffer import sorted_run, spilled, write_buffer
+from txndb.txn.buffer.key_set import KeySet
+from txndb.txn.buffer.write_buffer import WriteBuffer
 
-KEYS = [b"a", b"bb", b"ccc", b"dddd"]
+KEYS = sorted(b"k" * (1 + number % 3) + b"%02d" % number for number in range(30))
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_buffer_can_be_read_at_or_rolled_back_to_a_savepoint(seed):
+@pytest.fixture(autouse=True)
+def small_blocks(monkeypatch):
+    monkeypatch.setattr(sorted_run, "BLOCK_WRITES_MAX", 3)
+    monkeypatch.setattr(sorted_run, "PAGE_BLOCKS_MAX", 2)
+    monkeypatch.setattr(spilled, "MERGED_RUNS", 3)
+    monkeypatch.setattr(write_buffer, "PAGE_KEYS", 4)
+
+
+class Files(list):
+    """Opens scratch files in memory, and remembers them."""
+
+    def __call__(self):
+        self.append(MemoryScratch())
+        return self[-1]
+
+
+def new_buffer(open_scratch=MemoryScratch, **limits):
+    budget = MemoryBudget(NodeLimits(**limits), open_scratch)
+    return WriteBuffer(budget.limits, budget, None), budget
+
+
+def scan(buffer, start, end, savepoint, *, reverse):
+    writes = []
+    while start < end:
+        (low, high), page = buffer.first_page((start, end), savepoint, reverse=reverse)
+        writes += sorted(page.items(), reverse=reverse)
+        start, end = (start, low) if reverse else (high, end)
+    return writes
+
+
+def check_reads(rng, buffer, savepoint, expected):
+    keys = rng.sample(KEYS, rng.choice((1, 4, len(KEYS))))
+    assert buffer.values_at(savepoint, keys) == {key: expected[key] for key in keys if key in expected}
+    start, end = sorted(rng.sample(KEYS, 2))
+    in_span = sorted(write for write in expected.items() if start <= write[0] < end)
+    assert scan(buffer, start, end, savepoint, reverse=False) == in_span
+    assert scan(buffer, start, end, savepoint, reverse=True) == in_span[::-1]
+    assert buffer.first_key(start, end, savepoint) == (in_span[0][0] if in_span else None)
+
+
+@pytest.mark.parametrize("memory_bytes", [1, 700, 4000, 1_000_000])
+@pytest.mark.parametrize("seed", range(8))
+def test_W1_buffer_can_be_read_at_or_rolled_back_to_a_savepoint(seed, memory_bytes):
     rng = Random(seed)
-    buffer = WriteBuffer(NodeLimits())
+    files = Files()
+    buffer, budget = new_buffer(files, write_buffer_bytes=memory_bytes)
     contents = {}
     copies = []
-    for _ in range(100):
-        action = rng.choice(("put", "put", "savepoint", "rollback", "release"))
+    for _ in range(300):
+        (action,) = rng.choices(("put", "put all", "savepoint", "rollback", "release"), (8, 2, 4, 1, 1))
         if action == "put":
             key = rng.choice(KEYS)
             contents[key] = rng.choice((None, rng.randbytes(rng.randrange(9))))
             buffer.put(key, contents[key])
+        elif action == "put all":
+            writes = {key: rng.randbytes(3) for key in rng.sample(KEYS, 5)}
+            contents.update(writes)
+            buffer.put_all(writes)
         elif action == "savepoint" or not copies:
             assert buffer.savepoint() == len(copies)
             copies.append(dict(contents))
@@ -39,14 +89,77 @@ def test_buffer_can_be_read_at_or_rolled_back_to_a_savepoint(seed):
         else:
             del copies[rng.randrange(len(copies)) :]
             buffer.release(len(copies))
-        assert buffer.writes == contents
-        assert [buffer.values_at(savepoint, KEYS) for savepoint in range(len(copies))] == copies
-        if not copies:
+        check_reads(rng, buffer, *rng.choice([(None, contents), *enumerate(copies)]))
+        assert buffer.has_writes == bool(contents)
+        assert budget.spillable_bytes <= memory_bytes
+        if not copies and not files:
             assert buffer.size_bytes == sum(len(key) + len(value or b"") for key, value in contents.items())
+    assert bool(files) == (memory_bytes < 1_000_000)
+    buffer.close()
+    assert budget.bytes == 0
+    assert not any(file.content for file in files)
+
+
+def test_W1_merges_keep_the_number_of_scratch_files_small():
+    files = Files()
+    buffer, _ = new_buffer(files, write_buffer_bytes=500)
+    rng = Random(1)
+    for _ in range(3000):
+        buffer.put(rng.randbytes(8).hex().encode(), b"value")
+    assert len(files) > 1000
+    assert sum(bool(file.content) for file in files) < 30
+
+
+def test_W1_damaged_scratch_file_is_an_error():
+    files = Files()
+    buffer, _ = new_buffer(files, write_buffer_bytes=1)
+    buffer.put(b"account", b"100")
+    files[0].content[:] = files[0].content.replace(b"100", b"900")
+    with pytest.raises(TxndbError, match="wrong checksum") as caught:
+        buffer.values_at(None, [b"account"])
+    assert caught.value.code == "XX001"
+
+
+def test_W1_full_disk_loses_no_write_from_before_a_savepoint():
+    class FullFile(MemoryScratch):
+        def write_now(self, data):
+            raise DiskFullError("no disk space is left for temporary files")
+
+    buffer, _ = new_buffer(FullFile, write_buffer_bytes=1000)
+    buffer.put(b"a", b"kept")
+    savepoint = buffer.savepoint()
+    with pytest.raises(DiskFullError):
+        buffer.put(b"a", bytes(2000))
+    buffer.rollback_to(savepoint)
+    assert list(buffer.pages()) == [{b"a": b"kept"}]
+
+
+@pytest.mark.parametrize("limit", [{"transaction_keys": len(KEYS)}, {"transaction_bytes": 105 * len(KEYS)}])
+def test_spilled_key_counts_once_toward_the_limits(limit):
+    buffer, _ = new_buffer(write_buffer_bytes=1000, **limit)
+    for key in KEYS * 5:
+        buffer.put(key, bytes(100))
+    asyncio.run(buffer.enforce_limits())
+    buffer.put(b"one too many", bytes(100))
+    with pytest.raises(LimitError):
+        asyncio.run(buffer.enforce_limits())
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_key_set_finds_the_first_repeated_key(seed):
+    rng = Random(seed)
+    key_set = KeySet(MemoryBudget(NodeLimits(write_buffer_bytes=2000)), None)
+    added = []
+    for _ in range(60):
+        keys = [b"%d" % rng.randrange(2000) for _ in range(8)]
+        repeated = [position for position, key in enumerate(keys) if key in added + keys[:position]]
+        assert key_set.add_distinct(keys) == min(repeated, default=None)
+        added += keys
+    assert [key for page in key_set.sorted_pages() for key in page] == sorted(set(added))
 
 
 def test_values_retained_for_savepoints_count_toward_the_size_limit():
-    buffer = WriteBuffer(NodeLimits(transaction_bytes=250))
+    buffer, _ = new_buffer(transaction_bytes=250)
     for _ in range(2):
         buffer.put(b"k", bytes(100))
         buffer.savepoint()

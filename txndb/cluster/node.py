@@ -446,6 +446,12 @@ class Node:
         """Return the running tasks that release the locks of this node's finished transactions."""
         return [attempt.cleanup for attempt in self.transactions.values() if attempt.cleanup is not None]
 
+    def range_bytes_max(self, key: bytes) -> int:
+        return self.policy.zone_at(key).range_max_bytes
+
+    async def split_range(self, key: bytes) -> None:
+        await self.split_queue.split(key, mergeable=True)
+
     def call_local(
         self, range_id: RangeId, request: api.Request, waiter: asyncio.Future[api.Response]
     ) -> api.Response | None:
@@ -602,9 +608,12 @@ class Node:
             self._serve_request(sender, item)
             return
         scheduler = self.scheduler
-        kind = type(item.request)
+        request = item.request
+        is_long = type(request) in (api.Scan, api.SnapshotScan) or (
+            type(request) is api.Prepare and request.staged
+        )
         tenant = scheduler.tenant(item.share)
-        if kind in (api.Scan, api.SnapshotScan) and not scheduler.may_run(tenant):
+        if is_long and not scheduler.may_run(tenant):
             if tenant.has_long_queue:
                 self.send(sender, KvResponse(item.number, api.Waiting()))
             job = Job(tenant, lambda: True)  # Its statement has begun, so it goes before new ones.

@@ -453,6 +453,15 @@ def decode_table_prefix(key: bytes) -> tuple[int, int, int] | None:
     return table_id, index_id, offset
 
 
+def index_span_of(key: bytes) -> tuple[bytes, bytes] | None:
+    """Return the key span of the index to which a key belongs, or None if it belongs to none."""
+    decoded = decode_table_prefix(key)
+    if decoded is None:
+        return None
+    prefix = key[: decoded[2]]
+    return prefix, prefix_end(prefix)
+
+
 def store_key(name: bytes) -> bytes:
     """Return the storage engine key for a value that belongs to this store alone and is not replicated."""
     return STORE_LOCAL + name

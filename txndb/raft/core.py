@@ -164,6 +164,8 @@ class Raft:
         acknowledgements (L3). A replica that never ran before (`newborn`, or a hard state of term 0) may vote at once.
         """
         self.options = options
+        self.apply_entries_max = APPLY_ENTRIES_MAX
+        """The most entries to apply at once. The owner lowers it while entries are slow to apply."""
         self.id = options.replica
         self.log = log
         self.uninitialized = uninitialized
@@ -1450,7 +1452,7 @@ class Raft:
             return ()
         first = self._handed + 1
         entries = self.log.entries(
-            first, min(last + 1, first + APPLY_ENTRIES_MAX), self.options.apply_bytes_max
+            first, min(last + 1, first + self.apply_entries_max), self.options.apply_bytes_max
         )
         if not entries or entries[0].index != first:
             raise InternalError(f"replica {self.id}: committed entry {first} is not in the log")

@@ -111,6 +111,10 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """How long the request waits for younger holders before it wounds them, unless there is a deadlock (rule K9).
     Since cluster version 7.
     """
+    escalate: bool = False
+    """Asks for one span lock from the lowest to the highest key, if that span is free (rule W2). Since cluster version
+    12.
+    """
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -135,6 +139,10 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     more: tuple[tuple[bytes, bytes], ...] = ()
     """Further spans, which are scanned in the same way while the response has room. Since cluster version 6."""
     grace_us: int = 0
+    escalate: bool = False
+    """Asks for an exclusive lock on the span of a page with many rows, instead of on each row, if that span is free
+    (rule W2). Since cluster version 12.
+    """
 
 
 class SnapshotGet(msgspec.Struct, frozen=True, array_like=True, tag=3):
@@ -482,6 +490,19 @@ class FindInDoubt(msgspec.Struct, frozen=True, array_like=True, tag=30):
     lost_end: bytes
 
 
+class Escalate(msgspec.Struct, frozen=True, array_like=True, tag=31):
+    """Replace the transaction's locks of `mode` in [start, end) by covering spans, without waiting (rule W2).
+
+    Since cluster version 12.
+    """
+
+    txn: TxnMeta
+    token: bytes
+    start: bytes
+    end: bytes
+    mode: int
+
+
 Request = (
     Get
     | Scan
@@ -513,6 +534,7 @@ Request = (
     | Settle
     | ReadIndex
     | FindInDoubt
+    | Escalate
 )
 LockingRequest = Get | Scan | LockSpan
 SnapshotRequest = SnapshotGet | SnapshotScan | ReadIndex
@@ -532,6 +554,8 @@ class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The keys that SKIP_LOCKED left out. Their values are None."""
     waited: bool = False
     """The attempt has had to wait for a lock in this range."""
+    is_escalated: bool = False
+    """The span that `Get.escalate` asked for is locked."""
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -552,6 +576,8 @@ class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """
     more: tuple[Rows, ...] = ()
     """The first page of each additional span in the request's `more`, in order, for as many spans as fit."""
+    is_escalated: bool = False
+    """The page's span is locked exclusively (`Scan.escalate`)."""
 
     def covered(self, start: bytes, end: bytes, reverse: bool) -> tuple[bytes, bytes]:
         """Return the part of the requested span that this page has read."""
@@ -718,6 +744,12 @@ class InDoubt(msgspec.Struct, frozen=True, array_like=True, tag=19):
     """The attempts in doubt that have written system data, such as the catalog."""
 
 
+class Escalated(msgspec.Struct, frozen=True, array_like=True, tag=20):
+    """Answers `Escalate` with the spans that are now locked, in key order."""
+
+    spans: list[tuple[bytes, bytes]]
+
+
 Response = (
     Values
     | Rows
@@ -738,4 +770,5 @@ Response = (
     | Settled
     | AppliedIndex
     | InDoubt
+    | Escalated
 )

@@ -23,10 +23,12 @@ def find_in_doubt(state: RangeState, request: api.FindInDoubt) -> api.Response:
         deciding_keys = (prepared.anchor, *prepared.listed_keys)
         if not any(request.lost_start <= key < request.lost_end for key in deciding_keys):
             continue
-        key_lists = [prepared.listed_keys, *([key for key, _ in part] for part in prepared.parts.values())]
-        for keys in key_lists:
-            index_keys.update(_first_key_of_each_index(keys))
-        if any(keys and keys[0] < TABLES for keys in key_lists):
+        index_keys.update(_first_key_of_each_index(prepared.listed_keys))
+        for number in prepared.parts:
+            index_keys.update(
+                _first_key_of_each_index(list(map(api.key_of, state.read_part(prepared, number))))
+            )
+        if min([prepared.first_key(), *prepared.listed_keys]) < TABLES:
             system_writers.append(prepared.txn.attempt)
     return api.InDoubt(state.descriptor.end, sorted(index_keys), system_writers)
 

@@ -14,7 +14,8 @@ cycle (K9). Meanwhile those holders may overtake it in the queue, since it canno
 
 Invariants (checked by `validate`):
 
-1. No two entries hold conflicting locks on overlapping keys.
+1. No two entries hold conflicting locks on overlapping keys. The only exception is a span that a new leader has
+   locked for staged writes, which may overlap the locks of other committing entries (W3).
 2. An entry is in `entries` exactly while its token is valid. If any lock is taken from it, the whole entry is removed
    (K1).
 3. No waiter is granted ahead of an older conflicting waiter (K3), unless both are no-wound or the older one is in its
@@ -31,14 +32,14 @@ from __future__ import annotations
 import enum
 import struct
 from bisect import insort
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from itertools import chain
 from operator import attrgetter
 from typing import Final
 
-from txndb.encoding.keys import decode_table_prefix
 from txndb.errors import InternalError, LimitError
 from txndb.ids import RangeId, Timestamp, Token
-from txndb.limits import GET_KEYS_MAX, LOCK_WAITERS_MAX
+from txndb.limits import LOCK_WAITERS_MAX
 from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
 from txndb.ranges.lockqueue import Age as Age
@@ -54,12 +55,6 @@ WALKED_POINTS_MAX = 1024
 going through the transactions instead of the locked keys.
 """
 
-POINTS_MAX = 16_384
-"""A transaction with this many single-key locks locks further pages of rows as spans, where no other has locks.
-
-Each single-key lock is an object, and a million of them stall the node during Python's garbage collection.
-"""
-
 LOWEST_BOUND: Final = Timestamp(1)
 """The `LockEntry.bound` of an aborted transaction until its locks are released.
 
@@ -71,12 +66,6 @@ ParkedLockRequest = tuple[Hashable, LockingRequest]
 
 _pack_token = struct.Struct(">QQQ").pack
 _order_of = attrgetter("order")
-
-
-def _table_of(key: bytes) -> tuple[int, int] | None:
-    """Return the table and the index to which a key belongs."""
-    prefix = decode_table_prefix(key)
-    return None if prefix is None else prefix[:2]
 
 
 class EntryState(enum.IntEnum):
@@ -146,7 +135,9 @@ class LockEntry:
         self.points: dict[bytes, int] = {}
         self.spans = HeldSpans()
         self.writes: dict[bytes, None] = {}
-        """The keys that a proposed or prepared entry writes here. Not a set, which the garbage collector would scan."""
+        """The keys that a proposed or prepared entry writes here. Of a staged part, only the first and the last key
+        are listed (W3). It is not a set, which the garbage collector would scan.
+        """
         self.resolved_until = b""
         """The keys below this one are resolved, and no longer count as writes."""
         self.asked_us = 0
@@ -196,11 +187,6 @@ class LockEntry:
         """Record that the gateway still runs this attempt."""
         self.asked_us = 0
         self.heard_us = now_us
-
-    @property
-    def has_many_points(self) -> bool:
-        """Whether the transaction holds so many single-key locks that it should lock whole scan pages as spans."""
-        return len(self.points) >= POINTS_MAX
 
     def holds_all_exclusive(self, keys: list[bytes]) -> bool:
         """Whether this entry holds an exclusive lock on all of `keys`. It is fastest for ascending keys in
@@ -410,6 +396,16 @@ class LockTable:
             entry.points.update(fresh)
             self._points.add(entry, fresh, mode)
 
+    def take_spans(self, entry: LockEntry, spans: Iterable[tuple[bytes, bytes]], mode: int) -> None:
+        """Lock spans that consist of the entry's own locks, and of gaps that `is_free` has just found free."""
+        self._grant(entry, [(start, end, mode) for start, end in spans])
+
+    def drop_points(self, entry: LockEntry, keys: Iterable[bytes]) -> None:
+        """Remove the entry's single-key locks on `keys`, if it has any. This grants no waiting request."""
+        points = entry.points
+        if points:
+            self._points.remove(entry, {key: points.pop(key) for key in keys if key in points})
+
     def ahead_of(self, request: LockRequest) -> Iterator[Waiter]:
         """Yield the older conflicting requests that must be granted first (K3). If the requester holds a lock that
         blocks a waiter in its grace period, it overtakes that waiter and all later ones, which may be queued behind
@@ -584,8 +580,7 @@ class LockTable:
 
         `written` holds the keys that were resolved last. Waiters that can proceed are granted.
         """
-        points = entry.points
-        self._points.remove(entry, {key: points.pop(key) for key in written if key in points})
+        self.drop_points(entry, written)
         entry.spans.cut_below(end)
         self._spans_shrank(entry)
 
@@ -598,10 +593,10 @@ class LockTable:
         ):
             return
         entry.downgrade_number = request.number
-        points = entry.points
-        released = {key: points.pop(key) for key in (*request.shared, *request.freed) if key in points}
-        self._points.remove(entry, released)
-        self._grant(entry, [(key, None, SHARED) for key in request.shared if key in released])
+        # Escalation may have replaced a key's lock by a span, and that span may be among those to release.
+        kept_shared = [key for key in request.shared if entry.covers(key, None)]
+        self.drop_points(entry, (*request.shared, *request.freed))
+        self._grant(entry, [(key, None, SHARED) for key in kept_shared])
         for span in request.spans:
             entry.spans.remove(*span)
         self._spans_shrank(entry)
@@ -652,12 +647,12 @@ class LockTable:
         running = any(holder.state is EntryState.ACTIVE for holder in self.holders(request))
         return running or self._older_waits(request)
 
-    def is_free(self, entry: LockEntry, start: bytes, end: bytes) -> bool:
-        """Whether no other entry has a lock in [start, end), and no request waits for any lock."""
-        if self.queue:
+    def is_free(self, entry: LockEntry, start: bytes, end: bytes, mode: int) -> bool:
+        """Whether no other entry holds or awaits a lock that conflicts with one of `mode` on [start, end)."""
+        request = LockRequest(entry, [(start, end, mode)])
+        if any(waiter.wanted.conflicts(request.wanted) for waiter in self.queue):
             return False
-        request = LockRequest(entry, [(start, end, EXCLUSIVE)])
-        return all(holder is entry for holder, _ in self._holders(request))
+        return len(self.entries) == 1 or all(holder is entry for holder, _ in self._holders(request))
 
     def has_writer(self, entry: LockEntry, start: bytes, end: bytes, *, only_older: bool) -> bool:
         """Whether another transaction that has not begun to commit holds something in [start, end) EXCLUSIVE."""
@@ -730,47 +725,23 @@ class LockTable:
         self,
         txn: TxnMeta,
         bound: Timestamp,
-        parts: Iterable[Sequence[bytes]],
-        is_awaited: Callable[[bytes, bytes], bool] = lambda start, end: False,
+        keys: Sequence[bytes],
+        staged: Sequence[tuple[bytes, bytes]] = (),
     ) -> LockEntry:
         """Rebuild the lock entry of a prepared transaction from its stored record, after a change of leader (L1).
 
-        `parts` holds its written keys, in ascending groups. They are locked exclusively. Its read locks are not
+        Its written `keys`, which ascend, are locked exclusively. So is the span of each part in `staged`, which gives
+        the first and the last key, even if other prepared transactions write there too (W3). Its read locks are not
         restored.
-
-        For a large transaction, pages of keys are locked as spans where no other entry has locks. Locking a million
-        single keys would take longer than the election timeout, and again at every following leader. So restore small
-        transactions first. `is_awaited(start, end)` says whether a transaction that will be restored later may write in
-        a span, which then cannot be locked as a whole.
         """
         entry = LockEntry(txn, self._new_token())
         entry.state = EntryState.PREPARED
         entry.bound = bound
+        entry.writes = dict.fromkeys(chain(keys, *staged))
         self.entries[entry.attempt] = entry
-        items: list[Item] = []
-        for keys in parts:
-            entry.writes.update(dict.fromkeys(keys))
-            for first in range(0, len(keys), GET_KEYS_MAX):
-                page = keys[first : first + GET_KEYS_MAX]
-                page_items = items_of_keys(page, EXCLUSIVE)
-                if (
-                    len(items) >= POINTS_MAX
-                    and len(page_items) > 1
-                    and not is_awaited(page[0], page[-1] + b"\0")
-                ):
-                    page_items = self.covering_span(entry, page) or page_items
-                items += page_items
-        self._grant(entry, items)  # in one call, or many points would be sorted repeatedly
+        self._grant(entry, items_of_keys(keys, EXCLUSIVE))
+        self._grant(entry, [(first, last + b"\0", EXCLUSIVE) for first, last in staged])
         return entry
-
-    def covering_span(self, entry: LockEntry, keys: Sequence[bytes]) -> list[Item]:
-        """Return one exclusive span from the first to the last of these ascending keys. Returns no item if another
-        entry has a lock there, or if the keys belong to two tables, since others may use the keys in between."""
-        start = keys[0]
-        end = keys[-1] + b"\0"
-        if _table_of(start) != _table_of(keys[-1]) or not self.is_free(entry, start, end):
-            return []
-        return [(start, end, EXCLUSIVE)]
 
     def waiters(self) -> Iterator[Waiter]:
         """Return all waiters, oldest first."""
@@ -794,6 +765,7 @@ class LockTable:
         right: list[LockEntry] = []
         waiters = list(self.queue)
         self._dequeue(waiters)
+        overlapping = set(filter(self._overlaps_another, self.entries.values()))
         for entry in list(self.entries.values()):
             writes = [key for key in sorted(entry.writes) if key >= entry.resolved_until]
             right_half = LockEntry(entry.txn, entry.token)
@@ -818,7 +790,11 @@ class LockTable:
             entry.writes = {point: None for point in writes if point < cut}
             waits = any(queued.entry is entry for queued in waiters)
             right_half.resolved_until = entry.resolved_until
-            if (left_items or waits or not has_right) and self._outlives_split(entry):
+            has_left = bool(left_items) or waits or not has_right
+            if entry in overlapping:  # It has no read locks, and must not become ACTIVE (W3).
+                has_left = bool(entry.writes)
+                has_right = bool(right_half.writes)
+            if has_left and self._outlives_split(entry):
                 self.entries[entry.attempt] = entry
                 self._grant(entry, left_items)
             if has_right and self._outlives_split(right_half):
@@ -827,6 +803,12 @@ class LockTable:
             self._enqueue(waiter)
         self.pump()
         return right
+
+    def _overlaps_another(self, entry: LockEntry) -> bool:
+        """Whether a new leader has locked spans for this entry that contain another entry's locks (W3)."""
+        if entry.state is EntryState.ACTIVE:
+            return False
+        return not all(self.is_free(entry, start, end, mode) for start, end, mode in entry.spans)
 
     def _outlives_split(self, half: LockEntry) -> bool:
         """Whether a transaction keeps its lock entry in this half of a split range. If it has no write there, it is
@@ -875,7 +857,11 @@ class LockTable:
                 )
         for i, (item, entry) in enumerate(held):
             for other_item, other in held[i + 1 :]:
-                if other is not entry and items_conflict(item, other_item):
+                if other is entry or not items_conflict(item, other_item):
+                    continue
+                are_committing = EntryState.ACTIVE not in (entry.state, other.state)
+                are_writes = item[2] == other_item[2] == EXCLUSIVE
+                if not (are_committing and are_writes and (item[1] or other_item[1])):
                     raise InternalError(
                         f"lock table of range {self.range_id}: transactions {entry} and {other} hold "
                         "conflicting locks"

@@ -20,7 +20,7 @@ from txndb.clock import Clock
 from txndb.encoding.keys import CLUSTER, META, STATISTICS
 from txndb.errors import DiskFullError, InternalError
 from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId, make_timestamp
-from txndb.limits import PAGE_CACHE_BYTES_MIN
+from txndb.limits import APPLY_ENTRIES_MAX, PAGE_CACHE_BYTES_MIN
 from txndb.raft import quorum
 from txndb.raft.core import Raft
 from txndb.raft.types import AnyMessage, Config, Entry, Role, SoftState, TimeoutNow
@@ -50,6 +50,7 @@ from txndb.ranges.outputs import (
     SplitApplied,
     StartedServing,
 )
+from txndb.ranges.pacing import SLOW_ENTRIES_MAX, ResolvePacer
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
@@ -94,7 +95,7 @@ class NodeResources:
     The store updates the status when it checks the disk (P1).
     """
 
-    __slots__ = ("absent", "for_entries", "for_proposals", "full_peers", "pages")
+    __slots__ = ("absent", "for_entries", "for_proposals", "full_peers", "pacer", "pages")
 
     def __init__(self, page_cache_bytes: int = PAGE_CACHE_BYTES_MIN) -> None:
         self.for_proposals = True
@@ -106,6 +107,7 @@ class NodeResources:
         """The other nodes that last reported that their disks are full."""
         self.pages = PageLru(page_cache_bytes)
         """The memory for cached pages of rows."""
+        self.pacer = ResolvePacer()
         self.absent: set[NodeId] = set()
         """The nodes that are unreachable. A range may quiesce without waiting for its replicas on them to catch up."""
 
@@ -146,6 +148,8 @@ class Replica:
         self._room = room
         self._clock = clock
         self._compile = compile_program
+        if state is not None:
+            self._pace_applies(state)
 
     # -- the `Leadership` protocol -------------- ----------------------------------------------------------
 
@@ -294,6 +298,7 @@ class Replica:
         if leads and self.leaseholder is None and self.state is not None:
             self.leaseholder = Leaseholder(
                 leadership=self,
+                pacer=self._room.pacer,
                 out=self.out,
                 state=self.state,
                 clock=self._clock,
@@ -301,6 +306,11 @@ class Replica:
                 compile_program=self._compile,
                 lru=self._room.pages,
             )
+
+    def _pace_applies(self, state: RangeState) -> None:
+        """Apply only a few entries at a time while each of them may resolve a part of a large transaction."""
+        is_slow = state.prepares and any(prepared.has_large_parts for prepared in state.prepares.values())
+        self.raft.apply_entries_max = SLOW_ENTRIES_MAX if is_slow else APPLY_ENTRIES_MAX
 
     def apply(self, entries: Sequence[Entry]) -> None:
         """Apply committed log entries to the range's state, and answer the requests that proposed them."""
@@ -311,6 +321,7 @@ class Replica:
             )
         generation = state.descriptor.generation
         effects = apply_entries(state, entries)
+        self._pace_applies(state)
         leaseholder = self.leaseholder
         for effect in effects:
             if effect.verdict is Verdict.NO_NEIGHBOUR:

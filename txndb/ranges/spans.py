@@ -93,6 +93,20 @@ class HeldSpans:
         at = bisect_right(starts, key)
         return ends[at - 1] if at > 0 and ends[at - 1] > key else b""
 
+    def uncovered(self, keys: Iterable[bytes], mode: int) -> list[bytes]:
+        """Return, in ascending order, the keys that lie in no span of `mode`."""
+        ordered = sorted(keys)
+        starts, ends = self._by_mode.get(mode, ([], []))
+        outside: list[bytes] = []
+        position = 0
+        while position < len(ordered):
+            number = bisect_right(ends, ordered[position])
+            if number == len(ends):
+                break
+            outside += ordered[position : bisect_left(ordered, starts[number], position)]
+            position = bisect_left(ordered, max(starts[number], ends[number]), position)
+        return outside + ordered[position:]
+
     def meets(self, start: bytes, end: bytes | None, mode: int) -> bool:
         """Whether a span of `mode` holds the point `start`, or overlaps the span [start, end)."""
         held = self._by_mode.get(mode)

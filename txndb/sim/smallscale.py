@@ -16,7 +16,6 @@ from typing import Final
 from txndb.cluster.columnar import copies, copy
 from txndb.cluster.members import failure_detector
 from txndb.cluster.replicas import receiving, sending, snapshots
-from txndb.ranges import locks
 from txndb.ranges.leaseholder import locking_reads
 from txndb.sim.broken.variants import Variant
 from txndb.sim.overload import overloaded
@@ -24,12 +23,21 @@ from txndb.sim.slowleases import SLOW_LEASES
 from txndb.sim.suspicion import SUSPICIOUS
 from txndb.sql.commands import concurrent_index
 from txndb.sql.ddl import backfill, garbage
+from txndb.sql.executor import foreign_keys
+from txndb.sql.executor.modify import modify_table
 from txndb.sql.session.advisory import table as advisory
-from txndb.txn.commit import write_set
+from txndb.txn import escalation, locking
+from txndb.txn.buffer import sorted_run, spilled, write_buffer
+from txndb.txn.commit import committer, write_set
 
 SMALL: Final = (
     Variant(write_set, "ENTRY_WRITES_MAX", 1),
-    Variant(locks, "POINTS_MAX", 1),
+    Variant(escalation, "RECORDS_MAX", 2),
+    Variant(modify_table, "WRITTEN_ROWS_MAX", 2),
+    Variant(foreign_keys, "KEYS_AT_ONCE", 2),
+    Variant(foreign_keys, "REMEMBERED_ROWS_MIN", 1),
+    Variant(committer, "RENEWED_AFTER_US", 20_000),
+    Variant(locking, "RUN_MIN", 2),
     Variant(locking_reads, "RUN_MIN", 2),
     Variant(backfill, "BUFFERED_ROWS_MAX", 1),
     Variant(backfill, "CHUNK_ROWS", 1),
@@ -44,10 +52,7 @@ SMALL: Final = (
     Variant(advisory, "JOINING_LEFT_US", advisory.JOINING_LEFT_US // 3),
     Variant(advisory, "RENEW_S", advisory.RENEW_S / 3),
 )
-PAGES: Final = (
-    Variant(write_set, "ENTRY_WRITES_MAX", 2),
-    Variant(locks, "POINTS_MAX", 0),
-)
+PAGES: Final = (Variant(write_set, "ENTRY_WRITES_MAX", 2),)
 """Extra patches for half of the seeds that run with small limits.
 
 Writes are prepared two per Raft entry, and a new leader rebuilds their locks per group of writes instead of per key.
@@ -56,8 +61,14 @@ PIECES: Final = (
     Variant(snapshots, "CHUNK_BYTES", 1_000),
     Variant(receiving, "GATHERED_BYTES_MAX", 0),
     Variant(sending, "RESUMED_CHUNKS_MIN", 1),
+    Variant(sorted_run, "BLOCK_WRITES_MAX", 2),
+    Variant(sorted_run, "PAGE_BLOCKS_MAX", 2),
+    Variant(spilled, "MERGED_RUNS", 2),
+    Variant(write_buffer, "SHORT_PAGE_KEYS", 2),
 )
-"""Patches for odd seeds: snapshots have many chunks, are written in place, and resume after an interruption."""
+"""Patches for odd seeds: snapshots have many chunks, are written in place, and resume after an interruption. Write
+buffers are read in small pages, and their scratch files are merged often.
+"""
 ONE_IN: Final = 3
 """One in this many seeds runs with the lowered limits in `SMALL`."""
 FEW_PROBES: Final = (Variant(failure_detector, "PROBES", 1),)

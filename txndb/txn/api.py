@@ -10,13 +10,15 @@ Errors: `RetryError` (40001) when the attempt lost, `UnavailableError`, `LockTim
 from __future__ import annotations
 
 import enum
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from txndb.clock import Clock
 from txndb.ids import Timestamp
 from txndb.limits import DEADLOCK_TIMEOUT_US, NodeLimits
+from txndb.memory import MemoryBudget
 from txndb.ranges.api import WaitPolicy
 from txndb.ranges.lockitems import existence_key_of as existence_key_of
 from txndb.storage.history import Period
@@ -57,8 +59,9 @@ class ScanOptions(NamedTuple):
     program: bytes = b""
 
 
-class LockMark(NamedTuple):
-    """How many locks of each kind a transaction had taken at a savepoint."""
+@dataclass(eq=False)
+class LockMark:
+    """How many locks of each kind a transaction had at a savepoint. Lock escalation adjusts the numbers."""
 
     exclusive: int = 0
     shared: int = 0
@@ -163,6 +166,13 @@ class UnlockedView(Snapshot, Protocol):
     """If this is set, the view hides the writes since that savepoint, which must be open."""
 
 
+class LockingView(ReadView, Protocol):
+    """A view that locks what it reads, as its transaction does."""
+
+    savepoint: int | None
+    """If this is set, the view hides the writes since that savepoint, which must be open."""
+
+
 class Validity(Protocol):
     """The interval of timestamps in which a transaction may commit, normally its catalog lease.
 
@@ -188,8 +198,14 @@ class Txn(ReadView, Protocol):
     """Whether it has inherited the age of an earlier attempt."""
     newest_locked: Timestamp
     """The timestamp of the newest version that `get` and `claim` have found since the caller last reset this field."""
-    writes: dict[bytes, bytes | None]
-    """The write buffer, in which None deletes a key. Only `put` and `delete` may change it."""
+
+    @property
+    def has_writes(self) -> bool:
+        """Whether any write is buffered."""
+
+    @property
+    def memory(self) -> MemoryBudget:
+        """The memory budget of the gateway."""
 
     @property
     def no_wound(self) -> bool:
@@ -231,6 +247,15 @@ class Txn(ReadView, Protocol):
 
     def delete(self, key: bytes) -> None:
         """Buffer a deletion."""
+
+    def put_all(self, writes: Mapping[bytes, bytes | None]) -> None:
+        """Buffer a batch of writes, in which None deletes a key."""
+
+    def buffered(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        """Return the buffered writes to those of the keys that have any."""
+
+    def locking_view(self) -> LockingView:
+        """Return a view that reads as the transaction does, but can be set to hide its latest writes."""
 
     def unlocked_view(self, *, at_once: bool = False) -> UnlockedView:
         """Return a snapshot of current data that takes no locks and includes the transaction's own writes.

@@ -11,13 +11,14 @@ from typing import TypeVar
 from txndb.errors import InternalError, RetryError
 from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.limits import NodeLimits
+from txndb.memory import MemoryBudget, Reservation
 from txndb.ranges import api
 from txndb.txn.api import LockWaits, Validity
+from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.dispatch import unexpected_response
 from txndb.txn.footprint import LockFootprint
 from txndb.txn.state import CommitState
 from txndb.txn.upgrades import UpgradeTracker
-from txndb.txn.write_buffer import WriteBuffer
 
 ResponseT = TypeVar("ResponseT", bound=api.Response)
 
@@ -48,12 +49,15 @@ class Attempt:
     If the commit has to restart, the same object continues under a new attempt id.
     """
 
-    def __init__(self, meta: api.TxnMeta, limits: NodeLimits, upgrades: UpgradeTracker) -> None:
+    def __init__(
+        self, meta: api.TxnMeta, limits: NodeLimits, memory: MemoryBudget, upgrades: UpgradeTracker
+    ) -> None:
         self.meta = meta
         self.age = (meta.age_ts, meta.age_id)
         self.state = CommitState()
-        self.buffer = WriteBuffer(limits)
+        self.buffer = WriteBuffer(limits, memory, meta.attempt)
         self.footprint = LockFootprint()
+        self.lock_memory: Reservation | None = None
         self.bounds = TimestampBounds()
         self.waits = LockWaits(limits.lock_wait_us)
         self.upgrades = upgrades
@@ -112,13 +116,19 @@ class Attempt:
         if commit_ts > self.bounds.not_after:
             raise self.fail("its catalog lease ended before its commit timestamp")
 
+    def free_memory(self) -> None:
+        """Give the attempt's memory and scratch files back to the node, after it has ended."""
+        self.buffer.close()
+        if self.lock_memory is not None:
+            self.lock_memory.close()
+
     def validate(self) -> None:
         """Raise `InternalError` if the attempt's state is illegal."""
         state = self.state
         state.validate()
         if self.cleanup is not None and not state.has_ended:
             raise InternalError(f"an attempt releases its locks in the phase {state.phase.name}")
-        if state.is_sealed and not self.buffer.writes:
+        if state.is_sealed and not self.buffer.has_writes:
             raise InternalError(f"an attempt without writes uses the protocol {state.protocol.name}")
         if state.may_have_committed and self.waits.pending_request:
             raise InternalError(f"an attempt waits for a lock in the phase {state.phase.name}")

@@ -5,7 +5,7 @@ and commits at one timestamp. `Transaction` only connects the parts:
 
     attempt                           the data: write buffer, lock footprint, timestamp bounds and commit state
     locking, scanning, skip_locked    acquire locks and read
-    held_locks, unlocking             validate, downgrade and release locks
+    held_locks, escalation, unlocking validate, escalate, downgrade and release locks
     commit                            runs the commit protocols
 
 Only one task uses a transaction at a time.
@@ -14,9 +14,9 @@ Only one task uses a transaction at a time.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from itertools import filterfalse
+from typing import Any
 
 from txndb.clock import Clock
 from txndb.errors import LockTimeoutError
@@ -32,14 +32,13 @@ from txndb.txn.api import (
     Span,
     SpanBatch,
     Validity,
-    existence_key_of,
 )
 from txndb.txn.attempt import Attempt
 from txndb.txn.commit.committer import commit
 from txndb.txn.gateway import Gateway, new_attempt_id
 from txndb.txn.ingest import ingest
 from txndb.txn.locking import Locker, StoredValues
-from txndb.txn.scanning import LockingScanner
+from txndb.txn.scanning import LockingReader
 from txndb.txn.snapshots import UnlockedRead
 from txndb.txn.state import Phase
 from txndb.txn.upgrades import UpgradeTracker
@@ -63,10 +62,13 @@ class Transaction:
         self.is_retry = age is not None
         self.is_batch = False
         meta = api.TxnMeta(attempt_id, *self.age, gateway.node, gateway.incarnation)
-        self.attempt = Attempt(meta, gateway.limits, UpgradeTracker(gateway.lost_upgrades, meta.age_id))
+        self.attempt = Attempt(
+            meta, gateway.limits, gateway.memory, UpgradeTracker(gateway.lost_upgrades, meta.age_id)
+        )
         self._locker = Locker(gateway, self.attempt)
         self.waits = self.attempt.waits
-        self.writes = self.attempt.buffer.writes
+        self.memory = gateway.memory
+        self._reader = LockingReader(self._locker, is_retry=self.is_retry)
         self.put = self.attempt.buffer.put
         gateway.register(self.attempt)
 
@@ -84,18 +86,8 @@ class Transaction:
 
     # --- reading
 
-    async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
-        self.attempt.check_not_wounded()
-        writes = self.writes
-        stored_values: StoredValues = {}
-        if unwritten_keys := list(filterfalse(writes.__contains__, keys)):
-            chosen_lock = self.attempt.upgrades.choose_lock(unwritten_keys, lock)
-            await self._locker.lock_keys(unwritten_keys, chosen_lock, read_into=stored_values)
-        if not writes:
-            return list(map(stored_values.__getitem__, keys))
-        if lock is Lock.UPDATE:
-            await self._locker.lock_for_write([existence_key_of(key) for key in keys if key in writes])
-        return list(map(writes.get, keys, map(stored_values.get, keys)))
+    def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> Coroutine[Any, Any, list[bytes | None]]:
+        return self._reader.get(keys, lock)
 
     def scan(
         self,
@@ -107,17 +99,19 @@ class Transaction:
         reverse: bool = False,
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
-        scanner = LockingScanner(self._locker, is_retry=self.is_retry)
-        return scanner.scan(start, end, lock=lock, limit=limit, reverse=reverse, program=program)
+        return self._reader.scan(start, end, lock=lock, limit=limit, reverse=reverse, program=program)
 
     def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
-        return LockingScanner(self._locker, is_retry=self.is_retry).scan_spans(spans, options)
+        return self._reader.scan_spans(spans, options)
 
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
-        return self._gateway.version_in_use >= since and not self.attempt.buffer.keys_between(start, end)
+        return self._reader.can_push_down(start, end, since)
 
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
         return None
+
+    def locking_view(self) -> LockingReader:
+        return LockingReader(self._locker, is_retry=self.is_retry)
 
     def unlocked_view(self, *, at_once: bool = False) -> UnlockedRead:
         view = UnlockedRead(self._gateway, self.attempt)
@@ -173,6 +167,16 @@ class Transaction:
 
     # --- writing
 
+    @property
+    def has_writes(self) -> bool:
+        return self.attempt.buffer.has_writes
+
+    def buffered(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        return self.attempt.buffer.values_at(None, keys)
+
+    def put_all(self, writes: Mapping[bytes, bytes | None]) -> None:
+        self.attempt.buffer.put_all(writes)
+
     def delete(self, key: bytes) -> None:
         self.put(key, None)
 
@@ -227,13 +231,17 @@ class Transaction:
     # --- ending
 
     async def commit(self) -> Timestamp:
-        return await commit(self._locker, is_batch=self.is_batch)
+        try:
+            return await commit(self._locker, is_batch=self.is_batch)
+        finally:
+            self.attempt.free_memory()
 
     @property
     def commit_wait_us(self) -> int:
         return self.attempt.commit_wait_us
 
     async def rollback(self) -> None:
+        self.attempt.free_memory()
         state = self.attempt.state
         if state.has_ended:
             return

@@ -34,9 +34,6 @@ _range_of = itemgetter(0)
 class RangeMoved(Exception):
     """A range no longer contains the keys of a request."""
 
-    completed_count = 0
-    """If a range's items take several requests, the number of leading items that succeeded and need not be resent."""
-
 
 def expect(response: api.Response, expected: type[ResponseT]) -> ResponseT:
     """Return a response of the expected type. Otherwise raise `RangeMoved` or `UnavailableError`."""
@@ -94,8 +91,8 @@ async def split_and_send(
             for descriptor, part in parts:
                 try:
                     results.append(await send(descriptor, part))
-                except RangeMoved as moved:
-                    moved_items += part[moved.completed_count :]
+                except RangeMoved:
+                    moved_items += part
         items = moved_items
     return results
 
@@ -109,8 +106,8 @@ async def _send_part(
     """Send one range's items and add the result to `results`. Return the items to resend if the range has moved."""
     try:
         results.append(await send(descriptor, part))
-    except RangeMoved as moved:
-        return part[moved.completed_count :]
+    except RangeMoved:
+        return part
     return ()
 
 

@@ -9,13 +9,18 @@ is therefore noticed, even after its range has split (rules K1 and R3).
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Sequence
-from itertools import filterfalse
-from typing import Final, NamedTuple
+from itertools import chain, filterfalse
+from typing import Final, NamedTuple, TypeVar
+from weakref import WeakSet
 
+from txndb.encoding.keys import index_span_of
 from txndb.ids import RangeId, Token
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.ranges.lockitems import EXCLUSIVE
+from txndb.ranges.spans import HeldSpans
 from txndb.txn.api import LockMark, Span
 
 LockedSpan = tuple[bytes, bytes | None, Token]
@@ -24,6 +29,7 @@ in the range's lock table.
 """
 Locks = dict[bytes | Span, None]
 """The keys and spans that are locked in one mode, in the order in which they were first locked."""
+_Record = TypeVar("_Record")
 NO_TOKEN: Final = Token(b"")
 
 
@@ -46,7 +52,13 @@ class LockFootprint:
     This class only keeps the record, and sends no requests.
     """
 
-    __slots__ = ("_tokens", "contended_key", "exclusive", "optimistic_pages", "shared", "spans", "stray_keys")
+    check_above_count = 0
+    """The `record_count` above which `escalation.limit_locks` has to run."""
+    unescalated_count = 0
+    """The `record_count` that the last escalation left."""
+    _marks: WeakSet[LockMark] | None = None
+    _covered: HeldSpans | None = None
+    """The spans in `_escalated`, sorted for searching."""
 
     def __init__(self) -> None:
         self.spans: list[LockedSpan] = []
@@ -66,6 +78,14 @@ class LockFootprint:
         """For each range, the token (id) of the transaction's lock table entry, with the range generation for which it
         was cached.
         """
+        self.escalated_indexes: set[tuple[Span, int]] = set()
+        """The indexes and modes in which locks have escalated (rule W2)."""
+        self._escalated: dict[tuple[bytes, bytes, int], None] = {}
+        """The start, end and mode of each span that stands for several locks."""
+
+    @property
+    def record_count(self) -> int:
+        return len(self.spans) + len(self.exclusive) + len(self.shared)
 
     def token_for(self, descriptor: RangeDescriptor) -> Token:
         """Return the token that identifies the transaction's locks in a range, or `NO_TOKEN` if it has none there."""
@@ -101,6 +121,8 @@ class LockFootprint:
 
     def not_exclusive(self, keys: Sequence[bytes]) -> list[bytes]:
         """Return the keys that are not known to be locked exclusively."""
+        if self._covered is not None:
+            keys = self._covered.uncovered(keys, EXCLUSIVE)
         return list(filterfalse(self.exclusive.__contains__, keys))
 
     def lies_within(self, descriptor: RangeDescriptor) -> bool:
@@ -113,4 +135,102 @@ class LockFootprint:
 
     def mark(self) -> LockMark:
         """Return how many locks are recorded so far, so that a savepoint can tell which ones were taken after it."""
-        return LockMark(len(self.exclusive), len(self.shared), len(self.spans))
+        mark = LockMark(len(self.exclusive), len(self.shared), len(self.spans))
+        if self._marks is None:
+            self._marks = WeakSet()
+        self._marks.add(mark)
+        return mark
+
+    def undo_since(self, mark: LockMark, mode: int) -> list[bytes | Span]:
+        """Forget that the locks of `mode` since a savepoint have that mode, and return them.
+
+        An escalated span is kept if it stands for a lock from before the savepoint, in either mode (rule W2).
+        """
+        locks, count = (self.exclusive, mark.exclusive) if mode == EXCLUSIVE else (self.shared, mark.shared)
+        undone = [locks.popitem()[0] for _ in range(len(locks) - count)]
+        if escalated := [
+            lock for lock in undone if isinstance(lock, tuple) and (*lock, mode) in self._escalated
+        ]:
+            earlier_spans = {(start, end) for start, end, _ in self.spans[: mark.spans]}
+            for span in escalated:
+                if span in earlier_spans:
+                    locks[span] = None
+                else:
+                    del self._escalated[(*span, mode)]
+            self._covered = HeldSpans(self._escalated)
+        return list(filterfalse(locks.__contains__, undone))
+
+    # --- escalation
+
+    def has_escalated(self, first_key: bytes, last_key: bytes, mode: int) -> bool:
+        """Return whether both keys lie in one index in which locks of `mode` have escalated."""
+        index = index_span_of(first_key)
+        return index is not None and last_key < index[1] and (index, mode) in self.escalated_indexes
+
+    def add_escalated(self, span: Span, mode: int) -> None:
+        """Note that a recorded span stands for the locks of many keys."""
+        self._escalated[(*span, mode)] = None
+        if self._covered is None:
+            self._covered = HeldSpans()
+        self._covered.add(*span, mode)
+
+    def replace_by_spans(self, granted: Sequence[LockedSpan], mode: int) -> None:
+        """Replace the locks that lie within granted spans by those spans, and drop repeated records.
+
+        A span takes the position of the earliest lock in it, so that a rollback to a later savepoint keeps it.
+        """
+        grants = _Grants(granted)
+        self.spans, span_counts = _without_repeats(chain(map(grants.replace_span, self.spans), granted))
+        locks = self.exclusive if mode == EXCLUSIVE else self.shared
+        replaced, lock_counts = _without_repeats(map(grants.replace_lock, locks))
+        locks.clear()
+        locks.update(dict.fromkeys(replaced))
+        for mark in self._marks or ():
+            # The mark of a savepoint that has been discarded may lie beyond the end.
+            mark.spans = span_counts[min(mark.spans, len(span_counts) - 1)]
+            if mode == EXCLUSIVE:
+                mark.exclusive = lock_counts[min(mark.exclusive, len(lock_counts) - 1)]
+            else:
+                mark.shared = lock_counts[min(mark.shared, len(lock_counts) - 1)]
+        self._escalated = {held: None for held in self._escalated if held[2] != mode or held[:2] in locks}
+        for start, end, _ in granted:
+            assert end is not None
+            locks[start, end] = None
+            self._escalated[start, end, mode] = None
+        self._covered = HeldSpans(self._escalated)
+
+
+class _Grants:
+    """The spans that an escalation has locked."""
+
+    def __init__(self, granted: Sequence[LockedSpan]) -> None:
+        self._granted = sorted((start, end, token) for start, end, token in granted if end is not None)
+        self._starts = [start for start, _, _ in self._granted]
+
+    def _around(self, start: bytes, end: bytes | None) -> tuple[bytes, bytes, Token] | None:
+        position = bisect_right(self._starts, start)
+        if not position:
+            return None
+        grant = self._granted[position - 1]
+        is_inside = start < grant[1] if end is None else end <= grant[1]
+        return grant if is_inside else None
+
+    def replace_span(self, locked: LockedSpan) -> LockedSpan:
+        """Return the granted span around a lock, or else the lock. One with another token may be lost (rule K1)."""
+        start, end, token = locked
+        grant = self._around(start, end)
+        return grant if grant is not None and grant[2] == token else locked
+
+    def replace_lock(self, lock: bytes | Span) -> bytes | Span:
+        grant = self._around(lock, None) if isinstance(lock, bytes) else self._around(*lock)
+        return lock if grant is None else grant[:2]
+
+
+def _without_repeats(records: Iterable[_Record]) -> tuple[list[_Record], list[int]]:
+    """Return the distinct records in order, and for each n the number of distinct ones among the first n."""
+    distinct: dict[_Record, None] = {}
+    counts = [0]
+    for record in records:
+        distinct[record] = None
+        counts.append(len(distinct))
+    return list(distinct), counts

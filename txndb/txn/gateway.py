@@ -54,6 +54,12 @@ class Gateway(Protocol):
     def cleanups(self) -> list[asyncio.Task[None]]:
         """Return the tasks that release the locks of attempts that have ended on this node."""
 
+    def range_bytes_max(self, key: bytes) -> int:
+        """Return the size above which the range of `key` is split."""
+
+    async def split_range(self, key: bytes) -> None:
+        """Make `key` the start of a range, which may later be merged again."""
+
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         """Start a background task, which the node cancels when it stops."""
 

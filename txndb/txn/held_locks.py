@@ -36,12 +36,12 @@ async def validate_reads(sender: Sender, attempt: Attempt, commit_ts: Timestamp)
     Each range also promises that no other transaction will commit a write to those keys at or below `commit_ts`.
     """
     locked_spans = attempt.footprint.spans
-    writes = attempt.buffer.writes
     read_spans: list[LockedSpan] = []
     for first in range(0, len(locked_spans), CHECKED_LOCKS_MAX):
         if first:
-            await asyncio.sleep(0)  # A bulk load has hundreds of thousands of locks.
+            await asyncio.sleep(0)  # Locks that cannot escalate may be very many.
         page = locked_spans[first : first + CHECKED_LOCKS_MAX]
+        writes = attempt.buffer.values_at(None, [start for start, end, _ in page if end is None])
         read_spans += [
             (start, end, token) for start, end, token in page if end is not None or start not in writes
         ]

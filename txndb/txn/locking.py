@@ -16,11 +16,12 @@ from txndb.ids import Timestamp, Token
 from txndb.limits import GET_KEYS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
-from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of, without_existence_keys
+from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED, existence_key_of, without_existence_keys
 from txndb.txn import compat
 from txndb.txn.api import Lock, Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.dispatch import send_to_first_range, split_and_send, split_keys
+from txndb.txn.escalation import limit_locks, uncounted_records
 from txndb.txn.gateway import Gateway
 
 MANY_KEYS_WAIT_US: Final = 20_000
@@ -53,6 +54,7 @@ class Locker:
     def __init__(self, gateway: Gateway, attempt: Attempt) -> None:
         self.gateway = gateway
         self.attempt = attempt
+        attempt.footprint.check_above_count = uncounted_records(gateway.memory)
         self.newest_locked = Timestamp(0)
         """The newest commit timestamp among the values that `lock_keys` has locked and read."""
 
@@ -74,7 +76,10 @@ class Locker:
 
         The keys are sent in pages, because one request for a whole bulk load would delay the leaseholder's heartbeats.
         """
+        footprint = self.attempt.footprint
         keys = list(dict.fromkeys(keys))
+        if footprint.escalated_indexes:
+            keys.sort()  # Most pages then lie in one index, and can be locked as a span.
         if lock is Lock.UPDATE:
             keys = with_existence_keys(keys)
         sender = self.gateway.sender
@@ -85,6 +90,13 @@ class Locker:
                 await asyncio.sleep(0)
             page = keys[first : first + GET_KEYS_MAX]
             await split_and_send(sender, page, split_keys, send, deadline_us=deadline_us)
+            await self.limit_locks()
+
+    async def limit_locks(self) -> None:
+        """Escalate the attempt's locks if it has too many (rule W2). No lock request may be in flight."""
+        footprint = self.attempt.footprint
+        if footprint.record_count > footprint.check_above_count:
+            await limit_locks(self.gateway, self.attempt)
 
     async def _lock_in_range(
         self,
@@ -98,16 +110,18 @@ class Locker:
         waits = attempt.waits
         row_keys = without_existence_keys(keys) if lock is Lock.UPDATE else keys
         waits_briefly = waits.no_wound and len(row_keys) > 1 and waits.policy == api.WaitPolicy.BLOCK
+        mode = lock_mode(lock)
         request = api.Get(
             txn=attempt.meta,
             token=attempt.footprint.token_for(descriptor),
             keys=list(keys),
-            mode=lock_mode(lock),
+            mode=mode,
             want_values=read_into is not None,
             wait_us=MANY_KEYS_WAIT_US if waits_briefly else waits.timeout_us,
             no_wound=waits.no_wound,
             wait_policy=waits.policy,
             grace_us=waits.grace_us,
+            escalate=len(keys) >= RUN_MIN and attempt.footprint.has_escalated(min(keys), max(keys), mode),
         )
         try:
             response = attempt.expect(await self.send(keys[0], request, deadline_us), api.Values)
@@ -120,10 +134,13 @@ class Locker:
                 send = partial(self._lock_in_range, lock, read_into, sender.deadline_us())
                 await split_and_send(sender, half, split_keys, send)
             return
-        # The prepare checks the keys that are only written, so the first and the last suffice to locate the locks.
-        recorded_keys = row_keys if read_into is not None else dict.fromkeys((keys[0], keys[-1]))
-        self.record_spans(descriptor, response.token, zip(recorded_keys, repeat(None)))
-        self.record_mode(keys, request.mode)
+        if response.is_escalated:
+            self.record_escalated(descriptor, response.token, (min(keys), max(keys) + b"\0"), mode)
+        else:
+            # The prepare checks the keys that are only written, so the first and the last suffice to locate the locks.
+            recorded_keys = row_keys if read_into is not None else dict.fromkeys((keys[0], keys[-1]))
+            self.record_spans(descriptor, response.token, zip(recorded_keys, repeat(None)))
+            self.record_mode(keys, mode)
         if response.waited:
             attempt.footprint.contended_key = keys[0]
         if read_into is not None:
@@ -198,6 +215,12 @@ class Locker:
             attempt.footprint.exclusive.update(dict.fromkeys(locks))
         elif attempt.waits.no_wound:
             attempt.footprint.shared.update(dict.fromkeys(locks))
+
+    def record_escalated(self, descriptor: RangeDescriptor, token: bytes, span: Span, mode: int) -> None:
+        """Record a span that a range has locked in place of the requested keys (rule W2)."""
+        self.record_spans(descriptor, token, [span])
+        self.record_mode([span], mode)
+        self.attempt.footprint.add_escalated(span, mode)
 
     def record_version(self, version: Timestamp) -> None:
         """Note the commit timestamp of a value that was locked and read, so that this transaction commits above it."""

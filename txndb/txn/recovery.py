@@ -54,7 +54,10 @@ async def cover_spans(
         while key <= last:
             covered_end = next((end for start, end in covered if start <= key < end), None)
             if covered_end is None:
-                covered.append(await send(key))
+                low, high = await send(key)
+                # A range answers once for each part of a large transaction, with an interval that keeps growing.
+                covered[:] = [(start, end) for start, end in covered if start < low or end > high]
+                covered.append((low, high))
             else:
                 key = covered_end
 

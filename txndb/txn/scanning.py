@@ -1,11 +1,10 @@
-"""Scans that take locks: a shared lock on the span that is read and, on request, exclusive locks on the
-returned rows.
-"""
+"""Reads that take locks. A scan locks the span that it reads shared and, on request, the returned rows exclusively."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
+from itertools import filterfalse
 
 from msgspec.structs import replace
 
@@ -16,16 +15,22 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, existence_key_of
 from txndb.txn import optimistic_scan
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
+from txndb.txn.buffer.overlay import scan_with_writes
 from txndb.txn.dispatch import send_to_first_range
 from txndb.txn.footprint import OptimisticPage
-from txndb.txn.locking import Locker, lock_mode, with_existence_keys
+from txndb.txn.locking import Locker, StoredValues, lock_mode, with_existence_keys
 from txndb.txn.multispan import MultiSpanScan, one_by_one
 from txndb.txn.refilter import compile_filter, is_expression_error, refiltered
 from txndb.versions import Since
 
 
-class LockingScanner:
-    """Runs the locking scans of one transaction, merging its own uncommitted writes into the latest committed rows."""
+class LockingReader:
+    """Runs the locking reads of one transaction, merging its own uncommitted writes into the latest committed rows.
+
+    This implements `txndb.txn.api.LockingView`.
+    """
+
+    savepoint: int | None = None
 
     def __init__(self, locker: Locker, *, is_retry: bool) -> None:
         self._locker = locker
@@ -33,7 +38,27 @@ class LockingScanner:
         self._attempt = locker.attempt
         self._is_retry = is_retry
 
-    async def scan(
+    async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
+        attempt = self._attempt
+        attempt.check_not_wounded()
+        writes = attempt.buffer.values_at(self.savepoint, keys) if attempt.buffer.has_writes else None
+        values: StoredValues = {}
+        if unwritten_keys := list(filterfalse(writes.__contains__, keys)) if writes else keys:
+            chosen_lock = attempt.upgrades.choose_lock(unwritten_keys, lock)
+            await self._locker.lock_keys(unwritten_keys, chosen_lock, read_into=values)
+        if writes:
+            values.update(writes)
+            if lock is Lock.UPDATE:
+                await self._locker.lock_for_write(list(map(existence_key_of, writes)))
+        return list(map(values.__getitem__, keys))
+
+    def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
+        return self._gateway.version_in_use >= since and not self.has_writes_in(start, end)
+
+    def snapshot_of(self, start: bytes, end: bytes) -> None:
+        return None
+
+    def scan(
         self,
         start: bytes,
         end: bytes,
@@ -46,19 +71,35 @@ class LockingScanner:
         """Lock [start, end) page by page and yield its rows, including the transaction's own writes. See
         `ReadView.scan`.
         """
+        options = ScanOptions(lock, limit, reverse, program)
+        if self.has_writes_in(start, end):
+            predicate = compile_filter(self._gateway.compile_program, program)
+            pages = scan_with_writes(self, self._attempt.buffer, (start, end), options, predicate)
+        else:
+            pages = self.scan_stored((start, end), options)
+        return self._lock_existence_keys(pages) if lock is Lock.UPDATE else pages
+
+    async def _lock_existence_keys(
+        self, pages: AsyncIterator[list[KeyValue]]
+    ) -> AsyncIterator[list[KeyValue]]:
+        async for rows in pages:
+            await self._locker.lock_for_write([existence_key_of(key) for key, _ in rows])
+            yield rows
+
+    async def scan_stored(self, span: Span, options: ScanOptions) -> AsyncIterator[list[KeyValue]]:
+        """Lock a span page by page, and yield its committed rows."""
         attempt = self._attempt
         sender = self._gateway.sender
+        start, end = span
+        lock, limit, reverse, program = options
         remaining = limit
-        buffered_count = 0
 
         async def read_page(
             descriptor: RangeDescriptor, low: bytes, high: bytes
         ) -> tuple[RangeDescriptor, api.Scan, api.Rows]:
-            nonlocal buffered_count
-            buffered_count = len(attempt.buffer.keys_between(low, high))
-            page_limit = remaining + buffered_count if remaining else 0  # Each buffered write may hide a row.
-            options = ScanOptions(lock, page_limit, reverse, program)
-            request = self._make_request(descriptor, [(low, high)], options)
+            request = self._make_request(
+                descriptor, [(low, high)], ScanOptions(lock, remaining, reverse, program)
+            )
             response = await self._locker.send(low, request, sender.deadline_us())
             return descriptor, request, attempt.expect(response, api.Rows)
 
@@ -83,15 +124,11 @@ class LockingScanner:
             else:
                 start = covered[1]
             rows = page.rows
-            if buffered_count:
-                predicate = compile_filter(self._gateway.compile_program, program)
-                rows = attempt.buffer.overlay(rows, covered, predicate, reverse=reverse)
+            await self._locker.limit_locks()
             if remaining:
                 rows = rows[:remaining]
                 remaining -= len(rows)
             if rows:
-                if lock is Lock.UPDATE:
-                    await self._locker.lock_for_write([existence_key_of(key) for key, _ in rows])
                 yield rows
             if limit and remaining <= 0:
                 return
@@ -103,7 +140,8 @@ class LockingScanner:
     ) -> AsyncIterator[list[KeyValue]]:
         """Scan [start, end) unfiltered and apply the filter here, because it raised an error at a leaseholder.
 
-        `txndb.txn.refilter` explains why that error is not simply reported.
+        `txndb.txn.refilter` explains why that error is not simply reported. The rows include the transaction's writes,
+        because the filter must not see a row that they replace.
         """
         pages = self.scan(start, end, reverse=options.reverse)
         async for rows in refiltered(pages, self._gateway.compile_program(options.program), options.limit):
@@ -136,6 +174,7 @@ class LockingScanner:
         pages = [first_page, *(replace(page, token=first_page.token) for page in first_page.more)]
         for span, page in zip(spans, pages, strict=False):
             self._record_page(descriptor, request, page, page.covered(*span, reverse=options.reverse))
+        await self._locker.limit_locks()
         if options.lock is Lock.UPDATE:
             await self._locker.lock_for_write(
                 [existence_key_of(key) for page in pages for key, _ in page.rows]
@@ -144,12 +183,14 @@ class LockingScanner:
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
         """Return whether the transaction has uncommitted writes of its own in [start, end)."""
-        return bool(self._attempt.buffer.keys_between(start, end))
+        return self._attempt.buffer.first_key(start, end, self.savepoint) is not None
 
     def _make_request(self, descriptor: RangeDescriptor, spans: list[Span], options: ScanOptions) -> api.Scan:
         attempt = self._attempt
         attempt.check_not_wounded()
         start, end = spans[0]
+        footprint = attempt.footprint
+        may_escalate = options.lock >= Lock.EXCLUSIVE and bool(footprint.escalated_indexes)
         return api.Scan(
             txn=attempt.meta,
             token=attempt.footprint.token_for(descriptor),
@@ -165,6 +206,7 @@ class LockingScanner:
             wait_policy=attempt.waits.policy,
             more=tuple(spans[1:LOCKED_SPANS_MAX]),
             grace_us=attempt.waits.grace_us,
+            escalate=may_escalate and footprint.has_escalated(start, start, EXCLUSIVE),
         )
 
     def _may_be_optimistic(self) -> bool:
@@ -186,6 +228,9 @@ class LockingScanner:
         locker = self._locker
         footprint = self._attempt.footprint
         self._attempt.bounds.observe(page.newest)
+        if page.is_escalated:
+            locker.record_escalated(descriptor, page.token, covered, EXCLUSIVE)
+            return
         if request.mode == EXCLUSIVE:  # The row locks have the span's token, and are lost only with it (K1).
             locker.record_mode([key for key, _ in page.rows], EXCLUSIVE)
         if not page.is_optimistic:

@@ -56,9 +56,10 @@ async def claim(locker: Locker, keys: Sequence[bytes], lock: Lock, since: Timest
     if lock is Lock.KEY_SHARE and locker.attempt.waits.no_wound:
         return await _claim_existence_keys(locker, keys, since)
     keys_to_lock = dict.fromkeys(with_existence_keys(keys) if lock is Lock.UPDATE else keys)
-    claims = {key: Claim.OWN for key in keys_to_lock if key in locker.attempt.buffer.writes}
+    claims = dict.fromkeys(locker.attempt.buffer.values_at(None, list(keys_to_lock)), Claim.OWN)
     send = partial(_claim_in_range, locker, lock, since, claims)
     await split_and_send(gateway.sender, [key for key in keys_to_lock if key not in claims], split_keys, send)
+    await locker.limit_locks()
     return [min(claims[key], claims.get(existence_key_of(key), Claim.OWN)) for key in keys]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 
@@ -14,6 +13,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.storage.history import Period
 from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.attempt import Attempt
+from txndb.txn.buffer.overlay import scan_with_writes
 from txndb.txn.dispatch import Parts, expect, send_to_first_range, split_and_send, split_keys
 from txndb.txn.gateway import Gateway, must_be_bounded
 from txndb.txn.multispan import MultiSpanScan, one_by_one
@@ -220,11 +220,10 @@ class UnlockedRead(SnapshotReads):
         self._attempt.bounds.observe(self.fix())
 
     def has_writes_in(self, start: bytes, end: bytes) -> bool:
-        return bool(self._attempt.buffer.keys_between(start, end))
+        return self._attempt.buffer.first_key(start, end, self.savepoint) is not None
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
-        buffer = self._attempt.buffer
-        writes = buffer.writes if self.savepoint is None else buffer.values_at(self.savepoint, keys)
+        writes = self._attempt.buffer.values_at(self.savepoint, keys)
         return list(map(writes.get, keys, await super().get(keys)))
 
     async def scan(
@@ -237,30 +236,15 @@ class UnlockedRead(SnapshotReads):
         reverse: bool = False,
         program: bytes = b"",
     ) -> AsyncIterator[list[KeyValue]]:
-        if not self.has_writes_in(start, end):
-            async for rows in super().scan(start, end, limit=limit, reverse=reverse, program=program):
-                yield rows
-            return
-        remaining = limit or sys.maxsize
-
-        def overlay(rows: list[KeyValue], span: Span) -> list[KeyValue]:
+        options = ScanOptions(lock, limit, reverse, program)
+        if self.has_writes_in(start, end):
             predicate = compile_filter(self._gateway.compile_program, program)
-            return self._attempt.buffer.overlay(
-                rows, span, predicate, reverse=reverse, savepoint=self.savepoint
-            )
-
-        async for stored_rows in super().scan(start, end, reverse=reverse, program=program):
-            last_key, _ = stored_rows[-1]
-            if reverse:
-                covered = (last_key, end)
-                end = last_key
-            else:
-                covered = (start, last_key + b"\0")
-                start = covered[1]
-            if rows := overlay(stored_rows, covered)[:remaining]:
-                remaining -= len(rows)
-                yield rows
-            if not remaining:
-                return
-        if rows := overlay([], (start, end))[:remaining]:
+            pages = scan_with_writes(self, self._attempt.buffer, (start, end), options, predicate)
+        else:
+            pages = self.scan_stored((start, end), options)
+        async for rows in pages:
             yield rows
+
+    def scan_stored(self, span: Span, options: ScanOptions) -> AsyncIterator[list[KeyValue]]:
+        """Yield the committed rows of a span."""
+        return super().scan(*span, limit=options.limit, reverse=options.reverse, program=options.program)

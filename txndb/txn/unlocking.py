@@ -32,8 +32,8 @@ async def downgrade_since(gateway: Gateway, attempt: Attempt, mark: LockMark) ->
     sender = gateway.sender
     footprint = attempt.footprint
     releases = attempt.waits.no_wound
-    exclusive = _pop_after(footprint.exclusive, mark.exclusive)
-    shared = _pop_after(footprint.shared, mark.shared)
+    exclusive = footprint.undo_since(mark, EXCLUSIVE)
+    shared = footprint.undo_since(mark, SHARED)
     keys = dict.fromkeys(lock for lock in exclusive + shared if isinstance(lock, bytes))
     try:
         await _send_downgrades(
@@ -86,11 +86,6 @@ async def _send_downgrades(
                     request.shared.append(start)
             await sender.send(routing_key, request, sender.deadline_us())
             await asyncio.sleep(0)
-
-
-def _pop_after(locks: Locks, count: int) -> list[bytes | Span]:
-    """Remove and return all locks but the first `count`."""
-    return [locks.popitem()[0] for _ in range(len(locks) - count)]
 
 
 def spans_to_release(undone: Sequence[bytes | Span], retained: Locks) -> list[Span]:

@@ -36,7 +36,13 @@ from tests.support.ranges.gateway_model import (
     finish,
     recover,
 )
-from tests.support.ranges.range_script import RangeScript, ScriptRange, format_response, format_stamp
+from tests.support.ranges.range_script import (
+    RangeScript,
+    ScriptRange,
+    format_response,
+    format_stamp,
+    prepared_writes,
+)
 from txndb.errors import TxndbError
 from txndb.ids import TIMESTAMP_MAX, AttemptId, RangeId, ReplicaId, Timestamp
 from txndb.ranges import api, keys
@@ -269,7 +275,7 @@ class LeaseholderWorld(RangeScript):
                 record = holder.drop_dead(entry.attempt)
                 each.carry_out()
                 if record is not None:
-                    own = record.writes[0][0], record.writes[-1][0]
+                    own = record.first_key(), record.last_key()
                     self._recover(entry.attempt, recover(entry.attempt, record.anchor, own))
             for decision in each.state.decisions.values():
                 spans = unflatten(decision.participants)
@@ -350,7 +356,7 @@ class LeaseholderWorld(RangeScript):
         for attempt, record in each.state.prepares.items():
             entry = each.leaseholder.locks.entries.get(attempt)
             if entry is not None and entry.state is not EntryState.ACTIVE:
-                if all(_is_exclusive(entry, key) for key, _ in record.writes):
+                if all(_is_exclusive(entry, key) for key, _ in prepared_writes(each.state, record)):
                     continue
             where = f"range {each.state.range_id}"
             raise Violation(f"{where}: {attempt!r} is prepared without its locks: {entry}")

@@ -51,7 +51,7 @@ def parse_item(word: str) -> Item:
 def format_item(item: Item) -> str:
     start, end, mode = item
     text = start.decode() if end is None else f"{start.decode()}..{end.decode()}"
-    return text + ("!" if mode == EXCLUSIVE else "")
+    return text.replace("\0", "\\0") + ("!" if mode == EXCLUSIVE else "")
 
 
 def items_of(entry: LockEntry) -> list[str]:
@@ -147,7 +147,7 @@ class LockScript:
         options = command.options
         txn = make_txn(command.args[0], int(options["age"]))
         writes = [key.encode() for key in options["writes"].split(",")]
-        entry = self.table.adopt_prepared(txn, Timestamp(int(options["bound"])), [writes])
+        entry = self.table.adopt_prepared(txn, Timestamp(int(options["bound"])), writes)
         self.known[command.args[0]] = entry
         return f"token {entry.token[-1]} of term {entry.token[15]}"
 

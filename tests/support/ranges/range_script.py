@@ -23,6 +23,7 @@ with later requests. An anchor is the key whose range stores the transaction's o
     settle NAME=AT[,K,K…] …                resolve each attempt, or decide it if participants are given
     transfer_locks NAME SUCCESSOR          SUCCESSOR takes over the locks and tokens of NAME
     downgrade NAME NUMBER [shared=K,…] [freed=K,…]
+    escalate NAME FROM TO [x]              replace the shared (x: exclusive) locks by spans
     splitat KEY ID
     apply [N]                              commit and apply N (default all) of the entries proposed, as one batch
     newterm [lost=N]                       another leader on the same replicated state; the last N proposals are lost
@@ -224,8 +225,15 @@ def format_descriptor(descriptor: RangeDescriptor) -> str:
     return f"r{descriptor.range_id} {descriptor.start.decode()}..{descriptor.end.decode()} g{descriptor.generation}"
 
 
+def prepared_writes(state, record):
+    """Return all writes that a transaction has prepared in a range, in key order."""
+    return sorted(write for number in record.parts for write in state.read_part(record, number))
+
+
 def format_response(response: api.Response) -> str:
     match response:
+        case api.Escalated(spans=spans):
+            return "escalated " + " ".join(format_item((start, end, 1)) for start, end in spans)
         case api.Values(values=values):
             shown = " ".join("-" if value is None else value.decode() for value in values)
             return f"values {shown} newest={format_stamp(response.newest)}"
@@ -464,6 +472,11 @@ class RangeScript:
         shared, freed = (command.options.get(name, "").encode().split(b",") for name in ("shared", "freed"))
         self._send(api.DowngradeLocks(txn, token, int(command.args[1]), shared, freed))
 
+    def _do_escalate(self, command: Command) -> None:
+        _, txn, token = self._txn(command)
+        start, end = (word.encode() for word in command.args[1:3])
+        self._send(api.Escalate(txn, token, start, end, 2 if "x" in command.args[3:] else 1))
+
     def _do_validate(self, command: Command) -> None:
         name, txn, token = self._txn(command)
         here = self.at.state.descriptor
@@ -638,7 +651,7 @@ class RangeScript:
         state = self.at.state
         self.say(f"max_applied_ts={format_stamp(state.max_applied_ts)}")
         for record in state.prepares.values():
-            writes = ",".join(key.decode() for key, _ in record.writes)
+            writes = ",".join(key.decode() for key, _ in prepared_writes(state, record))
             name = record.txn.attempt.rstrip(b".").decode()
             self.say(
                 f"prepared {name} {writes} bound={format_stamp(record.bound)} anchor={record.anchor.decode()}"

@@ -7,7 +7,7 @@ from random import Random
 
 from txndb.cluster.node import Node
 from txndb.cluster.options import NodeOptions, RaftOptions
-from txndb.encoding.keys import TABLES
+from txndb.encoding.keys import KEY_MAX, TABLES
 from txndb.ids import Timestamp
 from txndb.server.embedded import NoPeers
 from txndb.server.environment import RealEnvironment, exception_handler
@@ -89,7 +89,7 @@ class _WoundableTransaction(Transaction):
         self._memory_node = node
 
     async def commit(self) -> Timestamp:
-        if self._memory_node.commits_to_fail and any(key >= TABLES for key in self.writes):
+        if self._memory_node.commits_to_fail and self.attempt.buffer.first_key(TABLES, KEY_MAX):
             self._memory_node.commits_to_fail -= 1
             self.attempt.on_wound("the test wounded it")
         return await super().commit()

@@ -16,7 +16,7 @@ from typing import Any
 from txndb.clock import Clock, TimeSource
 from txndb.errors import TxndbError, UnavailableError
 from txndb.ids import NodeId, RangeId, Timestamp, make_timestamp
-from txndb.limits import NodeLimits
+from txndb.limits import RANGE_BYTES_SPLIT, NodeLimits
 from txndb.memory import MemoryBudget
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id
@@ -235,6 +235,9 @@ class FakeGateway:
 
     def cleanups(self) -> list[asyncio.Task[None]]:
         return [attempt.cleanup for attempt in self.living.values() if attempt.cleanup is not None]
+
+    def range_bytes_max(self, key):
+        return RANGE_BYTES_SPLIT
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(work, name=name)

@@ -207,8 +207,8 @@ class BackgroundTasks:
         record = self._node.store.drop_dead(replica, attempt)
         if record is not None and attempt not in self._recovering:
             self._recovering[attempt] = None
-            parts = record.parts.values()  # read them now: a split removes them from the record
-            local_span = (min(part[0][0] for part in parts), max(part[-1][0] for part in parts))
+            # The span is read now, because a split removes parts from the record.
+            local_span = (record.first_key(), record.last_key())
             self._node.spawn(self._recover(record, local_span), f"recover {attempt.hex()}")
 
     async def _recover(self, record: PreparedAttempt, local_span: recovery.SpanPair) -> None:

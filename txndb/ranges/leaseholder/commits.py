@@ -103,7 +103,9 @@ class Commits:
         if (reply := self._outcomes.reply_if_decided(attempt, request.anchor, handle)) is not None:
             return reply
         prepared = self._state.prepares.get(attempt)
-        if prepared is not None and not prepared.missing(request.writes):
+        if prepared is not None and not self._state.unprepared(
+            attempt, list(map(api.key_of, request.writes))
+        ):
             # The request is a duplicate. After a split, the record answers only for this half (R3).
             moved = self._boundaries.check_keys([key for key, _ in request.writes])
             return moved or api.Prepared(prepared.bound)
@@ -245,6 +247,7 @@ class Commits:
         assert entry is not None and isinstance(proposal.command, PrepareCommand)
         if effect.outcome is None and effect.verdict is not Verdict.TOO_OLD:
             entry.state = EntryState.PREPARED
+            entry.writes.update(dict.fromkeys(map(api.key_of, effect.part)))
             self._proposals.respond(proposal, api.Prepared(proposal.command.bound))
             return
         if entry.attempt in self._state.prepares:

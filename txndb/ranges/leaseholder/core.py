@@ -45,6 +45,7 @@ from txndb.ranges.leaseholder.waits import LEASE_POLL_US, Parked, Waits
 from txndb.ranges.locks import EntryState, LockEntry, LockTable
 from txndb.ranges.meter import Meter
 from txndb.ranges.outputs import Handle, Handover, Outbox, SendResponse, WakeIn
+from txndb.ranges.pacing import ResolvePacer
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import Matcher, ReplicaReader
 from txndb.ranges.state import Effect, PreparedAttempt, RangeState, Verdict
@@ -89,6 +90,7 @@ class Leaseholder:
         term: int,
         compile_program: Callable[[bytes], Matcher],
         lru: PageLru | None = None,
+        pacer: ResolvePacer | None = None,
     ) -> None:
         self.state = state
         self.clock = clock
@@ -97,6 +99,7 @@ class Leaseholder:
         self.meter = Meter(clock.source.monotonic_us())
         self._leadership = leadership
         self._out = out
+        self._pacer = pacer or ResolvePacer()
         self._reader = ReplicaReader(state, clock, compile_program, lru if lru is not None else PageLru())
         self._enter(Phase.STARTING)
 
@@ -167,6 +170,8 @@ class Leaseholder:
             waits=self._waits,
             proposals=self._proposals,
             commit_wait=self._commit_wait,
+            pacer=self._pacer,
+            time=self.clock.source,
         )
         self._route(api.Resolve, self._resolution.on_resolve)
         self._route(api.Settle, self._resolution.on_settle)
@@ -195,6 +200,7 @@ class Leaseholder:
         self._route(api.Get, locking_reads.on_get)
         self._route(api.Scan, locking_reads.on_scan)
         self._route(api.LockSpan, locking_reads.on_lock_span)
+        self._route(api.Escalate, locking_reads.on_escalate)
         self._route(api.Validate, locking_reads.on_validate)
         self._route(api.Release, self._locking.on_release)
         self._route(api.DowngradeLocks, self._locking.on_downgrade_locks)

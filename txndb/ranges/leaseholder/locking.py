@@ -19,6 +19,7 @@ from txndb.ranges.leaseholder.waits import Parked, Waits
 from txndb.ranges.lockitems import EXCLUSIVE, Item
 from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
 from txndb.ranges.outputs import Handle, NotifyWounded, Outbox, SendResponse
+from txndb.ranges.state import UNBOUNDED
 from txndb.sqlstate import SqlState
 
 
@@ -86,7 +87,10 @@ class Locking:
         """
         entry.state = EntryState.PROPOSED
         entry.bound = entry.bound or bound  # The first part's bound is the lowest.
-        entry.writes.update(dict.fromkeys(map(api.key_of, request.writes)))
+        writes = request.writes
+        if bound == UNBOUNDED:  # Only the first and the last key of a staged part stay in memory (W3).
+            writes = [writes[0], writes[-1]]
+        entry.writes.update(dict.fromkeys(map(api.key_of, writes)))
         if request.unlocked:
             self._locks.take(entry, request.unlocked, EXCLUSIVE)
             entry.heard_us = entry.heard_us or self._time.monotonic_us()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.ranges import api, compat
+from txndb.ranges.escalation import escalate
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.locking import Locking
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply
@@ -16,11 +17,10 @@ from txndb.ranges.lockitems import (
     RUN_MIN,
     SHARED,
     Item,
-    are_ascending,
     group_with_existence_keys,
     items_of_keys,
 )
-from txndb.ranges.locks import LockEntry, LockTable
+from txndb.ranges.locks import EntryState, LockEntry, LockTable
 from txndb.ranges.outputs import Handle
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.state import RangeState
@@ -56,24 +56,32 @@ class LockingReads:
             return self._locking.explain_loss(request.txn.attempt, keys[0])
         if mode == compat.FREE_ONLY:
             return self._get_skip_locked(request, entry, handle)
+        if request.escalate and self._try_span(entry, min(keys), max(keys) + b"\0", mode):
+            return self._read_locked(request, entry, is_escalated=True)
         if len(keys) < RUN_MIN and self._locks.are_unwanted(keys, mode):
             self._locks.take(entry, keys, mode)
         elif request.wait_policy == api.WaitPolicy.SKIP_LOCKED:
             return self._get_skip_locked(request, entry, handle)
-        else:
-            items = items_of_keys(keys, mode)
-            if len(items) >= RUN_MIN and mode == EXCLUSIVE and are_ascending(keys) and entry.has_many_points:
-                items = self._locks.covering_span(entry, keys) or items
-            if not self._locking.acquire(entry, items, handle, request):
-                return DEFERRED
+        elif not self._locking.acquire(entry, items_of_keys(keys, mode), handle, request):
+            return DEFERRED
+        return self._read_locked(request, entry, is_escalated=False)
+
+    def _read_locked(self, request: api.Get, entry: LockEntry, *, is_escalated: bool) -> Reply:
         if not request.want_values:
             # The locks are for writes, whose bound will be above all versions here anyway (M3, T4).
-            return api.Values(entry.token, [], Timestamp(0), waited=entry.waited)
-        gathered = self._reader.gather(keys, TIMESTAMP_MAX)
+            return api.Values(entry.token, [], Timestamp(0), waited=entry.waited, is_escalated=is_escalated)
+        gathered = self._reader.gather(request.keys, TIMESTAMP_MAX)
         if gathered is None:
             return api.ANSWER_TOO_LARGE
         values, newest = gathered
-        return api.Values(entry.token, values, newest, waited=entry.waited)
+        return api.Values(entry.token, values, newest, waited=entry.waited, is_escalated=is_escalated)
+
+    def _try_span(self, entry: LockEntry, start: bytes, end: bytes, mode: int) -> bool:
+        """Lock [start, end) if that needs no wait, and return whether it did (W2)."""
+        is_free = self._locks.is_free(entry, start, end, mode)
+        if is_free:
+            self._locks.take_spans(entry, [(start, end)], mode)
+        return is_free
 
     def _get_skip_locked(self, request: api.Get, entry: LockEntry, handle: Handle) -> Reply:
         """Lock and read those keys that no running transaction has locked in a conflicting mode."""
@@ -110,9 +118,10 @@ class LockingReads:
             return self._locking.explain_loss(request.txn.attempt, request.start)
         page = self._reader.page(request, TIMESTAMP_MAX)
         start, end = page.covered(request.start, request.end, request.reverse)
-        items = _items_of_page(start, end, page, request.mode)
-        if len(items) > RUN_MIN and entry.has_many_points and self._locks.is_free(entry, start, end):
-            items = [(start, end, EXCLUSIVE)]
+        is_escalated = (
+            request.escalate and len(page.rows) >= RUN_MIN and self._try_span(entry, start, end, EXCLUSIVE)
+        )
+        items = [] if is_escalated else _items_of_page(start, end, page, request.mode)
         is_optimistic = request.allow_optimistic and self._should_skip_span_lock(request, entry, start, end)
         if is_optimistic:
             items = [item for item in items if item[1] is None]
@@ -121,7 +130,13 @@ class LockingReads:
         if not self._locking.acquire(entry, items, handle, request):
             return DEFERRED
         return api.Rows(
-            entry.token, page.rows, page.newest, page.resume, is_optimistic=is_optimistic, more=page.more
+            entry.token,
+            page.rows,
+            page.newest,
+            page.resume,
+            is_optimistic=is_optimistic,
+            more=page.more,
+            is_escalated=is_escalated,
         )
 
     def _should_skip_span_lock(self, request: api.Scan, entry: LockEntry, start: bytes, end: bytes) -> bool:
@@ -141,6 +156,14 @@ class LockingReads:
         if not self._locking.acquire(entry, [(request.start, request.end, EXCLUSIVE)], handle, request):
             return DEFERRED
         return api.Values(entry.token, [], Timestamp(0))
+
+    def on_escalate(self, request: api.Escalate, handle: Handle) -> Reply:
+        if (moved := self._boundaries.check_span(request.start, request.end)) is not None:
+            return moved
+        entry = self._locks.find(request.txn.attempt, request.token)
+        if entry is None or entry.state is not EntryState.ACTIVE:
+            return self._locking.explain_loss(request.txn.attempt, request.start)
+        return api.Escalated(escalate(self._locks, entry, (request.start, request.end), request.mode))
 
     def on_validate(self, request: api.Validate, handle: Handle) -> Reply:
         starts = list(map(api.key_of, request.locks))

@@ -6,6 +6,7 @@ request decides or resolves many parallel commits in one log entry.
 
 from __future__ import annotations
 
+from txndb.clock import TimeSource
 from txndb.ids import AttemptId, Timestamp
 from txndb.ranges import api
 from txndb.ranges.command import ResolveCommand, SettleCommand
@@ -18,6 +19,7 @@ from txndb.ranges.leaseholder.timestamps import Timestamps
 from txndb.ranges.leaseholder.waits import Waits
 from txndb.ranges.locks import LOWEST_BOUND, EntryState, LockEntry, LockTable
 from txndb.ranges.outputs import Handle
+from txndb.ranges.pacing import POLL_US, ResolvePacer
 from txndb.ranges.state import Effect, RangeState
 
 
@@ -35,6 +37,8 @@ class Resolution:
         waits: Waits,
         proposals: Proposals,
         commit_wait: CommitWait,
+        pacer: ResolvePacer,
+        time: TimeSource,
     ) -> None:
         self._state = state
         self._locks = locks
@@ -44,6 +48,8 @@ class Resolution:
         self._waits = waits
         self._proposals = proposals
         self._commit_wait = commit_wait
+        self._pacer = pacer
+        self._time = time
 
     def on_resolve(self, request: api.Resolve, handle: Handle) -> Reply:
         attempt = request.attempt
@@ -63,6 +69,9 @@ class Resolution:
             return api.Resolved(descriptor.start, descriptor.end)
         if entry is not None:
             entry.commit_ts = request.at
+        if self._state.prepares[attempt].has_large_parts:
+            if not self._pacer.try_turn(attempt, descriptor.range_id, self._time.monotonic_us()):
+                return self._waits.for_time(POLL_US, handle, request)
         command = ResolveCommand(self._proposals.term, descriptor.generation, attempt, request.at)
         self._proposals.propose(command, handle, self._complete_resolve, attempts=(attempt,), entry=entry)
         return DEFERRED
@@ -94,6 +103,7 @@ class Resolution:
             response = api.Resolved(descriptor.start, effect.resume)
             self._commit_wait.finish_when_past(commit_ts, None, proposal.handles, response)
             return
+        self._pacer.end_turn(proposal.command.attempt, descriptor.range_id)
         if entry is not None:
             entry.state = EntryState.COMMITTING
             entry.bound = commit_ts or entry.bound or LOWEST_BOUND
@@ -107,9 +117,9 @@ class Resolution:
         Their locks are released too, if commit wait is over (T3).
         """
         entry.resolved_until = effect.resume
-        written = [key for key, _ in effect.part]
-        for key in written:
-            entry.writes.pop(key, None)
+        written = list(map(api.key_of, effect.part))
+        for key in list(filter(entry.writes.__contains__, written)):
+            del entry.writes[key]
         if self._timestamps.commit_wait_us(commit_ts) <= 0:
             self._locks.release_below(entry, written, effect.resume)
             self._locking.drain()

@@ -119,7 +119,7 @@ class SnapshotReads:
         if entry.commit_ts and self._timestamps.wait_us_until_past(entry.commit_ts):
             return start  # Nothing is visible before commit wait is over on this node too (T3).
         number = prepared.part_of(start, end)
-        return None if number is None else max(start, prepared.parts[number][0][0])
+        return None if number is None else max(start, prepared.parts[number].first_key)
 
     def _wait_for_writer(
         self, entry: LockEntry, key: bytes, handle: Handle, request: api.Request

@@ -84,6 +84,10 @@ class Splits:
     def divide_locks(self, right: RangeDescriptor) -> list[LockEntry]:
         """Remove the locks of the right half from the table, and return them as entries for its leaseholder."""
         self._redirect_waiters(right.start, api.Moved([right]))
+        # A staged part that the split has divided has a new last key, which its lock entry must list (R4).
+        for attempt, prepared in self._state.prepares.items():
+            if (entry := self._locks.entries.get(attempt)) is not None:
+                entry.writes.update(dict.fromkeys(prepared.known_keys()))
         entries = self._locks.split(right.start)
         self._locking.drain()
         for entry in entries:  # Requests may wait for an attempt that has now left this half.

@@ -6,8 +6,6 @@ lost, unless they were handed over in a lease transfer (L4) or by a split on the
 
 from __future__ import annotations
 
-from itertools import islice
-
 from txndb.ids import AttemptId
 from txndb.ranges import api
 from txndb.ranges.leaseholder.commit_wait import CommitWait
@@ -25,17 +23,14 @@ def restore_locks(
 
 
 def _lock_prepared_writes(state: RangeState, locks: LockTable, skip: set[AttemptId]) -> None:
-    records = sorted(state.prepares.values(), key=lambda record: len(record.parts))
-    for number, record in enumerate(records, 1):
-        if record.txn.attempt in skip:
+    for attempt, record in state.prepares.items():
+        if attempt in skip:
             continue
-
-        def is_awaited(start: bytes, end: bytes, number: int = number) -> bool:
-            return any(later.part_of(start, end) is not None for later in islice(records, number, None))
-
-        parts = sorted(record.parts.values(), key=lambda writes: writes[0][0])
-        keys = [[key for key, _ in part] for part in parts]
-        locks.adopt_prepared(record.txn, record.bound, keys, is_awaited)
+        if record.is_staged:
+            staged = sorted((part.first_key, part.last_key) for part in record.parts.values())
+            locks.adopt_prepared(record.txn, record.bound, [], staged)
+        else:
+            locks.adopt_prepared(record.txn, record.bound, sorted(record.known_keys()))
 
 
 def _adopt(state: RangeState, locks: LockTable, commit_wait: CommitWait, entry: LockEntry) -> None:
@@ -47,7 +42,7 @@ def _adopt(state: RangeState, locks: LockTable, commit_wait: CommitWait, entry: 
     if record is not None:
         entry.state = EntryState.PREPARED
         entry.bound = record.bound
-        entry.writes = dict.fromkeys(key for key, _ in record.writes)
+        entry.writes = dict.fromkeys(record.known_keys())
     elif entry.state in (EntryState.PREPARED, EntryState.PROPOSED):
         # The attempt has an outcome by now, or its proposal was lost. Only a successor still needs its locks.
         if entry.successor is not None:

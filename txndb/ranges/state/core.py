@@ -70,6 +70,8 @@ class RangeState:
         """The size estimates of ranges that were just split off this one, kept until the store opens their replicas."""
         self._fresh_outcomes: dict[bytes, OutcomeRecord] = {}
         """The outcomes in the batch that is being built, by key. The engine does not show them yet."""
+        self._fresh_parts: dict[bytes, Sequence[Write]] = {}
+        """The staged parts in the batch that is being built, by key."""
         self.decisions: dict[bytes, DecisionRecord] = {}
         self._load_records()
 
@@ -82,7 +84,7 @@ class RangeState:
             if number == keys.BOUND_PART:
                 prepared.fix(record.bound)
             else:
-                prepared.add(number, record.writes)
+                prepared.add(number, record.writes, len(value))
         prefix = keys.decision_prefix(self.range_id)
         for _, value in self.engine.iterate(prefix, keys.prefix_end(prefix)):
             decision = read_decision(value)
@@ -113,6 +115,7 @@ class RangeState:
         self.size_bytes += batch.bytes
         self.sketch.unplaced_bytes += batch.bytes
         self._fresh_outcomes.clear()
+        self._fresh_parts.clear()
 
     def _settings(self) -> RangeSettings:
         return RangeSettings(
@@ -186,15 +189,42 @@ class RangeState:
         if prepared.is_complete:
             batch.delete(keys.prepare_key(self.range_id, attempt, keys.BOUND_PART))
 
-    def put_part(self, batch: WriteBatch, range_id: RangeId, prepared: PreparedAttempt, number: int) -> None:
-        record = prepared.record(prepared.parts[number])
-        batch.put(keys.prepare_key(range_id, prepared.txn.attempt, number), encode_record(record))
+    def put_part(
+        self, batch: WriteBatch, prepared: PreparedAttempt, number: int, writes: Sequence[Write]
+    ) -> None:
+        key = keys.prepare_key(self.range_id, prepared.txn.attempt, number)
+        value = encode_record(prepared.record(writes))
+        batch.put(key, value)
+        prepared.add(number, writes, len(value))
+        self._fresh_parts[key] = writes
+
+    def read_part(self, prepared: PreparedAttempt, number: int) -> Sequence[Write]:
+        """Return the writes of a part. Those of a staged part are read from the engine (W3)."""
+        writes = prepared.parts[number].writes
+        if writes is not None:
+            return writes
+        key = keys.prepare_key(self.range_id, prepared.txn.attempt, number)
+        if key in self._fresh_parts:
+            return self._fresh_parts[key]
+        value = self.engine.get(key)
+        if value is None:
+            raise InternalError(
+                f"range {self.range_id}: part {number} of transaction {prepared.txn.attempt.hex()} is not stored"
+            )
+        return read_prepare(value).writes
 
     def unprepared(self, attempt: AttemptId, wanted: list[bytes]) -> list[bytes]:
-        """Return those of the keys that the attempt has not prepared here."""
+        """Return those of the ascending keys that the attempt has not prepared here.
+
+        A key within a part's span need not be in the part, so the overlapping parts are read (W3).
+        """
         prepared = self.prepares.get(attempt)
-        held = {key for key, _ in prepared.writes} if prepared is not None else ()
-        return [key for key in wanted if key not in held]
+        if prepared is not None:
+            for number, part in prepared.parts.items():
+                if wanted and part.first_key <= wanted[-1] and wanted[0] <= part.last_key:
+                    held = set(map(key_of, self.read_part(prepared, number)))
+                    wanted = [key for key in wanted if key not in held]
+        return wanted
 
     def undecided(self, attempt: AttemptId) -> PreparedAttempt | None:
         """Return the attempt's prepare record if it is a parallel commit whose outcome this range has yet to record.
@@ -225,7 +255,7 @@ class RangeState:
                 f"range {self.range_id} is frozen for a merge, but still has unresolved two-phase commits"
             )
         for record in self.prepares.values():
-            for key, _ in record.writes:
+            for key in record.known_keys():
                 if not self.descriptor.contains(key):
                     raise InternalError(
                         f"range {self.range_id} has a prepared write to key {key.hex()}, which is outside "

@@ -43,7 +43,9 @@ class Effect(msgspec.Struct, frozen=True, gc=False):
     resume: bytes = b""
     """The key at which the next garbage collection or resolve command should continue, or b"" if nothing is left."""
     part: Sequence[Write] = ()
-    """The writes that a resolve has made visible, or dropped."""
+    """The writes that a resolve has made visible, or dropped. For a prepare that stored only some of its writes, the
+    first and the last of those.
+    """
     resume_after: bytes = b""
     """For garbage collection of transaction outcomes: the last attempt id examined under the anchor key `resume`."""
     read_ts: Timestamp = Timestamp(0)

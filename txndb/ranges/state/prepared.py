@@ -2,13 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain
+from typing import NamedTuple
 
 from txndb.ids import Timestamp
 from txndb.ranges.api import Write, key_of
 from txndb.ranges.command import PrepareCommand
-from txndb.ranges.state.records import ListingPrepareRecord, PrepareRecord
+from txndb.ranges.pacing import LARGE_PART_BYTES
+from txndb.ranges.state.records import OLD_UNBOUNDED, UNBOUNDED, ListingPrepareRecord, PrepareRecord
+
+
+class Part(NamedTuple):
+    """The writes of one prepare record."""
+
+    first_key: bytes
+    last_key: bytes
+    size_bytes: int
+    writes: Sequence[Write] | None
+    """The writes in key order, or None for a staged part, whose writes are only in the engine (W3)."""
+
+    @property
+    def known_keys(self) -> Sequence[bytes]:
+        """The written keys that are known without reading the engine."""
+        return (self.first_key, self.last_key) if self.writes is None else list(map(key_of, self.writes))
 
 
 class PreparedAttempt:
@@ -33,52 +50,53 @@ class PreparedAttempt:
         """
         self.is_complete = False
         """Whether `FixBound` has set `bound` after the last part was prepared, so that no further part will come."""
-        self.parts: dict[int, Sequence[Write]] = {}
-        """The writes of each part. They are tuples, because Python's garbage collector scans lists repeatedly."""
+        self.parts: dict[int, Part] = {}
 
     @property
-    def writes(self) -> list[Write]:
-        """The writes of all parts, sorted by key."""
-        return sorted(chain.from_iterable(self.parts.values()), key=key_of)
+    def is_staged(self) -> bool:
+        """Whether the writes were prepared without a bound, as those of a large transaction are."""
+        return self.is_complete or self.bound in (UNBOUNDED, OLD_UNBOUNDED)
 
-    def missing(self, writes: list[Write]) -> list[Write]:
-        """Return the writes in the sorted list `writes` that are not prepared yet.
+    @property
+    def has_large_parts(self) -> bool:
+        """Whether resolving a part may take so long that it has to be paced."""
+        return self.is_staged and any(part.size_bytes >= LARGE_PART_BYTES for part in self.parts.values())
 
-        After a split, the gateway divides its writes into requests differently, so a request may be partly prepared
-        already (R5).
-        """
-        first = writes[0][0]
-        last = writes[-1][0]
-        held = {
-            write[0]
-            for part in self.parts.values()
-            if part[0][0] <= last and first <= part[-1][0]
-            for write in part
-        }
-        return [write for write in writes if write[0] not in held] if held else writes
+    def known_keys(self) -> Iterator[bytes]:
+        """Iterate over the written keys, but only over the first and the last of each staged part."""
+        return chain.from_iterable(part.known_keys for part in self.parts.values())
 
-    def add(self, number: int, writes: list[Write]) -> None:
-        self.parts[number] = tuple(writes)
+    def add(self, number: int, writes: Sequence[Write], size_bytes: int) -> None:
+        """Add or replace a part, whose record has the given size."""
+        # Python's garbage collector would scan a list repeatedly.
+        kept_writes = None if self.is_staged else tuple(writes)
+        self.parts[number] = Part(writes[0][0], writes[-1][0], size_bytes, kept_writes)
 
     def fix(self, bound: Timestamp) -> None:
         """Set the lowest commit timestamp after all parts are prepared. From then on, readers at or above it wait."""
         self.bound = bound
         self.is_complete = True
+        # A record that a split has rewritten has a bound, so it did not look staged when it was loaded.
+        self.parts = {number: part._replace(writes=None) for number, part in self.parts.items()}
 
     def part_of(self, start: bytes, end: bytes) -> int | None:
         """Return the number of the lowest part of the writes whose key span overlaps [start, end), or None."""
-        meeting = [n for n, part in self.parts.items() if part[0][0] < end and start <= part[-1][0]]
-        return min(meeting, key=lambda number: self.parts[number][0][0], default=None)
+        meeting = [n for n, part in self.parts.items() if part.first_key < end and start <= part.last_key]
+        return min(meeting, key=lambda number: self.parts[number].first_key, default=None)
 
     def first_key(self) -> bytes:
         """The lowest key not resolved yet."""
-        return min(part[0][0] for part in self.parts.values())
+        return min(part.first_key for part in self.parts.values())
+
+    def last_key(self) -> bytes:
+        """The highest key not resolved yet."""
+        return max(part.last_key for part in self.parts.values())
 
     def lowest_part(self) -> int:
         """Return the number of the part of the writes that contains the lowest unresolved key."""
         if len(self.parts) == 1:
             return next(iter(self.parts))
-        return min(self.parts, key=lambda number: self.parts[number][0][0])
+        return min(self.parts, key=lambda number: self.parts[number].first_key)
 
     def record(self, writes: Sequence[Write]) -> PrepareRecord:
         """Return the record under which `writes`, one part of the prepared writes, is stored in the engine."""

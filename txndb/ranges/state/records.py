@@ -15,6 +15,7 @@ UNBOUNDED = TIMESTAMP_MAX
 It is the highest timestamp, so no reader waits for those writes. Records from before cluster version 9 use 2^63 - 1,
 which means the same until 2041, and afterwards only makes readers wait.
 """
+OLD_UNBOUNDED = 2**63 - 1
 
 
 class OutcomeRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):

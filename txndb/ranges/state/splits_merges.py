@@ -79,19 +79,19 @@ def _divide_prepare(
 
     Both records keep the anchor key and the lowest commit timestamp. A half without writes gets no record (R4).
     """
-    if prepared.is_complete and any(part[-1][0] >= command.cut for part in prepared.parts.values()):
+    if prepared.is_complete and prepared.last_key() >= command.cut:
         bound_key = keys.prepare_key(command.right_id, attempt, keys.BOUND_PART)
         batch.put(bound_key, encode_record(prepared.record([])))
-    for number, writes in list(prepared.parts.items()):
-        right = [write for write in writes if write[0] >= command.cut]
-        if not right:
+    for number, part in list(prepared.parts.items()):
+        if part.last_key < command.cut:
             continue
+        writes = state.read_part(prepared, number)
+        right = [write for write in writes if write[0] >= command.cut]
         record = prepared.record(right)
         batch.put(keys.prepare_key(command.right_id, attempt, number), encode_record(record))
         left = [write for write in writes if write[0] < command.cut]
         if left:
-            prepared.parts[number] = left
-            state.put_part(batch, state.range_id, prepared, number)
+            state.put_part(batch, prepared, number, left)
         else:
             del prepared.parts[number]
             batch.delete(keys.prepare_key(state.range_id, attempt, number))

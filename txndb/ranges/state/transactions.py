@@ -5,7 +5,7 @@ from __future__ import annotations
 from txndb.ids import Timestamp
 from txndb.raft.types import Entry
 from txndb.ranges import keys
-from txndb.ranges.api import OutcomeStatus
+from txndb.ranges.api import OutcomeStatus, key_of
 from txndb.ranges.command import (
     AbortCommand,
     DecideCommand,
@@ -46,17 +46,22 @@ def apply_prepare(state: RangeState, batch: WriteBatch, entry: Entry, command: P
     if state.too_old(attempt):
         return Effect(entry.index, entry.term, command, Verdict.TOO_OLD)
     prepared = state.prepares.get(attempt)
+    missing = command.writes
     if prepared is None:
         prepared = state.prepares[attempt] = PreparedAttempt(command)
-        missing = command.writes
         number = 0
     else:
-        missing = prepared.missing(command.writes)
+        # After a split, the gateway divides its writes differently, so some may be prepared already (R5).
+        missing_keys = state.unprepared(attempt, list(map(key_of, missing)))
+        if len(missing_keys) < len(missing):
+            values = dict(missing)
+            missing = [(key, values[key]) for key in missing_keys]
         number = max(prepared.parts) + 1  # derived from stored parts, as after a restart
     if missing:
-        prepared.add(number, missing)
-        state.put_part(batch, state.range_id, prepared, number)
-    return Effect(entry.index, entry.term, command, Verdict.APPLIED)
+        state.put_part(batch, prepared, number, missing)
+    is_partial = 0 < len(missing) < len(command.writes)
+    ends = (missing[0], missing[-1]) if is_partial else ()
+    return Effect(entry.index, entry.term, command, Verdict.APPLIED, part=ends)
 
 
 def _outcome_against(state: RangeState, command: PrepareCommand) -> OutcomeRecord | None:
@@ -124,10 +129,11 @@ def apply_decide(state: RangeState, batch: WriteBatch, entry: Entry, command: De
     decision = DecisionRecord(command.attempt, command.anchor, command.at, command.participants)
     state.decisions[command.attempt] = decision
     batch.put(keys.decision_key(state.range_id, command.attempt), encode_record(decision))
-    if len(state.prepares[command.attempt].parts) == 1:  # several parts are resolved one by one
-        prepared = state.drop_prepare(batch, command.attempt)
-        if prepared is not None:
-            state.write_versions(batch, prepared.writes, command.at)
+    prepared = state.prepares[command.attempt]
+    if len(prepared.parts) == 1:  # several parts are resolved one by one
+        writes = state.read_part(prepared, prepared.lowest_part())
+        state.drop_prepare(batch, command.attempt)
+        state.write_versions(batch, writes, command.at)
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, record)
 
 
@@ -158,7 +164,8 @@ def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: R
     number = prepared.part_of(command.key, command.key + b"\0") if command.key else None
     if number is None:
         number = prepared.lowest_part()
-    writes = prepared.parts.pop(number)
+    writes = state.read_part(prepared, number)
+    del prepared.parts[number]
     batch.delete(keys.prepare_key(state.range_id, command.attempt, number))
     if command.at:
         state.write_versions(batch, writes, command.at)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
@@ -38,6 +38,7 @@ _reply_if_decided = Outcomes.reply_if_decided
 _on_prepare = Commits.on_prepare
 _on_validate = LockingReads.on_validate
 _begin_commit = Locking.begin_commit
+_adopt_prepared = LockTable.adopt_prepared
 _open = LockTable.open
 _wound_conflicting = LockTable._wound_conflicting
 _apply_command = apply._apply_command
@@ -149,6 +150,17 @@ def _lock_rows_only(start: bytes, end: bytes, page: api.Rows, mode: int) -> list
     return [(key, None, max(mode, SHARED)) for key, _ in page.rows]
 
 
+def _adopt_without_staged_parts(
+    self: LockTable,
+    txn: api.TxnMeta,
+    bound: Timestamp,
+    keys: Sequence[bytes],
+    staged: Sequence[tuple[bytes, bytes]] = (),
+) -> LockEntry:
+    """Break rule W3: a new leader locks only the prepared writes that are in memory."""
+    return _adopt_prepared(self, txn, bound, keys)
+
+
 def _covers_spans_always(self: LockEntry, start: bytes, end: bytes | None) -> bool:
     return end is not None or start in self.points or self.spans.covers(start, None, EXCLUSIVE)
 
@@ -205,6 +217,8 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "R1": [Variant(Boundaries, "split_key", lambda self: None)],
     "R3": [Variant(LockEntry, "protects", lambda self, read, written: True)],
     "R4": [Variant(LockTable, "_outlives_split", lambda self, half: True)],
+    "W2": [Variant(LockTable, "is_free", lambda self, entry, start, end, mode: True)],
+    "W3": [Variant(LockTable, "adopt_prepared", _adopt_without_staged_parts)],
     "staged": [Variant(SnapshotReads, "_first_pending_key", _shows_at_once)],
     "phantom": [
         Variant(locking_reads, "_items_of_page", _lock_rows_only),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from txndb.errors import RetryError
 from txndb.sim.broken.variants import Variant
@@ -18,15 +18,17 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.bucket_merge import BucketMerge
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
 from txndb.sql.executor.operators.lock_rows import LockRows
-from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
+from txndb.sql.executor.read_committed import RestartStatementError, StatementView
 from txndb.sql.executor.sequence_cache import Counter, SequenceCache
+from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.table import Row, TableCodec
-from txndb.sql.executor.transactions import locking_txn
+from txndb.sql.executor.transactions import full_txn
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
 from txndb.txn.api import Lock, Txn
+from txndb.txn.snapshots import SnapshotReads
 
 _dispatch = Session.dispatch
 _choose = LockRows._choose
@@ -83,34 +85,31 @@ _first_elements = BoundsCode._first_elements
 def _skipping_unlocked(self: BoundsCode, x: ExecContext, given: list[bytes], reverse: bool) -> Any:
     return _first_elements(
         self,
-        x if x.txn is None else x.with_view(locking_txn(x.txn).unlocked_view(at_once=True)),
+        x if x.txn is None else x.with_view(full_txn(x.txn).unlocked_view(at_once=True)),
         given,
         reverse,
     )
 
 
-_lock_and_recheck = LockAndRecheck.collect
+_lock_and_recheck = LockAndRecheck._choose
 
 
-async def _restarting_alone(self: LockAndRecheck, x: ExecContext) -> list[Row]:
+async def _restarting_alone(self: LockAndRecheck, x: ExecContext, view: StatementView) -> Spool[list[Row]]:
     """Break rule K11: when a READ COMMITTED statement must restart, restart only its row-locking step.
 
     That step moves to a new snapshot, while the steps that have already run keep their results from the old one.
     """
     while True:
         try:
-            return await _lock_and_recheck(self, x)
+            return await _lock_and_recheck(self, x, view)
         except RestartStatementError:
-            view = read_committed_view(x.view)
-            if view is None:
-                raise
-            view.restart()
+            cast(SnapshotReads, view.snapshot).timestamp = view.txn.unlocked_view(at_once=True).timestamp
 
 
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "K6": [Variant(Session, "dispatch", _run_in_any_attempt)],
     "K2-skip": [Variant(BoundsCode, "_first_elements", _skipping_unlocked)],
-    "K11": [Variant(LockAndRecheck, "collect", _restarting_alone)],
+    "K11": [Variant(LockAndRecheck, "_choose", _restarting_alone)],
     "D11": [Variant(Block, "must_lock_reads", lambda self, plan: False)],
     "D11-parent": [Variant(Block, "is_uncommitted", lambda self, table, foreign_key: False)],
     "H2": [Variant(BucketMerge, "_horizon", lambda self: None)],

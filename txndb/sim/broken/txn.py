@@ -13,6 +13,7 @@ from txndb.sim.broken.variants import Variant
 from txndb.txn import optimistic_scan, recovery
 from txndb.txn.api import Lock
 from txndb.txn.attempt import Attempt
+from txndb.txn.buffer.spilled import SpilledWrites
 from txndb.txn.commit import committer
 from txndb.txn.commit.committer import Committer
 from txndb.txn.coordinator import Transaction
@@ -106,6 +107,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "M8-order": [Variant(Finisher, "finish", _resolve_at_once)],
     "M8-keys": [Variant(recovery, "fence", _fence_first_key)],
     "M8-wait": [Variant(Committer, "_commit_wait", _answer_at_once)],
+    "W1": [Variant(SpilledWrites, "look_up", lambda self, keys, epoch_limit: {})],
     "passed": [Variant(optimistic_scan, "validate", lambda sender, attempt, read_ts: asyncio.sleep(0))],
     "snapshot-moment": [Variant(SnapshotReads, "fix", _fix_every_read)],
 }

@@ -90,7 +90,7 @@ class ParallelCommits:
             if seen is None or seen.decided:
                 continue
             seen.listed_keys = seen.listed_keys or record.listed_keys
-            for key, _ in record.writes:
+            for key in record.known_keys():
                 seen.bounds.setdefault(key, record.bound)
             if attempt not in state.prepares and state.descriptor.contains(record.anchor):
                 outcome = state.outcome(AttemptId(attempt), record.anchor)

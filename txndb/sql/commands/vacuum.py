@@ -53,7 +53,7 @@ async def vacuum(
         is_superuser = session.context.info.acl_checker(catalog).superuser
     if is_vacuum and is_superuser:
         await collect_garbage(services.kv, on_emptied=services.admin.on_emptied)
-    has_written = block is not None and block.txn is not None and bool(block.txn.writes or block.own_ddl)
+    has_written = block is not None and block.txn is not None and bool(block.txn.has_writes or block.own_ddl)
     for table, names in targets:
         if any(one.has_lost_data for one in hierarchy_of(catalog, table)):
             session.notice("WARNING", SqlState.WARNING, f'skipping "{table.name}" --- it may have lost rows')

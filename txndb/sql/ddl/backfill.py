@@ -20,7 +20,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.encoding.keys import index_prefix, prefix_end
-from txndb.errors import LimitError, RetryError, SqlError, sql_error
+from txndb.errors import RetryError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
 from txndb.sql.binder.dml import default_of
@@ -37,8 +37,8 @@ from txndb.sql.ddl.index_columns import (
     reserve_position,
     with_new_column,
 )
-from txndb.sql.ddl.seen_keys import SeenKeys
 from txndb.sql.executor.codegen import Codegen
+from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.pushdown import Rows as AllRows
 from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
@@ -63,8 +63,6 @@ CHUNK_BYTES = 4 * 1024 * 1024
 
 A row that exceeds the limit gets a chunk of its own.
 """
-UNIQUE_KEYS_MAX = 20_000_000
-"""The most keys that one statement may check for uniqueness. They are held in memory, at a few hundred bytes each."""
 
 Write = tuple[bytes, bytes]
 _KEY = itemgetter(0)
@@ -256,18 +254,19 @@ async def each_row(
 
 
 class NewEntries:
-    """Builds entries for indexes that start empty. Uniqueness is checked in memory, without reading the index."""
+    """Builds entries for indexes that start empty. Uniqueness is checked without reading the index."""
 
     def __init__(
         self,
         codec: TableCodec,
         indexes: Sequence[IndexCodec],
+        x: ExecContext,
         duplicate: Callable[[TableCodec, IndexDesc, Row], SqlError] = duplicate_key,
     ) -> None:
         self._codec = codec
         self._indexes = indexes
         self._duplicate = duplicate
-        self._seen = {index.id: SeenKeys() for index in indexes}
+        self._seen = {index.id: x.new_key_set() for index in indexes}
 
     def of(self, rows: list[Row]) -> list[Write]:
         """Return the index entries for a batch of rows. Raise 23505 for the first row with a duplicate key."""
@@ -275,7 +274,7 @@ class NewEntries:
         made: list[Write] = []
         taken: list[tuple[int, IndexCodec]] = []
         for index in self._indexes:
-            held = rows if index.where < 0 else [row for row in rows if index.holds(row)]
+            held = index.rows_held(rows)
             if index.primary:
                 keys = index.unique_keys(rows)
                 made += zip(keys, map(codec.encode, rows), strict=True)
@@ -287,7 +286,7 @@ class NewEntries:
                 if not (index.unique or index.index.deferral) or index.index.operators:
                     continue
                 keys = list(map(_KEY, writes)) if index.unique else _unique_keys(index, held)
-            if (place := self._known(index, keys)) is not None:
+            if (place := self._seen[index.id].add_distinct(keys)) is not None:
                 taken.append(([at for at, row in enumerate(rows) if index.holds(row)][place], index))
         if taken:
             at, index = min(taken, key=_KEY)
@@ -298,23 +297,13 @@ class NewEntries:
             made += [pair for row in rows for pair in derived.keys(row).items()]
         return made
 
-    def _known(self, index: IndexCodec, keys: list[bytes]) -> int | None:
-        """Record the keys as seen, and return the position of the first duplicate, if there is one."""
-        place = self._seen[index.id].add(keys)
-        if sum(map(len, self._seen.values())) > UNIQUE_KEYS_MAX:
-            raise LimitError(
-                f"one statement cannot check more than {UNIQUE_KEYS_MAX} keys for uniqueness",
-                hint="Use CREATE UNIQUE INDEX CONCURRENTLY, or load the rows in parts.",
-            )
-        return place
-
 
 async def backfill_index(c: DdlContext, table: TableDesc, index: IndexDesc) -> None:
     """Write the entries of `index` for all rows of the table."""
     index = without_key_version(index)  # It may be a copy of a partitioned table's index.
     table = replace(table, indexes=(index,))
     codec = TableCodec(table)
-    entries = NewEntries(codec, codec.secondary)
+    entries = NewEntries(codec, codec.secondary, c.x)
     complete = computing_virtual(c, table, [index])
 
     async def fill(rows: list[Row]) -> None:
@@ -338,7 +327,7 @@ async def rewrite_table(
     source = TableCodec(old)
     target = TableCodec(replace(new, indexes=finished))
     indexes = (target.primary, *target.secondary)
-    entries = NewEntries(target, indexes)
+    entries = NewEntries(target, indexes, c.x)
     complete = computing(c, new, bind_index_columns(c, new, finished))
 
     async def fill(rows: list[Row]) -> None:

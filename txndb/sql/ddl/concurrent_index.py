@@ -75,7 +75,7 @@ class IndexBackfill:
 
     async def _write(self, c: DdlContext, rows: list[Row]) -> None:
         codec = self._codec
-        writes = NewEntries(codec, codec.secondary).of(rows)
+        writes = NewEntries(codec, codec.secondary, c.x).of(rows)
         if self._index.unique:
             held = list(filter(codec.secondary[0].holds, rows))
             entries = writes[: len(held)]

@@ -20,6 +20,7 @@ from txndb.sql.executor.foreign_keys import Reference, are_alike, check_children
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.parse import ast
 from txndb.sqlstate import SqlState
+from txndb.txn.api import Lock
 
 ACTIONS: Final = {
     None: "a",
@@ -80,14 +81,29 @@ async def add_foreign_key(
 
 
 async def test_rows(c: DdlContext, table: TableDesc, desc: ForeignKeyDesc) -> None:
-    """Raise 23503 if a row of the table has no referenced row."""
+    """Raise 23503 if a row of the table has no referenced row.
+
+    This is a sort-merge join: the distinct keys of the rows are collected, and then looked up in key order.
+    """
     parent = table if desc.table_id == table.id else table_of(c.catalog, desc.table_id)
     reference = Reference(c.catalog, table, parent, desc)
 
-    async def look(rows: list[Row]) -> None:
+    referenced_keys = c.x.new_key_set()
+
+    async def collect_keys(rows: list[Row]) -> None:
+        rows = reference.rows_to_check([], rows)
+        rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
+        referenced_keys.add_all(reference.places_of(rows_by_key, c.catalog))
+
+    async def report_first_violation(rows: list[Row]) -> None:
         await check_children((reference,), [], rows, c.x, catalog=c.catalog)
 
-    await each_row(c, TableCodec(table), look)
+    await each_row(c, TableCodec(table), collect_keys)
+    for keys in referenced_keys.sorted_pages():
+        if None in await c.txn.get(keys, Lock.SHARED):
+            await each_row(c, TableCodec(table), report_first_violation)
+            return
+        await c.x.yield_to_loop(len(keys))
 
 
 def _parent(c: DdlContext, table: TableDesc, node: ast.ForeignKey) -> TableDesc:

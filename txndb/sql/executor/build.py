@@ -72,6 +72,8 @@ class Builder:
         self.effects = Effects()
         self.shares_rows = False
         """Whether an operator keeps the rows of a CTE in the statement's context."""
+        self.claims_rows = False
+        """Whether the plan has a `LockRows` operator, which may restart the statement."""
         self._locking = 0
         """How many of the scans built so far lock their rows."""
 
@@ -98,21 +100,13 @@ class Builder:
             else self.build(node)
         )
 
-    def root(
-        self,
-        node: ph.Physical,
-        keys_of: KeysOf | None = None,
-        wrap: Callable[[ops.Operator], ops.Operator] | None = None,
-    ) -> ops.Operator:
+    def root(self, node: ph.Physical, keys_of: KeysOf | None = None) -> ops.Operator:
         """Build the operator tree that produces a statement's rows, topped by `LockAndRecheck` if its scans lock rows.
 
-        `keys_of` gives the keys of the rows to modify. `wrap` adds an operator through which the rows pass before they
-        are locked.
+        `keys_of` gives the keys of the rows to modify.
         """
         before = self._locking
         built = self.build(node)
-        if wrap is not None:
-            built = wrap(built)
         if self._locking == before:
             return built
         alone = self._locking == before + 1
@@ -329,6 +323,7 @@ class Builder:
         targets = [
             LockedTable(target, [node.layout[column.id] for column in target.key]) for target in node.targets
         ]
+        self.claims_rows = True
         return LockRows(self.build(node.input), targets, wanted=wanted)
 
     def _recursive(self, node: ph.RecursiveRows) -> ops.Operator:

@@ -756,10 +756,13 @@ def batch_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr
 
 def batch_assign(gen: Codegen, values: Sequence[tuple[int, Expr]], width: int) -> Batch:
     """Compile `(rows, p, ctx) -> rows`, which keeps the first `width` columns and assigns to the given positions."""
-    given = dict(values)
-    cells = [gen.value(given[p]) if p in given else f"r[{p}]" for p in range(width)]
-    made: Batch = gen.function("rows, p, ctx", f"[({', '.join(cells)},) for r in rows]")
+    made: Batch = gen.function("rows, p, ctx", f"[({_assigned_cells(gen, values, width)}) for r in rows]")
     return made
+
+
+def _assigned_cells(gen: Codegen, values: Sequence[tuple[int, Expr]], width: int) -> str:
+    given = dict(values)
+    return ", ".join(gen.value(given[p]) if p in given else f"r[{p}]" for p in range(width)) + ","
 
 
 def may_widen(expr: Expr) -> bool:
@@ -775,18 +778,33 @@ def may_widen(expr: Expr) -> bool:
 
 def bounded_project(gen: Codegen, exprs: Sequence[Expr], conditions: Sequence[Expr] = ()) -> BoundedBatch:
     """Like `batch_project`, but it stops at BATCH_BYTES of new values, and also returns how many rows it has read."""
+    return _bounded_batch(gen, gen.condition(conditions), gen.items(exprs), list(enumerate(exprs)))
+
+
+def bounded_assign(gen: Codegen, values: Sequence[tuple[int, Expr]], width: int) -> BoundedBatch:
+    """Like `batch_assign`, but it stops at BATCH_BYTES of new values, and also returns how many rows it has read."""
+    cells = _assigned_cells(gen, values, width)
+    if any(may_widen(expr) for _, expr in values):
+        return _bounded_batch(gen, "True", cells, values)
+    assign: BoundedBatch = gen.function("rows, p, ctx", f"[({cells}) for r in rows], len(rows)")
+    return assign
+
+
+def _bounded_batch(
+    gen: Codegen, condition: str, cells: str, computed: Sequence[tuple[int, Expr]]
+) -> BoundedBatch:
     sizes = [
         f"len(row[{at}] or '')"
         if e.type.kind in (ValueKind.STR, ValueKind.BYTES)
         else f"{gen.bind(value_bytes)}(row[{at}])"
-        for at, e in enumerate(exprs)
+        for at, e in computed
         if may_widen(e)
     ]
     statements = [
         "made, size = [], 0",
         "for count, r in enumerate(rows, 1):",
-        f"    if {gen.condition(conditions)}:",
-        f"        made.append(row := ({gen.items(exprs)}))",
+        f"    if {condition}:",
+        f"        made.append(row := ({cells}))",
         *(f"        size += {size}" for size in sizes),
         f"        if size >= {BATCH_BYTES}: return made, count",
     ]

@@ -7,9 +7,10 @@ Actions modify rows too, which adds to the queue. Deferred checks wait in the tr
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
-from itertools import groupby
+from itertools import chain, groupby
+from typing import Final
 
 from txndb.encoding.keys import prefix_end
 from txndb.errors import SqlError
@@ -17,18 +18,28 @@ from txndb.sql.binder.fk_relations import keyed_columns, tested_columns
 from txndb.sql.bridge import bridged
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.inheritance import parents_of, reshaper
-from txndb.sql.executor.context import ExecContext, RowChanges
+from txndb.sql.executor.context import REQUEST_ROWS, ExecContext, RowChanges
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.foreign_keys import check_children, reference_of, references_to
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.routine_runtime import routines_of
+from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
 from txndb.sql.executor.transactions import full_txn
 from txndb.sql.executor.triggers import fire_after_triggers, fire_deferred
-from txndb.sql.executor.writer import in_turns, read_index_values, txn_of, unique_violation
+from txndb.sql.executor.writer import (
+    CHANGED_AT_ONCE,
+    in_turns,
+    is_assigned,
+    read_index_values,
+    txn_of,
+    unique_violation,
+)
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
+
+JOINED_BYTES_MAX: Final = 8 * 1024 * 1024
 
 
 async def run_after_checks(x: ExecContext) -> None:
@@ -36,10 +47,13 @@ async def run_after_checks(x: ExecContext) -> None:
     queue = x.changed
     if queue is None:
         return
-    done = 0
-    while done < len(queue):  # actions append to the queue
-        await _follow(queue[done], x, queue[done].table.disabled_key_ids)
-        done += 1
+    position = 0
+    while position < len(queue):  # Actions append to the queue.
+        for changes, entry_count in _with_deletes_joined(chain.from_iterable(queue.pages(position))):
+            position += entry_count
+            await _follow(changes, x, changes.table.disabled_key_ids, position)
+            if (row_count := len(changes.old) + len(changes.new)) >= CHANGED_AT_ONCE:
+                await x.yield_to_loop(row_count)
     x.changed = None
     after = x.work.triggers
     x.work.triggers = None
@@ -50,10 +64,36 @@ async def run_after_checks(x: ExecContext) -> None:
         )
 
 
-async def _follow(changed: RowChanges, x: ExecContext, disabled: Collection[int]) -> None:
+def _with_deletes_joined(entries: Iterable[RowChanges]) -> Iterator[tuple[RowChanges, int]]:
+    """Join neighboring deletes from one table, because the search for their children may scan a whole table.
+
+    Yield each result with the number of entries that it stands for.
+    """
+    joined: RowChanges | None = None
+    entry_count = 0
+    for changes in entries:
+        if joined is not None:
+            is_alike = not changes.new and changes.table is joined.table and changes.below == joined.below
+            if is_alike and joined.size_bytes() < JOINED_BYTES_MAX:
+                joined.old.extend(changes.old)
+                entry_count += 1
+                continue
+            yield joined, entry_count
+            joined = None
+        if changes.new:
+            yield changes, 1
+        else:
+            joined = changes._replace(old=list(changes.old))
+            entry_count = 1
+    if joined is not None:
+        yield joined, entry_count
+
+
+async def _follow(changed: RowChanges, x: ExecContext, disabled: Collection[int], later: int) -> None:
     """Run the constraint checks and foreign key actions for one entry of the queue.
 
-    `disabled` has the foreign keys that are switched off in the table where the rows are stored.
+    `disabled` has the foreign keys that are switched off in the table where the rows are stored. `later` is the
+    position in the queue at which the later changes begin.
     """
     table, old, new, below = changed
     codec = table_codec(x.catalog, table)
@@ -61,11 +101,7 @@ async def _follow(changed: RowChanges, x: ExecContext, disabled: Collection[int]
         for index in codec.secondary:
             if index.index.deferral or index.index.operators:
                 await _check_unique(codec, index, old, new, x)
-    if (
-        old
-        and x.catalog.is_referenced(table.id)
-        and (not new or _is_assigned(keyed_columns(table), old, new))
-    ):
+    if old and x.catalog.is_referenced(table.id) and (not new or is_assigned(keyed_columns(table), old, new)):
         for reference in references_to(x.catalog, table):
             if x.env.is_replica or reference.desc.id in disabled:
                 await reference.lock_removed_keys(old, new, x)
@@ -75,29 +111,24 @@ async def _follow(changed: RowChanges, x: ExecContext, disabled: Collection[int]
         old
         and table.ancestor_is_referenced
         and table.parent_ids != (below,)
-        and (not new or _is_assigned(keyed_columns(table), old, new))
+        and (not new or is_assigned(keyed_columns(table), old, new))
     ):
         (parent,) = parents_of(x.catalog, table)
         reshape = reshaper(table, parent)
         await _follow(
-            RowChanges(parent, list(map(reshape, old)), list(map(reshape, new)), below), x, disabled
+            RowChanges(parent, list(map(reshape, old)), list(map(reshape, new)), below), x, disabled, later
         )
     if new and table.foreign_keys and not table.strategy and not x.env.is_replica:
-        await _check_own(codec, old, new, x)
+        await _check_own(codec, old, new, x, later)
 
 
-def _is_assigned(columns: Collection[int], old: Rows, new: Rows) -> bool:
-    """Whether an UPDATE assigned to one of these columns in any row. Values are compared by object identity."""
-    return any(was[p] is not now[p] for was, now in zip(old, new, strict=True) for p in columns)
-
-
-async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) -> None:
+async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext, later: int) -> None:
     """Check the table's own foreign keys, or queue the checks of those that are deferred."""
     at_once = []
     table = codec.table
     for desc in sorted(table.foreign_keys, key=lambda desc: desc.id):
         tested = tested_columns(table, desc)
-        if desc.id in table.disabled_key_ids or (old and not _is_assigned(tested, old, new)):
+        if desc.id in table.disabled_key_ids or (old and not is_assigned(tested, old, new)):
             continue
         reference = reference_of(x.catalog, table, desc)
         if x.deferred.is_deferred(reference.desc.id, reference.desc.deferral):
@@ -105,7 +136,7 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
                 row for i, row in enumerate(new) if not old or any(old[i][p] != row[p] for p in tested)
             )
             if keys := tuple(map(codec.key_of, changed)):
-                x.deferred.waiting.append(PendingCheck(reference.desc.id, codec.table.id, keys))
+                x.deferred.waiting.append(PendingCheck(reference.desc.id, codec.table.id, keys), x.budget)
         else:
             at_once.append(reference)
     if not at_once:
@@ -115,15 +146,15 @@ async def _check_own(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) ->
     except SqlError as error:
         if error.code != SqlState.FOREIGN_KEY_VIOLATION:
             raise
-        await check_children(at_once, *_current_versions(codec, old, new, x), x)
+        await check_children(at_once, *_current_versions(codec, old, new, x, later), x)
 
 
-def _current_versions(codec: TableCodec, old: Rows, new: Rows, x: ExecContext) -> tuple[Rows, Rows]:
+def _current_versions(
+    codec: TableCodec, old: Rows, new: Rows, x: ExecContext, later: int
+) -> tuple[Rows, Rows]:
     """Apply the statement's later changes to `old` and `new`, because a cascade or a trigger may have fixed a row."""
     rows = {codec.key_of(row): (at, row) for at, row in enumerate(new)}
-    queue = x.changed or []
-    later = queue[next((at + 1 for at, change in enumerate(queue) if change.new is new), len(queue)) :]
-    for change in later:
+    for change in chain.from_iterable(x.check_queue().pages(later)):
         if change.table.id == codec.table.id:
             gone = [rows.pop(codec.key_of(row), None) for row in change.old]
             rows.update(
@@ -143,7 +174,7 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
         ]
     if x.deferred.is_deferred(index.id, index.index.deferral):
         keys = tuple(codec.key_of(row) for row in new)
-        x.deferred.waiting.append(PendingCheck(index.id, codec.table.id, keys))
+        x.deferred.waiting.append(PendingCheck(index.id, codec.table.id, keys), x.budget)
         return
     if index.index.operators:
         await Exclusion(codec, index).check(new, x)
@@ -167,12 +198,20 @@ async def _check_unique(codec: TableCodec, index: IndexCodec, old: Rows, new: Ro
 async def run_deferred_checks(x: ExecContext, constraints: Sequence[int] | None = None) -> None:
     """Run the deferred checks: all of them at the end of the transaction, or only those of `constraints`."""
     deferred = x.deferred
-    due: list[PendingCheck] = []
     before = deferred.waiting
-    deferred.waiting = []
-    for one in before:
-        wanted = constraints is None or one.constraint_id in constraints
-        (due if wanted else deferred.waiting).append(one)
+    deferred.waiting = Spool(PendingCheck.size_bytes)
+    if constraints is not None:
+        for check in before:
+            if check.constraint_id not in constraints:
+                deferred.waiting.append(check, x.budget)
+            await x.yield_to_loop(1)
+    for page in before.pages():
+        await _run_due(
+            [check for check in page if constraints is None or check.constraint_id in constraints], x
+        )
+
+
+async def _run_due(due: list[PendingCheck], x: ExecContext) -> None:
     for triggers, some in groupby(due, key=lambda one: one.firing is not None):
         if triggers:
             firings = [check.firing for check in some if check.firing is not None]
@@ -191,6 +230,7 @@ async def _test_all(due: Iterable[PendingCheck], x: ExecContext) -> None:
     try:
         for one in due:
             await _test(one, x)
+            await x.yield_to_loop(REQUEST_ROWS + len(one.rows))
     finally:
         deferred.of_all, deferred.said = modes
 

@@ -13,11 +13,14 @@ from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
 from txndb.sql.executor.memory import MemoryAccount, StatementRowStore
+from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.executor.trigger_events import AfterTriggers
 from txndb.sql.types import EvalContext
 from txndb.txn.api import ReadView
+from txndb.txn.buffer.key_set import KeySet
 
 ROWS_HELD_MAX = 5_000_000
 """The number of rows that the sorts, joins and aggregates of one statement may hold together."""
@@ -40,6 +43,9 @@ class RowChanges(NamedTuple):
     It is set if another entry of the queue already covers that ancestor.
     """
 
+    def size_bytes(self) -> int:
+        return rows_bytes(self.old) + rows_bytes(self.new)
+
 
 NOTHING_DEFERRED = Deferred()
 
@@ -58,7 +64,7 @@ class SessionTransaction(Protocol):
 
 
 class WriteWatcher(Protocol):
-    """The snapshot of a running statement, which must learn of the rows that other statements change."""
+    """A running statement that must learn of the rows that other statements change."""
 
     def note(self, codec: TableCodec, old: list[Row], new: list[Row], writer: StatementState, /) -> None: ...
 
@@ -70,6 +76,7 @@ class StatementState:
         "block",
         "columnar",
         "columnar_us",
+        "locked_parents",
         "locks_all_reads",
         "restarts",
         "rows",
@@ -90,7 +97,7 @@ class StatementState:
         self.triggers: AfterTriggers | None = None
         """The AFTER triggers that have yet to fire."""
         self.watchers: Sequence[WriteWatcher] = ()
-        """The `StatementSnapshot` of each running statement that must not see this one's writes."""
+        """The running statements that must learn of this one's writes."""
         self.rows = 0
         """The number of rows processed since the statement last yielded to the event loop."""
         self.locks_all_reads = False
@@ -98,6 +105,8 @@ class StatementState:
 
         This is set in a transaction that changes the schema, which must not miss a concurrent write (rule D11).
         """
+        self.locked_parents: set[bytes] | None = None
+        """Stored keys that the statement's foreign key checks have already found and locked."""
         self.restarts = 0
         """How often the statement has restarted with a new snapshot at READ COMMITTED (rule K11)."""
         self.takes_arrow = False
@@ -135,7 +144,7 @@ class ExecContext:
         budget: MemoryBudget | None = None,
         deferred: Deferred = NOTHING_DEFERRED,
     ) -> None:
-        self.budget = budget
+        self.budget = budget or MemoryBudget()
         self.view = view
         self.params = params
         self.env = env
@@ -151,7 +160,7 @@ class ExecContext:
         """The view through which the scans under the enclosing `LockRows` read the tables whose rows it will lock."""
         self.held = 0
         self.work = StatementState()
-        self.changed: list[RowChanges] | None = None
+        self.changed: Spool[RowChanges] | None = None
         """The queue of row changes to check at the end of the statement (`constraint_queue`)."""
         self.deferred = deferred
         """The transaction's deferred checks."""
@@ -175,6 +184,7 @@ class ExecContext:
         self.txn = txn
         self.deferred = deferred
         self.changed = self.work.usage = None
+        self.work.locked_parents = None
         self.held = self.work.rows = 0
         return self
 
@@ -197,8 +207,18 @@ class ExecContext:
         """Return a context manager that counts an operator's rows against the memory budget."""
         work = self.work
         if work.usage is None:
-            work.usage = (self.budget or MemoryBudget()).open(MemoryKind.QUERY, self.env.process_id)
+            work.usage = self.budget.open(MemoryKind.QUERY, self.env.process_id)
         return MemoryAccount(work.usage)
+
+    def new_key_set(self) -> KeySet:
+        """Return an empty set of keys, which spills if it outgrows the memory budget."""
+        return KeySet(self.budget, self.env.process_id)
+
+    def check_queue(self) -> Spool[RowChanges]:
+        """Return the queue of row changes to check at the end of the statement, and create it if necessary."""
+        if self.changed is None:
+            self.changed = Spool(RowChanges.size_bytes)
+        return self.changed
 
     async def yield_to_loop(self, rows: int) -> None:
         """Count processed rows, and yield to the event loop after every PAUSE_ROWS. A join of two small tables may take

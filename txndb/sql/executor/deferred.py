@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from sys import getsizeof
 from typing import Any, NamedTuple
 
+from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.trigger_events import TriggerEvent
 
 
@@ -22,8 +25,12 @@ class PendingCheck(NamedTuple):
     firing: TriggerEvent | None = None
     """For a constraint trigger: the deferred trigger call (`routine_runtime.TriggerEvent`)."""
 
+    def size_bytes(self) -> int:
+        firing_bytes = 0 if self.firing is None else self.firing.size_bytes()
+        return getsizeof(self) + rows_bytes(self.rows) + rows_bytes(self.gone) + firing_bytes
 
-Mark = tuple[list[PendingCheck], int, bool | None, dict[int, bool]]
+
+Mark = tuple[Spool[PendingCheck], int, bool | None, dict[int, bool]]
 
 
 class Deferred:
@@ -32,7 +39,7 @@ class Deferred:
     __slots__ = ("of_all", "said", "waiting")
 
     def __init__(self) -> None:
-        self.waiting: list[PendingCheck] = []
+        self.waiting = Spool(PendingCheck.size_bytes)
         self.of_all: bool | None = None
         """Whether SET CONSTRAINTS ALL has deferred the constraints. None means that each has its initial mode."""
         self.said: dict[int, bool] = {}
@@ -52,7 +59,7 @@ class Deferred:
     def back_to(self, mark: Mark) -> None:
         """Restore a marked state in place, because running statements hold this object."""
         self.waiting, count, self.of_all, said = mark
-        del self.waiting[count:]
+        self.waiting.truncate(count)
         self.said = dict(said)
 
     def concerns(self, table_id: int) -> bool:

@@ -14,10 +14,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from txndb.sql.binder.calls import has_side_effects
-from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.memory import ResidentRows
 from txndb.sql.executor.operators.base import OneRowPerBatch, Operator, Rows
-from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.logical import JoinKind, StatementKind
 from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, MergeJoin, Physical, Plan
@@ -72,21 +71,6 @@ def with_effects_above(node: Physical) -> Physical:
         return node
     join = replace(node, conditions=tuple(one for one in node.conditions if not has_side_effects([one])))
     return FilterRows(layout=node.layout, width=node.width, input=join, conditions=moved)
-
-
-async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
-    """Join small batches into ones of the usual size."""
-    rows: Rows = []
-    size = 0
-    async for batch in batches:
-        rows += batch
-        size += rows_bytes(batch)
-        if len(rows) >= PAUSE_ROWS or size >= BATCH_BYTES:
-            yield rows
-            rows = []
-            size = 0
-    if rows:
-        yield rows
 
 
 class SharedOnDemand(Operator):

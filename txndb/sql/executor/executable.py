@@ -7,7 +7,6 @@ query's rows in batches, for portals with a row limit.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from contextlib import nullcontext
 from functools import partial
 from math import dist
 from typing import Any, Final, TypeVar
@@ -23,11 +22,11 @@ from txndb.sql.executor.by_key import is_by_key
 from txndb.sql.executor.codegen import FUNCTION_NODES, Row
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.effects import Effects, rebatched
+from txndb.sql.executor.effects import Effects
 from txndb.sql.executor.modify.modify_table import ModifyTable
-from txndb.sql.executor.modifying_cte import run_with_ctes
-from txndb.sql.executor.operators.base import Limit, Operator, Rows
-from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
+from txndb.sql.executor.operators.base import Limit, Operator, Rows, rebatched
+from txndb.sql.executor.routine_runtime import routines_of, watching_writes
+from txndb.sql.executor.statement_snapshot import hiding_writes
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import (
@@ -153,9 +152,12 @@ class Executable:
             return await bridged(self._run_whole(x))
         try:
             if self.calls:
-                made: tuple[int, Rows] = await self.enter(x, partial(self._in_order, x))
+                made: tuple[int, Rows] = await self.enter(
+                    x, partial(self._in_order, x, self.plan.changes_read)
+                )
             elif self.changes:
-                made = await run_with_ctes(x, self.changes, self._run)
+                with hiding_writes(x):
+                    made = await self._in_order(x, len(self.changes))
             else:
                 made = await self._run(x)
         except BaseException:
@@ -169,22 +171,20 @@ class Executable:
         """Run part of the statement so that it can call user-defined functions, and does not see their writes."""
         if not self.calls:
             return await (bridged(work()) if self.may_wait else work())
-        view = x.view
-        try:
-            with nullcontext(view) if self.read_only else statement_snapshot(x) as x.view:
-                return await routines_of(x.env).entered(x, work, self.plan.relations)
-        finally:
-            x.view = view
+        if self.read_only:
+            return await routines_of(x.env).entered(x, work, self.plan.relations)
+        with hiding_writes(x), watching_writes(x):
+            return await routines_of(x.env).entered(x, work, self.plan.relations)
 
-    async def _in_order(self, x: ExecContext) -> tuple[int, Rows]:
-        """Run the statement and its data-modifying CTEs in PostgreSQL's order.
+    async def _in_order(self, x: ExecContext, leading_count: int) -> tuple[int, Rows]:
+        """Run the first `leading_count` data-modifying CTEs, then the main statement, and then the other CTEs.
 
-        The CTEs whose results are read run first, then the main statement, then the CTEs that nothing reads.
+        PostgreSQL runs the CTEs that nothing reads last.
         """
-        for number, cte in self.changes[: self.plan.changes_read]:
+        for number, cte in self.changes[:leading_count]:
             _, x.working[number] = await cte.run(x)
         made = await self._run(x)
-        for number, cte in self.changes[self.plan.changes_read :]:
+        for number, cte in self.changes[leading_count:]:
             _, x.working[number] = await cte.run(x)
         return made
 

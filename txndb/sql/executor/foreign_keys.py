@@ -17,6 +17,7 @@ Invariants:
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, cast
@@ -44,10 +45,13 @@ from txndb.sql.executor.codegen import Codegen, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.modify.modify_table import ModifyTable
-from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.modify.state import modified_by_trigger
+from txndb.sql.executor.operators.base import Rows, rebatched
 from txndb.sql.executor.referenced_partition import StoredKey, stored_key
 from txndb.sql.executor.scan_spec import make_program
-from txndb.sql.executor.table import IndexCodec, TableCodec, table_codec
+from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls, table_codec
 from txndb.sql.executor.transactions import PointTxn, full_txn
 from txndb.sql.executor.writer import RowWriter, in_turns, txn_of, value_text
 from txndb.sql.optimizer.planner import plan_statement
@@ -60,8 +64,13 @@ from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, Txn, existence_key_of
 
-KEYS_AT_ONCE: Final = 2048
+KEYS_AT_ONCE = 2048
 FILTERED_KEYS_MAX: Final = 1024
+REMEMBERED_ROWS_MIN = 64
+"""A check of this many rows remembers their parents, because the statement probably has further batches."""
+REMEMBERED_KEY_BYTES: Final = 128
+SEARCH_WORK: Final = 64
+"""The cost of one search for children, counted in rows of an ordinary operator."""
 Filter = Callable[[Sequence[Datum], EvalContext], bytes]
 Search = Callable[[], Awaitable[list[bytes | None]]]
 Gone = dict[bytes, Row]
@@ -168,6 +177,23 @@ class Reference:
             raise self._violation("MATCH FULL does not allow mixing of null and nonnull key values.")
         return False
 
+    def rows_to_check(self, old: Rows, new: Rows) -> Rows:
+        """Return the new child rows that refer to a parent, except those whose previous version in `old` did so too."""
+        columns = self.columns
+        if old:
+            new = [
+                after
+                for before, after in zip(old, new, strict=True)
+                if any(before[p] != after[p] for p in columns)
+            ]
+        return list(filter(self.refers, new)) if has_nulls(new, columns) else new
+
+    def places_of(self, rows_by_key: dict[bytes, Row], catalog: Catalog) -> list[bytes]:
+        """Return the keys under which the parents of these child rows are stored (see `place_of`)."""
+        if not self.parent.table.strategy:
+            return list(rows_by_key)
+        return [self.place_of(key, row, catalog, of_child=True).key for key, row in rows_by_key.items()]
+
     # --- errors
 
     def _violation(self, detail: str) -> SqlError:
@@ -234,8 +260,7 @@ class Reference:
             await txn_of(x).lock(existence_keys)
         # A transaction that later locks a deleted existence key reads at or after this commit, even if clocks are
         # wrong (rule T5).
-        for existence_key in existence_keys:
-            txn_of(x).delete(existence_key)
+        txn_of(x).put_all(dict.fromkeys(existence_keys))
         return gone, successor
 
     async def parents_changed(self, old: Rows, new: Rows, x: ExecContext) -> None:
@@ -248,7 +273,8 @@ class Reference:
             x.deferred.waiting.append(
                 PendingCheck(
                     self.desc.id, self.child.table.id, (), tuple(gone.values()), self.parent.table.id
-                )
+                ),
+                x.budget,
             )
         elif action in "ar":
             await self.check_unreferenced(gone, x, restrict=action == "r")
@@ -296,24 +322,43 @@ class Reference:
         self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool = False
     ) -> AsyncIterator[Rows]:
         """Yield the child rows that refer to these keys. With `one`, finding one is enough."""
-        if self.child.table.strategy:
-            if rows := await self._in_partitions(gone, x, lock, one=one):
+        batches = self._search_children(gone, x, lock, one=one)
+        if one or (self._path is not None and not self.child.table.strategy):
+            async for rows in batches:
                 yield rows
             return
-        txn = txn_of(x)
+        # All rows are read first, because the action may move them to a later key or partition.
+        spooled: Spool[Rows] = Spool(rows_bytes)
+        async for rows in rebatched(batches):
+            spooled.append(rows, x.budget)
+        async for rows in self._replay(spooled, x):
+            yield rows
+
+    async def _replay(self, batches: Spool[Rows], x: ExecContext) -> AsyncIterator[Rows]:
+        """Yield locked child rows. Raise 27000 if the triggers of an earlier batch have changed one meanwhile."""
+        for number, rows in enumerate(batches):
+            if number:
+                await asyncio.sleep(0)
+                if not self._are_unchanged(rows, x):
+                    raise modified_by_trigger("updated or deleted")
+            yield rows
+
+    async def _search_children(
+        self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool
+    ) -> AsyncIterator[Rows]:
+        if self.child.table.strategy:
+            async for rows in self._in_partitions(gone, x, lock, one=one):
+                yield rows
+            return
+        txn = full_txn(txn_of(x))
         index = self._path
         if index is None:
-            start = self.child.primary.start
-            end = self.child.primary.end
-            found: Rows = []
-            async for batch in full_txn(txn).scan(
-                start, end, lock=Lock.SHARED, program=self._program(gone, x)
+            primary = self.child.primary
+            async for batch in txn.scan(
+                primary.start, primary.end, lock=Lock.SHARED, program=self._program(gone, x)
             ):
-                found += self._referring_rows([self.child.decode(value) for _, value in batch], gone)
-                if found and one:
-                    break
-            if found:
-                yield await self._locked(found, x, lock)
+                if rows := self._referring_rows([self.child.decode(value) for _, value in batch], gone):
+                    yield await self._locked(rows, x, lock)
             return
         encode = index.prefixes_encoder(self._depth)
         columns = index.columns[: self._depth]
@@ -322,15 +367,19 @@ class Reference:
         if index.unique and self._depth == len(index.columns):
             for first in range(0, len(prefixes), KEYS_AT_ONCE):
                 search = partial(txn.get, prefixes[first : first + KEYS_AT_ONCE], lock)
-                if rows := await self._search(index, search, gone, full_txn(txn), lock):
+                if rows := await self._search(index, search, gone, txn, lock):
                     yield rows
             return
-        limit = 1 if one and self._same_equality and self._depth == len(self.columns) else 0
+        page_size = 1 if one and self._same_equality and self._depth == len(self.columns) else KEYS_AT_ONCE
         for prefix in prefixes:
-            if rows := await self._search(
-                index, partial(_scan_prefix, full_txn(txn), prefix, limit), gone, full_txn(txn), lock
-            ):
-                yield await self._locked(rows, x, lock)
+            pages = _PrefixPages(txn, prefix, page_size)
+            spooled: Spool[Rows] = Spool(rows_bytes)
+            while pages.advance() and not (one and spooled):
+                if rows := await self._search(index, pages.read, gone, txn, lock):
+                    spooled.append(await self._locked(rows, x, lock), x.budget)
+                await x.yield_to_loop(SEARCH_WORK + len(rows))
+            async for rows in self._replay(spooled, x):
+                yield rows
 
     async def _locked(self, rows: Rows, x: ExecContext, lock: Lock) -> Rows:
         """Lock child rows exclusively if `lock` asks for that, and return them.
@@ -343,20 +392,16 @@ class Reference:
                 await txn_of(x).lock([self.child.key_of(rows[i]) for i in piece])
         return rows
 
-    async def _in_partitions(self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool) -> Rows:
-        """Return the referencing rows of a partitioned table, in the root table's column layout (`modify.routing`).
-        All rows are read first, because the foreign key's action may move them to other partitions.
-        """
+    async def _in_partitions(
+        self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool
+    ) -> AsyncIterator[Rows]:
+        """Yield the referencing rows of a partitioned table, in the root table's column layout (`modify.routing`)."""
         table = self.child.table
-        found = []
         for part in children_of(x.catalog, table):
             desc = next(key for key in part.foreign_keys if key.parent_id == self.desc.id)
             reshape = reshaper(part, table)
-            async for rows in reference_of(x.catalog, part, desc)._children(gone, x, lock, one=one):
-                found += [reshape(row) + (row[-2:] if part.strategy else (part.id, row)) for row in rows]
-                if one:
-                    return found
-        return found
+            async for rows in reference_of(x.catalog, part, desc)._search_children(gone, x, lock, one=one):
+                yield [reshape(row) + (row[-2:] if part.strategy else (part.id, row)) for row in rows]
 
     def _program(self, gone: Gone, x: ExecContext) -> bytes:
         """Return a filter program for a full scan of the child table, or b"" if none can be made.
@@ -430,31 +475,29 @@ class Reference:
             for key, group in groups.items():
                 new = successor[key]
                 given = x.with_params([new[p] for p in self.key.columns])
-                if not setter.row_at_a_time or await self._are_unchanged(group, x):
+                if not setter.row_at_a_time or self._are_unchanged(group, x):
                     await setter.run_referential_action(group, given)
                     continue
                 async for again in self._children({key: gone[key]}, x, Lock.EXCLUSIVE):
                     await setter.run_referential_action(again, given)
 
-    async def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
+    def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
         """Whether the child rows are still as they were read. A trigger that fired for an earlier row may have
         changed them.
         """
-        keys = []
-        values = []
+        stored_rows: dict[bytes, tuple[TableCodec, Row]] = {}
         for row in rows:
             codec = self.child
             own = row
             if codec.table.strategy:
                 codec = table_codec(x.catalog, cast(TableDesc, x.catalog.by_id(row[-2])))
                 own = row[-1]
-            keys.append(codec.key_of(own))
-            values.append((codec, codec.encode(own)))
-        found = await txn_of(x).get(keys, Lock.EXCLUSIVE)
-        return all(
-            now is not None and codec.encode(codec.decode(now)) == value
-            for now, (codec, value) in zip(found, values, strict=True)
-        )
+            stored_rows[codec.key_of(own)] = (codec, own)
+        for key, now in txn_of(x).buffered(list(stored_rows)).items():
+            codec, own = stored_rows[key]
+            if now is None or codec.encode(codec.decode(now)) != codec.encode(own):
+                return False
+        return True
 
     async def _set(self, gone: Gone, x: ExecContext, what: str, *, deleted: bool) -> None:
         """Apply SET NULL or SET DEFAULT to the child rows that refer to the removed keys."""
@@ -512,9 +555,26 @@ class Reference:
         return made
 
 
-async def _scan_prefix(txn: Txn, prefix: bytes, limit: int) -> list[bytes | None]:
-    pages = txn.scan(prefix, prefix_end(prefix), lock=Lock.SHARED, limit=limit)
-    return [value async for page in pages for _, value in page]
+class _PrefixPages:
+    """Locks and reads the index entries that have a prefix, page by page. A page can be read repeatedly."""
+
+    def __init__(self, txn: Txn, prefix: bytes, page_size: int) -> None:
+        self._txn = txn
+        self._page_size = page_size
+        self._start = prefix
+        self._next_start = prefix
+        self._end = prefix_end(prefix)
+
+    def advance(self) -> bool:
+        """Move to the next page, or at first to the first one, and return whether there is any."""
+        self._start = self._next_start
+        return self._start < self._end
+
+    async def read(self) -> list[bytes | None]:
+        batches = self._txn.scan(self._start, self._end, lock=Lock.SHARED, limit=self._page_size)
+        pairs = [pair async for batch in batches for pair in batch]
+        self._next_start = pairs[-1][0] + b"\0" if len(pairs) == self._page_size else self._end
+        return [value for _, value in pairs]
 
 
 def are_alike(child: types.SqlType, parent: types.SqlType) -> bool:
@@ -569,21 +629,40 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
     return sorted(found, key=lambda reference: reference.desc.id)
 
 
-async def _read_parents(keys: list[bytes], places: list[bytes], txn: PointTxn) -> list[bytes | None]:
-    """Read the parent rows at `places` without locking them, after taking shared locks on the existence keys of `keys`.
+async def _read_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[bytes, bytes | None]:
+    """Lock the existence keys of referenced keys shared, and then read the parents without locking them.
 
-    The parents can then be updated, but not removed, until the transaction ends.
+    `places` maps each referenced key to the key under which it is stored. The parents can then be updated, but not
+    removed, until the transaction ends.
     """
-    await txn.get([existence_key_of(key) for key in keys], Lock.SHARED)
+    await txn.get(list(map(existence_key_of, places)), Lock.SHARED)
     now = txn.unlocked_view()
-    found = await now.get(places)
+    parents = dict(zip(places, await now.get(list(places.values())), strict=True))
     if now.timestamp is not None:
         full_txn(txn).follow(now.timestamp)
-    missing = [place for place, value in zip(places, found, strict=True) if value is None]
-    if not missing or txn.no_wound:
-        return found
-    again = dict(zip(missing, await _read_missing(missing, txn), strict=True))
-    return [again.get(place, value) for place, value in zip(places, found, strict=True)]
+    if None in parents.values() and not txn.no_wound:
+        missing_keys = [key for key, value in parents.items() if value is None]
+        values = await _read_missing([places[key] for key in missing_keys], txn)
+        parents.update(zip(missing_keys, values, strict=True))
+    return parents
+
+
+async def _read_unknown_parents(places: dict[bytes, bytes], x: ExecContext) -> dict[bytes, bytes | None]:
+    """Like `_read_parents`, but leave out those that an earlier batch of the statement has found.
+
+    Their existence is locked, so only the transaction's own writes can have removed them.
+    """
+    txn = txn_of(x)
+    known_keys = x.work.locked_parents
+    if known_keys is None or len(known_keys) * REMEMBERED_KEY_BYTES > x.budget.write_buffer_bytes:
+        known_keys = x.work.locked_parents = set()
+    own_writes = txn.buffered(list(places.values()))
+    unknown = {key: place for key, place in places.items() if key not in known_keys or place in own_writes}
+    parents = await _read_parents(unknown, txn)
+    known_keys.update(
+        key for key, place in unknown.items() if parents[key] is not None and place not in own_writes
+    )
+    return parents
 
 
 async def _read_missing(places: list[bytes], txn: PointTxn) -> list[bytes | None]:
@@ -601,44 +680,47 @@ async def check_children(
     For an UPDATE, `old` holds the previous rows, and unchanged keys are skipped. DDL that validates a constraint passes
     its `catalog`. The parent rows themselves are then locked, instead of only their existence keys.
     """
-    wanted: dict[bytes, tuple[int, int, Row]] = {}
-    for number, reference in enumerate(references):
-        async for piece in in_turns(len(new)):
-            columns = reference.columns
-            rows = [
-                (i, new[i])
-                for i in piece
-                if (not old or any(old[i][p] != new[i][p] for p in columns)) and reference.refers(new[i])
-            ]
-            keys = reference.keys_of([row for _, row in rows])
-            for (i, row), key in zip(rows, keys, strict=True):
-                if key not in wanted or wanted[key][:2] > (i, number):
-                    wanted[key] = i, number, row
-    if not wanted:
-        return
-    keys = list(wanted)
     txn = txn_of(x)
-    places = keys
-    if any(reference.parent.table.strategy for reference in references):
-        places = [
-            references[at].place_of(key, row, catalog or x.catalog, of_child=True).key
-            for key, (_, at, row) in wanted.items()
-        ]
     locks_keys = catalog is not None
+    places: dict[bytes, bytes] = {}
+    children: list[dict[bytes, Row]] = []
     for reference in references:
+        rows = reference.rows_to_check(old, new)
+        rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
+        children.append(rows_by_key)
+        places.update(zip(rows_by_key, reference.places_of(rows_by_key, catalog or x.catalog), strict=True))
         locks_keys = locks_keys or x.work.block.is_uncommitted(reference.child.table, reference.desc)
-    found = await (txn.get(places, Lock.SHARED) if locks_keys else _read_parents(keys, places, txn))
-    missing = [place for place, value in zip(wanted.values(), found, strict=True) if value is None]
-    if missing:
-        _, number, row = min(missing, key=lambda place: place[:2])
-        raise references[number].missing(row)
+    if not places:
+        return
+    if locks_keys:
+        parents = dict(zip(places, await txn.get(list(places.values()), Lock.SHARED), strict=True))
+    elif len(new) >= REMEMBERED_ROWS_MIN:
+        parents = await _read_unknown_parents(places, x)
+    else:
+        parents = await _read_parents(places, txn)
+    if None in parents.values():
+        raise _first_violation(references, old, new, {key for key, value in parents.items() if value is None})
     if locks_keys and catalog is None:
         # FOR UPDATE must conflict with the check, and without the constraint it locks only the row and the row's
         # existence key.
         existence_keys = []
-        for (key, (_, number, row)), entry in zip(wanted.items(), found, strict=True):
-            table, index, _ = references[number].place_of(key, row, x.catalog, of_child=True)
-            if entry is not None and not index.primary:
-                existence_keys.append(existence_key_of(table.row_key(index, entry)))
-            await x.yield_to_loop(1)
+        for reference, rows_by_key in zip(references, children, strict=True):
+            for key, row in rows_by_key.items():
+                table, index, _ = reference.place_of(key, row, x.catalog, of_child=True)
+                if not index.primary and (entry := parents[key]) is not None:
+                    existence_keys.append(existence_key_of(table.row_key(index, entry)))
         await txn.get(existence_keys, Lock.SHARED)
+
+
+def _first_violation(
+    references: Sequence[Reference], old: Rows, new: Rows, missing_keys: set[bytes]
+) -> SqlError:
+    """Return the error for the first row that refers to one of the missing keys."""
+    return next(
+        reference.missing(row)
+        for position, row in enumerate(new)
+        for reference in references
+        if missing_keys.intersection(
+            reference.keys_of(reference.rows_to_check(old[position : position + 1], [row]))
+        )
+    )

@@ -3,28 +3,45 @@
 Those rows are chosen at the snapshot and then locked. If one has changed in between, the whole statement starts again
 at a later snapshot, and keeps its locks (rule K11). So it acts as if it had begun then. Unique keys and foreign keys
 are checked under locks at every isolation level.
+
+A large statement locks its rows in portions while it reads them. It goes on after it has found a changed row, so that
+it holds all its rows when it starts again.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
-from typing import Any, Final
+from collections.abc import AsyncIterator, Callable, Sequence
+from itertools import chain, filterfalse
+from typing import Final
 
 from txndb.errors import InternalError
 from txndb.ids import Timestamp
 from txndb.sql.executor.codegen import Rows
-from txndb.sql.executor.context import PAUSE_ROWS
-from txndb.sql.executor.statement_snapshot import StatementSnapshot
+from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.spool import Spool
 from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
+from txndb.txn.buffer.key_set import KeySet
 from txndb.versions import Since
 
 KeysOf = Callable[[Rows], list[bytes]]
-_STRONGEST_FIRST: Final = sorted(Lock, reverse=True)[:-1]
+SEEN_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The memory for the values that were read at the snapshot and are not locked yet."""
+SEEN_ROW_BYTES: Final = 150
 
 
 class RestartStatementError(Exception):
     """A chosen row had changed before it was locked. `session.execution` undoes the statement and runs it again."""
+
+
+class _Choice:
+    """The state of one call of `StatementView.choose`."""
+
+    def __init__(self, *, locks_all_seen: bool) -> None:
+        self.locks_all_seen = locks_all_seen
+        self.seen: dict[Lock, dict[bytes, bytes]] = {}
+        """For each lock that a scan has asked for, the keys and values that it has read recently."""
+        self.seen_bytes = 0
+        self.has_changed = False
 
 
 class StatementView:
@@ -33,41 +50,20 @@ class StatementView:
     def __init__(self, txn: Txn) -> None:
         self.txn = txn
         self.snapshot = txn.unlocked_view(at_once=True)
-        self._wanted: dict[Lock, dict[bytes, bytes]] | None = None
-        """The keys and values that were read with a lock, while `choose` runs."""
-        self.wanted_existence_keys: list[bytes] = []
-        """The existence keys that `choose` locks only after the rows, because a transaction that holds a row's lock
-        may still need its existence keys.
-        """
-        self._held: dict[Lock, set[bytes]] = {}
+        self._choice: _Choice | None = None
+        self._existence_keys: Spool[list[bytes]] | None = None
+        self._held: dict[Lock, KeySet] = {}
         """The keys that the statement has locked, also before it restarted."""
 
     def restart(self) -> None:
         """Move to a snapshot that has the newest version of every locked row."""
         self.snapshot = self.txn.unlocked_view(at_once=True)
-        self.wanted_existence_keys = []
-
-    @contextmanager
-    def hiding_writes(self) -> Iterator[None]:
-        """Hide the transaction's further writes from this view, for the duration of the `with` block.
-
-        The view does this itself, through a savepoint, because the rows that those writes replace may be newer than its
-        snapshot.
-        """
-        if self.snapshot.savepoint is not None:  # A function that is not volatile shares its caller's view.
-            yield
-            return
-        savepoint = self.snapshot.savepoint = self.txn.savepoint()
-        try:
-            yield
-        finally:
-            self.snapshot.savepoint = None
-            self.txn.release_savepoint(savepoint)
+        self._existence_keys = None
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
         values = await self.snapshot.get(keys)
         if lock:
-            self._want(
+            await self._want(
                 [(key, value) for key, value in zip(keys, values, strict=True) if value is not None], lock
             )
         return values
@@ -84,13 +80,13 @@ class StatementView:
     ) -> AsyncIterator[list[KeyValue]]:
         async for pairs in self.snapshot.scan(start, end, limit=limit, reverse=reverse, program=program):
             if lock:
-                self._want(pairs, lock)
+                await self._want(pairs, lock)
             yield pairs
 
     async def scan_spans(self, spans: Sequence[Span], options: ScanOptions) -> AsyncIterator[SpanBatch]:
         async for numbers, pairs in self.snapshot.scan_spans(spans, options):
             if options.lock:
-                self._want(pairs, options.lock)
+                await self._want(pairs, options.lock)
             yield numbers, pairs
 
     def can_push_down(self, start: bytes, end: bytes, since: int = Since.PUSHDOWN) -> bool:
@@ -100,43 +96,86 @@ class StatementView:
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
         return self.snapshot.snapshot_of(start, end)
 
-    def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
-        if self._wanted is None:
+    def want_existence_keys(self, keys: list[bytes]) -> None:
+        """Make `choose` lock these keys after the rows. A transaction that holds a row's lock may still need them."""
+        if self._existence_keys is None:
+            self._existence_keys = Spool(rows_bytes)
+        self._existence_keys.append(keys, self.txn.memory)
+
+    async def _want(self, pairs: list[KeyValue], lock: Lock) -> None:
+        choice = self._choice
+        if choice is None:
             raise InternalError(
                 "a READ COMMITTED statement made a locking read outside its lock-and-recheck step"
             )
-        self._wanted[lock].update(pairs)
+        if choice.seen_bytes > min(SEEN_BYTES_MAX, self.txn.memory.write_buffer_bytes):
+            if choice.locks_all_seen:
+                await self._lock_and_compare(choice, None)
+            choice.seen = {wanted_lock: {} for wanted_lock in choice.seen}
+            choice.seen_bytes = 0
+        if pairs:
+            choice.seen.setdefault(lock, {}).update(pairs)
+            choice.seen_bytes += SEEN_ROW_BYTES * len(pairs) + sum([len(value) for _, value in pairs])
 
-    async def choose(self, read: Awaitable[Rows], keys_of: KeysOf | None) -> Rows:
-        """Await `read`, then lock the rows for which it requested locks, and return its result. With `keys_of`, only
+    async def choose(self, batches: AsyncIterator[Rows], keys_of: KeysOf | None) -> Spool[Rows]:
+        """Read and return all batches, and lock the rows for which their scans request locks. With `keys_of`, only
         the returned rows are locked. Raise `RestartStatementError` if a locked row has changed since the snapshot.
         """
-        outer = self._wanted
-        wanted = self._wanted = {lock: {} for lock in _STRONGEST_FIRST}
+        outer = self._choice
+        choice = _Choice(locks_all_seen=keys_of is None)
+        chosen: Spool[Rows] = Spool(rows_bytes)
+        self._choice = choice
         try:
-            rows = await read
+            async for rows in batches:
+                if keys_of is not None:
+                    await self._lock_and_compare(choice, keys_of(rows))
+                if not choice.has_changed:
+                    chosen.append(rows, self.txn.memory)
         finally:
-            self._wanted = outer
+            self._choice = outer
+        if keys_of is None:
+            await self._lock_and_compare(choice, None)
+        if choice.has_changed:
+            raise RestartStatementError
+        if self._existence_keys is not None and outer is None:
+            for page in self._existence_keys.pages():
+                await self.txn.lock(list(chain.from_iterable(page)))
+            self._existence_keys = None
+        return chosen
+
+    async def _lock_and_compare(self, choice: _Choice, row_keys: list[bytes] | None) -> None:
+        """Lock the rows of `row_keys`, or else all that were seen, and note whether any of them has changed."""
         txn = self.txn
         txn.newest_locked = Timestamp(0)
-        is_unchanged = True
-        for lock, seen in wanted.items():
-            if not seen:
+        for lock in sorted(choice.seen, reverse=True):
+            seen = choice.seen[lock]
+            keys = list(seen) if row_keys is None else row_keys
+            if lock in self._held:
+                keys = list(filterfalse(self._held[lock].among(keys).__contains__, keys))
+            else:
+                self._held[lock] = KeySet(txn.memory, txn.attempt_id)
+            if not keys:
                 continue
-            held = self._held.setdefault(lock, set())
-            for page in _pages(rows, keys_of) if keys_of else _pages(list(seen), list):
-                keys = [key for key in page if key not in held]
-                for key, value in zip(keys, await self._locked(keys, lock), strict=True):
-                    # Values are compared too, because timestamps can mislead if a clock is wrong (rule T5).
-                    if value != seen.get(key) and key not in txn.writes:
-                        is_unchanged = False
-                held.update(keys)
-        if not is_unchanged or txn.newest_locked > (self.snapshot.timestamp or 0):
-            raise RestartStatementError
-        if self.wanted_existence_keys and outer is None:
-            await txn.lock(self.wanted_existence_keys)
-            self.wanted_existence_keys = []
-        return rows
+            values = await self._locked(keys, lock)
+            self._held[lock].add_all(keys)
+            # Values are compared too, because timestamps can mislead if a clock is wrong (rule T5).
+            if not choice.has_changed and values != list(map(seen.get, keys)):
+                choice.has_changed = await self._differ_from_snapshot(
+                    dict(zip(keys, values, strict=True)), seen
+                )
+        if txn.newest_locked > (self.snapshot.timestamp or 0):
+            choice.has_changed = True
+
+    async def _differ_from_snapshot(
+        self, newest: dict[bytes, bytes | None], seen: dict[bytes, bytes]
+    ) -> bool:
+        """Return whether another transaction has changed one of these rows. Those not in `seen` are read again."""
+        for key in self.txn.buffered(list(newest)):
+            del newest[key]
+        if any(seen.get(key, value) != value for key, value in newest.items()):
+            return True
+        forgotten_keys = list(filterfalse(seen.__contains__, newest))
+        return await self.snapshot.get(forgotten_keys) != list(map(newest.get, forgotten_keys))
 
     async def _locked(self, keys: list[bytes], lock: Lock) -> list[bytes | None]:
         """Lock rows, and return their newest values."""
@@ -146,12 +185,6 @@ class StatementView:
         return await self.txn.unlocked_view(at_once=True).get(keys)
 
 
-def _pages(items: list[Any], keys_of: Callable[[list[Any]], list[bytes]]) -> Iterator[list[bytes]]:
-    return (keys_of(items[first : first + PAUSE_ROWS]) for first in range(0, len(items), PAUSE_ROWS))
-
-
 def read_committed_view(view: ReadView) -> StatementView | None:
     """Return the READ COMMITTED snapshot that a statement's view shows, or None if it has none."""
-    while type(view) is StatementSnapshot:
-        view = view.below
     return view if type(view) is StatementView else None

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol, TypeVar, cast
 
 from txndb.datum import Datum
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.read_committed import read_committed_view
-from txndb.sql.executor.statement_snapshot import StatementSnapshot
+from txndb.sql.executor.statement_snapshot import WrittenRows
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.context import EvalContext, RoutineCalls
@@ -33,7 +32,7 @@ class ActiveCalls(Protocol):
 class RoutineRuntime(RoutineCalls, Protocol):
     """The interface for calling user-defined functions and triggers. `routines.runtime.Routines` implements it."""
 
-    watchers: list[StatementSnapshot]
+    watchers: list[WrittenRows]
 
     @property
     def call_stack(self) -> ActiveCalls: ...
@@ -53,16 +52,12 @@ def routines_of(env: EvalContext) -> RoutineRuntime:
 
 
 @contextmanager
-def statement_snapshot(x: ExecContext) -> Iterator[StatementSnapshot]:
-    """Provide a view of the tables as the statement sees them on entry, which hides all writes inside the
-    `with` block.
-    """
-    read_committed = read_committed_view(x.view)
-    snapshot = StatementSnapshot(x.view, x.work, restores_rows=read_committed is None)
+def watching_writes(x: ExecContext) -> Iterator[WrittenRows]:
+    """Record the rows that a statement, its functions and its triggers write inside the `with` block."""
+    written = WrittenRows(x)
     watchers = routines_of(x.env).watchers
-    watchers.append(snapshot)
+    watchers.append(written)
     try:
-        with nullcontext() if read_committed is None else read_committed.hiding_writes():
-            yield snapshot
+        yield written
     finally:
-        watchers.remove(snapshot)
+        watchers.remove(written)

@@ -47,6 +47,14 @@ def _strip(value: str | None) -> str | None:
     return None if value is None else value.rstrip(" ")
 
 
+def has_nulls(rows: Sequence[Sequence[Datum]], positions: Sequence[int]) -> bool:
+    """Whether any row has a NULL in one of these columns."""
+    for position in positions:  # noqa: SIM110 - for a single row, a generator would cost more than the test
+        if None in map(itemgetter(position), rows):
+            return True
+    return False
+
+
 class IndexCodec:
     """Keys and entries of one index."""
 
@@ -166,6 +174,24 @@ class IndexCodec:
         """Whether the row has an entry in the index. A partial index omits rows that fail its predicate."""
         return self.where < 0 or row[self.where] is True
 
+    def rows_held(self, rows: list[Row]) -> list[Row]:
+        """Return the rows that have an entry in the index."""
+        return rows if self.where < 0 else list(filter(self.holds, rows))
+
+    def are_all_alone(self, rows: Sequence[Sequence[Datum]]) -> bool:
+        """Whether `is_alone` is true for all rows."""
+        if self.where >= 0 or not self.unique:
+            return all(map(self.is_alone, rows))
+        return not (self.nulls_distinct and has_nulls(rows, self.columns))
+
+    def entry_keys(self, rows: Sequence[Sequence[Datum]]) -> list[bytes]:
+        """Return the key of each row's entry. All rows must belong in the index."""
+        if not self.unique:
+            return self.full_keys(rows)
+        if self.are_all_alone(rows):
+            return self.unique_keys(rows)
+        return [self.unique_key(row) if self.is_alone(row) else self.full_key(row) for row in rows]
+
     def null_bound(self, position: int) -> bytes:
         """Return the encoding of NULL in the key column at `position`."""
         return NULL_DESC if self.descending[position] else NULL
@@ -250,13 +276,8 @@ class TableCodec:
 
     def entries(self, codec: IndexCodec, rows: Sequence[Sequence[Datum]]) -> list[tuple[bytes, bytes]]:
         """Return the (key, value) of each row in a secondary index. All rows must belong in the index."""
-        if not codec.unique:
-            keys = codec.full_keys(rows)
-        elif codec.nulls_distinct and any(None in [row[p] for row in rows] for p in codec.columns):
-            return [self.entry(codec, row) for row in rows]
-        else:
-            keys = codec.unique_keys(rows)
-        return list(zip(keys, map(codec.pack, map(codec.entry_values, rows)), strict=True))
+        values = map(codec.pack, map(codec.entry_values, rows))
+        return list(zip(codec.entry_keys(rows), values, strict=True))
 
     def primary_keys(self, index: IndexCodec) -> Callable[[Sequence[Row]], list[bytes]]:
         """Return a function that encodes the primary keys of an index's entries."""

@@ -21,6 +21,8 @@ from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.deferred import PendingCheck
 from txndb.sql.executor.routine_runtime import routines_of
+from txndb.sql.executor.sizes import value_bytes
+from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.trigger_events import AfterTriggers, TriggerEvent
 from txndb.sql.optimizer.routine_bodies import DeclaredType
 from txndb.sql.types.nested.records import Record, class_of
@@ -31,7 +33,8 @@ async def fire_after_triggers(triggers: AfterTriggers, x: ExecContext) -> None:
     for firing in triggers.rows:
         trigger = firing.trigger
         if x.deferred.is_deferred(trigger.id, trigger.deferral):
-            x.deferred.waiting.append(PendingCheck(trigger.id, firing.table.id, (), firing=firing))
+            x.deferred.waiting.append(PendingCheck(trigger.id, firing.table.id, (), firing=firing), x.budget)
+            await x.yield_to_loop(1)
         else:
             routines_of(x.env).fire(firing)
     for firing in triggers.statements.values():
@@ -68,8 +71,8 @@ class Triggers:
         self._table = table
         self._event = event
         self._assigned = tuple(assigned)
-        if x.changed is None:
-            x.changed = []  # so that the end-of-statement checks run
+        self._budget = x.budget
+        x.check_queue()  # so that the end-of-statement checks run
         if x.work.triggers is None:
             x.work.triggers = AfterTriggers()
         self._after: AfterTriggers = x.work.triggers
@@ -99,15 +102,17 @@ class Triggers:
     def _record(self, row: Row | None) -> Record | None:
         return None if row is None else self._made([row[p] for p in self._positions])
 
-    def _transitions(self) -> tuple[list[Record], list[Record]]:
-        return self._after.transitions.get((self._table.id, self._event)) or ([], [])
+    def _transitions(self) -> tuple[Spool[Record], Spool[Record]] | None:
+        return self._after.transitions.get((self._table.id, self._event))
 
     def _due(
         self, triggers: Iterable[TriggerDesc], new: Record | None, old: Record | None
     ) -> Iterator[TriggerEvent]:
-        rows = self._transitions()
+        new_rows, old_rows = self._transitions() or ((), ())
         for trigger in triggers:
-            firing = TriggerEvent(trigger, self._table, self._event, new, old, *rows, self._assigned)
+            firing = TriggerEvent(
+                trigger, self._table, self._event, new, old, new_rows, old_rows, self._assigned
+            )
             if trigger.when is None or self._routines.holds(firing):
                 yield firing
 
@@ -117,7 +122,7 @@ class Triggers:
     def begin(self) -> None:
         """Fire the BEFORE STATEMENT triggers, unless the statement has already done so."""
         if (self._table.id, self._event) not in self._after.transitions:
-            self._after.transitions[self._table.id, self._event] = [], []
+            self._after.transitions[self._table.id, self._event] = Spool(value_bytes), Spool(value_bytes)
             for firing in self._of_statement("BEFORE"):
                 self._routines.fire(firing)
 
@@ -149,10 +154,11 @@ class Triggers:
         """Queue the AFTER ROW triggers of a written row, and add it to the transition tables."""
         if self._after_rows or self._keeps_rows:
             records = self._record(new), self._record(old)
-            self._after.rows += self._due(self._after_rows, *records)
-            for rows, record in zip(self._transitions(), records, strict=True):
+            for firing in self._due(self._after_rows, *records):
+                self._after.rows.append(firing, self._budget)
+            for rows, record in zip(self._transitions() or (), records, strict=False):
                 if self._keeps_rows and record is not None:
-                    rows.append(record)
+                    rows.append(record, self._budget)
 
     def end(self) -> None:
         """Queue the AFTER STATEMENT triggers."""

@@ -2,9 +2,9 @@
 `RowWriter`, which checks the unique keys and maintains the indexes.
 
 Invariants:
-1. Every key whose absence is checked is read EXCLUSIVE first, in one get for all rows of the statement (rule K2).
-2. Nothing is buffered before these checks have passed. The error is that of the first row that fails, as if rows were
-   checked and written one by one (PostgreSQL's way).
+1. Every key whose absence is checked is read EXCLUSIVE first, in one get for all rows of a batch (rule K2).
+2. No batch is buffered before these checks have passed. The error is that of the first row that fails, as if rows
+   were checked and written one by one (PostgreSQL's way).
 3. An index entry is written with its row, unless its bytes are unchanged. Comparing values would not be enough: 1.0 =
    1.000 and 0 = -0, but each must be read back as it was written.
 4. A change that concerns a foreign key or a deferrable constraint is queued in `ExecContext.changed`. Its checks and
@@ -18,15 +18,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Collection, Sequence
 from itertools import groupby
+from operator import is_not, itemgetter
 
 from txndb.datum import Datum
 from txndb.errors import InternalError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
 from txndb.sql import types
+from txndb.sql.binder.fk_relations import keyed_columns, tested_columns
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc, table_fields
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.codegen import Batch, Codegen, Row, Rows, batch_assign
 from txndb.sql.executor.context import ExecContext, RowChanges
+from txndb.sql.executor.sizes import BATCH_BYTES
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.plan.expr import Expr
@@ -52,6 +55,14 @@ def size_check(key: bytes, value: bytes) -> None:
             SqlState.PROGRAM_LIMIT_EXCEEDED,
             f"row is too big: size {len(value)}, maximum size {ROW_BYTES_MAX}",
         )
+
+
+def put_checked(txn: PointTxn, writes: dict[bytes, bytes]) -> None:
+    """Buffer rows and index entries, or raise 54000 if one is too large."""
+    if writes and (max(map(len, writes)) > KEY_BYTES_MAX or max(map(len, writes.values())) > ROW_BYTES_MAX):
+        for key, value in writes.items():
+            size_check(key, value)
+    txn.put_all(writes)
 
 
 class Constraints:
@@ -187,6 +198,22 @@ def has_after_checks(catalog: Catalog, table: TableDesc) -> bool:
     )
 
 
+def _checked_columns(table: TableDesc) -> set[int]:
+    """Return the columns of which an UPDATE must assign one in order to need any end-of-statement check."""
+    columns = {*table.primary.columns, *keyed_columns(table)}
+    for foreign_key in table.foreign_keys:
+        columns.update(tested_columns(table, foreign_key))
+    for index in table.indexes:
+        if index.deferral or index.operators:
+            columns.update(tested_columns(table, index))
+    return columns
+
+
+def is_assigned(columns: Collection[int], old: Rows, new: Rows) -> bool:
+    """Whether an UPDATE may have assigned to one of these columns in any row. Values are compared by identity."""
+    return any(any(map(is_not, map(take, old), map(take, new))) for take in map(itemgetter, columns))
+
+
 class RowWriter:
     """Writes the rows of one table. The caller has computed their generated columns and checked `Constraints`."""
 
@@ -199,8 +226,8 @@ class RowWriter:
         inputs.
         """
         self.unique = tuple(c for c in codec.secondary if c.unique)
-        self.partial = any(c.where >= 0 for c in codec.secondary)
         self.queues_after_checks = has_after_checks(catalog, codec.table)
+        self._checked_columns = _checked_columns(codec.table) if self.queues_after_checks else set()
 
     def queue_after_checks(self, x: ExecContext, old: Rows, new: Rows) -> None:
         """Count written rows, report them to running statements, and queue their end-of-statement checks.
@@ -211,9 +238,8 @@ class RowWriter:
         for watcher in x.work.watchers:
             watcher.note(self.codec, old, new, x.work)
         if self.queues_after_checks and (old or new):
-            if x.changed is None:
-                x.changed = []
-            x.changed.append(RowChanges(self.codec.table, old, new))
+            if not (old and new) or is_assigned(self._checked_columns, old, new):
+                x.check_queue().append(RowChanges(self.codec.table, old, new), x.budget)
 
     async def insert(self, rows: Rows, x: ExecContext, after: SqlError | None = None) -> None:
         """Insert rows, or raise 23505 for a duplicate key.
@@ -223,96 +249,72 @@ class RowWriter:
         """
         txn = txn_of(x)
         codec = self.codec
-        key_of = codec.key_of
-        secondary = codec.secondary
-        keys: list[bytes] = []
-        entries: list[list[Write]] = []
-        for first in range(0, len(rows), CHANGED_AT_ONCE):
-            if first:
-                await asyncio.sleep(0)
-            part = rows[first : first + CHANGED_AT_ONCE]
-            keys += map(key_of, part)
-            if secondary:
-                entries += [[codec.entry(c, row) for c in secondary] for row in part]
-        await self._check_absent(txn, rows, keys, entries)
+        keys = codec.primary.unique_keys(rows)
+        await self._check_absent(txn, rows, keys)
         if after is not None:
             raise after
-        if self.partial:
-            entries = [
-                [entry for c, entry in zip(secondary, of_row, strict=True) if c.holds(row)]
-                for row, of_row in zip(rows, entries, strict=True)
-            ]
-        encode = codec.encode
-        for i, key in enumerate(keys):
-            if i and not i % CHANGED_AT_ONCE:
-                await asyncio.sleep(0)
-            value = encode(rows[i])
-            if len(value) > ROW_BYTES_MAX or len(key) > KEY_BYTES_MAX:
-                size_check(key, value)
-            txn.put(key, value)
-        for i, of_row in enumerate(entries):
-            if i and not i % CHANGED_AT_ONCE:
-                await asyncio.sleep(0)
-            for key, value in of_row:
-                size_check(key, value)
-                txn.put(key, value)
+        await self._put_rows(txn, rows, keys)
+        for index in codec.secondary:
+            put_checked(txn, dict(codec.entries(index, index.rows_held(rows))))
         if codec.derived:
             async for piece in in_turns(len(rows), _at_once(codec)):
                 for i in piece:
-                    for key, value in _derived_writes(codec, rows[i]):
-                        size_check(key, value)
-                        txn.put(key, value)
+                    put_checked(txn, dict(_derived_writes(codec, rows[i])))
         self.queue_after_checks(x, [], rows)
 
-    async def _check_absent(
-        self, txn: PointTxn, rows: Rows, keys: list[bytes], entries: list[list[Write]]
-    ) -> None:
+    async def _put_rows(self, txn: PointTxn, rows: Rows, keys: list[bytes]) -> None:
+        """Encode and buffer rows. They may all share one large value, so their encoded size is watched."""
+        encode = self.codec.encode
+        writes: dict[bytes, bytes] = {}
+        size_bytes = 0
+        for key, row in zip(keys, rows, strict=True):
+            value = encode(row)
+            writes[key] = value
+            size_bytes += len(value)
+            if size_bytes > BATCH_BYTES:
+                put_checked(txn, writes)
+                writes = {}
+                size_bytes = 0
+                await asyncio.sleep(0)
+        put_checked(txn, writes)
+
+    async def _check_absent(self, txn: PointTxn, rows: Rows, row_keys: list[bytes]) -> None:
         """Lock all unique keys of new rows with one get. Raise 23505 for a key that exists or occurs twice."""
         has_primary_key = self.codec.table.has_primary_key
-        checked: list[bytes] = []
-        owners: list[tuple[int, IndexCodec]] | None = None
+        keys = row_keys if has_primary_key else []
         if self.unique:
-            owners = []
-            places = [i for i, c in enumerate(self.codec.secondary) if c.unique]
-            for at, row_entries in enumerate(entries):
-                if has_primary_key:
-                    checked.append(keys[at])
-                    owners.append((at, self.codec.primary))
-                for place in places:
-                    index = self.codec.secondary[place]
-                    if index.is_alone(rows[at]):
-                        checked.append(row_entries[place][0])
-                        owners.append((at, index))
-        elif has_primary_key:
-            checked = keys
-        if not checked:
+            keys = keys + self._unique_entry_keys(rows)
+        if not keys:
             return
-        found = await txn.get(checked, Lock.EXCLUSIVE)
-        seen: set[bytes] | None = set() if len(checked) > 1 else None
-        for i, value in enumerate(found):
-            if value is not None or (seen is not None and checked[i] in seen):
-                at, index = (i, self.codec.primary) if owners is None else owners[i]
-                error = unique_violation(self.codec, index.index, rows[at])
-                error.row = at
-                raise error
-            if seen is not None:
-                seen.add(checked[i])
+        values = await txn.get(keys, Lock.EXCLUSIVE)
+        if values.count(None) == len(keys) == len(set(keys)):
+            return
+        taken_keys = {key for key, value in zip(keys, values, strict=True) if value is not None}
+        for position, row in enumerate(rows):
+            for index in (self.codec.primary, *self.unique) if has_primary_key else self.unique:
+                if index.is_alone(row):
+                    if (key := index.unique_key(row)) in taken_keys:
+                        error = unique_violation(self.codec, index.index, row)
+                        error.row = position
+                        raise error
+                    taken_keys.add(key)
+        raise InternalError(f'a key of table "{self.codec.table.name}" is taken, but belongs to no new row')
+
+    def _unique_entry_keys(self, rows: Rows) -> list[bytes]:
+        """Return the keys that these rows claim in the unique secondary indexes."""
+        keys: list[bytes] = []
+        for index in self.unique:
+            keys += index.unique_keys(
+                rows if index.are_all_alone(rows) else list(filter(index.is_alone, rows))
+            )
+        return keys
 
     async def replace(self, old: Rows, new: Rows, x: ExecContext, *, in_place: bool = False) -> None:
         """Replace the rows `old` by `new`. `in_place` means that no indexed column was assigned."""
-        if self.codec.index_values and (not in_place or x.work.watchers):
+        if self.codec.index_values and not in_place:
             old, new = await self.with_index_values(txn_of(x), old, new)
         if in_place:
-            txn = txn_of(x)
-            key_of = self.codec.key_of
-            encode = self.codec.encode
-            for i, row in enumerate(new):
-                if i and not i % CHANGED_AT_ONCE:
-                    await asyncio.sleep(0)
-                value = encode(row)
-                if len(value) > ROW_BYTES_MAX:
-                    size_check(b"", value)
-                txn.put(key_of(row), value)
+            await self._put_rows(txn_of(x), new, self.codec.primary.unique_keys(new))
         else:
             await replace_rows(self.codec, txn_of(x), old, new)
         self.queue_after_checks(x, old, new)
@@ -334,14 +336,16 @@ class RowWriter:
         """Delete rows and their index entries."""
         txn = txn_of(x)
         rows = await read_index_values(self.codec, txn, rows)
-        async for piece in in_turns(len(rows)):
-            keys = [existence_key_of(self.codec.key_of(rows[i])) for i in piece]
-            for index in self.unique:
-                keys += [index.unique_key(rows[i]) for i in piece if index.is_alone(rows[i])]
-            await txn.lock(keys)
-        async for piece in in_turns(len(rows), _at_once(self.codec)):
-            for i in piece:
-                delete_row(self.codec, txn, rows[i])
+        codec = self.codec
+        keys = codec.primary.unique_keys(rows)
+        await txn.lock([*map(existence_key_of, keys), *self._unique_entry_keys(rows)])
+        for index in codec.secondary:
+            keys += index.entry_keys(index.rows_held(rows))
+        txn.put_all(dict.fromkeys(keys))
+        if codec.derived:
+            async for piece in in_turns(len(rows), _at_once(codec)):
+                for i in piece:
+                    txn.put_all({key: None for key, _ in _derived_writes(codec, rows[i])})
         self.queue_after_checks(x, rows, [])
 
 
@@ -385,9 +389,7 @@ def row_writes(codec: TableCodec, row: Row) -> list[Write]:
 
 def write_row(codec: TableCodec, txn: PointTxn, row: Row) -> None:
     """Put a row and its index entries."""
-    for key, value in row_writes(codec, row):
-        size_check(key, value)
-        txn.put(key, value)
+    put_checked(txn, dict(row_writes(codec, row)))
 
 
 def _derived_writes(codec: TableCodec, row: Row) -> list[Write]:
@@ -396,17 +398,6 @@ def _derived_writes(codec: TableCodec, row: Row) -> list[Write]:
 
 def _at_once(codec: TableCodec) -> int:
     return INVERTED_AT_ONCE if codec.inverted else CHANGED_AT_ONCE
-
-
-def delete_row(codec: TableCodec, txn: PointTxn, row: Row) -> None:
-    """Delete a row and its index entries."""
-    txn.delete(codec.key_of(row))
-    for index in codec.secondary:
-        if index.holds(row):
-            txn.delete(codec.entry(index, row)[0])
-    for derived in codec.derived:
-        for key in derived.keys(row):
-            txn.delete(key)
 
 
 async def in_turns(count: int, at_once: int = CHANGED_AT_ONCE) -> AsyncIterator[range]:
@@ -418,25 +409,20 @@ async def in_turns(count: int, at_once: int = CHANGED_AT_ONCE) -> AsyncIterator[
 
 
 async def replace_rows(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows) -> None:
-    """Replace the rows `old` by `new`, and update every index. All deletes come before the puts, because a row may
-    take a key that another row gives up.
+    """Replace the rows `old` by `new`, and update every index.
+
+    A row may take a key that an earlier row gives up, so the rows are written in order.
     """
     moved = await _moved(codec, old, new)
     await _check_moves(codec, txn, old, new, moved)
-    changes: list[tuple[tuple[bytes, ...], tuple[Write, ...]]] = []
     async for piece in in_turns(len(new), _at_once(codec)):
-        deletes: list[bytes] = []
-        puts: list[Write] = []
         for i in piece:
+            deletes: list[bytes] = []
+            puts: list[Write] = []
             _replace(codec, old[i], new[i], i in moved, deletes, puts)
-        changes.append((tuple(deletes), tuple(puts)))
-    async for piece in in_turns(len(changes), 2):
-        for i in piece:
-            for key in changes[i][0]:
+            for key in deletes:
                 txn.delete(key)
-    async for piece in in_turns(len(changes), 2):
-        for i in piece:
-            for key, value in changes[i][1]:
+            for key, value in puts:
                 if len(value) > ROW_BYTES_MAX or len(key) > KEY_BYTES_MAX:
                     size_check(key, value)
                 txn.put(key, value)

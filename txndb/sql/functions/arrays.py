@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import math
 from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache, partial
 from typing import Final
 
@@ -438,6 +438,17 @@ _ARRAY = ANYCOMPATIBLEARRAY
 _ITEM = ANYCOMPATIBLE
 _INTEGERS = array_of(INT4)
 _non_strict = partial(Function, strict=False)
+
+
+def _unnest(array: Iterable[Datum]) -> Iterator[tuple[Datum]]:
+    """Yield the elements as rows, one at a time, because a trigger's transition table may be read from a file."""
+    for item in array:
+        if isinstance(item, list):
+            yield from _unnest(item)
+        else:
+            yield (item,)
+
+
 BUILTINS: Final[tuple[Builtin, ...]] = (
     Operator("||", (_ARRAY, _ARRAY), _ARRAY, concatenate, strict=False),
     Operator("||", (_ARRAY, _ITEM), _ARRAY, append, strict=False),
@@ -465,7 +476,7 @@ BUILTINS: Final[tuple[Builtin, ...]] = (
     Function("array_to_string", (ANYARRAY, TEXT), TEXT, with_types(_join), needs="session"),
     _non_strict("array_to_string", (ANYARRAY, TEXT, TEXT), TEXT, with_types(_join), needs="session"),
     Function("width_bucket", (_ITEM, _ARRAY), INT4, with_types(_width_bucket)),
-    SetFunction("unnest", (ANYARRAY,), ANYELEMENT, lambda value: zip(elements(value))),
+    SetFunction("unnest", (ANYARRAY,), ANYELEMENT, _unnest),
     SetFunction("generate_subscripts", (ANYARRAY, INT4, BOOL), INT4, with_types(_subscripts), optional=1),
     Aggregate("array_agg", (ANYNONARRAY,), ANYARRAY, collect, strict=False),
     Aggregate("array_agg", (ANYARRAY,), ANYARRAY, collect, final=accumulated, strict=False),

@@ -138,8 +138,7 @@ def plan_statement(bind_context: BindContext, node: ast.Statement, *, to_run: bo
 
 
 def _must_see_writes(roots: tuple[Root, ...]) -> bool:
-    """Whether the parts of a statement with data-modifying CTEs must write row by row, instead of buffering their
-    writes.
+    """Whether the parts of a statement with data-modifying CTEs must write row by row.
 
     That is needed if two parts write to the same table, and so may hit the same row, or if ON CONFLICT must search the
     index of an exclusion constraint.

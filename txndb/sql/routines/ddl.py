@@ -8,7 +8,7 @@ from txndb.sql.ddl.context import DdlContext, DdlOutcome
 from txndb.sql.ddl.dispatch import run_ddl
 from txndb.sql.ddl.drop import truncated_tables
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
+from txndb.sql.executor.routine_runtime import routines_of, watching_writes
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.parse import ast
 from txndb.sql.routines.call_stack import in_use
@@ -20,7 +20,7 @@ async def run_with_functions(c: DdlContext, node: ast.Statement) -> DdlOutcome:
     The functions see the catalog from before the DDL, so raise 55006 if they wrote to a table that the DDL changed.
     """
     before = c.catalog
-    with statement_snapshot(c.x) as written:
+    with watching_writes(c.x) as written:
         outcome: DdlOutcome = await routines_of(c.env).entered(c.x, partial(run_ddl, c, node), None)
     for table in map(before.descriptors.__getitem__, sorted(written.tables)):
         if c.catalog.descriptors.get(table.id) != table:

@@ -23,7 +23,7 @@ from txndb.sql.catalog.rowtypes import row_type_of, use_type
 from txndb.sql.executor.codegen import Codegen, Row, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.executable import Executable
-from txndb.sql.executor.statement_snapshot import StatementSnapshot
+from txndb.sql.executor.statement_snapshot import WrittenRows
 from txndb.sql.executor.trigger_events import TriggerEvent
 from txndb.sql.optimizer.routine_bodies import bind_body, bind_when, check_language, located_in
 from txndb.sql.parse.ast.routines import Do
@@ -54,7 +54,7 @@ class Routines:
 
     def __init__(self, session: Session) -> None:
         self.call_stack = CallStack(session)
-        self.watchers: list[StatementSnapshot] = []
+        self.watchers: list[WrittenRows] = []
         """The snapshots of running statements. Each is told of rows that are written, so that it can hide
         those writes.
         """

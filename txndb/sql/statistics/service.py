@@ -103,7 +103,7 @@ class StatisticsService:
         view = self._kv.snapshot() if txn is None else txn.unlocked_view()
         summary = self.cache.summary(table.id)
         is_known = summary.index_id == table.primary.id and summary.rows >= COUNTED_ROWS_MAX
-        entries = _entries(table, index, summary.rows) if is_known and not (txn and txn.writes) else None
+        entries = _entries(table, index, summary.rows) if is_known and not (txn and txn.has_writes) else None
         size = await measure(view, self.range_sizes, table, index, entries)
         return round(size.entries * size.key_bytes), round(size.entries * size.value_bytes)
 

@@ -29,7 +29,7 @@ def _assigned_number(env: EvalContext) -> int | None:
     info = session_of(env).info
     number = env.now_us() + UNIX_EPOCH_US
     txn = info.running and info.running.txn
-    return number if info.numbered == number or (txn and txn.writes) else None
+    return number if info.numbered == number or (txn and txn.has_writes) else None
 
 
 def _export_snapshot(context: CatalogContext) -> str:

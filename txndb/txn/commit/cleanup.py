@@ -79,8 +79,13 @@ class Cleanup:
             steps = [self._resolve(outcome, self._sender.deadline_us(TIMEOUT_US))]
             # A parallel commit has no locks outside its participants.
             if self._attempt.state.protocol is not CommitProtocol.PARALLEL:
-                steps.append(held_locks.release(self._sender, self._attempt, self._write_set.keys))
+                steps.append(self._release_elsewhere())
             await gather(steps)
+
+    async def _release_elsewhere(self) -> None:
+        """Release the locks in the ranges that were sent no prepare."""
+        sent_keys = sorted(recovery.flatten(self._participants.sent))
+        await held_locks.release(self._sender, self._attempt, sent_keys)
 
     async def _record_and_resolve(self, commit_ts: Timestamp) -> None:
         """Record a parallel commit as COMMITTED, and then make its writes visible.
@@ -107,9 +112,7 @@ class Cleanup:
 
     async def _drop_and_release(self) -> None:
         with self._unregister_afterwards():
-            await gather(
-                [self._drop_prepared(), held_locks.release(self._sender, self._attempt, self._write_set.keys)]
-            )
+            await gather([self._drop_prepared(), self._release_elsewhere()])
 
     async def _drop_prepared(self) -> None:
         deadline_us = self._sender.deadline_us(TIMEOUT_US)

@@ -23,8 +23,8 @@ from operator import itemgetter
 from msgspec.structs import replace
 
 from txndb.errors import OutcomeUnknownError, TxndbError
-from txndb.ids import Timestamp
-from txndb.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX
+from txndb.ids import Timestamp, attempt_start, make_timestamp
+from txndb.limits import CHECKED_LOCKS_MAX, FUTURE_US_MAX, OUTCOME_TTL_US
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.txn import held_locks, optimistic_scan, recovery
@@ -33,6 +33,7 @@ from txndb.txn.attempt import Attempt
 from txndb.txn.commit.anchor import AnchorClient
 from txndb.txn.commit.cleanup import Cleanup
 from txndb.txn.commit.participants import Participants
+from txndb.txn.commit.presplit import split_ranges_for
 from txndb.txn.commit.signals import AlreadyCommitted, LocksNotTaken, key_exists
 from txndb.txn.commit.write_set import WriteSet
 from txndb.txn.dispatch import RangeMoved
@@ -40,6 +41,9 @@ from txndb.txn.gateway import Gateway, must_be_bounded, new_attempt_id
 from txndb.txn.locking import Locker, StoredValues
 from txndb.txn.state import CommitProtocol, Phase
 from txndb.versions import Since
+
+RENEWED_AFTER_US = OUTCOME_TTL_US // 10
+"""A large transaction that is older than this commits under a new attempt id."""
 
 _without_token = itemgetter(0, 1)
 
@@ -52,7 +56,7 @@ async def commit(locker: Locker, *, is_batch: bool) -> Timestamp:
     footprint = attempt.footprint
     attempt.check_not_wounded()
     commit_ts = Timestamp(0)
-    if buffer.writes:
+    if buffer.has_writes:
         write_set = await _collect_writes(gateway, attempt)
         commit_ts = await Committer(locker, write_set, is_batch=is_batch).run()
     elif footprint.spans or footprint.optimistic_pages or buffer.expected_absent:
@@ -69,11 +73,12 @@ async def commit(locker: Locker, *, is_batch: bool) -> Timestamp:
 async def _collect_writes(gateway: Gateway, attempt: Attempt) -> WriteSet:
     try:
         must_be_bounded(gateway)
-        sorted_keys = await attempt.buffer.sorted_keys()
+        if attempt.buffer.has_spilled:
+            await attempt.buffer.enforce_limits()
+        return WriteSet(attempt.buffer, attempt.footprint.contended_key)
     except (TxndbError, asyncio.CancelledError):
         _end_unprepared(gateway, attempt, Phase.ABORTED)
         raise
-    return WriteSet(attempt.buffer.writes, sorted_keys, attempt.footprint.contended_key)
 
 
 async def _commit_read_only(locker: Locker) -> None:
@@ -151,6 +156,7 @@ class Committer:
             if self._write_set.is_small and self._gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
                 await self._defer_locks()
             else:
+                await self._renew_if_old()
                 await self._take_locks()
             try:
                 outcome = await self._run_protocol()
@@ -178,7 +184,10 @@ class Committer:
         self._write_set.absent_keys = []
         if expected_absent := self._attempt.buffer.expected_absent:
             await _check_absent(self._locker, expected_absent)
-        await self._locker.lock_for_write(self._write_set.keys)
+        for page in self._attempt.buffer.pages():
+            await self._locker.lock_for_write(sorted(page))
+            if not self._write_set.fits_one_entry:
+                await asyncio.sleep(0)
 
     async def _defer_locks(self) -> None:
         """Note which written keys are not locked yet, so that the commit requests lock them without an extra round
@@ -187,10 +196,10 @@ class Committer:
         buffer = self._attempt.buffer
         write_set = self._write_set
         if buffer.expected_absent:
-            write_set.absent_keys = list(filter(buffer.writes.__contains__, buffer.expected_absent))
+            write_set.absent_keys = list(filter(write_set.values.__contains__, buffer.expected_absent))
             if len(write_set.absent_keys) < len(buffer.expected_absent):  # The other keys count as reads.
                 await _check_absent(
-                    self._locker, [key for key in buffer.expected_absent if key not in buffer.writes]
+                    self._locker, [key for key in buffer.expected_absent if key not in write_set.values]
                 )
         write_set.unlocked_keys = self._attempt.footprint.not_exclusive(write_set.keys)
 
@@ -200,12 +209,10 @@ class Committer:
         The old attempt is aborted first, and its locks pass to the new one. If a delayed duplicate has committed the
         old attempt after all, its outcome is returned instead.
         """
-        gateway = self._gateway
-        sender = gateway.sender
+        sender = self._gateway.sender
         attempt = self._attempt
         self._state.enter(Phase.DECLINED)
-        successor = replace(attempt.meta, attempt=new_attempt_id(gateway, gateway.clock.now()))
-        await held_locks.transfer(sender, attempt, successor)
+        successor = await self._name_successor()
         outcome = await self._anchor.ask_outcome()
         if not self._anchor.proves_abort(outcome):
             return outcome
@@ -216,13 +223,36 @@ class Committer:
         await recovery.drop_prepared(sender, attempt.meta.attempt, spans, sender.deadline_us())
         await held_locks.release(sender, attempt, self._write_set.keys)
 
-        gateway.unregister(attempt)
-        attempt.meta = successor
-        attempt.footprint.forget_empty_entries()  # Only the entries with locks have passed to the successor.
-        gateway.register(attempt)
+        self._continue_as(successor)
         self._begin()
         await self._take_locks()
         return await self._run_protocol()
+
+    async def _renew_if_old(self) -> None:
+        """Continue under a new attempt id if the transaction has run for long.
+
+        A range in which it has no lock yet, such as that of an index, would soon refuse it as too old (rule M6). The
+        old attempt has sent no request that could commit it, so it needs no outcome.
+        """
+        gateway = self._gateway
+        age = gateway.clock.now() - attempt_start(self._attempt.meta.attempt)
+        if age > make_timestamp(RENEWED_AFTER_US) and gateway.version_in_use >= Since.LOCKS_WITH_COMMIT:
+            # Each range passes the locks on at the successor's first request, or when it finds the old attempt gone.
+            self._continue_as(await self._name_successor())
+
+    async def _name_successor(self) -> api.TxnMeta:
+        """Choose the id of the attempt that inherits this one's locks, and tell the leaseholders."""
+        gateway = self._gateway
+        successor = replace(self._attempt.meta, attempt=new_attempt_id(gateway, gateway.clock.now()))
+        await held_locks.transfer(gateway.sender, self._attempt, successor)
+        return successor
+
+    def _continue_as(self, successor: api.TxnMeta) -> None:
+        attempt = self._attempt
+        self._gateway.unregister(attempt)
+        attempt.meta = successor
+        attempt.footprint.forget_empty_entries()  # Only the entries with locks have passed to the successor.
+        self._gateway.register(attempt)
 
     # --- the protocols
 
@@ -251,12 +281,16 @@ class Committer:
         write_set = self._write_set
         keys = write_set.keys
         sender = self._gateway.sender
-        if len(footprint.spans) > CHECKED_LOCKS_MAX or footprint.optimistic_pages:
+        if (
+            not write_set.fits_one_entry
+            or len(footprint.spans) > CHECKED_LOCKS_MAX
+            or footprint.optimistic_pages
+        ):
             return None
         descriptor = sender.cached(keys[0]) or await sender.route(keys[0], sender.deadline_us())
         if keys[-1] >= descriptor.end or not footprint.lies_within(descriptor):
             return None
-        return descriptor if write_set.is_small or write_set.fits_one_entry(keys) else None
+        return descriptor
 
     async def _one_phase(self, descriptor: RangeDescriptor, candidate_ts: Timestamp) -> api.Outcome:
         attempt = self._attempt
@@ -284,7 +318,7 @@ class Committer:
         if not self._write_set.is_small or self._gateway.version_in_use < Since.PARALLEL_COMMITS:
             return False
         footprint = self._attempt.footprint
-        writes = self._attempt.buffer.writes
+        writes = self._write_set.values
         for start, end, _ in footprint.spans:
             if end is not None or start not in writes:
                 return False
@@ -313,12 +347,14 @@ class Committer:
 
     async def _two_phase(self) -> api.Outcome:
         attempt = self._attempt
-        candidate_ts = _candidate_timestamp(self._gateway, attempt)
         is_staged = (
-            not self._write_set.is_small
+            not self._write_set.fits_one_entry
             and self._gateway.version_in_use >= Since.STAGED_COMMITS
             and await self._participants.needs_staging()
         )
+        if is_staged:
+            await split_ranges_for(self._gateway, attempt.buffer)
+        candidate_ts = _candidate_timestamp(self._gateway, attempt)
         self._state.enter(Phase.PREPARING, CommitProtocol.STAGED if is_staged else CommitProtocol.TWO_PHASE)
         commit_ts = max(await self._participants.prepare(candidate_ts), attempt.bounds.not_before)
 

@@ -5,13 +5,21 @@ Each participant returns a bound, which is the lowest commit timestamp that it a
 
 from __future__ import annotations
 
+import asyncio
+from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import islice
+from typing import Final
 
+from txndb.encoding.keys import KEY_MAX
 from txndb.ids import Timestamp
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
+from txndb.scheduler import for_same_tenant
 from txndb.txn import recovery
+from txndb.txn.api import Span
 from txndb.txn.attempt import Attempt, ResponseT
 from txndb.txn.commit.signals import AlreadyCommitted, LocksNotTaken, key_exists
 from txndb.txn.commit.write_set import WriteSet
@@ -20,6 +28,9 @@ from txndb.txn.gather import gather
 from txndb.txn.recovery import SpanPair
 from txndb.txn.routing import Sender, Transmissions, raise_refusal
 from txndb.txn.state import CommitProtocol
+
+STAGED_RANGES_MAX: Final = 4
+"""The most ranges that stage parts of one transaction at a time. Each takes a few megabytes at the gateway."""
 
 
 class Participants:
@@ -39,19 +50,41 @@ class Participants:
         self.prepared: list[SpanPair] = []
 
     async def needs_staging(self) -> bool:
-        """Return whether the writes of some range need more than one log entry."""
-        parts = await self._split(self._sender, self._write_set.keys, self._sender.deadline_us())
-        return not all(self._write_set.fits_one_entry(keys) for _, keys in parts)
+        """Return whether the writes have spilled, or those of some range need more than one log entry."""
+        if self._attempt.buffer.has_spilled:
+            return True
+        parts_by_range = (
+            self._write_set.parts(*span, by_index=False) for span in await self._written_spans()
+        )
+        return any(len(list(islice(parts, 2))) > 1 for parts in parts_by_range)
+
+    async def _written_spans(self) -> list[Span]:
+        """Return a span for each range with writes, from its first written key to its end."""
+        spans: list[Span] = []
+        end = b""
+        while (key := self._attempt.buffer.first_key(end, KEY_MAX)) is not None:
+            end = (await self._sender.route(key, self._sender.deadline_us())).end
+            spans.append((key, end))
+            await asyncio.sleep(0)
+        return spans
 
     async def prepare(self, candidate_ts: Timestamp) -> Timestamp:
         """Prepare the writes at all ranges concurrently, and return the lowest commit timestamp that they
         all accept.
         """
-        send = partial(self._prepare_in_range, candidate_ts)
-        await split_and_send(self._sender, self._write_set.keys, self._split, send, concurrent_if=always)
-        if self._attempt.state.protocol is CommitProtocol.STAGED:
-            return await self._fix_bounds(candidate_ts)
-        return self._highest_bound
+        if self._write_set.fits_one_entry:
+            send = partial(self._prepare_in_range, candidate_ts)
+            await split_and_send(self._sender, self._write_set.keys, self._split, send, concurrent_if=always)
+            return self._highest_bound
+        is_staged = self._attempt.state.protocol is CommitProtocol.STAGED
+        spans = deque(await self._written_spans())
+        task_count = min(len(spans), STAGED_RANGES_MAX) if is_staged else len(spans)
+        work = partial(self._prepare_spans, candidate_ts, spans)
+        if task_count == 1:
+            await work()
+        else:
+            await gather([for_same_tenant(work, holds_locks=True) for _ in range(task_count)])
+        return await self._fix_bounds(candidate_ts) if is_staged else self._highest_bound
 
     async def _split(self, sender: Sender, keys: Sequence[bytes], deadline_us: int) -> Parts[bytes]:
         """Group keys by range. The whole write set is sorted, so a binary search can cut it."""
@@ -62,34 +95,63 @@ class Participants:
     async def _prepare_in_range(
         self, candidate_ts: Timestamp, descriptor: RangeDescriptor, keys: Sequence[bytes]
     ) -> None:
+        span = (keys[0], keys[-1])
+        self.sent.append(span)
+        await self._send(descriptor, self._write_set.writes_of(keys), candidate_ts)
+        self.prepared.append(span)
+
+    async def _prepare_spans(self, candidate_ts: Timestamp, spans: deque[Span]) -> None:
+        """Prepare the writes in the spans of a queue, which other tasks share. A failure stops them all."""
+        try:
+            while spans:
+                start, end = spans.popleft()
+                while (key := self._attempt.buffer.first_key(start, end)) is not None:
+                    start = await self._prepare_in_first_range(candidate_ts, key, end)
+        finally:
+            spans.clear()
+
+    async def _prepare_in_first_range(self, candidate_ts: Timestamp, start: bytes, end: bytes) -> bytes:
+        """Prepare the writes from the written key `start` to `end`, part by part, for as long as one range takes them.
+
+        Return the key from which the writes are not prepared yet.
+        """
+        descriptor = await self._sender.route(start, self._sender.deadline_us())
+        is_staged = self._attempt.state.protocol is CommitProtocol.STAGED
+        position = len(self.sent)
+        self.sent.append((start, start))
+        last_prepared_key = None
+        with suppress(RangeMoved):
+            for part in self._write_set.parts(start, min(end, descriptor.end), by_index=is_staged):
+                last_key, _ = part[-1]
+                self.sent[position] = (start, last_key)
+                await self._send(descriptor, part, candidate_ts)
+                last_prepared_key = last_key
+                await asyncio.sleep(0)  # Admission control may run other work first (W4).
+        if last_prepared_key is None:
+            return start
+        self.prepared.append((start, last_prepared_key))
+        return last_prepared_key + b"\0"
+
+    async def _send(
+        self, descriptor: RangeDescriptor, writes: list[api.Write], candidate_ts: Timestamp
+    ) -> None:
         sender = self._sender
-        completed_count = 0
-        for part in (keys,) if self._write_set.is_small else self._write_set.split_into_entries(keys):
-            span = (part[0], part[-1])
-            self.sent.append(span)
-            request = self._make_request(descriptor, part, candidate_ts)
-            response = await sender.send(part[0], request, sender.deadline_us(), self._transmissions)
-            try:
-                bound = self._expect(response, api.Prepared).bound
-            except RangeMoved as moved:
-                moved.completed_count = completed_count
-                raise
-            self._highest_bound = max(self._highest_bound, bound)
-            self.prepared.append(span)
-            completed_count += len(part)
+        request = self._make_request(descriptor, writes, candidate_ts)
+        response = await sender.send(writes[0][0], request, sender.deadline_us(), self._transmissions)
+        self._highest_bound = max(self._highest_bound, self._expect(response, api.Prepared).bound)
 
     def _make_request(
-        self, descriptor: RangeDescriptor, keys: Sequence[bytes], candidate_ts: Timestamp
+        self, descriptor: RangeDescriptor, writes: list[api.Write], candidate_ts: Timestamp
     ) -> api.Prepare:
         attempt = self._attempt
         write_set = self._write_set
-        is_in_request = set(keys).__contains__
+        is_in_request = dict(writes if write_set.is_small else ()).__contains__
         is_parallel = attempt.state.protocol is CommitProtocol.PARALLEL
         return api.Prepare(
             txn=attempt.meta,
             token=attempt.footprint.token_for(descriptor),
             locks=[],
-            writes=write_set.writes_of(keys),
+            writes=writes,
             anchor=write_set.anchor,
             candidate=candidate_ts,
             staged=attempt.state.protocol is CommitProtocol.STAGED,

@@ -2,31 +2,45 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
+from itertools import accumulate
+from operator import itemgetter
 
+from txndb.encoding.keys import KEY_MAX, TABLES, index_span_of
 from txndb.limits import ENTRY_WRITE_BYTES_MAX, ENTRY_WRITES_MAX
 from txndb.ranges import api
+from txndb.txn.buffer.write_buffer import WriteBuffer
 
 SMALL_KEYS_MAX = 1024
 """The most writes of a small commit. They must also fit one log entry."""
+
+_value_of = itemgetter(1)
 
 
 class WriteSet:
     """The writes of one commit, of which there is at least one."""
 
-    __slots__ = ("_values", "absent_keys", "anchor", "is_small", "keys", "unlocked_keys")
+    __slots__ = (
+        "_buffer",
+        "absent_keys",
+        "anchor",
+        "fits_one_entry",
+        "is_small",
+        "keys",
+        "unlocked_keys",
+        "values",
+    )
 
-    def __init__(
-        self, values: dict[bytes, bytes | None], sorted_keys: Sequence[bytes], contended_key: bytes
-    ) -> None:
-        self._values = values
-        self.keys = sorted_keys
-        self.anchor = contended_key if contended_key in values else sorted_keys[0]
-        """The written key whose range stores the outcome (rule M1).
-
-        That range releases its locks one round trip before the others, so a key that others compete for is preferred.
-        """
-        self.is_small = len(sorted_keys) <= SMALL_KEYS_MAX and self.fits_one_entry(sorted_keys)
+    def __init__(self, buffer: WriteBuffer, contended_key: bytes) -> None:
+        self._buffer = buffer
+        self.values = buffer.all_writes(ENTRY_WRITES_MAX, ENTRY_WRITE_BYTES_MAX) or {}
+        """All writes if they fit one log entry. Otherwise this and `keys` are empty, and `parts` reads the writes."""
+        self.keys = sorted(self.values)
+        self.fits_one_entry = bool(self.keys)
+        self.anchor = self._choose_anchor(contended_key)
+        """The written key whose range stores the outcome (rule M1)."""
+        self.is_small = 0 < len(self.keys) <= SMALL_KEYS_MAX
         """Whether the writes are few enough for a parallel commit, and for the commit requests to take the missing
         locks.
         """
@@ -35,35 +49,45 @@ class WriteSet:
         self.absent_keys: list[bytes] = []
         """The keys for which the 1PC or the prepares have to check that no value is stored."""
 
+    def _choose_anchor(self, contended_key: bytes) -> bytes:
+        """Prefer a key that others compete for, because the anchor's range releases its locks a round trip earlier."""
+        if contended_key and self._buffer.values_at(None, (contended_key,)):
+            return contended_key
+        lowest_key = self.keys[0] if self.keys else self._buffer.first_key(b"", KEY_MAX)
+        assert lowest_key is not None
+        return lowest_key
+
     def writes_of(self, keys: Sequence[bytes]) -> list[api.Write]:
-        """Pair keys with their new values."""
-        return list(zip(keys, map(self._values.__getitem__, keys), strict=True))
+        """Pair some of `self.keys` with their new values."""
+        return list(zip(keys, map(self.values.__getitem__, keys), strict=True))
 
-    def fits_one_entry(self, keys: Sequence[bytes]) -> bool:
-        """Return whether one log entry can hold the writes of these keys. A single write always fits."""
-        if len(keys) > ENTRY_WRITES_MAX:
-            return False
-        values = filter(None, map(self._values.__getitem__, keys))
-        return len(keys) == 1 or sum(map(len, keys)) + sum(map(len, values)) <= ENTRY_WRITE_BYTES_MAX
+    def parts(self, start: bytes, end: bytes, *, by_index: bool) -> Iterator[list[api.Write]]:
+        """Yield the writes in [start, end) in key order, in parts that each fit one log entry.
 
-    def split_into_entries(self, keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-        """Yield runs of keys that each fit one log entry. Cutting all of them in advance would block the event loop."""
-        for first in range(0, len(keys), ENTRY_WRITES_MAX):
-            part = keys[first : first + ENTRY_WRITES_MAX]
-            if self.fits_one_entry(part):
-                yield part
+        With `by_index`, a part lies in one index, so that a new leader that locks its span blocks no other table (W3).
+        """
+        pages = self._buffer.pages(start, end)
+        pending: list[api.Write] = []
+        while True:
+            count = _count_that_fits(pending, by_index=by_index)
+            if count == len(pending) and (page := next(pages, None)):
+                pending += sorted(page.items(), key=api.key_of)
+            elif pending:
+                yield pending[:count]
+                del pending[:count]
             else:
-                yield from self._split_by_size(part)
+                return
 
-    def _split_by_size(self, keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-        part: list[bytes] = []
-        part_bytes = 0
-        for key in keys:
-            write_bytes = len(key) + len(self._values[key] or b"")
-            part_bytes += write_bytes
-            if part and part_bytes > ENTRY_WRITE_BYTES_MAX:
-                yield part
-                part = []
-                part_bytes = write_bytes
-            part.append(key)
-        yield part
+
+def _count_that_fits(writes: list[api.Write], *, by_index: bool) -> int:
+    """Return how many of the sorted writes go into the next part. A single write always fits."""
+    writes = writes[:ENTRY_WRITES_MAX]
+    if writes and by_index:
+        first_key, _ = writes[0]
+        _, index_end = index_span_of(first_key) or (b"", TABLES if first_key < TABLES else KEY_MAX)
+        del writes[bisect_left(writes, index_end, key=api.key_of) :]
+    size_bytes = sum(map(len, map(api.key_of, writes))) + sum(map(len, filter(None, map(_value_of, writes))))
+    if size_bytes <= ENTRY_WRITE_BYTES_MAX:
+        return len(writes)
+    totals = list(accumulate(len(key) + len(value or b"") for key, value in writes))
+    return max(1, bisect_right(totals, ENTRY_WRITE_BYTES_MAX))

@@ -21,24 +21,25 @@ from txndb.versions import Since
 class BulkLoader:
     """A bulk loader that replaces the INSERT operator for one COPY."""
 
-    def __init__(self, kv: KV, txn: Txn, target: ResultRelation) -> None:
+    def __init__(self, kv: KV, txn: Txn, target: ResultRelation, x: ExecContext) -> None:
         codec = target.codec
         self._target = target
         indexes = (codec.primary, *codec.secondary)
-        self._entries = NewEntries(codec, indexes, unique_violation)
+        self._entries = NewEntries(codec, indexes, x, unique_violation)
         self.writer = IndexWriter(kv, txn, codec.table.index_ids)
 
-    async def insert(self, rows: Rows, x: ExecContext) -> None:
-        """Store more rows, or raise the error of the first one that fails."""
+    async def insert(self, rows: Rows, x: ExecContext) -> int:
+        """Store more rows and return their number, or raise the error of the first one that fails."""
         rows, error = await self._target.complete_batch(rows, x)
         writes = self._entries.of(rows)
         if error is not None:
             raise error
         await self.writer.write(writes)
         x.work.block.count_rows(self._target.table.id, 0, len(rows))
+        return len(rows)
 
 
-async def bulk_loader_for(block: Block, target: ResultRelation) -> BulkLoader | None:
+async def bulk_loader_for(block: Block, target: ResultRelation, x: ExecContext) -> BulkLoader | None:
     """Return a bulk loader for a COPY into `target`, or None if the ordinary INSERT path must be used.
 
     The table must be unpartitioned, empty, and created or truncated by this transaction. There must be no savepoint,
@@ -63,4 +64,4 @@ async def bulk_loader_for(block: Block, target: ResultRelation) -> BulkLoader | 
             return None
         if [batch async for batch in txn.unlocked_view().scan(start, end, limit=1)]:
             return None
-    return BulkLoader(kv, txn, target)
+    return BulkLoader(kv, txn, target, x)

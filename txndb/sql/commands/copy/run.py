@@ -202,15 +202,17 @@ class CopyFrom:
         batch = self.batch
         given = batch.rows[:BATCH_ROWS]
         if not self.count and len(given) == BATCH_ROWS and not self.found.calls:
-            self.loader = await bulk_loader_for(self.block, self.insert.target)
+            self.loader = await bulk_loader_for(self.block, self.insert.target, self.x)
         try:
-            done = await (self.loader or self.insert).insert(await self.x.call(self.stored, given), self.x)
+            inserted_count = await (self.loader or self.insert).insert(
+                await self.x.call(self.stored, given), self.x
+            )
         except SqlError as error:
             if error.row is not None:
                 unique = error.code == SqlState.UNIQUE_VIOLATION
                 error.context = batch.context_of(error.row) if unique else batch.context_with_text(error.row)
             raise
-        self.count += len(given) if done is None else done[0]
+        self.count += inserted_count
         batch.clear(len(given))
         if self.x.changed is not None and not self.checks_at_end:
             await run_after_checks(self.x)

@@ -1,11 +1,15 @@
 """The executor of INSERT, UPDATE, DELETE and MERGE, which also writes the rows of COPY and of foreign key actions.
 
-If no row can depend on another, the statement runs as a batch: it reads all rows, checks their constraints, and then
-writes them. Otherwise it runs one row at a time (`state.ModifyState`). A check that fails at the end of the statement
-leaves the writes in the buffer of a failed transaction, until that is rolled back or returns to a savepoint.
+A statement writes while it reads its input, which does not show those writes (`statement_snapshot`). If no row can
+depend on another, each batch of rows is checked and written together. Otherwise the statement runs one row at a time
+(`state.ModifyState`). An error leaves the earlier writes in the buffer of a failed transaction, until that is rolled
+back or returns to a savepoint.
 """
 
 from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable
 
 from txndb.errors import SqlError
 from txndb.sql.catalog.inheritance import table_of
@@ -13,16 +17,20 @@ from txndb.sql.catalog.virtual import session_of
 from txndb.sql.executor.build import Builder
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.modify.bounds import PIECE_ROWS, assign_bounded, bounded
 from txndb.sql.executor.modify.relation import ResultRelation
 from txndb.sql.executor.modify.routing import TupleRouter
 from txndb.sql.executor.modify.state import ModifyState
-from txndb.sql.executor.modify.statement import CompiledDml
-from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.routine_runtime import routines_of, statement_snapshot
-from txndb.sql.executor.statement_snapshot import StatementSnapshot
-from txndb.sql.executor.writer import in_turns
+from txndb.sql.executor.modify.statement import CompiledDml, DmlResult
+from txndb.sql.executor.operators.base import Rows, rebatched
+from txndb.sql.executor.routine_runtime import routines_of, watching_writes
+from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.statement_snapshot import hiding_writes
 from txndb.sql.plan.physical import InsertPlan, ModifyPlan, UpdatePlan
+from txndb.txn.coordinator import Transaction
+
+WRITTEN_ROWS_MAX = 1024
+"""The most rows that are checked and written together, between two turns of the event loop."""
 
 
 class ModifyTable:
@@ -35,10 +43,12 @@ class ModifyTable:
         self._is_insert = isinstance(plan, InsertPlan)
         source = plan.source if isinstance(plan, InsertPlan) else plan.input
         if self._is_insert or dml.is_merge or self.target.is_view:
-            self._input = builder.root(source, wrap=bounded)
+            self._input = builder.root(source)
         else:
             keys_of = self.target.codec.primary.unique_keys if dml.router is None else dml.router.primary_keys
-            self._input = builder.root(source, keys_of, wrap=bounded)
+            self._input = builder.root(source, keys_of)
+        self._may_restart = builder.claims_rows
+        self._streams = self._input.streams
         self._joined = source.width > dml.width
         self._in_place = (
             isinstance(plan, UpdatePlan)
@@ -54,40 +64,66 @@ class ModifyTable:
                 async for rows in self._input.batches(x):
                     await state.insert_rows(rows)
             else:
-                await state.modify_rows(await self._input.collect(x))
+                async for rows in self._input_batches(x):
+                    await state.modify_rows(rows)
             return state.finish()
-        rows = await self._input.collect(x)
-        dml = self._dml
-        if self._is_insert:
-            return await self.insert(rows, x)
-        if dml.router is not None or self._joined:
-            rows = await self._modify_matches(rows, x)
-        elif rows:
-            rows = await self._modify(self.target, rows, rows, x)
-        return len(rows), [] if dml.returning is None else await x.call(dml.returning, rows)
+        result = DmlResult(self._dml, x)
+        if self._streams and isinstance(x.txn, Transaction):
+            with hiding_writes(x):
+                async for rows in self._input_batches(x):
+                    await self._write(rows, x, result)
+        else:
+            await self._write(await self._input.collect(x), x, result)
+        return result.count, result.rows
 
-    async def insert(self, rows: Rows, x: ExecContext) -> tuple[int, Rows]:
-        """Run an INSERT over these rows instead of its input."""
+    async def _input_batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        """Yield the input in large batches, but none while SKIP LOCKED or NOWAIT can restart the statement (K11)."""
+        held_back: Spool[Rows] = Spool(rows_bytes)
+        async for rows in rebatched(self._input.batches(x)):
+            if self._may_restart:
+                held_back.append(rows, x.budget)
+            else:
+                yield rows
+        for rows in held_back:
+            yield rows
+
+    async def _write(self, rows: Rows, x: ExecContext, result: DmlResult) -> None:
+        """Insert, update or delete the rows of a batch of the input."""
         dml = self._dml
+        for first in range(0, len(rows), WRITTEN_ROWS_MAX):
+            if first or result.count:
+                await asyncio.sleep(0)
+            piece = rows[first : first + WRITTEN_ROWS_MAX]
+            if dml.conflict is not None:
+                result.add(await self.target.upsert(piece, x, dml.conflict, result.handled_keys))
+            elif self._is_insert:
+                result.add(await self._insert_batch(piece, x))
+            elif dml.router is not None or self._joined:
+                await self._modify_matches(piece, x, result)
+            else:
+                await self._modify(self.target, piece, piece, x, result)
+
+    async def insert(self, rows: Rows, x: ExecContext) -> int:
+        """Run the INSERT of COPY over a batch of rows, and return how many it has inserted."""
         if self.row_at_a_time:
             state = self._begin(x)
             await state.insert_rows(rows)
-            return state.finish()
-        if dml.router is None:
-            rows = await self.target.insert(rows, x, dml.conflict)
-        else:
-            rows = await self._insert_routed(dml.router, rows, x)
-        return len(rows), [] if dml.returning is None else await x.call(dml.returning, rows)
+            return state.finish()[0]
+        return len(await self._insert_batch(rows, x))
+
+    def _insert_batch(self, rows: Rows, x: ExecContext) -> Awaitable[Rows]:
+        router = self._dml.router
+        return self.target.insert(rows, x) if router is None else self._insert_routed(router, rows, x)
 
     async def run_referential_action(self, rows: Rows, x: ExecContext) -> None:
         """Run an UPDATE or DELETE over rows that a foreign key has just read. Triggers run as the table's owner."""
         if not self.row_at_a_time:
-            await self._modify(self.target, rows, rows, x)
+            await self._modify(self.target, rows, rows, x, DmlResult(self._dml, x))
             return
 
         async def work() -> None:
-            with statement_snapshot(x) as snapshot:
-                state = ModifyState(self._dml, x, snapshot)
+            with watching_writes(x):
+                state = self._begin(x)
                 await state.modify_rows(rows)
                 state.finish()
 
@@ -101,8 +137,7 @@ class ModifyTable:
             routines.trigger_depth -= 1
 
     def _begin(self, x: ExecContext) -> ModifyState:
-        assert isinstance(x.view, StatementSnapshot)  # see `Executable.enter`
-        return ModifyState(self._dml, x, x.view)
+        return ModifyState(self._dml, x, routines_of(x.env).watchers[-1])  # See `Executable.enter`.
 
     async def _insert_routed(self, router: TupleRouter, rows: Rows, x: ExecContext) -> Rows:
         """Insert rows into a partitioned table, as one batch per partition. Return them in their original order, for
@@ -124,40 +159,46 @@ class ModifyTable:
             raise unrouted
         return results
 
-    async def _modify_matches(self, rows: Rows, x: ExecContext) -> Rows:
+    async def _modify_matches(self, rows: Rows, x: ExecContext, result: DmlResult) -> None:
         """Update or delete rows that come from a join, or from several partitions or child tables, one table at a time.
 
         If a join matches a target row more than once, only the first match counts.
         """
         dml = self._dml
         groups: dict[ResultRelation, dict[bytes, tuple[Row, Row]]] = {}
-        async for piece in in_turns(len(rows)):
-            for row in rows[piece.start : piece.stop]:
-                relation, old = dml.locate(row)
-                groups.setdefault(relation, {}).setdefault(relation.codec.key_of(old), (row, old))
-        results: Rows = []
+        for row in rows:
+            relation, old = dml.locate(row)
+            groups.setdefault(relation, {}).setdefault(relation.codec.key_of(old), (row, old))
         for relation, matches in groups.items():
-            read, stored = map(list, zip(*matches.values(), strict=True))
-            new = await self._modify(relation, read, stored, x)
-            if dml.returning is not None:
-                new = [relation.to_root(n) + r[dml.width :] for n, r in zip(new, read, strict=True)]
-            results += new
-        return results
+            for key in result.handled_keys.among(list(matches)):
+                del matches[key]
+            if matches:
+                result.handled_keys.add_all(matches)
+                read, stored = map(list, zip(*matches.values(), strict=True))
+                await self._modify(relation, read, stored, x, result)
 
-    async def _modify(self, relation: ResultRelation, read: Rows, old: Rows, x: ExecContext) -> Rows:
-        """Update or delete the stored rows `old`, which came from the input rows `read`.
-
-        Return the rows for RETURNING: the new versions for an UPDATE, and the old ones for a DELETE.
-        """
+    async def _modify(
+        self, relation: ResultRelation, read: Rows, old: Rows, x: ExecContext, result: DmlResult
+    ) -> None:
+        """Update or delete the stored rows `old`, which came from the input rows `read`."""
         dml = self._dml
         (action,) = dml.actions
-        if action.event == "DELETE":
-            await relation.writer.delete(old, x)
-            return old
-        if len(read) <= PIECE_ROWS:
-            new = await x.call(action.assign, read)
-        else:
-            new = await assign_bounded(action.assign, read, x)
-        if dml.router is not None:
-            new = [relation.updated(o, n, dml.assigned) for o, n in zip(old, new, strict=True)]
-        return await relation.update(old, new, x, self._in_place)
+        while read:
+            if action.event == "DELETE":
+                await relation.writer.delete(old, x)
+                returned = old
+            else:
+                new, count = action.assign(
+                    read, x.params, x.env
+                )  # It stops early if the new values are wide.
+                if dml.router is not None:
+                    new = [relation.updated(o, n, dml.assigned) for o, n in zip(old, new, strict=False)]
+                returned = await relation.update(old[:count], new, x, self._in_place)
+            if dml.returning is not None and (self._joined or dml.router is not None):
+                returned = [
+                    relation.to_root(n) + r[dml.width :] for n, r in zip(returned, read, strict=False)
+                ]
+            result.add(returned)
+            old = old[len(returned) :]
+            if read := read[len(returned) :]:
+                await asyncio.sleep(0)

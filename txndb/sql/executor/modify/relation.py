@@ -13,7 +13,7 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.exclusion import Exclusion
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.table import IndexCodec, table_codec
-from txndb.sql.executor.transactions import PointTxn, full_txn, locking_txn
+from txndb.sql.executor.transactions import PointTxn, full_txn
 from txndb.sql.executor.writer import (
     Constraints,
     RowWriter,
@@ -28,6 +28,7 @@ from txndb.sql.executor.writer import (
 from txndb.sql.plan.physical import ConflictClause, DeletePlan, InsertPlan, ModifyPlan
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock
+from txndb.txn.buffer.key_set import KeySet
 
 
 class ResultRelation:
@@ -108,11 +109,9 @@ class ResultRelation:
         error.row = at
         return rows[:at], error
 
-    async def insert(self, rows: Rows, x: ExecContext, conflict: OnConflict | None = None) -> Rows:
+    async def insert(self, rows: Rows, x: ExecContext) -> Rows:
         """Insert a batch, and return the rows as they were written."""
         rows, error = await self.complete_batch(rows, x)
-        if conflict is not None:
-            return await self._upsert(rows, x, conflict, error)
         await self.writer.insert(rows, x, error)
         return rows
 
@@ -161,7 +160,7 @@ class ResultRelation:
             ]
             if not row_keys or await txn.try_lock(row_keys):
                 return values
-            await locking_txn(txn).downgrade_locks(mark)
+            await full_txn(txn).downgrade_locks(mark)
             await txn.lock(row_keys)
 
     async def find_conflict(self, row: Row, txn: PointTxn, conflict: OnConflict) -> Row | None:
@@ -184,15 +183,16 @@ class ResultRelation:
                 return row  # Only DO NOTHING has such arbiters.
         return None
 
-    async def _upsert(self, rows: Rows, x: ExecContext, conflict: OnConflict, error: SqlError | None) -> Rows:
-        """Insert, skip or update each row in order, so that each sees the effects of earlier rows. Then raise
-        `error`, if any, which belongs to the row after the batch. Each returned row ends with a flag for whether it
-        was updated.
+    async def upsert(self, rows: Rows, x: ExecContext, conflict: OnConflict, written: KeySet) -> Rows:
+        """Insert, skip or update each row of a batch in order, so that each sees the effects of earlier rows.
+
+        `written` collects the keys of the rows that the statement has written. Each returned row ends with a flag for
+        whether it was updated.
         """
+        rows, error = await self.complete_batch(rows, x)
         txn = txn_of(x)
         codec = self.codec
         await self._lock_unique_keys(rows, self._unique, txn, conflict)
-        written: set[bytes] = set()
         results: Rows = []
         inserted: Rows = []
         old: Rows = []
@@ -213,7 +213,8 @@ class ResultRelation:
                 updated.append(stored)
             else:
                 continue
-            written.add(codec.key_of(stored))
+            if conflict.updates:
+                written.add(codec.key_of(stored))
             results.append((*stored, existing is not None))
         if error is not None:
             raise error

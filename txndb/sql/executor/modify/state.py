@@ -1,7 +1,7 @@
 """Row-at-a-time DML, for triggers, user-defined functions, check options, MERGE and rows that change partition.
 
 Each row is computed, passed to the BEFORE triggers, checked and written before the next, which may depend on it. The
-statement reads its tables as they were when it began (`StatementSnapshot`).
+statement reads its tables as they were when it began (`statement_snapshot`).
 
 In a hierarchy, the named table fires its statement triggers and each child its row triggers. A row that leaves its
 partition is deleted there and inserted elsewhere, but for foreign keys to the named table it counts as updated.
@@ -20,13 +20,13 @@ from txndb.sql.catalog.inheritance import ancestors_of
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext, RowChanges
 from txndb.sql.executor.modify.relation import ResultRelation, affected_twice
-from txndb.sql.executor.modify.statement import EVENTS, CompiledDml
+from txndb.sql.executor.modify.statement import EVENTS, CompiledDml, DmlResult
 from txndb.sql.executor.operators.base import Rows
-from txndb.sql.executor.statement_snapshot import StatementSnapshot
+from txndb.sql.executor.sizes import BATCH_BYTES, value_bytes
+from txndb.sql.executor.statement_snapshot import WrittenRows
 from txndb.sql.executor.triggers import Triggers
 from txndb.sql.executor.writer import has_after_checks, txn_of
 from txndb.sqlstate import SqlState
-from txndb.txn.api import Lock
 
 ROW_WORK: Final = 32
 """The cost of modifying one row, counted in rows of an ordinary operator. It determines how often to yield."""
@@ -35,17 +35,15 @@ ROW_WORK: Final = 32
 class _RelationState:
     """The triggers of one target table or partition during one execution, and the rows that were written to it."""
 
-    def __init__(
-        self, relation: ResultRelation, triggers: dict[str, Triggers], snapshot: StatementSnapshot
-    ) -> None:
+    def __init__(self, relation: ResultRelation, triggers: dict[str, Triggers], written: WrittenRows) -> None:
         self.relation = relation
         self.triggers = triggers
-        self._snapshot = snapshot
+        self._written = written
         self.changes = {event: RowChanges(relation.table, [], []) for event in triggers}
 
     def is_own(self, row: Row) -> bool:
         """Return whether this statement has already written a row with the same primary key as `row`."""
-        return not self.relation.is_view and self._snapshot.is_own(self.relation.codec.key_of(row))
+        return not self.relation.is_view and self._written.is_own(self.relation.codec.key_of(row))
 
     async def insert(self, row: Row, x: ExecContext) -> None:
         if not self.relation.is_view:
@@ -55,7 +53,7 @@ class _RelationState:
 
     async def update(self, old: Row, new: Row, x: ExecContext) -> None:
         if not self.relation.is_view:
-            await self._check_unmodified(old, "updated", x)
+            self._check_unmodified(old, "updated", x)
             await self.relation.writer.replace([old], [new], x)
         self.changes["UPDATE"].old.append(old)
         self.changes["UPDATE"].new.append(new)
@@ -66,41 +64,47 @@ class _RelationState:
         if self.triggers["DELETE"].before(old, None) is None:
             return False
         if not self.relation.is_view:
-            await self._check_unmodified(old, "deleted", x)
+            self._check_unmodified(old, "deleted", x)
             await self.relation.writer.delete([old], x)
         self.changes["DELETE"].old.append(old)
         self.triggers["DELETE"].after(old, None)
         return True
 
-    async def _check_unmodified(self, old: Row, verb: str, x: ExecContext) -> None:
+    def _check_unmodified(self, old: Row, verb: str, x: ExecContext) -> None:
         codec = self.relation.codec
-        if self._snapshot.was_written(key := codec.key_of(old)):
-            (now,) = await txn_of(x).get([key], Lock.EXCLUSIVE)
+        if codec.table.id not in self._written.tables:
+            return
+        for now in txn_of(x).buffered([codec.key_of(old)]).values():
             if now is None or codec.encode(codec.decode(now)) != codec.encode(old):
-                raise sql_error(
-                    SqlState.TRIGGERED_DATA_CHANGE_VIOLATION,
-                    f"tuple to be {verb} was already modified by an operation triggered by the current command",
-                    hint="Change other rows in an AFTER trigger.",
-                )
+                raise modified_by_trigger(verb)
+
+
+def modified_by_trigger(verb: str) -> SqlError:
+    """Return the error for a row that has changed since the statement read it."""
+    return sql_error(
+        SqlState.TRIGGERED_DATA_CHANGE_VIOLATION,
+        f"tuple to be {verb} was already modified by an operation triggered by the current command",
+        hint="Change other rows in an AFTER trigger.",
+    )
 
 
 class ModifyState:
     """The state of a DML statement that runs one row at a time. Creating it fires the BEFORE STATEMENT triggers."""
 
-    def __init__(self, dml: CompiledDml, x: ExecContext, snapshot: StatementSnapshot) -> None:
+    def __init__(self, dml: CompiledDml, x: ExecContext, written: WrittenRows) -> None:
         self._dml = dml
         self._x = x
-        self._snapshot = snapshot
+        self._written = written
         table = dml.target.table
         is_plain = dml.router is None
         self._triggers = {
             event: Triggers(x, table, event, dml.assigned, rows=is_plain) for event in dml.events
         }
-        self._states = {dml.target: _RelationState(dml.target, self._triggers, snapshot)} if is_plain else {}
+        self._states = {dml.target: _RelationState(dml.target, self._triggers, written)} if is_plain else {}
         self._root_deletes, self._root_updates = RowChanges(table, [], []), RowChanges(table, [], [])
         """The changes to a partitioned table as a whole, for the foreign keys that refer to it or to an ancestor."""
-        self._count = 0
-        self._returned: Rows = []
+        self._result = DmlResult(dml, x)
+        self._unqueued_bytes = 0
         for triggers in self._triggers.values():
             triggers.begin()
 
@@ -110,7 +114,7 @@ class ModifyState:
             triggers = {
                 event: Triggers(self._x, relation.table, event, assigned, named=False) for event in EVENTS
             }
-            self._states[relation] = _RelationState(relation, triggers, self._snapshot)
+            self._states[relation] = _RelationState(relation, triggers, self._written)
         return self._states[relation]
 
     async def insert_rows(self, rows: Rows) -> None:
@@ -132,7 +136,7 @@ class ModifyState:
                 raise
 
     async def modify_rows(self, rows: Rows) -> None:
-        """Process the input of an UPDATE, DELETE or MERGE."""
+        """Process a batch of the input of an UPDATE, DELETE or MERGE."""
         x = self._x
         dml = self._dml
         for row in rows:
@@ -252,19 +256,33 @@ class ModifyState:
             self._triggers[event].after(old, new)
             if old is not None:
                 self._record_root_change(old, new)
-        self._count += 1
-        if dml.returning is not None:
-            self._returned += dml.returning([new or old or ()], x.params, x.env)
+        self._result.add([new or old or ()])
+        self._unqueued_bytes += value_bytes(old) + value_bytes(new)
+        if self._unqueued_bytes > min(BATCH_BYTES, x.budget.write_buffer_bytes):
+            self._queue_checks()
+
+    def _queue_checks(self) -> None:
+        """Move the rows that were written so far to the queue of end-of-statement checks."""
+        x = self._x
+        root_id = 0 if self._dml.router is None else self._dml.target.table.id
+        _move_to_queue(self._root_deletes, x, below=0)
+        _move_to_queue(self._root_updates, x, below=0)
+        for state in self._states.values():
+            for changes in state.changes.values():
+                _move_to_queue(changes, x, below=root_id)
+        self._unqueued_bytes = 0
 
     def finish(self) -> tuple[int, Rows]:
         """Queue the end-of-statement checks and AFTER STATEMENT triggers; return the count and RETURNING's rows."""
-        root_id = 0 if self._dml.router is None else self._dml.target.table.id
-        changes = [self._root_deletes, self._root_updates]
-        for relation, state in self._states.items():
-            if has_after_checks(self._x.catalog, relation.table):
-                changes += [one._replace(below=root_id) for one in state.changes.values()]
-        assert self._x.changed is not None  # see `Triggers`
-        self._x.changed += [one for one in changes if one.old or one.new]
+        self._queue_checks()
         for triggers in reversed(self._triggers.values()):
             triggers.end()
-        return self._count, self._returned
+        return self._result.count, self._result.rows
+
+
+def _move_to_queue(changes: RowChanges, x: ExecContext, *, below: int) -> None:
+    table, old, new, _ = changes
+    if (old or new) and has_after_checks(x.catalog, table):
+        x.check_queue().append(RowChanges(table, list(old), list(new), below), x.budget)
+    old.clear()
+    new.clear()

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Final
 
 from txndb.sql.executor.build import Builder
-from txndb.sql.executor.codegen import Codegen, Row, batch_assign, batch_project, row_condition
+from txndb.sql.executor.codegen import Codegen, Row, batch_project, bounded_assign, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import OnConflict, ResultRelation
 from txndb.sql.executor.modify.routing import TupleRouter
@@ -18,6 +19,7 @@ from txndb.sql.plan.physical import (
     Physical,
     UpdatePlan,
 )
+from txndb.txn.buffer.key_set import KeySet
 
 EVENTS: Final = ("INSERT", "UPDATE", "DELETE")
 """The trigger events, in the order in which their BEFORE STATEMENT triggers fire."""
@@ -30,11 +32,11 @@ class RowAction:
         self.event = action.event
         self.applies = row_condition(builder.gen(source), action.conditions) if action.conditions else None
         if action.event in ("INSERT", "UPDATE"):
-            self.assign = batch_assign(builder.gen(source), action.values, width)
+            self.assign = bounded_assign(builder.gen(source), action.values, width)
 
     def new_row(self, row: Row, x: ExecContext) -> Row:
         """Compute the row that an INSERT or UPDATE action writes for a row of the input."""
-        new: Row = self.assign([row], x.params, x.env)[0]
+        (new,), _ = self.assign([row], x.params, x.env)
         return new
 
 
@@ -85,3 +87,24 @@ class CompiledDml:
     def locate(self, row: Row) -> tuple[ResultRelation, Row]:
         """Return the relation that a row of the input was read from, and the row as it is stored there."""
         return (self.target, row[: self.width]) if self.router is None else self.router.locate(row)
+
+
+class DmlResult:
+    """The row count and the RETURNING rows of one execution of a DML statement, so far."""
+
+    def __init__(self, dml: CompiledDml, x: ExecContext) -> None:
+        self._returning = dml.returning
+        self._x = x
+        self.count = 0
+        self.rows: list[Row] = []
+
+    @cached_property
+    def handled_keys(self) -> KeySet:
+        """The keys of the rows that a join or ON CONFLICT has led to, which must not be modified again."""
+        return self._x.new_key_set()
+
+    def add(self, written: list[Row]) -> None:
+        """Count written rows, and evaluate RETURNING for them."""
+        self.count += len(written)
+        if self._returning is not None:
+            self.rows += self._returning(written, self._x.params, self._x.env)

@@ -18,6 +18,7 @@ from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.codegen import Rows as Rows
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.memory import StatementRowStore
+from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.types import EvalContext
 from txndb.sqlstate import SqlState
 
@@ -52,6 +53,21 @@ class Operator(Struct, eq=False):
             if skip < len(batch):
                 yield batch[skip:] if skip else batch
             skip = max(0, skip - len(batch))
+
+
+async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
+    """Join small batches into ones of the usual size."""
+    rows: Rows = []
+    size = 0
+    async for batch in batches:
+        rows += batch
+        size += rows_bytes(batch)
+        if len(rows) >= PAUSE_ROWS or size >= BATCH_BYTES:
+            yield rows
+            rows = []
+            size = 0
+    if rows:
+        yield rows
 
 
 class Constant(Operator):

@@ -6,8 +6,9 @@ from collections.abc import AsyncIterator, Coroutine
 from typing import Any
 
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.read_committed import KeysOf, read_committed_view
+from txndb.sql.executor.operators.base import Operator, Rows, rebatched
+from txndb.sql.executor.read_committed import KeysOf, StatementView
+from txndb.sql.executor.spool import Spool
 
 
 class LockAndRecheck(Operator):
@@ -19,9 +20,21 @@ class LockAndRecheck(Operator):
     input: Operator
     keys_of: KeysOf | None
 
+    @property
+    def streams(self) -> bool:
+        return self.input.streams
+
     def collect(self, x: ExecContext) -> Coroutine[Any, Any, Rows]:
-        view = None if x.locks_reads else read_committed_view(x.view)
-        return self.input.collect(x) if view is None else view.choose(self.input.collect(x), self.keys_of)
+        return super().collect(x) if type(x.view) is StatementView else self.input.collect(x)
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        return self.input.batches(x) if read_committed_view(x.view) is None else super().batches(x)
+        return self._locked_batches(x, x.view) if type(x.view) is StatementView else self.input.batches(x)
+
+    async def _locked_batches(self, x: ExecContext, view: StatementView) -> AsyncIterator[Rows]:
+        for rows in await self._choose(x, view):
+            yield rows
+            await x.yield_to_loop(len(rows))
+
+    def _choose(self, x: ExecContext, view: StatementView) -> Coroutine[Any, Any, Spool[Rows]]:
+        batches = self.input.batches(x)
+        return view.choose(rebatched(batches) if self.input.streams else batches, self.keys_of)

@@ -24,11 +24,14 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows, check_bound
 from txndb.sql.executor.operators.locking_scan import referenced_existence_keys, row_is_locked
 from txndb.sql.executor.read_committed import RestartStatementError, read_committed_view
+from txndb.sql.executor.sizes import value_bytes
+from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.table import table_codec
-from txndb.sql.executor.transactions import LockingTxn, locking_txn
+from txndb.sql.executor.transactions import full_txn
 from txndb.sql.plan.logical import LockTarget
 from txndb.sql.types import EvalContext
-from txndb.txn.api import Claim, Lock
+from txndb.txn.api import Claim, Lock, Txn
+from txndb.txn.scanning import LockingReader
 
 AT_ONCE: Final = 64
 """The most rows that one request tries to lock."""
@@ -45,7 +48,7 @@ class LockedTable:
         self.nowait = target.nowait
         self.slots = slots
 
-    async def claim(self, catalog: Catalog, txn: LockingTxn, rows: Rows, since: Any) -> list[Claim]:
+    async def claim(self, catalog: Catalog, txn: Txn, rows: Rows, since: Any) -> list[Claim]:
         """Try to lock each row without waiting, and return the outcome for each.
 
         A row is either locked (`OWN`), locked but changed after the timestamp `since` (`CHANGED`), or held by another
@@ -91,31 +94,36 @@ class LockRows(Operator):
         return [target for target in self.targets if is_read_committed or not target.nowait]
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        return super().batches(x) if self._to_claim(x) else self.input.batches(x)
-
-    async def collect(self, x: ExecContext) -> Rows:
         if x.txn is None:
             raise InternalError("cannot lock rows outside a read-write transaction")
-        if not (targets := self._to_claim(x)):
-            return await self.input.collect(x)
+        targets = self._to_claim(x)
+        return self._locked_batches(x, full_txn(x.txn), targets) if targets else self.input.batches(x)
+
+    async def _locked_batches(
+        self, x: ExecContext, txn: Txn, targets: list[LockedTable]
+    ) -> AsyncIterator[Rows]:
         count = None
         if self.wanted is not None:
             bounds = self.wanted((), x.params, x.env)
             count = None if None in bounds else sum(check_bound(value, "LIMIT") or 0 for value in bounds)
-        rows, has_changed = await self._choose(x, locking_txn(x.txn), targets, count)
+        rows, has_changed = await self._choose(x, txn, targets, count)
         if has_changed:
             may_skip = len(rows) == count or x.work.restarts >= RESTARTS_MAX
             if not may_skip or any(target.nowait for target in targets):
                 raise RestartStatementError
-        return rows
+        for page in rows.pages():
+            yield page
+            await x.yield_to_loop(len(page))
 
     async def _choose(
-        self, x: ExecContext, txn: LockingTxn, targets: list[LockedTable], count: int | None
-    ) -> tuple[Rows, bool]:
+        self, x: ExecContext, txn: Txn, targets: list[LockedTable], count: int | None
+    ) -> tuple[Spool[Row], bool]:
         """Run the input; return the rows that are now locked, and whether a chosen row had changed."""
         read_committed = read_committed_view(x.view)
         view = txn.unlocked_view(at_once=True) if read_committed is None else read_committed.snapshot
-        kept: Rows = []
+        if isinstance(x.view, LockingReader):
+            view.savepoint = x.view.savepoint
+        kept: Spool[Row] = Spool(value_bytes)
         changed = False
         if count == 0:
             return kept, changed
@@ -136,7 +144,8 @@ class LockRows(Operator):
                         for row, claim in zip(rows, claims, strict=True)
                         if claim is Claim.OWN or target.nowait
                     ]
-                kept += rows
+                for row in rows:
+                    kept.append(row, x.budget)
                 if len(kept) == count:
                     return kept, changed
         return kept, changed

@@ -28,9 +28,9 @@ from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.read_committed import read_committed_view
 from txndb.sql.executor.table import IndexCodec, table_codec
-from txndb.sql.executor.transactions import LockingTxn, locking_txn
+from txndb.sql.executor.transactions import full_txn
 from txndb.sql.plan.physical import IndexScan
-from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, existence_key_of
+from txndb.txn.api import KeyValue, Lock, ReadView, ScanOptions, Span, SpanBatch, Txn, existence_key_of
 from txndb.txn.multispan import one_by_one
 
 ExistenceKeysOf = Callable[[Sequence[bytes | None]], list[bytes]]
@@ -98,7 +98,7 @@ class ScanLocking:
         """The statement's context with the view for this scan."""
         locks_itself = self.policy == "BLOCK" or (self.policy == "NOWAIT" and not read_committed_view(x.view))
         if x.txn is not None and locks_itself:
-            return x.with_view(_LockingView(self, x.view, locking_txn(x.txn)))
+            return x.with_view(_LockingView(self, x.view, full_txn(x.txn)))
         if x.unlocked is None:
             raise InternalError("a locking scan has no LockRows operator above it to lock its rows")
         return x.with_view(x.unlocked)
@@ -121,7 +121,7 @@ class _LockingView:
     keys in the unique indexes that foreign keys refer to, so that it conflicts with foreign key checks.
     """
 
-    def __init__(self, locking: ScanLocking, below: ReadView, txn: LockingTxn) -> None:
+    def __init__(self, locking: ScanLocking, below: ReadView, txn: Txn) -> None:
         self._locking = locking
         self._below = below
         self._txn = txn
@@ -144,7 +144,7 @@ class _LockingView:
         if read_committed is None:
             await self._txn.lock(existence_keys)
         else:
-            read_committed.wanted_existence_keys += existence_keys
+            read_committed.want_existence_keys(existence_keys)
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.SHARED) -> list[bytes | None]:
         with self._wait_policy():

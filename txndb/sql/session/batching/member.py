@@ -7,7 +7,7 @@ stay in its own buffer until it has succeeded, so a member that fails writes not
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from contextlib import suppress
 from types import coroutine
 from typing import Any, Final, ParamSpec, Protocol
@@ -226,6 +226,13 @@ class Member:
         if self._size > WRITE_BYTES_MAX:
             raise MustRunAloneError
         self.writes[key] = value
+
+    def put_all(self, writes: Mapping[bytes, bytes | None]) -> None:
+        for key, value in writes.items():
+            self.put(key, value)
+
+    def buffered(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        return {key: self.writes[key] for key in keys if key in self.writes}
 
     def delete(self, key: bytes) -> None:
         self.put(key, None)

@@ -1,0 +1,54 @@
+"""A set of keys that may be larger than memory, for statements that must remember every row that they have handled."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Final
+
+from txndb.limits import NodeLimits
+from txndb.memory import MemoryBudget, Owner
+from txndb.txn.buffer.write_buffer import WriteBuffer
+
+_UNLIMITED: Final = NodeLimits(transaction_bytes=sys.maxsize, transaction_keys=sys.maxsize)
+
+
+class KeySet:
+    """A set of keys that only grows. It spills as a write buffer does, and is freed with its last reference."""
+
+    __slots__ = ("_buffer",)
+
+    def __init__(self, budget: MemoryBudget, owner: Owner) -> None:
+        self._buffer = WriteBuffer(_UNLIMITED, budget, owner)
+
+    def __contains__(self, key: bytes) -> bool:
+        return bool(self._buffer.values_at(None, (key,)))
+
+    def among(self, keys: Sequence[bytes]) -> Collection[bytes]:
+        """Return those of the keys that are in the set."""
+        return self._buffer.values_at(None, keys)
+
+    def add(self, key: bytes) -> None:
+        self._buffer.put(key, None)
+
+    def add_all(self, keys: Iterable[bytes]) -> None:
+        self._buffer.put_all(dict.fromkeys(keys))
+
+    def add_distinct(self, keys: Sequence[bytes]) -> int | None:
+        """Add keys, and return the position of the first one that was in the set already or is repeated, if any."""
+        seen_keys = set(self.among(keys))
+        new_keys = dict.fromkeys(keys)
+        self._buffer.put_all(new_keys)
+        if seen_keys or len(new_keys) < len(keys):
+            for position, key in enumerate(keys):
+                if key in seen_keys:
+                    return position
+                seen_keys.add(key)
+        return None
+
+    def sorted_pages(self) -> Iterator[list[bytes]]:
+        """Iterate over all keys in ascending order, some thousand at a time."""
+        return map(sorted, self._buffer.pages())
+
+    def __del__(self) -> None:
+        self._buffer.close()
