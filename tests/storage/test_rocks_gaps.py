@@ -67,3 +67,14 @@ def test_gaps_are_crossed_once_and_bring_the_flush_forward(reverse: bool, tmp_pa
         assert engine.needs_flush()
         engine.flush_memtables()
         assert not engine.needs_flush()
+
+
+def test_backward_scan_does_not_cross_a_gap_below_its_span(tmp_path: Path) -> None:
+    batch = WriteBatch()
+    batch.put(b"b1", b"v")
+    for number in range(2 * GAP_ENTRIES_MIN):
+        batch.delete(b"a%03d" % number)
+    with closing(RocksEngine(str(tmp_path / "db"))) as engine, patch.object(engine, "cross_gap") as cross_gap:
+        engine.write(batch)
+        assert list(engine.cursor(b"c").iterate(b"b", b"c", reverse=True)) == [(b"b1", b"v")]
+        cross_gap.assert_not_called()

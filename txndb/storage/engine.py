@@ -102,15 +102,18 @@ class Engine(Reader, Protocol):
         """
 
     def needs_flush(self) -> bool:
-        """Whether the write buffer has grown enough that the owner should `sync()` and `flush_memtables()`."""
+        """Whether the owner should `sync()` and `flush_memtables()`, for example because the write buffer is full."""
 
     def is_behind(self) -> bool:
         """Return whether compaction is so far behind that the caller should delay new writes. `write` itself never
-        stalls.
+        stalls. Call it several times a second, because it also drives the background work.
         """
 
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
         """Roughly how many bytes the keys in [start, end) take."""
+
+    def disk_bytes(self) -> int:
+        """Roughly how much disk space the data takes."""
 
     def close(self) -> None:
         """Release files and memory. Unsynced writes may be lost."""

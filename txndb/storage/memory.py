@@ -116,6 +116,9 @@ class MemoryEngine:
         sample = [keys[i] for i in range(low, high, step)]
         return sum(len(key) + len(data[key]) for key in sample) * count // len(sample)
 
+    def disk_bytes(self) -> int:
+        return 0
+
     def close(self) -> None:
         self._closed = True
 

@@ -41,7 +41,7 @@ from txndb.storage.engine import PUT, Cursor, Op, Pair, Reader, WriteBatch
 from txndb.storage.versioned import IN_HISTORY, VersionedEngine, stamp_of, timestamp_of, versions_end
 
 WALK_MAX: Final = 8
-"""How many unneeded versions of one key a scan steps over before it seeks past them. A seek costs about ten steps."""
+"""How many unneeded versions of one key a walk of the history steps over before it seeks past them."""
 SCAN_EXAMINED_MAX: Final = 65_536
 """The most keys that a scan examines per page, so that a filter that rejects most rows cannot block the event
 loop.

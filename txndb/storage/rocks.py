@@ -54,6 +54,7 @@ from txndb.errors import CorruptionError, StoreError, TxndbError
 from txndb.platform import flush_drive_cache
 from txndb.storage.engine import DELETE, PUT, WriteBatch
 from txndb.storage.rocks_cursor import RocksCursor
+from txndb.storage.rocks_space import SpaceReclaimer
 
 CACHE_BYTES_MIN: Final = 16 * 1024 * 1024
 FLUSH_BYTES: Final = 16 * 1024 * 1024
@@ -62,6 +63,7 @@ FORCED_FLUSH_BYTES: Final = 5 * FLUSH_BYTES // 2
 OP_OVERHEAD_BYTES: Final = 48
 """The approximate overhead of a memtable entry (skip list node and sequence number)."""
 APPROXIMATE_PAIRS_MAX: Final = 10_000
+APPROXIMATE_BYTES_MAX: Final = 64 * 1024 * 1024
 LOG_TOTAL_BYTES_MAX: Final = 1 << 40
 """RocksDB's limit on the total size of its write-ahead log. It is set too high to reach, because at the limit RocksDB
 would switch memtables by itself, without the sync that must come first.
@@ -102,6 +104,7 @@ class RocksEngine:
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._db = _open(path, _options(cache_bytes))
+        self._reclaimer = SpaceReclaimer(self._db, monotonic_s)
         self._may_be_behind = True
         self._monotonic_s = monotonic_s
         self._bulk_until_s = 0.0
@@ -214,13 +217,18 @@ class RocksEngine:
     def write(self, batch: WriteBatch) -> None:
         native = RocksBatch(raw_mode=True)
         put = native.put
+        deleted: list[bytes] = []
         for kind, key, value in batch.ops:
             if kind == PUT:
                 put(key, value)
             elif kind == DELETE:
                 native.delete(key)
+                deleted.append(key)
             elif key < value:
                 native.delete_range(key, value)
+                self._reclaimer.count_span(self, key, value)
+        if deleted:
+            self._reclaimer.count_keys(self, deleted)
         with self._lock:
             self._write_native(native)
             self._unflushed_bytes += batch.bytes + OP_OVERHEAD_BYTES * len(batch.ops)
@@ -273,11 +281,17 @@ class RocksEngine:
         self._covered_gaps = 0
         self._has_slow_gap = False
         self._early_flush_from_s = now_s + EARLY_FLUSH_EVERY_S
+        if self._should_reclaim():
+            self._reclaimer.begin()
         if is_early:
             return
         if now_s < self._bulk_until_s:
             self._compact_at(LEVEL0_FILES_IN_BULK)
         self._bulk_until_s = now_s + BULK_S
+
+    def _should_reclaim(self) -> bool:
+        """Return whether to reclaim the space of deleted data now. That waits for the end of a bulk load."""
+        return not self._closed and self._reclaimer.is_due() and self._monotonic_s() >= self._bulk_until_s
 
     def _compact_at(self, files: int) -> None:
         if files != self._level0_files and not self._closed:
@@ -286,13 +300,17 @@ class RocksEngine:
                 self._db.set_options({"level0_file_num_compaction_trigger": str(files)})
 
     def is_behind(self) -> bool:
-        """Return whether RocksDB's backlog is too large, and start any compaction that a bulk load has postponed.
+        """Return whether RocksDB's backlog is too large, and start any compactions that have become due.
 
         Only a new memtable adds to the backlog, so once it is cleared RocksDB is not polled until the next one.
         """
         if self._monotonic_s() >= self._bulk_until_s:
-            self._compact_at(LEVEL0_FILES)
-        if not self._may_be_behind or self._closed:
+            # A pass alone would not compact level 0 while all other levels are empty.
+            self._compact_at(1 if self._reclaimer.is_compacting else LEVEL0_FILES)
+        if self._closed:
+            return False
+        self._reclaimer.advance()
+        if not self._may_be_behind:
             return False
         backlog = {name: int(self._db.property_value(name) or 0) for name in BACKLOG_MAX}
         behind = any(backlog[name] >= most for name, most in BACKLOG_MAX.items())
@@ -300,7 +318,7 @@ class RocksEngine:
         return behind
 
     def needs_flush(self) -> bool:
-        if self._unflushed_bytes >= FLUSH_BYTES:
+        if self._unflushed_bytes >= FLUSH_BYTES or self._should_reclaim():
             return True
         has_costly_gaps = self._has_slow_gap or self._covered_gaps >= FLUSH_GAPS
         return has_costly_gaps and self._monotonic_s() >= self._early_flush_from_s
@@ -316,7 +334,7 @@ class RocksEngine:
             self._unflushed_bytes = 0
 
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
-        """Return the size of the keys and values in [start, end), which is exact for up to APPROXIMATE_PAIRS_MAX keys.
+        """Return the size of the keys and values in [start, end), which is exact for small spans.
 
         Larger spans are estimated, because rocksdict lacks GetApproximateSizes. Each SST file contributes its size
         times the fraction of its key range that overlaps the span. The memtable is assumed to overlap by the same
@@ -324,10 +342,13 @@ class RocksEngine:
         """
         total = 0
         for count, (key, value) in enumerate(self.iterate(start, end)):
-            if count >= APPROXIMATE_PAIRS_MAX:
+            if count >= APPROXIMATE_PAIRS_MAX or total >= APPROXIMATE_BYTES_MAX:
                 return max(total, self._estimate_bytes(start, end))
             total += len(key) + len(value)
         return total
+
+    def disk_bytes(self) -> int:
+        return 0 if self._closed else self._reclaimer.file_bytes()
 
     def _estimate_bytes(self, start: bytes, end: bytes) -> int:
         inside = everything = 0.0

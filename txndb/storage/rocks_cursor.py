@@ -23,6 +23,9 @@ STEPS_BEFORE_SEEK: Final = 4
 class CursorOwner(Protocol):
     """What a cursor needs from its engine."""
 
+    def cursor(self, end: bytes) -> RocksCursor:
+        """Return another cursor."""
+
     def cross_gap(self, start: bytes, end: bytes, *, reverse: bool) -> bytes | None:
         """Return the first key in [start, end), or the last one with `reverse`, or None if there is none."""
 
@@ -116,7 +119,7 @@ class RocksCursor:
         while True:
             key = key_here()
             if key is None:
-                key = self._resume_backward(end)
+                key = self._resume_backward(start, end)
             if key is None or key < start:
                 return
             if key < end:
@@ -135,9 +138,12 @@ class RocksCursor:
         self._must_be_at(key)
         return key
 
-    def _resume_backward(self, end: bytes) -> bytes | None:
-        """Complete a move to the last key below `end`, after the iterator has stopped without a key."""
-        key = self._owner.cross_gap(b"", end, reverse=True) if self._is_in_gap() else None
+    def _resume_backward(self, start: bytes, end: bytes) -> bytes | None:
+        """Complete a move to the last key in [start, end), after the iterator has stopped without a key."""
+        # An iterator has no lower bound. In an empty span, it would cross all deleted keys of the tables before it.
+        if not self._is_in_gap() or self._owner.cursor(end).seek(start) == end:
+            return None
+        key = self._owner.cross_gap(start, end, reverse=True)
         if key is not None:
             self._at.seek(key)
             self._must_be_at(key)

@@ -101,6 +101,9 @@ class VersionedEngine:
         live_bytes = self.physical.approximate_bytes(_live_bound(start), _live_bound(end))
         return live_bytes + self.physical.approximate_bytes(start, min(end, LIVE))
 
+    def disk_bytes(self) -> int:
+        return self.physical.disk_bytes()
+
     # ---- writing
 
     def write(self, batch: WriteBatch) -> None:
@@ -158,7 +161,8 @@ class VersionedEngine:
         history: Cursor | None = None
         live_ops: list[Op] = []
         history_ops = batch.ops
-        tombstones: list[bytes] = []
+        deleted_keys: list[bytes] = []
+        tombstone_stamps: list[bytes] = []
         moved_bytes = 0
         previous = b""
         for key, live_key, entry in zip(keys, live_keys, entries, strict=True):
@@ -181,7 +185,8 @@ class VersionedEngine:
                     history_ops.append((DELETE, key, b""))
             previous = live_key
             if not stored:
-                tombstones.append(key)
+                deleted_keys.append(live_key)
+                tombstone_stamps.append(stamp)
             if newest_stamp < stamp:
                 history_ops.append((PUT, key, stored))
             elif not stored:
@@ -194,15 +199,14 @@ class VersionedEngine:
                 history_ops.append((PUT, key, stored))
                 live_ops.append((PUT, live_key, IN_HISTORY))
         batch.add(live_ops, moved_bytes)
-        if tombstones:
-            self._record_deletions(batch, tombstones)
+        if deleted_keys:
+            self._record_deletions(batch, deleted_keys, timestamp_of(min(tombstone_stamps)))
 
-    def _record_deletions(self, batch: WriteBatch, tombstones: list[bytes]) -> None:
-        """Record the sorted data keys of tombstones."""
-        newest_ts = timestamp_of(min([key[-8:] for key in tombstones]))
+    def _record_deletions(self, batch: WriteBatch, live_keys: list[bytes], newest_ts: int) -> None:
+        """Record that the sorted keys have tombstones at or below `newest_ts`."""
         if newest_ts > self.deletions.newest_ts:
             batch.put(_DELETED_TS_KEY, newest_ts.to_bytes(8, "big"))
-        self.deletions.add([LIVE + key[1:-8] for key in tombstones], newest_ts)
+        self.deletions.add(live_keys, newest_ts)
 
     # ---- migrating
 
@@ -218,7 +222,8 @@ class VersionedEngine:
         """
         history = self.physical.cursor(DATA_END)
         batch = WriteBatch()
-        tombstones: list[bytes] = []
+        deleted_keys: list[bytes] = []
+        tombstone_stamps: list[bytes] = []
         position = self.migrated_end or DATA
         read_bytes = 0
         for _ in range(keys_max):
@@ -231,7 +236,8 @@ class VersionedEngine:
             stored = history.value()
             if self.physical.get(live_key) is None:
                 if not stored:
-                    tombstones.append(key)
+                    deleted_keys.append(live_key)
+                    tombstone_stamps.append(key[-8:])
                 elif len(stored) <= LIVE_VALUE_BYTES_MAX:
                     batch.put(live_key, key[-8:] + stored)
                     batch.delete(key)
@@ -240,8 +246,8 @@ class VersionedEngine:
             read_bytes += len(stored)
             if read_bytes >= MIGRATION_STEP_BYTES:
                 break
-        if tombstones:
-            self._record_deletions(batch, tombstones)
+        if deleted_keys:
+            self._record_deletions(batch, deleted_keys, timestamp_of(min(tombstone_stamps)))
         batch.put(_MIGRATED_END_KEY, position)
         self.physical.write(batch)
         self.migrated_end = position

@@ -10,6 +10,7 @@ from txndb.cluster.replicas.store.installer import SnapshotInstaller
 from txndb.cluster.replicas.store.splits import RightHalves
 from txndb.ranges.replica import Replica
 from txndb.sim.broken.variants import Variant
+from txndb.storage.deletions import RecentDeletions
 from txndb.storage.engine import DELETE_RANGE, WriteBatch
 
 _snapshot_batch = SnapshotInstaller._snapshot_batch
@@ -26,9 +27,15 @@ def _write_over(self: SnapshotInstaller, replica: Replica, incoming: IncomingSna
     return batch
 
 
+def _no_deletions(self: RecentDeletions, ts: int, start: bytes, end: bytes) -> list[bytes] | None:
+    """Let every scan read only the live rows, so that it misses the rows that were deleted after its timestamp."""
+    return []
+
+
 VARIANTS: Final[dict[str, list[Variant]]] = {
     "P3": [Variant(LogCompactor, "_sync_applied", _skip_sync)],
     "P4": [Variant(SnapshotInstaller, "_log_intent", _skip_sync)],
     "snapshot-over": [Variant(SnapshotInstaller, "_snapshot_batch", _write_over)],
+    "live-only": [Variant(RecentDeletions, "since", _no_deletions)],
     "P5": [Variant(RightHalves, "_sync", _skip_sync)],
 }

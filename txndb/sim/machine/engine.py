@@ -166,6 +166,9 @@ class CrashEngine:
     def approximate_bytes(self, start: bytes, end: bytes) -> int:
         return self._engine.approximate_bytes(start, end)
 
+    def disk_bytes(self) -> int:
+        return self._engine.approximate_bytes(b"", _LAST)
+
     def close(self) -> None:
         if not self.dead:
             self._store.closed()
