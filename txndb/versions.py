@@ -132,6 +132,8 @@ class Since:
     LOST_RANGES: Final = 11
     """Recovery can give up ranges that have lost every replica, and records which tables lost rows."""
 
+    DISK_BALANCE: Final = 12
+    """Nodes report their disk use, and leaders consider it when they place replicas."""
     LIVE_ROWS: Final = 12
     """A store keeps the newest versions of live rows apart from their history."""
     LOCK_ESCALATION: Final = 12

@@ -2,8 +2,9 @@
 
 A set of voters is scored by its problems, worst first: replicas on nodes that are dead or leaving, replicas that share
 a machine, unmet zone constraints, replicas that share a locality. A change must improve the score, or keep it equal and
-move a replica from a node with many replicas to one with markedly fewer. It never adds a second replica to a machine
-(G16). No state is held between two choices, so a new leader continues where the old one stopped.
+improve the balance: of disk use (`txndb.cluster.placement.disks`), or else of the number of replicas. It never adds a
+second replica to a machine (G16). No state is held between two choices, so a new leader continues where the old one
+stopped.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from txndb.cluster.machines import machine_of
+from txndb.cluster.placement.disks import DiskUse, allows_move, needs_move
 from txndb.cluster.policy import Zone, meets
 from txndb.ids import NodeId
 from txndb.raft.quorum import majority_value
@@ -28,8 +30,8 @@ LOAD_MIN: Final = 200
 
 
 class NodeView(msgspec.Struct):
-    """The facts about one node that placement decisions use: its locality, liveness, load, and replica and lease
-    counts.
+    """The facts about one node that placement decisions use: its locality, liveness, load, disk use, and replica
+    and lease counts.
     """
 
     node: NodeId
@@ -43,6 +45,7 @@ class NodeView(msgspec.Struct):
     replicas: int = 0
     leases: int = 0
     load: int = 0
+    disk: DiskUse = DiskUse()
 
     @property
     def machine(self) -> str | NodeId:
@@ -104,47 +107,66 @@ def is_uneven(more: int, fewer: int) -> bool:
 
 
 def choose_change(
-    voters: Sequence[NodeView], others: Sequence[NodeView], zone: Zone, *, balance: bool
+    voters: Sequence[NodeView], others: Sequence[NodeView], zone: Zone, *, balance: bool, range_bytes: int = 0
 ) -> ReplicaChange | None:
     """Return the next replica change for a range with these voters, or None. `others` are the nodes that might be
     added.
     """
     if not _has_quorum(voters):
         return None
-    candidates = [view for view in _best_of_each_locality(others) if zone.admits(view.locality)]
+    candidates = [view for view in _best_of_each_locality(others, range_bytes) if zone.admits(view.locality)]
     if len(voters) > zone.num_replicas:
         removed = min(
-            voters, key=lambda view: (view.live, penalty(_other_voters(voters, view), zone), -view.replicas)
+            voters,
+            key=lambda view: (
+                view.live,
+                penalty(_other_voters(voters, view), zone),
+                -view.disk.pressure(),
+                -view.replicas,
+            ),
         )
         return ReplicaChange(Reason.ZONE, NO_NODE, removed.node)
     addable = [view for view in candidates if fits(view, voters)]
     if addable and len(voters) < zone.num_replicas and not any(view.dead for view in voters):
-        best = min(addable, key=lambda view: (penalty([*voters, view], zone), view.replicas))
+        best = min(
+            addable,
+            key=lambda view: (penalty([*voters, view], zone), view.disk.pressure(range_bytes), view.replicas),
+        )
         return ReplicaChange(Reason.REPAIR, best.node, NO_NODE)
-    return _choose_swap(voters, candidates, zone, balance=balance)
+    return _choose_swap(voters, candidates, zone, range_bytes, balance=balance)
 
 
-def _best_of_each_locality(nodes: Sequence[NodeView]) -> list[NodeView]:
-    """Return, for each locality, the eligible node with the fewest replicas.
+def _best_of_each_locality(nodes: Sequence[NodeView], range_bytes: int) -> list[NodeView]:
+    """Return, for each locality, the eligible node with the fewest replicas among those with plenty of disk space, or
+    else the one with the emptiest disk.
 
     A node that is already receiving a replica is chosen last, so that many leaders do not queue at the same node. Among
     equals the first wins.
     """
     best: dict[tuple[str, ...], NodeView] = {}
     for view in sorted(
-        (view for view in nodes if view.is_eligible), key=lambda view: (view.receiving, view.replicas)
+        (view for view in nodes if view.is_eligible),
+        key=lambda view: (view.disk.pressure(range_bytes), view.receiving, view.replicas),
     ):
         best.setdefault(view.locality, view)
     return list(best.values())
 
 
+def _improves_balance(removed: NodeView, added: NodeView, range_bytes: int) -> bool:
+    return allows_move(removed.disk, added.disk, range_bytes) and (
+        is_uneven(removed.replicas, added.replicas)
+        or needs_move(removed.disk, added.disk, range_bytes, removed.replicas)
+    )
+
+
 def _choose_swap(
-    voters: Sequence[NodeView], candidates: Sequence[NodeView], zone: Zone, *, balance: bool
+    voters: Sequence[NodeView], candidates: Sequence[NodeView], zone: Zone, range_bytes: int, *, balance: bool
 ) -> ReplicaChange | None:
-    def score_after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], bool, int]:
+    def score_after(swap: tuple[NodeView, NodeView]) -> tuple[tuple[int, ...], float, bool, int]:
         removed, added = swap
         return (
             penalty([*_other_voters(voters, removed), added], zone),
+            added.disk.pressure(range_bytes) - removed.disk.pressure(),
             added.receiving,
             added.replicas - removed.replicas,
         )
@@ -166,9 +188,12 @@ def _choose_swap(
     penalty_after = score_after((removed, added))[0]
     if penalty_after < penalty_before:
         return ReplicaChange(Reason.ZONE, added.node, removed.node)
-    if balance and penalty_after == penalty_before and is_uneven(removed.replicas, added.replicas):
-        return ReplicaChange(Reason.BALANCE, added.node, removed.node)
-    return None
+    balancing = [swap for swap in swaps if balance and _improves_balance(*swap, range_bytes)]
+    best = min(balancing, key=score_after, default=None)
+    if best is None or score_after(best)[0] != penalty_before:
+        return None
+    removed, added = best
+    return ReplicaChange(Reason.BALANCE, added.node, removed.node)
 
 
 def change_towards(

@@ -23,6 +23,7 @@ from txndb.cluster.placement.allocator import (
     choose_change,
     views_of,
 )
+from txndb.cluster.placement.disks import DiskUse
 from txndb.cluster.placement.store_pool import StorePool
 from txndb.cluster.policy import Zone
 from txndb.cluster.role import NodeRole
@@ -93,7 +94,7 @@ class ReplicateQueue:
                 views[process[0]].is_eligible = False
         # Each leader lists the nodes starting at its own id, so that leaders break ties differently.
         ring = sorted(views.values(), key=lambda view: view.node < self._node.node)
-        choices: dict[tuple[tuple[NodeId, ...], Zone], ReplicaChange | None] = {}
+        choices: dict[tuple[tuple[NodeId, ...], Zone, int], ReplicaChange | None] = {}
         due: list[tuple[tuple[int, ...], Replica, ReplicaChange]] = []
         for replica in leaders:
             holder = replica.leaseholder
@@ -106,10 +107,11 @@ class ReplicateQueue:
                 self.changing[descriptor.range_id] = replica
                 continue
             nodes = descriptor.nodes()
-            situation = (nodes, self._node.policy.zone_at(descriptor.start))
+            range_bytes = _rounded_size(replica)
+            situation = (nodes, self._node.policy.zone_at(descriptor.start), range_bytes)
             if situation not in choices:
                 choices[situation] = self._choose(
-                    descriptor, views, [view for view in ring if view.node not in nodes]
+                    descriptor, views, [view for view in ring if view.node not in nodes], range_bytes
                 )
             if change := self._pinned_change(descriptor, views, choices[situation]):
                 due.append((_urgency(descriptor, change, views), replica, change))
@@ -121,13 +123,21 @@ class ReplicateQueue:
                 self.queue.append((replica, change))
 
     def _choose(
-        self, descriptor: RangeDescriptor, views: dict[NodeId, NodeView], others: list[NodeView]
+        self,
+        descriptor: RangeDescriptor,
+        views: dict[NodeId, NodeView],
+        others: list[NodeView],
+        range_bytes: int,
     ) -> ReplicaChange | None:
         policy = self._node.policy
         # Among equal voters the first is removed, and that should not be the leader.
         voters = sorted(views_of(descriptor.nodes(), views), key=lambda voter: voter.node == self._node.node)
         return choose_change(
-            voters, others, policy.zone_at(descriptor.start), balance=policy.settings.rebalance
+            voters,
+            others,
+            policy.zone_at(descriptor.start),
+            balance=policy.settings.rebalance,
+            range_bytes=range_bytes,
         )
 
     def _pinned_change(
@@ -192,7 +202,11 @@ class ReplicateQueue:
         (view,) = views_of([node_of(learner)], views)
         if not view.live and not view.dead and self._store_pool.silent_us(view.node) < LEARNER_TIMEOUT_US:
             return
-        change = self._pinned_change(descriptor, views, self._choose(descriptor, views, [view]))
+        # The learner's node may already count the range's data, which must not speak against the move.
+        range_bytes = _rounded_size(replica)
+        received_bytes = min(range_bytes, view.disk.stored_bytes)
+        view.disk = DiskUse(view.disk.stored_bytes - received_bytes, view.disk.free_bytes + received_bytes)
+        change = self._pinned_change(descriptor, views, self._choose(descriptor, views, [view], range_bytes))
         if change is None or change.add != view.node:
             if (
                 self._propose(replica, Config(descriptor.config.voters))
@@ -232,6 +246,12 @@ class ReplicateQueue:
             replica.reconfigure(config)
         self._node.store.process_outputs(replica)
         return replica.raft.config == config
+
+
+def _rounded_size(replica: Replica) -> int:
+    """Return a range's size, rounded up to a power of two so that similar ranges can share one decision."""
+    assert replica.state is not None
+    return 1 << replica.state.size_bytes.bit_length()
 
 
 def _urgency(

@@ -16,12 +16,15 @@ from txndb.cluster import compat
 from txndb.cluster.machines import machine_of_member
 from txndb.cluster.members.failure_detector import FailureDetector
 from txndb.cluster.placement.allocator import LOAD_MIN, NodeView
+from txndb.cluster.placement.disks import DiskUse
 from txndb.cluster.placement.keeper import PolicyKeeper
 from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
 from txndb.ids import NodeId, RangeId
+from txndb.limits import LOG_ROOM_BYTES_MIN
 from txndb.raft.quorum import majority_value
+from txndb.versions import Since
 
 AWAY_US: Final = 3_500_000
 TURN_US_MAX: Final = 1_500_000
@@ -133,6 +136,10 @@ class StorePool:
             if silent_us >= node.policy.settings.node_dead_after
         )
         report = Report(self._keeper.synced_version, is_available, *self._counts, silent, aligning)
+        if node.version_in_use >= Since.DISK_BALANCE:
+            capacity = node.store.capacity
+            free_bytes = max(0, capacity.free_bytes - LOG_ROOM_BYTES_MIN)
+            report = replace(report, stored_bytes=capacity.stored_bytes, free_bytes=free_bytes)
         self.reports[node.node] = report
         receivers = dict.fromkeys(self.detector.probed if probe else (), True)
         if _differs(self._announced, report):
@@ -220,11 +227,28 @@ class StorePool:
             view.replicas = report.replicas
             view.leases = report.leases
             view.load = report.load
+            view.disk = _disk_use(report)
         return view
 
 
+def _disk_use(report: Report) -> DiskUse:
+    return DiskUse(report.stored_bytes, report.free_bytes)
+
+
 def _differs(before: Report | None, report: Report) -> bool:
-    """Return whether a node's report has changed enough to be sent. Load changes below 25% are ignored as noise."""
+    """Return whether a node's report has changed enough to be sent.
+
+    Changes of less than 25% of the load, or 1% of the disk, are ignored as noise.
+    """
     if before is None or abs(report.load - before.load) > max(LOAD_MIN, before.load) // 4:
         return True
-    return report != replace(before, load=report.load, suspects=report.suspects, is_probe=report.is_probe)
+    if abs(_disk_use(report).fullness() - _disk_use(before).fullness()) >= 0.01:
+        return True
+    return report != replace(
+        before,
+        stored_bytes=report.stored_bytes,
+        free_bytes=report.free_bytes,
+        load=report.load,
+        suspects=report.suspects,
+        is_probe=report.is_probe,
+    )

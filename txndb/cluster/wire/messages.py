@@ -142,6 +142,9 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     """The members that have not answered its last probe, each with the microseconds for which it has been silent."""
     is_probe: bool = False
     """Whether the receiver should answer with its own report."""
+    stored_bytes: int = 0
+    free_bytes: int = 0
+    """The disk space that its data takes, and that is left for more. Both are 0 before cluster version 12."""
 
 
 class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):

@@ -33,6 +33,7 @@ class Capacity:
         `refuses`).
         """
         self.free_bytes = env.log_disk.free_bytes()
+        self.stored_bytes = engine.disk_bytes()
         self.is_stalled = False
         """Whether new data is held back until the engine has caught up."""
         self.stalled_s = 0.0
@@ -100,6 +101,7 @@ class Capacity:
         except OSError as error:
             self._env.fatal(error)
             return
+        self.stored_bytes = self._engine.disk_bytes()
         room = self._resources
         if for_entries:
             self._statistics_room = LATE_STATISTICS_BYTES_MAX
