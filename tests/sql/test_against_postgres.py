@@ -28,6 +28,13 @@ def node_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield cluster.nodes[0].url
 
 
+@pytest.fixture(scope="module")
+def spilling_node_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """A node on which transactions of a few hundred rows spill their writes and escalate their locks."""
+    with LocalCluster(tmp_path_factory.mktemp("spilling"), 1, ["--limit=write_buffer_bytes=16kB"]) as cluster:
+        yield cluster.nodes[0].url
+
+
 def _describe(outcome: wire.Outcome) -> str:
     return f"{outcome.answers} {outcome.notices} {outcome.status} {outcome.message}"[:1000]
 
@@ -47,7 +54,8 @@ def test_statements_match_postgres(
     expected = recorded_section(postgres_records, f"{path.stem}/{record_name}", statements)
     if postgres_mode is not Mode.READ:
         return  # This mode only checks or rewrites the record.
-    actual = run_in_empty_database(request.getfixturevalue("node_url"), statements)
+    node_fixture = "spilling_node_url" if path.stem == "spilling_writes" else "node_url"
+    actual = run_in_empty_database(request.getfixturevalue(node_fixture), statements)
     problems: list[str] = []
     for statement in statements:
         modes = statement.modes

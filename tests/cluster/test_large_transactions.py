@@ -1,0 +1,189 @@
+"""Transactions that spill their writes and escalate their locks, beside other transactions and failures (W1 to W4)."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.support.cluster.lease_world import OUTCOME_TTL_US, LeaseWorld
+from txndb.errors import LockTimeoutError
+from txndb.ranges import pacing
+from txndb.txn.commit import committer, presplit, write_set
+from txndb.txn.commit.participants import Participants
+
+LEVELS = ["SERIALIZABLE", "READ COMMITTED"]
+ROWS = 600
+LOAD = f"INSERT INTO big SELECT g, repeat('x', 500) FROM generate_series(1, {ROWS}) g"
+
+
+def small_world(**options):
+    """Return a cluster in which 30 locks escalate, with a table whose keys are the multiples of ten."""
+    world = LeaseWorld(**options)
+    world.at(
+        1,
+        "CREATE TABLE t (k int PRIMARY KEY, v int)",
+        "CREATE TABLE big (k int PRIMARY KEY, v text)",
+        f"INSERT INTO t SELECT 10 * g, 0 FROM generate_series(1, {ROWS}) g",
+    )
+    for number in (1, 2, 3):
+        world.node(number).memory.write_buffer_bytes = 8000
+    return world
+
+
+def lock_count(world):
+    leaders = [replica for number in (1, 2, 3) for replica in world.node(number).store.leaders()]
+    entries = [entry for replica in leaders for entry in replica.leaseholder.locks.entries.values()]
+    return sum(len(entry.points) + len(entry.spans) for entry in entries)
+
+
+def is_blocked(world, statement):
+    connection = world.connect(3)
+    world.execute(connection, "SET lock_timeout = '50ms'", "BEGIN")
+    try:
+        world.execute(connection, statement)
+    except LockTimeoutError:
+        return True
+    finally:
+        world.execute(connection, "ROLLBACK")
+    return False
+
+
+def during_commit(monkeypatch, action):
+    """Await `action` once, when a large transaction has staged all its parts."""
+    fix_bounds = Participants._fix_bounds
+    actions = [action]
+
+    async def act_and_fix_bounds(self, candidate_ts):
+        if actions:
+            await actions.pop()()
+        return await fix_bounds(self, candidate_ts)
+
+    monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 50)
+    monkeypatch.setattr(Participants, "_fix_bounds", act_and_fix_bounds)
+
+
+@pytest.mark.parametrize("level", LEVELS)
+def test_W2_escalation_leaves_out_other_transactions_keys_and_small_tables(level):
+    world = small_world()
+    other = world.connect(1)
+    world.execute(other, "BEGIN", "INSERT INTO t VALUES (3005, 7)")
+    large = world.connect(2)
+    world.execute(
+        large,
+        f"BEGIN ISOLATION LEVEL {level}",
+        "INSERT INTO big VALUES (1, ''), (100, '')",
+        f"INSERT INTO t SELECT 10 * g + 1, 1 FROM generate_series(1, {ROWS}) g",
+    )
+    assert lock_count(world) < 10
+    assert is_blocked(world, "INSERT INTO t VALUES (15, 0)")
+    assert not is_blocked(world, "INSERT INTO t VALUES (3006, 0)")
+    assert not is_blocked(world, "INSERT INTO big VALUES (50, '')")
+    world.execute(other, "COMMIT")
+    world.execute(large, "COMMIT")
+    assert world.at(3, "SELECT sum(v) FROM t") == [(ROWS + 7,)]
+    assert world.node(2).memory.bytes == 0
+
+
+@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize("earlier", ["FOR SHARE", "FOR KEY SHARE", "FOR UPDATE"])
+def test_W2_rollback_to_a_savepoint_keeps_a_span_that_covers_an_earlier_lock(level, earlier):
+    world = small_world()
+    large = world.connect(2)
+    world.execute(
+        large, f"BEGIN ISOLATION LEVEL {level}", f"SELECT FROM t WHERE k = 3000 {earlier}", "SAVEPOINT s"
+    )
+    for _ in range(2):
+        world.execute(large, "DELETE FROM t", "ROLLBACK TO s")
+        assert is_blocked(world, "DELETE FROM t WHERE k = 3000")
+    world.execute(large, "UPDATE t SET v = 1 WHERE k = 20", "COMMIT")
+    assert world.at(3, "SELECT count(*), sum(v) FROM t") == [(ROWS, 1)]
+
+
+def test_W2_read_committed_releases_a_span_that_covers_no_earlier_lock():
+    world = small_world()
+    large = world.connect(2)
+    world.execute(
+        large, "BEGIN ISOLATION LEVEL READ COMMITTED", LOAD, "SAVEPOINT s", "DELETE FROM t", "ROLLBACK TO s"
+    )
+    assert not is_blocked(world, "DELETE FROM t WHERE k = 3000")
+    world.execute(large, "DELETE FROM t WHERE k = 3000")
+    assert is_blocked(world, "DELETE FROM t WHERE k = 3000")
+    world.execute(large, "COMMIT")
+
+
+def test_W2_locks_do_not_escalate_in_an_older_cluster():
+    world = small_world(binary_version=11)
+    large = world.connect(2)
+    world.execute(large, "BEGIN", "UPDATE t SET v = 1")
+    assert lock_count(world) >= ROWS
+    world.execute(large, "COMMIT")
+
+
+def test_K11_large_statement_restarts_if_one_of_its_last_rows_has_changed(monkeypatch):
+    monkeypatch.setattr("txndb.ranges.reading.SCAN_PAGE_ROWS_MAX", 50)
+    world = small_world()
+    other = world.connect(1)
+    world.execute(other, "BEGIN", "UPDATE t SET v = 1000 WHERE k = 5900")
+    large = world.connect(2)
+    world.execute(large, "BEGIN ISOLATION LEVEL READ COMMITTED")
+    update = world.start(large.execute("UPDATE t SET v = v + 1"))
+    world.wait(0.5)
+    world.execute(other, "COMMIT")
+    world.finish(update)
+    world.execute(large, "COMMIT")
+    assert world.at(3, "SELECT sum(v) FROM t") == [(ROWS + 1000,)]
+
+
+def test_W4_ranges_are_split_before_they_hold_staged_parts_that_are_only_in_the_engine(monkeypatch):
+    world = small_world()
+    monkeypatch.setattr(world.node(2), "range_bytes_max", lambda key: 100_000)
+    monkeypatch.setattr("txndb.txn.buffer.sorted_run.BLOCK_WRITES_MAX", 10)
+    parts_by_range = []
+
+    async def collect_parts():
+        for slot in world.node(1).store.slots.values():
+            parts_by_range.extend(
+                list(record.parts.values()) for record in slot.replica.state.prepares.values()
+            )
+
+    during_commit(monkeypatch, collect_parts)
+    world.at(2, "BEGIN", LOAD, "COMMIT")
+    assert len(parts_by_range) >= 4
+    assert all(sum(part.size_bytes for part in parts) < 100_000 for parts in parts_by_range)
+    assert all(part.writes is None for parts in parts_by_range for part in parts)
+    assert world.at(3, "SELECT count(*) FROM big") == [(ROWS,)]
+
+
+def test_W4_split_that_times_out_does_not_fail_the_commit(monkeypatch):
+    world = small_world()
+    monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 50)
+    monkeypatch.setattr(presplit, "SPLIT_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(world.node(2), "range_bytes_max", lambda key: 100_000)
+    monkeypatch.setattr(world.node(2), "split_range", lambda key: asyncio.Event().wait())
+    world.at(2, "BEGIN", LOAD, "COMMIT")
+    assert world.at(3, "SELECT count(*) FROM big") == [(ROWS,)]
+
+
+def test_M6_old_transaction_commits_in_a_range_in_which_it_had_no_lock(monkeypatch):
+    monkeypatch.setattr(write_set, "SMALL_KEYS_MAX", 10)
+    monkeypatch.setattr(committer, "RENEWED_AFTER_US", OUTCOME_TTL_US // 10)
+    world = small_world()
+    world.at(1, "CREATE TABLE heap (v int)")
+    large = world.connect(2)
+    world.execute(large, "BEGIN", "INSERT INTO heap SELECT generate_series(1, 100)")
+    for _ in range(3):
+        world.at(1, "UPDATE t SET v = v + 1 WHERE k = 10")  # A range expires outcomes only if it has some.
+        world.wait(OUTCOME_TTL_US / 1e6)
+    world.execute(large, "COMMIT")
+    assert world.at(3, "SELECT count(*) FROM heap") == [(100,)]
+
+
+def test_only_two_ranges_resolve_one_transaction_at_a_time():
+    pacer = pacing.ResolvePacer()
+    assert [pacer.try_turn(b"load", range_id, 0) for range_id in (1, 2, 3, 1)] == [True, True, False, True]
+    assert pacer.try_turn(b"other", 3, 0)
+    pacer.end_turn(b"load", 1)
+    assert pacer.try_turn(b"load", 3, 10)
+    assert not pacer.try_turn(b"load", 4, pacing.TURN_US - 1)
+    assert pacer.try_turn(b"load", 4, pacing.TURN_US)
