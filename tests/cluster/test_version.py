@@ -12,7 +12,7 @@ from txndb.ids import NodeId
 from txndb.sim.machine.host import SimHost
 from txndb.sql import compat
 from txndb.sql.ddl.compat import needs_migration
-from txndb.versions import BINARY_VERSION
+from txndb.versions import BINARY_VERSION, Since
 
 
 def releases(*versions: int, joined: int = 3) -> LeaseWorld:
@@ -156,3 +156,23 @@ def test_power_loss_during_catalog_migration_preserves_views_and_indexes(monkeyp
         assert not needs_migration(world.node(number).sql.leases.cached(None).catalog)
     with pytest.raises(SqlError, match="duplicate key"):
         world.at(2, "INSERT INTO t (v) VALUES ('two')")
+
+
+def test_stores_are_converted_only_after_the_version_rises_and_continue_after_a_restart() -> None:
+    world = releases(Since.LIVE_ROWS - 1, BINARY_VERSION, BINARY_VERSION)
+    world.at(1, "CREATE TABLE t (k int PRIMARY KEY, v int)")
+    world.at(1, "INSERT INTO t SELECT g, 0 FROM generate_series(1, 2000) g")
+    world.wait(2)
+    assert not any(world.node(number).engine.migrated_end for number in (1, 2, 3))
+    world.hosts[0].binary_version = BINARY_VERSION
+    world.restart(1)
+    restarts = 0
+    for turn in range(1, 16):
+        world.wait(1)
+        if world.node(2).engine.migrated_end and not world.node(2).engine.is_migrated and restarts < 2:
+            world.restart(2)
+            restarts += 1
+        world.at(3, f"DELETE FROM t WHERE k % 100 = {turn}")
+        world.at(3, "UPDATE t SET v = v + 1 WHERE k % 100 = 0")
+        assert world.at(3, "SELECT count(*), sum(v) FROM t") == [(2000 - 20 * turn, 20 * turn)]
+    assert restarts and all(world.node(number).engine.is_migrated for number in (1, 2, 3))

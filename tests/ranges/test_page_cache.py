@@ -107,3 +107,17 @@ def test_commit_of_many_scattered_rows_invalidates_only_their_pages() -> None:
     between = [start + b"5" for start in starts]
     state.write_versions(WriteBatch(), [(key, b"v") for key in [*between, *inside, b"b"]], stamp(2))
     assert state.pages.starts == [start for start in starts if start not in inside]
+
+
+def test_scan_beside_writers_caches_the_pages_that_have_not_changed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("txndb.ranges.reading.PAGE_ROWS_MAX", 2)
+    script = start_range()
+    reader = script.at.leaseholder._reader
+    monkeypatch.setattr(reader, "_compile", lambda program: mvcc.ScanReducer(_concatenating_reducer, 2))
+    for number in range(8):
+        write(script, b"k%d" % number, b"%d" % number, stamp(1))
+    write(script, b"k2", b"x", stamp(3))
+    write(script, b"k5", None, stamp(3))
+    page = reader.page(api.SnapshotScan(stamp(2), b"a", b"z", 0, False, b"digest"), stamp(2))
+    assert page.rows == [(b"", b"01234567")]
+    assert script.at.state.pages.starts == [b"a", b"k5\0"]

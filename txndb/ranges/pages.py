@@ -9,7 +9,7 @@ Invariants:
 2. Pages of a range do not overlap.
 3. A node's pages and their decoded columns take at most `PageLru.bytes_max`. The least recently used is evicted first.
 
-The cache is in memory only, per replica. Historical reads do not use it.
+The cache is in memory only, per replica. A read below a page's `newest` does not use that page.
 """
 
 from __future__ import annotations

@@ -98,9 +98,8 @@ class ReplicaReader:
         """Run a pushed-down computation, such as an aggregate, over a page of [start, end), and return its result.
 
         The result takes the place of the rows, as a single pair with an empty key. Rows come from the page cache where
-        possible, and are added to it if the read is of current data.
+        possible, and are added to it if they are still current.
         """
-        state = self.state
         cache = self.state.pages
         monotonic_us = self.clock.source.monotonic_us
         take, answer = reducer.start()
@@ -119,7 +118,7 @@ class ReplicaReader:
                 reached = scanned.end
                 newest = max(newest, Timestamp(scanned.newest))
                 # The last page is not cached, or short spans would fill the cache with small pages.
-                if is_cacheable and reached < end and at >= state.max_applied_ts:
+                if is_cacheable and reached < end and scanned.is_current:
                     page = cache.keep(start, reached, Timestamp(scanned.newest), rows, self._lru)
             examined += PAGE_ROWS_MAX
             start = reached

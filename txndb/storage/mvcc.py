@@ -231,6 +231,8 @@ class JoinedPage(msgspec.Struct, gc=False):
     rows: bytes
     end: bytes
     newest: int
+    is_current: bool
+    """If true, none of the page's keys has changed since the scan's timestamp."""
 
 
 class Scanner:
@@ -245,6 +247,7 @@ class Scanner:
         low, high = _live_span(start, end)
         self._physical = engine.physical
         self._stamp = stamp_of(ts)
+        self._is_current = ts >= written_ts
         self._live = engine.physical.cursor(high)
         self._history_end = DATA + high[1:]
         self._history: Cursor | None = None
@@ -253,7 +256,7 @@ class Scanner:
         self._deleted_ts = 0
         """An upper bound on the timestamps of the visible tombstones that scans do not visit."""
         if self._history_end <= engine.migrated_end:
-            self._deleted = [] if ts >= written_ts else engine.deletions.since(ts, low, high)
+            self._deleted = [] if self._is_current else engine.deletions.since(ts, low, high)
         if self._deleted is not None:
             self._deleted_ts = min(engine.deletions.newest_ts, ts, written_ts)
 
@@ -315,8 +318,12 @@ class Scanner:
         values: list[bytes] = []
         newest = _NO_VERSION
         size = 0
+        used_history = self._deleted is None
         for examined, (live_key, candidate) in enumerate(self._entries(start, end, reverse=False), 1):
-            entry = self._look_up(live_key) if candidate < stamp else candidate
+            entry = candidate
+            if entry < stamp:
+                entry = self._look_up(live_key)
+                used_history = True
             if entry < newest:
                 newest = entry
             if stored := entry[8:]:
@@ -325,7 +332,12 @@ class Scanner:
             if examined >= keys_max or size >= SCAN_PAGE_BYTES_MAX:
                 end = user_key(live_key) + b"\x00"
                 break
-        return JoinedPage(join_rows(values), end, max(timestamp_of(newest), self._deleted_ts))
+        return JoinedPage(
+            join_rows(values),
+            end,
+            max(timestamp_of(newest), self._deleted_ts),
+            is_current=self._is_current or not used_history,
+        )
 
     def _entries(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[Pair]:
         """Iterate over the keys that may be visible, with their entries.
