@@ -230,6 +230,16 @@ sql_error = SqlError
 """The constructor for statement errors: `raise sql_error(SqlState.DIVISION_BY_ZERO, "division by zero")`."""
 
 
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Free the frames of an error that has been handled, and of those that led to it.
+
+    They often form a reference cycle with the error, which would keep a failed statement's values in memory.
+    """
+    while error is not None:
+        error.__traceback__ = None
+        error = error.__context__
+
+
 def statement_name(node: object) -> str:
     """Return the SQL name of a statement's syntax node, such as "DECLARE CURSOR" for a `DeclareCursor`."""
     return "".join(f" {c}" if c.isupper() else c for c in type(node).__name__).strip().upper()

@@ -26,8 +26,6 @@ TARGETS_MAX: Final = 1664
 """The most columns in a query result, as in PostgreSQL. The wire protocol counts them in 16 bits."""
 STATEMENT_DEPTH_MAX: Final = 128
 """The deepest nesting of a statement's syntax tree. A chain of ANDs or ORs counts as one level."""
-CURSOR_ROWS_MAX: Final = 1_000_000
-"""The most rows that a cursor holds in memory, for scrolling back or materialized before a write."""
 HASHED_CTIDS_MAX: Final = 1_000_000
 """The most ctids that a session remembers for rows whose ctid is a hash, because they have no integer key."""
 HASHED_CTIDS_KEPT: Final = 20_000

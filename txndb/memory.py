@@ -8,6 +8,7 @@ its decisions are deterministic. It distinguishes two sorts of memory:
 
 Invariants:
 1. Holders are told to spill once half of the working memory is in use, so the other half is left for pinned memory.
+   DuckDB manages its own share, which is deducted first.
 2. When the working memory is exhausted, the owner with the most pinned memory is refused first. The others may overdraw
    the budget by an eighth, because that owner needs time to release its memory, or may be idle.
 3. An owner with little pinned memory is never refused, so that an operator can still inspect and end sessions.
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import StrEnum
+from sys import getrefcount
 from typing import Final, NamedTuple, Protocol
 
 from txndb.errors import TxndbError, sql_error
@@ -26,6 +28,8 @@ from txndb.sqlstate import SqlState
 SMALL_BYTES: Final = 256 * 1024
 """A shortage on the node neither spills nor refuses a holder of less than this, which would free too little."""
 OVERDRAFT_DIVISOR: Final = 8
+_UNUSED_REFERENCES: Final = 2
+"""The budget's own reference to a value, and the argument of `getrefcount`."""
 
 Owner = bytes | int | None
 """A transaction's attempt id, a session's process id, or None for the node's own work."""
@@ -136,6 +140,7 @@ class MemoryBudget:
         self.bytes_by_kind = dict.fromkeys(MemoryKind, 0)
         self.reservations: dict[Reservation, None] = {}
         """The reservations that hold any memory."""
+        self._values: dict[int, tuple[object, Reservation]] = {}
         self.refusals = 0
         self.interrupt: Callable[[Owner, TxndbError], bool] = lambda owner, error: False
         """Fails an owner's running statement, and returns whether there was one that was not already failing."""
@@ -163,8 +168,27 @@ class MemoryBudget:
         """Return an empty reservation. The budget does not know of it while it is empty."""
         return Reservation(self, kind, owner)
 
+    def track(self, value: object, size: int, owner: Owner) -> None:
+        """Pin the memory of a large value until nothing else refers to it. Raises 53200.
+
+        Strings and lists have neither weak references nor finalizers, so the budget keeps a reference, and
+        `release_values` looks at the reference counts.
+        """
+        if id(value) not in self._values:
+            reservation = self.open(MemoryKind.VALUE, owner)
+            reservation.pin(size)
+            self._values[id(value)] = value, reservation
+
+    def release_values(self) -> None:
+        """Free the tracked values that are no longer in use."""
+        for identity in reversed(list(self._values)):  # A later value may contain an earlier one.
+            if getrefcount(self._values[identity][0]) <= _UNUSED_REFERENCES:
+                self._values.pop(identity)[1].close()
+
     def admit(self, owner: Owner, more_bytes: int) -> None:
         """Raise 53200 unless `owner` may pin `more_bytes` in addition to what it holds."""
+        if self._values:
+            self.release_values()
         needed = min(self.spillable_bytes, self.spill_above_bytes) + self.pinned_bytes + more_bytes
         if needed <= self.working_bytes:
             return
@@ -209,7 +233,7 @@ class Reservation:
         self.spillable_bytes = size
         budget.spillable_bytes += growth
         self._record(growth)
-        if self.kind in _TRANSACTION_KINDS:
+        if self.kind in _LASTING_KINDS:
             if size > budget.write_buffer_bytes:
                 return True
         elif size > budget.statement_bytes or (
@@ -237,10 +261,14 @@ class Reservation:
     def _record(self, growth: int) -> None:
         budget = self.budget
         budget.bytes_by_kind[self.kind] += growth
+        if self.kind is _DUCKDB:
+            budget.spill_above_bytes = (budget.working_bytes + budget.bytes_by_kind[_DUCKDB]) // 2
         if self.spillable_bytes or self.pinned_bytes:
             budget.reservations[self] = None
         else:
             budget.reservations.pop(self, None)
 
 
-_TRANSACTION_KINDS: Final = (MemoryKind.WRITE_BUFFER, MemoryKind.LOCKS)
+_DUCKDB: Final = MemoryKind.DUCKDB
+_LASTING_KINDS: Final = (MemoryKind.WRITE_BUFFER, MemoryKind.LOCKS, MemoryKind.RESULT)
+"""The kinds that an idle session may hold, and which therefore get the smaller share of a transaction."""

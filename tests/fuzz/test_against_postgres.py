@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections import Counter
-from collections.abc import Iterator
+from contextlib import closing
 from random import Random
 from typing import Final
 
@@ -13,12 +13,18 @@ import pytest
 from tests.fuzz.differential.plans import PlanTrial
 from tests.fuzz.differential.queries import Queries
 from tests.fuzz.differential.schema import Column, Table
-from tests.fuzz.differential.servers import EXCLUDED, FAILED, SAME, Reply, Servers, compare, connect
+from tests.fuzz.differential.servers import (
+    EXCLUDED,
+    FAILED,
+    SAME,
+    Reply,
+    compare,
+    servers_by_seed,
+)
 from tests.fuzz.differential.shrink import Script, shrink
 from tests.fuzz.differential.tree import Constant, Statement, sql
 from tests.fuzz.differential.trial import EMPTY, Trial
 from tests.support.fuzz.budget import seeds
-from txndb.tools.localcluster import LocalCluster
 
 SHARES_MAX: Final = {EXCLUDED: 0.05, FAILED: 0.2, EMPTY: 0.3}
 """The highest allowed fraction of statements that are not compared, fail on both servers, or return no rows.
@@ -27,32 +33,27 @@ Such statements check little, so the test fails if the generator produces too ma
 """
 
 
-@pytest.fixture
-def servers(postgres_url: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Servers]:
-    directory = tmp_path_factory.mktemp("differential")
-    with LocalCluster(directory, 1) as cluster, connect(postgres_url, cluster.nodes[0].url) as connected:
-        yield connected
-
-
 @pytest.mark.fuzz
 @pytest.mark.process
-def test_random_statements_match_postgresql(servers: Servers) -> None:
+def test_random_statements_match_postgresql(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    for seed in seeds(10):
-        if difference := Trial(servers, seed, counts).run():
-            pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
+    with closing(servers_by_seed(postgres_url, seeds(10))) as trials:
+        for seed, servers in trials:
+            if difference := Trial(servers, seed, counts).run():
+                pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     total = counts[SAME] + counts[FAILED] + counts[EXCLUDED]
     assert all(counts[kind] <= total * share for kind, share in SHARES_MAX.items()), counts
 
 
 @pytest.mark.fuzz
 @pytest.mark.process
-def test_queries_match_postgresql_under_random_planner_settings(servers: Servers) -> None:
+def test_queries_match_postgresql_under_random_planner_settings(postgres_url: str) -> None:
     counts: Counter[str] = Counter()
-    for seed in seeds(15)[::5]:  # use fewer seeds, because each is slow
-        servers.sharded = not servers.sharded and bool(counts)  # shard the indexes for every second seed
-        if difference := PlanTrial(servers, seed, counts).run():
-            pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
+    with closing(servers_by_seed(postgres_url, seeds(15)[::5])) as trials:  # Each seed is slow.
+        for seed, servers in trials:
+            servers.sharded = not servers.sharded and bool(counts)  # for about every second seed
+            if difference := PlanTrial(servers, seed, counts).run():
+                pytest.fail(f"seed {seed}: {difference.shrunk(servers)}", pytrace=False)
     assert counts[FAILED] + counts[EXCLUDED] + counts[EMPTY] < counts[SAME] / 2, counts
 
 

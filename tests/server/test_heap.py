@@ -9,18 +9,22 @@ import pytest
 from txndb.server import heap
 
 
+@pytest.mark.parametrize(("interval_s", "memory_bytes"), [(0, 1 << 40), (20, 1000)], ids=["due", "urgent"])
 def test_free_heap_memory_is_released_only_after_resident_size_grows_by_the_threshold(
+    interval_s: int,
+    memory_bytes: int,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     sizes = iter([100, 150, 100 + heap.GROWTH_BYTES, 120, 130, 99 + heap.GROWTH_BYTES])
     trimmed: list[int] = []
 
     async def run() -> None:
-        monkeypatch.setattr(heap, "TRIM_INTERVAL_S", 0)
+        monkeypatch.setattr(heap, "TRIM_INTERVAL_S", interval_s)
+        monkeypatch.setattr(heap, "CHECK_INTERVAL_S", 0)
         monkeypatch.setattr(heap, "resident_bytes", lambda: next(sizes))
         monkeypatch.setattr(heap, "heap_trimmer", lambda: lambda: trimmed.append(0))
         with pytest.raises(RuntimeError):  # raised when `sizes` is exhausted
-            await heap.trim_heap()
+            await heap.trim_heap(memory_bytes)
 
     asyncio.run(run())
     assert trimmed == [0]

@@ -81,13 +81,16 @@ from txndb.errors import (
     UnavailableError,
 )
 from txndb.ids import NodeId, RangeId, ReplicaId, Timestamp
-from txndb.memory import MemoryBudget
+from txndb.memory import MemoryBudget, MemoryKind
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor, make_replica_id, node_of
 from txndb.ranges.locks import LockEntry
 from txndb.ranges.replica import Replica
 from txndb.ranges.state import Effect, bootstrap_batch
 from txndb.scheduler import TENANT, Job
+from txndb.sql.large_values import (
+    CHARGED,
+)
 from txndb.sql.session.session import Session
 from txndb.storage.engine import WriteBatch
 from txndb.txn.api import ProgramCompiler, Snapshot, Txn
@@ -175,6 +178,7 @@ class Node:
         Raises `CorruptionError` or `StoreError` when what is on disk cannot be served.
         """
         node = cls(env, options or NodeOptions())
+        CHARGED.set(node.memory.open(MemoryKind.VALUE, None))  # The node's tasks inherit this.
         identity = load_identity(node.engine, node.version.binary_version)
         if identity is not None:
             if node.policy.stage(identity.node) >= DecommissionStage.STOPPING:

@@ -234,6 +234,7 @@ class SqlNode:
     def on_time(self) -> None:
         """Run the SQL layer's periodic work. Called about once a second."""
         self.leases.on_time()
+        self._node.memory.release_values()
         self.notifier.on_time(self._detector.probed)
         self.activity_collector.on_time()
         self.tracer.on_time()

@@ -11,6 +11,7 @@ from typing import Final
 
 from txndb.platform import heap_trimmer, resident_bytes
 
+CHECK_INTERVAL_S: Final = 1.0
 TRIM_INTERVAL_S: Final = 20.0
 """The interval between heap trims. A trim may stall the node for a tenth of a second if there is much to release."""
 TRIM_INTERVAL_MAX_S: Final = 60.0
@@ -20,16 +21,23 @@ GROWTH_BYTES: Final = 32 * 1024 * 1024
 RELEASED_BYTES_MIN: Final = 8 * 1024 * 1024
 
 
-async def trim_heap() -> None:
-    """Trim the heap periodically for as long as the node runs."""
+async def trim_heap(memory_bytes: int) -> None:
+    """Trim the heap periodically for as long as the node runs, and at once when it has grown close to `--memory`."""
     trim = heap_trimmer()
     begun = resident_bytes()
+    lowest = begun
+    due_in_s = TRIM_INTERVAL_S
     pause_s = TRIM_INTERVAL_S
     while trim is not None:
-        await asyncio.sleep(pause_s)
+        await asyncio.sleep(CHECK_INTERVAL_S)
+        due_in_s -= CHECK_INTERVAL_S
         before = resident_bytes()
-        if before - begun < GROWTH_BYTES:
+        lowest = min(lowest, before)
+        is_urgent = before >= max(memory_bytes * 3 // 4, lowest + GROWTH_BYTES)
+        if not is_urgent and (due_in_s > 0 or before - begun < GROWTH_BYTES):
             continue
         await asyncio.to_thread(trim)
-        found = before - resident_bytes() >= RELEASED_BYTES_MIN
-        pause_s = TRIM_INTERVAL_S if found else min(2 * pause_s, TRIM_INTERVAL_MAX_S)
+        lowest = resident_bytes()
+        has_helped = before - lowest >= RELEASED_BYTES_MIN
+        pause_s = TRIM_INTERVAL_S if has_helped else min(2 * pause_s, TRIM_INTERVAL_MAX_S)
+        due_in_s = pause_s

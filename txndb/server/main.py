@@ -43,7 +43,7 @@ from txndb.server.environment import LAST_LINES, RealEnvironment, end_process, e
 from txndb.server.heap import trim_heap
 from txndb.server.logs import LineFormatter
 from txndb.server.peers.transport import ServerTransport
-from txndb.server.resources import plan_memory
+from txndb.server.resources import default_memory_bytes, plan_memory
 from txndb.server.timesource import make_time_source
 from txndb.versions import RELEASE
 
@@ -452,7 +452,7 @@ async def serve(
     try:
         announce(await starting)
         tune_interpreter()
-        heap = loop.create_task(trim_heap())
+        heap = loop.create_task(trim_heap(config.memory_bytes or default_memory_bytes()))
         retired = loop.create_task(process.retired())
         await asyncio.wait({stopping, retired}, return_when=asyncio.FIRST_COMPLETED)
         retired.cancel()

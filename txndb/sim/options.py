@@ -110,6 +110,11 @@ PAGES_ROWS: Final = (0, 0, 0, 2, 20)
 
 Small pages make even scans of short tables take several requests.
 """
+MEMORY_SHARES_BYTES: Final = (0, 0, 0, 300, 1_000, 8_000)
+"""The values from which a seed picks the memory of one statement and of one transaction. 0 means the defaults.
+
+With the others, ordinary statements spill their rows, and ordinary transactions spill their writes.
+"""
 LONG_TABLES: Final = "unique-ids"
 """The workload whose tables have thousands of rows.
 
@@ -245,6 +250,8 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """Whether the initial nodes claim to share three machines, to test that a range has one vote per machine (rule
     G16).
     """
+    memory_share_bytes: int = 0
+    """The memory of one statement and of one transaction, or 0 for the defaults."""
 
     @property
     def real_time_holds(self) -> bool:
@@ -309,6 +316,7 @@ def draw_options(
         database_every_us=database_every_us,
         catalog_lease_us=catalog_lease_us,
         outcome_ttl_us=derive(seed, "options/outcomes").choice(OUTCOME_TTLS_US),
+        memory_share_bytes=derive(seed, "options/memory").choice(MEMORY_SHARES_BYTES),
         page_rows=_draw_page_rows(derive(seed, "options/pages"), workload or drawn_workload),
         raft=_draw_raft(derive(seed, "options/log")),
         client=_draw_client(seed, sql=sql) if CLIENT in allowed else ClientOptions(),

@@ -188,6 +188,7 @@ class World:
             engine_flush_bytes=options.engine_flush_bytes,
             catalog_lease_us=options.catalog_lease_us,
             outcome_ttl_us=options.outcome_ttl_us,
+            memory_share_bytes=options.memory_share_bytes,
             page_rows=options.page_rows,
             backup_file_bytes=512 if JOB in options.database_kinds else 65_536,
             raft=options.raft,

@@ -42,6 +42,7 @@ class _BridgeGreenlet(greenlet):
     """
 
     steps = 0
+    requirements = 0
     next_turn = STATEMENT_TURN_STEPS
 
 
@@ -97,6 +98,19 @@ def steps_taken() -> int:
     """Return the work that `yield_point` has counted on the running greenlet."""
     current = getcurrent()
     return current.steps if type(current) is _BridgeGreenlet else 0
+
+
+def require_yield_points() -> None:
+    """Note, while a plan is being compiled, that its code calls `yield_point`, and so must run on a greenlet."""
+    current = getcurrent()
+    if type(current) is _BridgeGreenlet:
+        current.requirements += 1
+
+
+def requirement_count() -> int:
+    """Return how often `require_yield_points` was called on the running greenlet."""
+    current = getcurrent()
+    return current.requirements if type(current) is _BridgeGreenlet else 0
 
 
 def uninterruptible(work: partial[T]) -> T:

@@ -18,7 +18,7 @@ _GAP_S: Final = 0.001
 
 
 def run_script(script: Script, canaries: Sequence[str] = ()) -> History:
-    world = LeaseWorld(*canaries)
+    world = LeaseWorld(*canaries, memory_share_bytes=script.memory_share_bytes)
     run = _Run(world, script)
     try:
         world.run(run.run(), bound_s=600)

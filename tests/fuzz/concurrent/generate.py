@@ -6,11 +6,13 @@ There are few rows, and each seed uses only a few kinds of statements, so that t
 from __future__ import annotations
 
 import itertools
+from dataclasses import replace
 from random import Random
 from typing import Final
 
 from tests.fuzz.concurrent import statements
 from tests.fuzz.concurrent.script import CLIENTS, CONTROL, READ_COMMITTED, SERIALIZABLE, Script, Step
+from txndb.sim.options import MEMORY_SHARES_BYTES
 
 _ACTIONS: Final = ("", "ON DELETE CASCADE ON UPDATE CASCADE", "ON DELETE SET NULL")
 _FINAL_QUERIES: Final = (
@@ -26,7 +28,8 @@ _FINAL_QUERIES: Final = (
 
 
 def generate(seed: int) -> Script:
-    return _Generator(Random(seed)).script()
+    share = Random(f"memory {seed}").choice(MEMORY_SHARES_BYTES)
+    return replace(_Generator(Random(seed)).script(), memory_share_bytes=share)
 
 
 class _Generator:

@@ -54,6 +54,8 @@ class Script:
     """Queries for the rows that violate the tables' constraints."""
     final_queries: tuple[str, ...]
     steps: tuple[Step, ...]
+    memory_share_bytes: int = 0
+    """The memory of one statement and of one transaction on txndb, or 0 for the defaults."""
 
     @property
     def pauses(self) -> list[str]:

@@ -7,18 +7,15 @@ from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
 from collections import Counter
-from contextlib import ExitStack
-from pathlib import Path
+from contextlib import ExitStack, closing
 
 from tests.fuzz.differential.plans import PlanTrial
-from tests.fuzz.differential.servers import connect
+from tests.fuzz.differential.servers import servers_by_seed
 from tests.fuzz.differential.shrink import TRIES_MAX
 from tests.fuzz.differential.trial import Trial
 from tests.support.fuzz.budget import parse_seeds
 from tests.support.postgres.server import temporary_postgres
-from txndb.tools.localcluster import LocalCluster
 
 
 def main() -> int:
@@ -40,13 +37,9 @@ def main() -> int:
     different = []
     with ExitStack() as stack:
         postgres_url = options.postgres or stack.enter_context(temporary_postgres())
-        txndb_url = options.txndb
-        if not txndb_url:
-            directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            txndb_url = stack.enter_context(LocalCluster(directory, 1)).nodes[0].url
-        servers = stack.enter_context(connect(postgres_url, txndb_url))
-        servers.sharded = options.sharded
-        for seed in options.seeds:
+        trials = stack.enter_context(closing(servers_by_seed(postgres_url, options.seeds, options.txndb)))
+        for seed, servers in trials:
+            servers.sharded = options.sharded
             if difference := (PlanTrial if options.plans else Trial)(servers, seed, counts).run():
                 different.append(seed)
                 print(f"-- seed {seed}: {difference.shrunk(servers, options.tries)}\n", flush=True)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import re
+import tempfile
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import zip_longest
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -17,6 +19,7 @@ import psycopg
 from tests.fuzz.differential.tree import Node, Statement
 from tests.fuzz.differential.values import FAMILIES
 from tests.support.sql import wire
+from txndb.tools.localcluster import LocalCluster
 
 SAME: Final = "same"
 FAILED: Final = "failed on both"
@@ -56,6 +59,7 @@ _UNSHARDED: Final = """
     WHERE relnamespace = 'drawn'::regnamespace AND relkind = 'i' AND relam = 403 AND NOT indisexclusion
         AND coalesce(reloptions::text, '') NOT LIKE '%bucket_count%'"""
 EXTENSIONS: Final = ("citext", "pg_trgm")
+TINY_SHARES: Final = ("--limit=statement_memory_bytes=600", "--limit=write_buffer_bytes=600")
 _TRANSACTION_CONTROL: Final = ("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT")
 
 
@@ -312,3 +316,19 @@ def connect(postgres_url: str, txndb_url: str) -> Iterator[Servers]:
         servers = Servers(*(stack.enter_context(_database(url)) for url in (postgres_url, txndb_url)))
         stack.callback(servers.close)
         yield servers
+
+
+def servers_by_seed(
+    postgres_url: str, seeds: Sequence[int], txndb_url: str | None = None
+) -> Generator[tuple[int, Servers], None, None]:
+    """Yield each seed with its servers. Without `txndb_url`, odd seeds get a node on which nearly everything spills."""
+    for parity, options in enumerate(((), TINY_SHARES)):
+        if chosen := [seed for seed in seeds if seed % 2 == parity]:
+            with ExitStack() as stack:
+                directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+                url = (
+                    txndb_url or stack.enter_context(LocalCluster(directory, 1, options=options)).nodes[0].url
+                )
+                servers = stack.enter_context(connect(postgres_url, url))
+                for seed in chosen:
+                    yield seed, servers

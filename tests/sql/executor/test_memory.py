@@ -9,6 +9,7 @@ from typing import Any, cast
 import pytest
 
 from tests.support.sql.harness import Database, run_async
+from txndb.errors import SqlError
 from txndb.limits import NodeLimits
 from txndb.memory import MemoryBudget, MemoryKind, MemoryScratch, Scratch
 from txndb.sql.executor import memory
@@ -32,6 +33,13 @@ QUERIES = (
     " generate_series(200, 9000) b ON a = b",
     "SELECT a.g, row(b.g, 'x', 1.50) FROM generate_series(1, 50) a(g) JOIN generate_series(1, 9000) b(g)"
     " ON a.g = b.g % 70 ORDER BY 2, 1",
+    f"SELECT count(DISTINCT g % 5000), sum(DISTINCT g % 5000), mode() WITHIN GROUP (ORDER BY g / 7) FROM {SERIES}",
+    f"SELECT string_agg(DISTINCT (g % 5000)::text, ',') FILTER (WHERE g % 3 = 1) FROM {SERIES} GROUP BY g % 3",
+    "SELECT rank() OVER w, lead(g, 2000) OVER w, sum(g) OVER (w RANGE BETWEEN 300 PRECEDING AND 9 FOLLOWING)"
+    f" FROM {SERIES} WINDOW w AS (ORDER BY nullif(g / 3, 5))",
+    f"SELECT h IN (SELECT nullif(g * 2, 8) FROM {SERIES}), (h, 1) IN (SELECT g, nullif(g % 3, 0) FROM {SERIES})"
+    " FROM generate_series(1, 30) h",
+    f"WITH RECURSIVE r AS (SELECT g * 2 AS n FROM {SERIES} UNION SELECT n / 3 FROM r) TABLE r",
 )
 
 
@@ -39,7 +47,7 @@ async def _answers(budget: MemoryBudget) -> list[list[object]]:
     database = Database()
     database.services.budget = budget
     session = await database.session()
-    answers = [(await session.execute(sql)).rows for sql in QUERIES]
+    answers = [list((await session.execute(sql)).rows) for sql in QUERIES]
     assert budget.bytes == 0
     return answers  # type: ignore[return-value]
 
@@ -92,3 +100,12 @@ def test_execution_context_frees_its_transaction_without_the_cycle_collector() -
         assert gone() is None
     finally:
         gc.enable()
+
+
+def test_damaged_scratch_file_fails_the_statement() -> None:
+    scratch = MemoryScratch()
+    account = memory.MemoryAccount(MemoryBudget(None, lambda: scratch).open(MemoryKind.QUERY, None))
+    ref = account.write_now([("100.00",)])
+    scratch.content = scratch.content.replace(b"100", b"900")
+    with pytest.raises(SqlError, match="wrong checksum"):
+        account.read_now(ref)

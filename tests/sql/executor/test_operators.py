@@ -75,9 +75,12 @@ def run(request, monkeypatch, loaded):
         monkeypatch.setattr(lookup_join, "GET_BYTES", 9000)
         monkeypatch.setattr(pairing, "PAUSE_ROWS", 50)
 
+    async def copied(rows):
+        return list(await rows)  # The original list counts against the budget for as long as it exists.
+
     def run(node):
         x = ExecContext(database.kv.snapshot(), (), types.DEFAULT_CONTEXT, catalog, budget=budget)
-        rows = runner.run(Builder(catalog, 0).build(node).collect(x))
+        rows = runner.run(copied(Builder(catalog, 0).build(node).collect(x)))
         assert budget.bytes == 0
         return rows
 

@@ -13,6 +13,8 @@ from txndb.cluster.options import RaftOptions
 from txndb.errors import SqlError
 from txndb.limits import NodeLimits
 from txndb.memory import MemoryBudget
+from txndb.server.disk.io import InlineIo
+from txndb.server.disk.scratch import FileScratch
 
 WIDTH, COUNT = 200_000, 600
 TOTAL = WIDTH * COUNT
@@ -42,27 +44,20 @@ QUERIES = {
     "volatile CTE": f"WITH c AS (SELECT x, random() FROM {ROWS}) SELECT sum(length(x)) / 2"
     " FROM (TABLE c UNION ALL TABLE c) u",
     "loop join": f"SELECT sum(length(x)) FROM (VALUES (0), (-1)) a (h) LEFT JOIN {ROWS} ON g * h >= 0",
+    "join of one key": f"SELECT sum(length(x)) FROM (VALUES (0), (1)) a (h) FULL JOIN {ROWS} ON g * 0 = h",
+    "window rows": f"SELECT sum(length(x)) FROM (SELECT x, count(*) OVER () n FROM {ROWS}) w WHERE n > 0",
+    "window results": f"SELECT sum(length(x)) FROM (SELECT lag({WIDE}, 0) OVER () x FROM {SERIES}) w",
+    "window keys": f"SELECT max(n) * {WIDTH} FROM (SELECT rank() OVER (ORDER BY {WIDE}) n FROM {SERIES}) w",
+    "distinct on": f"SELECT count(*) * {WIDTH} FROM (SELECT DISTINCT ON ({WIDE}) g FROM {SERIES}) d",
+    "distinct aggregate": f"SELECT count(DISTINCT {WIDE}) * {WIDTH} FROM {SERIES}",
+    "string_agg": f"SELECT sum(length(a)) FROM (SELECT string_agg(x, '') a FROM {ROWS} GROUP BY g % 25) a",
+    "percentile": f"SELECT length(percentile_disc(0.5) WITHIN GROUP (ORDER BY x)) * count(*) FROM {ROWS}",
+    "not in": f"SELECT ('y' NOT IN (SELECT x FROM {ROWS}))::int * {TOTAL}",
+    "all": f"SELECT ('y' > ALL (SELECT x FROM {ROWS}))::int * {TOTAL}",
+    "long lateral": f"SELECT sum(length(x)) FROM (VALUES (1), (0)) a (h),"
+    f" LATERAL (SELECT x FROM {ROWS} LIMIT h * 9999) l",
+    "recursion": f"WITH RECURSIVE r AS (SELECT x FROM {ROWS} UNION TABLE r) SELECT sum(length(x)) FROM r",
 }
-
-
-class FileScratch:
-    """Spill storage backed by a real file, so that spilled rows do not count toward measured memory use."""
-
-    def __init__(self, path: Path) -> None:
-        self._file = path.open("w+b")
-        path.unlink()
-
-    async def write(self, data: bytes) -> int:
-        at = self._file.seek(0, 2)
-        self._file.write(data)
-        return at
-
-    async def read(self, offset: int, size: int) -> bytes:
-        self._file.seek(offset)
-        return self._file.read(size)
-
-    def close(self) -> None:
-        self._file.close()
 
 
 async def _check(database: Database, sql: str) -> None:
@@ -80,7 +75,7 @@ def test_wide_rows_are_not_all_in_memory_at_once(name: str, tmp_path: Path) -> N
     async def run() -> None:
         database = Database()
         limits = NodeLimits(statement_memory_bytes=8_000_000)
-        database.services.budget = MemoryBudget(limits, lambda: FileScratch(tmp_path / "scratch"))
+        database.services.budget = MemoryBudget(limits, lambda: FileScratch(str(tmp_path), InlineIo()))
         await _check(database, QUERIES[name])
         assert database.services.budget.bytes == 0
 
@@ -110,7 +105,11 @@ def test_spilling_preserves_rows_and_their_order(sql: str) -> None:
 
 @pytest.mark.parametrize(
     ("made", "read", "code"),
-    [("1 / (500 - g)", "1", "22012"), ("1", "1 / (500 - g)", "22012"), ("nextval('q')", "1", "53200")],
+    [
+        ("1 / (500 - g)", "1", "22012"),
+        ("1", "1 / (500 - g)", "22012"),
+        ("nextval('q')", "1 / (500 - g)", "22012"),
+    ],
 )
 @pytest.mark.parametrize("form", ["SELECT {} FROM c", "SELECT sum({}) FROM c"])
 def test_failed_statement_promptly_frees_the_memory_of_its_cte(
@@ -126,21 +125,6 @@ def test_failed_statement_promptly_frees_the_memory_of_its_cte(
         for _ in range(10):
             await asyncio.sleep(0)  # The event loop closes the operators that were abandoned.
         assert (caught.value.code, budget.bytes) == (code, 0)
-
-    run_async(run())
-
-
-def test_window_function_memory_limit_counts_a_value_shared_by_many_rows_only_once() -> None:
-    async def run() -> None:
-        database = Database()
-        database.services.budget = MemoryBudget(NodeLimits(statement_memory_bytes=8_000_000))
-        session = await database.session()
-        for sql in (f"SELECT count(x) OVER () FROM {ROWS}", f"SELECT count({WIDE}) OVER () FROM {SERIES}"):
-            with pytest.raises(SqlError) as caught:
-                await rows(session, sql)
-            assert caught.value.code == "53200"
-        shared = f"(SELECT {WIDE} AS x FROM generate_series(1, 2) g) s, {SERIES}"
-        assert await rows(session, f"SELECT DISTINCT count(x) OVER () FROM {shared}") == [(2 * COUNT,)]
 
     run_async(run())
 

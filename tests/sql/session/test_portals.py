@@ -12,6 +12,7 @@ import pytest
 from tests.support.sql.harness import Database, error_of, rows, run_async
 from txndb.errors import InFailedTransactionError, SqlError
 from txndb.ids import TIMESTAMP_MAX
+from txndb.memory import MemoryKind
 from txndb.sql.session.session import Session
 
 COUNT = 1000
@@ -248,21 +249,21 @@ def test_release_savepoint_moves_its_portals_to_the_enclosing_savepoint() -> Non
     assert run_async(run()) == (ROWS, "34000")
 
 
-def test_write_fails_if_an_open_portal_has_too_many_unfetched_rows_to_buffer_first(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("txndb.sql.session.queries.portals.CURSOR_ROWS_MAX", COUNT // 2)
-
-    async def run() -> tuple[str, str, list[Any]]:
+def test_unfetched_rows_of_a_portal_spill_before_the_transaction_writes() -> None:
+    async def run() -> None:
         session = await _session()
+        budget = session.services.budget
+        budget.statement_bytes = 1000
+        budget.write_buffer_bytes = 1000
         await session.execute("BEGIN")
-        await _open(session)
-        await session.execute("SAVEPOINT s")
-        code = (await error_of(session, "UPDATE t SET a = -a")).code
-        await session.execute("ROLLBACK TO s")
-        return code, await _code(session), await rows(session, "SELECT id, a FROM t WHERE id = 1")
+        await session.prepare("all", "SELECT id, a FROM t ORDER BY id", ())
+        session.bind("rest", "all")
+        first = await session.run_portal("rest", 1)
+        await session.execute("UPDATE t SET a = -a")
+        assert budget.bytes_by_kind[MemoryKind.RESULT] < 2000
+        assert first.rows + (await session.run_portal("rest")).rows == ROWS
 
-    assert run_async(run()) == ("54000", "55000", [(1, 1)])
+    run_async(run())
 
 
 @pytest.mark.parametrize("change", ["INSERT INTO t VALUES (0, 0)", "ALTER TABLE t ADD COLUMN b int"])

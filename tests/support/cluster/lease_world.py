@@ -67,6 +67,7 @@ class LeaseWorld:
         localities: Sequence[str] = (),
         raft: RaftOptions = RaftOptions(),
         network: NetworkOptions = NetworkOptions(),
+        memory_share_bytes: int = 0,
     ) -> None:
         """Create a cluster of `machines` nodes, and start the first `started` of them. `join` starts the others.
 
@@ -89,6 +90,7 @@ class LeaseWorld:
             engine_flush_bytes=1_000_000,
             catalog_lease_us=LEASE_US,
             outcome_ttl_us=OUTCOME_TTL_US,
+            memory_share_bytes=memory_share_bytes,
         ).hosts()
         for host in self.hosts:
             host.binary_version, host.locality = binary_version, network.locality(host.machine)

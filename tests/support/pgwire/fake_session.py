@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from txndb.errors import InFailedTransactionError, QueryCanceledError, SqlError, TxndbError, sql_error
+from txndb.sql.bridge import interruptible
 from txndb.sql.session.api import ColumnInfo, Notice, Result
 from txndb.sql.types.context import EvalContext
 
@@ -132,6 +134,9 @@ class FakeSession:
 
     def prepare_cached(self, sql, param_oids) -> None:
         return None
+
+    async def run_interruptibly(self, work: partial[None]) -> None:
+        await interruptible(work)
 
     def charge_for(self, work: Awaitable[None]) -> Awaitable[None]:
         return work

@@ -22,10 +22,12 @@ from msgspec.structs import replace
 from txndb.cluster.columnar.copies import CopyReport, NodeCopies
 from txndb.cluster.columnar.copy import Span
 from txndb.cluster.columnar.reads import CurrentCopies, LocalReads, Task, abandon, in_parallel
+from txndb.cluster.columnar.workers import TOO_LITTLE_MEMORY, WORKING_BYTES_MIN
 from txndb.cluster.role import NodeRole
 from txndb.errors import ColumnarError, TxndbError
 from txndb.ids import NodeId
 from txndb.limits import ANSWER_BYTES_MAX
+from txndb.memory import SMALL_BYTES
 from txndb.ranges.descriptor import node_of
 from txndb.sql.catalog.columnar import (
     ColumnarCopies,
@@ -84,7 +86,7 @@ class ClusterCopies(ColumnarCopies):
 
     def __init__(self, node: NodeRole, services: SqlServices) -> None:
         self.node = node
-        self.result_bytes_max = services.budget.statement_bytes
+        self.result_bytes_max = max(services.budget.statement_bytes, SMALL_BYTES)
         self.copies = NodeCopies(node, services)
         self.local = LocalReads(node, self.copies)
         node.member_calls.answer(_TASK, Task, self._on_task)
@@ -97,6 +99,8 @@ class ClusterCopies(ColumnarCopies):
             return "the node is stopping"
         if self.node.version_in_use < Since.COLUMNAR_COPIES:
             return f"it needs cluster version {Since.COLUMNAR_COPIES}"
+        if self.node.memory.working_bytes < WORKING_BYTES_MIN:
+            return TOO_LITTLE_MEMORY
         return "" if self.node.limits.columnar_bytes else "the limit columnar_bytes is 0"
 
     def on_time(self) -> None:

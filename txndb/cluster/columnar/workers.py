@@ -21,6 +21,10 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 INTERRUPT_EVERY_S: Final = 0.02
+LIBRARIES_BYTES: Final = 192 * 1024 * 1024
+"""What DuckDB, Arrow and their allocators take outside DuckDB's own limit, once they are loaded."""
+WORKING_BYTES_MIN: Final = 512 * 1024 * 1024
+TOO_LITTLE_MEMORY: Final = "columnar copies need 512MB of working memory; raise --memory"
 
 
 class DuckWorkers:
@@ -50,6 +54,8 @@ class DuckWorkers:
     async def start(self) -> None:
         """Import the libraries and open the database, unless that has happened."""
         self.used_us = self._node.env.time.monotonic_us()
+        if self._budget.working_bytes < WORKING_BYTES_MIN:
+            raise ColumnarError(TOO_LITTLE_MEMORY)
         if self._database is None:
             await asyncio.shield(self._node.spawn(self._open(), "starting DuckDB"))
 
@@ -64,7 +70,7 @@ class DuckWorkers:
             if self._database is None:
                 spill_bytes = min(limits.columnar_bytes, self._node.store.capacity.free_bytes // 2)
                 self._database = await self._writer.run(partial(self._load, spill_bytes))
-                self._buffers.resize(self._buffer_bytes)
+                self._buffers.resize(LIBRARIES_BYTES + self._buffer_bytes)
 
     def _load(self, spill_bytes: int) -> DuckDatabase:
         try:
@@ -87,7 +93,7 @@ class DuckWorkers:
                 await asyncio.wait(list(self._running.values()))
             if database is not None and self._writer is not None:
                 await self._writer.run(database.close)
-            self._buffers.close()
+                self._buffers.resize(LIBRARIES_BYTES)
 
     async def write(self, statements: Sequence[Statement], inputs: Mapping[str, pa.Table]) -> list[int]:
         """Run statements after all earlier ones, and return how many rows each has changed."""
@@ -130,7 +136,7 @@ class DuckWorkers:
         self, worker: IoExecutor, statement: Statement, inputs: Mapping[str, pa.Table], bytes_max: int
     ) -> pa.Table:
         """Run a query. Its result is charged a statement's whole share, so that other statements spill sooner."""
-        reservation = self._budget.open(MemoryKind.DUCKDB, None)
+        reservation = self._budget.open(MemoryKind.QUERY, None)
         reservation.resize(self._budget.statement_bytes)
 
         def release() -> None:

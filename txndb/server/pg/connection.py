@@ -27,6 +27,7 @@ import contextlib
 import inspect
 import logging
 from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
 from txndb.datum import Datum
@@ -38,6 +39,7 @@ from txndb.errors import (
     SessionTimeoutError,
     ShutdownError,
     TxndbError,
+    drop_tracebacks,
     sql_error,
 )
 from txndb.limits import NodeLimits
@@ -57,6 +59,7 @@ from txndb.server.pg.startup import (
 )
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
+from txndb.sql.bridge import CannotWaitError, bridged
 from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
@@ -283,15 +286,16 @@ class PgConnection:
 
     def _statement_error(self, error: Exception) -> TxndbError:
         """Return the error that the client is sent for an exception, and log it if it is an internal error."""
-        if isinstance(error, RecursionError):
-            return LimitError("statement is nested too deeply")
-        if isinstance(error, MemoryError):
-            return sql_error(SqlState.OUT_OF_MEMORY, "out of memory")
         sent = error if isinstance(error, TxndbError) else InternalError(_INTERNAL_ERROR)
+        if isinstance(error, RecursionError):
+            sent = LimitError("statement is nested too deeply")
+        elif isinstance(error, MemoryError):
+            sent = sql_error(SqlState.OUT_OF_MEMORY, "out of memory")
         if sent.code == SqlState.INTERNAL_ERROR:
             log.error(
                 "connection %d: a statement failed: %s", self.process_id, sent.detail or error, exc_info=error
             )
+        drop_tracebacks(error)
         return sent
 
     def _send_error(self, error: TxndbError) -> None:
@@ -490,14 +494,22 @@ class PgConnection:
         statement = self._statements.get(message.statement)
         if statement is not None and statement.reads_names:
             return self._bind_with_names(message)
-        self._bind(message)
+        return self._start_bind(message)
+
+    def _start_bind(self, message: frontend.Bind) -> Awaitable[None] | None:
+        try:
+            self._bind(message)
+        except CannotWaitError:  # A parameter is large.
+            assert self._session is not None
+            return self._session.run_interruptibly(partial(self._bind, message))
         return None
 
     async def _bind_with_names(self, message: frontend.Bind) -> None:
         """Bind parameters such as enum labels against the current catalog, which may have changed since Parse."""
         assert self._session is not None
         async with self._session.current_names():
-            self._bind(message)
+            if (binding := self._start_bind(message)) is not None:
+                await binding
 
     def _bind(self, message: frontend.Bind) -> None:
         session = self._session
@@ -698,7 +710,7 @@ class PgConnection:
             if self._hand_over is not None and type(rows) is ArrowRows:
                 self._hand_over(rows, shape.encode)
                 out.append(backend.parameter_status(backend.HANDED_OVER, ""))
-            elif len(rows) <= ROWS_PER_CHUNK:
+            elif len(rows) <= ROWS_PER_CHUNK and not shape.has_structure:
                 chunk = shape.encode(rows)
                 out.append(chunk)
                 if len(chunk) >= OUT_BYTES_FLUSH:
@@ -727,7 +739,8 @@ class PgConnection:
 
     async def _send_many(self, rows: Sequence[Sequence[Datum]], shape: Shape) -> None:
         assert self._session is not None
-        await self._session.charge_for(self._send_chunks(rows, shape))
+        sending = self._send_chunks(rows, shape)
+        await self._session.charge_for(bridged(sending) if shape.has_structure else sending)
 
     async def _send_chunks(self, rows: Sequence[Sequence[Datum]], shape: Shape) -> None:
         size = 0

@@ -24,6 +24,7 @@ from txndb.server.pg.clienttext import decoder_for, encoder_for, is_text, transc
 from txndb.server.pg.contract import Decoder, TypeIO
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.session import Session
+from txndb.sql.types.core import HSTORE, RECORD, find_type
 
 CACHE_ENTRIES_MAX: Final = 1024
 _UNSENDABLE: Final = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError, struct.error)
@@ -33,9 +34,13 @@ _UNSENDABLE: Final = (ArithmeticError, AttributeError, LookupError, TypeError, V
 class Shape:
     """The RowDescription and the row encoder for one list of columns and formats."""
 
-    __slots__ = ("_encode", "description", "reads_names")
+    __slots__ = ("_encode", "description", "has_structure", "reads_names")
 
-    def __init__(self, description: bytes, encode: backend.RowsEncoder, reads_names: bool) -> None:
+    def __init__(
+        self, description: bytes, encode: backend.RowsEncoder, reads_names: bool, *, has_structure: bool
+    ) -> None:
+        self.has_structure = has_structure
+        """Whether a column is encoded part by part, which may take long enough to need yield points."""
         self.reads_names = reads_names
         self.description = description
         self._encode = encode
@@ -57,6 +62,11 @@ class _Entry:
     def __init__(self, columns: Sequence[ColumnInfo]) -> None:
         self.columns = columns
         self.shapes: dict[tuple[tuple[int, ...], str, str, object], Shape] = {}
+
+
+def _has_structure(column: ColumnInfo) -> bool:
+    type_ = find_type(column.type_oid)
+    return type_ is not None and (bool(type_.element) or type_.oid in (HSTORE.oid, RECORD.oid))
 
 
 def expand_formats(formats: tuple[int, ...], count: int) -> tuple[int, ...]:
@@ -133,7 +143,12 @@ class CodecCache:
                 for c, code, encoder in zip(columns, wide, encoders, strict=True)
             ]
         reads_names = self.any_reads_names(column.type_oid for column in columns)
-        return Shape(backend.row_description(described), backend.row_encoder(encoders), reads_names)
+        return Shape(
+            backend.row_description(described),
+            backend.row_encoder(encoders),
+            reads_names,
+            has_structure=any(map(_has_structure, columns)),
+        )
 
     def decoders(
         self, oids: Sequence[int], formats: tuple[int, ...], count: int, session: Session

@@ -10,6 +10,10 @@ from txndb.datum import Datum
 from txndb.pgwire import frontend
 from txndb.server.pg.contract import Decoder
 from txndb.server.pg.shapes import CodecCache, Shape
+from txndb.sql.large_values import (
+    LONG_INPUT_LENGTH,
+    must_be_interruptible,
+)
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
 
@@ -42,7 +46,7 @@ class Statement:
         self._shape_key: object = None
 
     def parameters(self, bind: frontend.Bind, session: Session) -> list[Datum]:
-        """Decode the parameters of a Bind."""
+        """Decode the parameters of a Bind. Raise `CannotWaitError` if that has to be done on a greenlet."""
         raw = bind.params
         key = bind.param_formats, len(raw), session.settings_version
         if key != self._decoders_key or self.reads_names:
@@ -50,6 +54,8 @@ class Statement:
             self._decoders_key = key
         values = []
         for decode, value in zip(self._decoders, raw, strict=True):
+            if value is not None and len(value) > LONG_INPUT_LENGTH:
+                must_be_interruptible()
             values.append(None if value is None else decode(value))
         return values
 

@@ -158,6 +158,7 @@ class Machinery(msgspec.Struct, frozen=True):
     engine_flush_bytes: int = 4_000_000
     catalog_lease_us: int = CATALOG_LEASE_US
     outcome_ttl_us: int = OUTCOME_TTL_US
+    memory_share_bytes: int = 0
     raft: RaftOptions = RaftOptions()
     policy: Policy = Policy()
     backup_file_bytes: int = 512

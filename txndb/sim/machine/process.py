@@ -191,15 +191,18 @@ async def open_node(env: SimEnvironment, *, real_periods: bool = False) -> Node:
     error_bound_us = shared.clock.error_bound_us
     if error_bound_us:  # The clocks are not shared, so their errors include that of a move from the start.
         error_bound_us += shared.clock.elsewhere_us
+    limits = NodeLimits()
+    if not real_periods:
+        limits = msgspec.structs.replace(_SHORT_LIMITS, backup_file_bytes=shared.backup_file_bytes)
+    if share := shared.memory_share_bytes:
+        limits = msgspec.structs.replace(limits, statement_memory_bytes=share, write_buffer_bytes=share)
     options = NodeOptions(
         host_id=f"{host_id}, left by n{env.host.machine}.{env.host.moves}" if env.host.moves else host_id,
         error_bound_us=error_bound_us,
         binary_version=env.host.binary_version,
         migration_step_keys=16,  # so that faults and transactions meet a half-converted store
         gc_every_us=GC_EVERY_US if real_periods else 1_000_000,
-        limits=NodeLimits()
-        if real_periods
-        else msgspec.structs.replace(_SHORT_LIMITS, backup_file_bytes=shared.backup_file_bytes),
+        limits=limits,
         outcome_ttl_us=shared.outcome_ttl_us,
         catalog_lease_us=shared.catalog_lease_us,
         raft=shared.raft,

@@ -576,18 +576,18 @@ class ExprBinder:
             rows = RowQuery(self, self.values_of(node.left), node.query, node.pos)
             return rows.quantified(node.op, every=node.quantifier == "ALL")
         left = self.bind(node.left)
-        plan, col = self.subquery(node.query, ApplyKind.ARRAY, node.pos)
+        plan, _ = self.subquery(node.query, ApplyKind.ARRAY, node.pos)
         every = node.quantifier == "ALL"
-        if not plan.columns[0].type.element:
-            return self._quantify(node.op, left, col, every, node.pos)
-        # Arrays cannot be collected into an array, so each is wrapped in a row with one field.
         call = self._element_test(node.op, left, plan.columns[0], node.pos)
-        row = MakeArray(row_type([(call.args[1].type, "f1")]), call.args[1:])
-        members = self.st.new_col(row.type, "rows")
+        member = call.args[1]
+        compare = fns.plain_callable(call)
+        if member.type.element:  # A list of arrays would be taken for one array, so each is wrapped in a row.
+            member = MakeArray(row_type([(member.type, "f1")]), (member,))
+            compare = partial(_with_only_field, compare)
+        members = self.st.new_col(member.type, "rows")
         outer = self.applies[-1][3]
-        project = Project((self.st.new_col(row.type, "row"),), plan, (row,))
+        project = Project((self.st.new_col(member.type, "row"),), plan, (member,))
         self.applies[-1] = (members, project, ApplyKind.LIST, outer)
-        compare = partial(_with_only_field, fns.plain_callable(call))
         return Quantified(BOOL, call.args[0], members, compare, node.op, every)
 
     def _quantified_array(self, node: ast.QuantifiedArray) -> Expr:

@@ -1,20 +1,23 @@
 """Generates the Python code that updates aggregate states with one input row. Gateways and leaseholders both run it.
 
-In the generated code, the list `s` holds one state per aggregate of the current group. For an aggregate with DISTINCT
-or ORDER BY, the entry is a three-item list, called a cell: the state, the set of values seen, and the values that await
-sorting.
+In the generated code, the list `s` holds one state per aggregate of the current group. An aggregate that keeps its
+input values until the group ends, as for DISTINCT, ORDER BY or `array_agg`, has a *cell* there instead. That is a list
+with an entry for each row or, with DISTINCT, a dict of the entries by their keys. An entry is a tuple of the sort key,
+if there is one, and the arguments. A single argument is its own entry.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import partial
+from collections.abc import Sequence
+from functools import reduce
 from operator import itemgetter
 from typing import Any
 
 from txndb.datum import Datum
 from txndb.sql.binder.functions import GATHER
+from txndb.sql.bridge import yield_point
 from txndb.sql.executor.codegen import Codegen
+from txndb.sql.functions.definition import collect
 from txndb.sql.plan.expr import Aggregate, Expr
 from txndb.sql.types import group_key, sort_key
 from txndb.sql.types.ordering import Reversed
@@ -24,11 +27,16 @@ _LISTING = ("array_agg", "string_agg", GATHER)
 
 def keeps_values(call: Aggregate) -> bool:
     """Whether the state of a group keeps input values, and so grows with the number of its rows."""
-    return _has_cell(call) or call.name in _LISTING
+    return call.distinct or bool(call.order_by) or builds_value(call.name, call.spec)
 
 
-def _has_cell(call: Aggregate) -> bool:
-    return call.distinct or bool(call.order_by)
+def builds_value(name: str, spec: Any) -> bool:
+    """Whether an aggregate's result is made of all its input values, as that of `array_agg` is."""
+    return name in _LISTING or spec.step is collect
+
+
+def _only_counts(call: Aggregate) -> bool:
+    return call.name == "count" and not call.order_by
 
 
 def _order_of(call: Aggregate) -> Sequence[tuple[Expr, bool, bool]]:
@@ -46,7 +54,9 @@ def initial_source(gen: Codegen, calls: Sequence[Aggregate]) -> str:
     for call in calls:
         state = call.spec.init()
         source = repr(state) if state is None or type(state) is int else f"{gen.bind(call.spec.init)}()"
-        parts.append(f"[{source}, set(), []]" if _has_cell(call) else source)
+        if keeps_values(call):
+            source = "{}" if call.distinct else "[]"
+        parts.append(source)
     return f"[{', '.join(parts)}]"
 
 
@@ -56,7 +66,9 @@ def step_lines(gen: Codegen, call: Aggregate, at: int) -> list[str]:
     with gen.guarded(condition is not None):
         names = [f"a{number}" for number in range(len(call.args))]
         lines = [f"{name} = {gen.value(arg)}" for name, arg in zip(names, call.args, strict=True)]
-        step = _cell_lines(gen, call, at, names) if _has_cell(call) else _step(gen, call, f"s[{at}]", names)
+        step = (
+            _cell_lines(gen, call, at, names) if keeps_values(call) else _step(gen, call, f"s[{at}]", names)
+        )
     tests = [f"{n} is not None" for n, arg in zip(names, call.args, strict=True) if gen.nullable(arg)]
     lines += _under(" and ".join(tests), step) if tests and call.spec.strict else step
     return lines if condition is None else _under(condition, lines)
@@ -82,19 +94,19 @@ def _step(gen: Codegen, call: Aggregate, state: str, names: list[str]) -> list[s
 
 
 def _cell_lines(gen: Codegen, call: Aggregate, at: int, names: list[str]) -> list[str]:
-    if order := _order_of(call):
-        lines = [f"cell[2].append(({_order_key(gen, order)}, {', '.join(names)}))"]
-    else:
-        lines = _step(gen, call, "cell[0]", names)
-    if call.distinct:
-        keys = [
-            name
-            if (key := group_key(arg.type)) is None
-            else f"(None if {name} is None else {gen.bind(key)}({name}))"
-            for name, arg in zip(names, call.args, strict=True)
-        ]
-        lines = _under(f"(seen := ({', '.join(keys)})) not in cell[1]", ["cell[1].add(seen)", *lines])
-    return [f"cell = s[{at}]", *lines]
+    order = _order_of(call)
+    entry = f"({_order_key(gen, order)}, {', '.join(names)})" if order else f"({', '.join(names)})"
+    if not call.distinct:
+        return [f"s[{at}].append({entry})"]
+    keys = [
+        name
+        if (key := group_key(arg.type)) is None
+        else f"(None if {name} is None else {gen.bind(key)}({name}))"
+        for name, arg in zip(names, call.args, strict=True)
+    ]
+    if _only_counts(call):
+        return [f"s[{at}][{', '.join(keys)}] = None"]
+    return [f"if (seen := ({', '.join(keys)})) not in s[{at}]: s[{at}][seen] = {entry}"]
 
 
 def _order_key(gen: Codegen, order: Sequence[tuple[Expr, bool, bool]]) -> str:
@@ -110,14 +122,41 @@ def _order_key(gen: Codegen, order: Sequence[tuple[Expr, bool, bool]]) -> str:
     return f"({', '.join(parts)},)"
 
 
-def finisher(call: Aggregate) -> Callable[[Any], Datum]:
-    """Return the function that computes an aggregate's final value from its entry in a group's list of states."""
-    return partial(_finish_cell, call) if _has_cell(call) else call.spec.final
+class CellAggregate:
+    """Computes an aggregate that keeps its input values from the entries of a cell, which is `s[position]`."""
 
+    def __init__(self, call: Aggregate, position: int) -> None:
+        self.spec = call.spec
+        self.position = position
+        self.is_distinct = call.distinct
+        self.is_ordered = bool(_order_of(call))
+        self.only_counts = _only_counts(call)
+        self.builds_value = builds_value(call.name, call.spec)
+        self._has_one_argument = len(call.args) == 1
 
-def _finish_cell(call: Aggregate, cell: list[Any]) -> Datum:
-    state = cell[0]
-    step = call.spec.step
-    for _, *values in sorted(cell[2], key=itemgetter(0)):
-        state = step(state, *values)
-    return call.spec.final(state)
+    def values_of(self, entries: list[Any]) -> list[Any]:
+        """Return the entries without their sort keys."""
+        if not self.is_ordered:
+            return entries
+        return list(map(itemgetter(1 if self._has_one_argument else slice(1, None)), entries))
+
+    def advance(self, state: Any, entries: list[Any]) -> Any:
+        """Add entries, which are in their final order, to a state, and return the new state."""
+        if self.only_counts:
+            return state + len(entries)
+        step = self.spec.step
+        if self._has_one_argument:
+            return reduce(step, self.values_of(entries), state)
+        for arguments in self.values_of(entries):
+            state = step(state, *arguments)
+        return state
+
+    def finish(self, cell: Any) -> Datum:
+        """Return the aggregate's final value."""
+        if self.only_counts:
+            return len(cell)
+        yield_point(len(cell) // 4)
+        entries = list(cell.values()) if self.is_distinct else cell
+        if self.is_ordered:
+            entries.sort(key=itemgetter(0))
+        return self.spec.final(self.advance(self.spec.init(), entries))

@@ -10,6 +10,7 @@ import msgspec
 
 from txndb.datum import Datum
 from txndb.sql.binder.functions import CATALOG_ROWS
+from txndb.sql.bridge import require_yield_points
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build_scans import ScanBuilder
 from txndb.sql.executor.codegen import (
@@ -20,6 +21,7 @@ from txndb.sql.executor.codegen import (
     batch_project,
     batch_value,
     bounded_project,
+    has_structure,
     may_widen,
     row_condition,
     row_list,
@@ -33,7 +35,7 @@ from txndb.sql.executor.operators.append import Append
 from txndb.sql.executor.operators.apply import Apply, HashedSubPlan
 from txndb.sql.executor.operators.columnar import ColumnarChoice, ColumnarScan, Part, picked_columns
 from txndb.sql.executor.operators.distinct import Distinct
-from txndb.sql.executor.operators.function_scan import function_rows, lazy_function_rows
+from txndb.sql.executor.operators.function_scan import function_rows
 from txndb.sql.executor.operators.join import BatchedJoin, HashJoin, LoopJoin
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
 from txndb.sql.executor.operators.lock_rows import LockedTable, LockRows
@@ -54,7 +56,7 @@ from txndb.sql.executor.table import table_codec
 from txndb.sql.optimizer.nearest import is_distance
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
-from txndb.sql.plan.logical import JoinKind
+from txndb.sql.plan.logical import ApplyKind, JoinKind
 from txndb.sql.types import EvalContext, group_key, sort_key
 from txndb.sql.types.core import BOOL, SqlType
 
@@ -142,9 +144,10 @@ class Builder:
         args = row_tuple(self.gen(), node.args)
         types = [a.type for a in node.args]
         parts = node.lockstep or ((node.name, len(types), 1),)
-        if len(parts) == 1 and not node.ordinality and parts[0][0] != CATALOG_ROWS:
-            return ops.Generated(lazy_function_rows(parts[0][0], args, types))
-        return ops.Constant(function_rows(parts, args, types, node.ordinality))
+        if any(map(has_structure, types)):
+            require_yield_points()
+        is_wide = any(name == CATALOG_ROWS for name, _, _ in parts)
+        return ops.Generated(function_rows(parts, args, types, node.ordinality), is_wide)
 
     def _constant(self, node: ph.ConstantRows) -> ops.Operator:
         if self.effects.note(expr for row in node.exprs for expr in row) and len(node.exprs) > 1:
@@ -186,10 +189,11 @@ class Builder:
         return ops.Limit(self.build(node.input), bounds, is_pushed)
 
     def _window(self, node: ph.WindowRows) -> ops.Operator:
+        require_yield_points()
         call = node.calls[0]
         below = node.input
-        partition = self.group_keys(below, call.partition) if call.partition else None
-        peers = self.group_keys(below, [key for key, _, _ in call.order]) if call.order else None
+        partition = self._held_keys(below, call.partition) if call.partition else None
+        peers = self._held_keys(below, [key for key, _, _ in call.order]) if call.order else None
         return Window(
             self.build(below), partition, peers, [Function(partial(self.gen, below), c) for c in node.calls]
         )
@@ -201,10 +205,14 @@ class Builder:
             self._sort_keys(node.input, item.expr, key) for item, key in zip(node.items, exprs, strict=True)
         ]
         order = Order([(item.descending, item.nulls_first) for item in node.items])
+        is_wide = any(may_widen(item.expr) for item in node.items)
+        wide_keys = bounded_project(self.gen(node.input), exprs) if is_wide else None
         if node.presorted:
             presorted = self._keys(node.input, exprs[: node.presorted])
-            return IncrementalSort(self.build(node.input), keys, order, wanted, presorted)
-        return Sort(self.build(node.input), keys, order, wanted)
+            return IncrementalSort(
+                self.build(node.input), keys, order, wanted, wide_keys, presorted=presorted
+            )
+        return Sort(self.build(node.input), keys, order, wanted, wide_keys)
 
     def _sort_keys(self, below: ph.Physical, expr: Expr, key: Expr) -> Batch:
         if isinstance(expr, Call) and is_distance(expr):
@@ -212,7 +220,11 @@ class Builder:
         return self._keys(below, [key])
 
     def _distinct(self, node: ph.DistinctRows) -> ops.Operator:
-        return Distinct(self.build(node.input), self.group_keys(node.input, node.keys))
+        return Distinct(self.build(node.input), self._held_keys(node.input, node.keys))
+
+    def _held_keys(self, below: ph.Physical, exprs: Sequence[Expr]) -> Batch:
+        """Compile keys that are only compared with each other, and that stay small however large the values are."""
+        return self.group_keys(below, exprs, short=any(map(may_widen, exprs)))
 
     def group_keys(
         self, below: ph.Physical, exprs: Sequence[Expr], *, join: bool = False, short: bool = False
@@ -286,6 +298,8 @@ class Builder:
         return whole
 
     def _apply(self, node: ph.ApplyRows) -> ops.Operator:
+        if node.kind in (ApplyKind.SET, ApplyKind.LIST):
+            require_yield_points()
         outer = None
         if node.outer:
             outer = batch_project(self.gen(node.input), [c for c, _ in node.outer])
@@ -329,7 +343,10 @@ class Builder:
     def _recursive(self, node: ph.RecursiveRows) -> ops.Operator:
         columns = {slot: column for column, slot in node.layout.items()}
         keys = [Col(type_, columns[slot]) for slot, type_ in enumerate(node.types)]
-        key = None if node.all else self.group_keys(node, keys)
+        key = None
+        if not node.all:
+            require_yield_points()
+            key = self.group_keys(node, keys, short=any(type_.length < 0 for type_ in node.types))
         return Recursive(self.build(node.base), self.build(node.step), node.number, key)
 
     def _working(self, node: ph.WorkingTable) -> ops.Operator:

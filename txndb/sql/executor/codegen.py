@@ -31,9 +31,14 @@ from txndb.encoding.generated import define
 from txndb.encoding.values import BoundedArray
 from txndb.errors import InternalError, sql_error
 from txndb.sql.binder.functions import source_namespace
-from txndb.sql.bridge import yield_point
+from txndb.sql.bridge import require_yield_points, yield_point
 from txndb.sql.executor.sizes import BATCH_BYTES, value_bytes
 from txndb.sql.functions.arrays import array_of_arrays
+from txndb.sql.large_values import (
+    counted,
+    paced,
+    pause,
+)
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     And,
@@ -66,14 +71,22 @@ from txndb.sql.types.core import (
     DATE,
     FLOAT4,
     FLOAT8,
+    HSTORE,
     INT2,
     INT4,
     INT8,
     INTEGER_OIDS,
+    JSON,
+    JSONB,
+    JSONPATH,
+    MULTIRANGES,
     NUMERIC,
     RECORD,
     TEXT,
+    TSQUERY,
+    TSVECTOR,
     UUID,
+    SqlType,
 )
 from txndb.sql.types.nested.records import record_class
 from txndb.sql.types.ordering import elements, group_key
@@ -100,6 +113,17 @@ LIST_ITEMS_MAX: Final = 64
 """Longer lists of operands, values or CASE arms are regrouped."""
 _PLAIN_OIDS: Final = (TEXT.oid, UUID.oid, DATE.oid)
 """Some types whose values Python compares as SQL does."""
+_STRUCTURED_OIDS: Final = (
+    JSON.oid,
+    JSONB.oid,
+    JSONPATH.oid,
+    HSTORE.oid,
+    TSVECTOR.oid,
+    TSQUERY.oid,
+    *MULTIRANGES,
+)
+_LONG_RUNNING: Final = ("repeat", "lpad", "rpad", "replace", "format", "initcap", "encode", "decode")
+"""The functions on strings that can turn a short one into a very long one, or that loop over its characters."""
 _SIMPLE = re.compile(r"\w+(\[\d+\])?\Z")
 
 
@@ -313,8 +337,10 @@ class Codegen:
         checks: list[str] = []
         names: list[str] = []
         template = expr.source
+        if _may_take_long(expr):
+            require_yield_points()
         if template is None and not expr.strict:
-            return [], f"{self.bind(expr.fn, 'f')}({'ctx, ' if expr.needs else ''}{self.items(expr.args)})"
+            return [], self._function_call(expr, f"{'ctx, ' if expr.needs else ''}{self.items(expr.args)}")
         uses = [int(m) for m in _PLACEHOLDER.findall(template)] if template is not None else []
         for i, arg in enumerate(expr.args):
             source = self.value(arg)
@@ -333,7 +359,11 @@ class Codegen:
             return checks, _PLACEHOLDER.sub(lambda m: names[int(m.group(1))], template)
         if expr.needs is not None:
             names.insert(0, "ctx")
-        return checks, f"{self.bind(expr.fn, 'f')}({', '.join(names)})"
+        return checks, self._function_call(expr, ", ".join(names))
+
+    def _function_call(self, expr: Call, arguments: str) -> str:
+        source = f"{self.bind(expr.fn, 'f')}({arguments})"
+        return f"{self.bind(counted, 'f')}({source})" if _may_be_large(expr) else source
 
     def _and(self, expr: And) -> str:
         return self._chain(expr, "False", "True")
@@ -559,6 +589,26 @@ class Codegen:
             ) from None
 
 
+def has_structure(type_: SqlType) -> bool:
+    """Whether a value may have millions of parts, so that functions on it call `yield_point`."""
+    return type_.kind in (ValueKind.ARRAY, ValueKind.RECORD) or type_.oid in _STRUCTURED_OIDS
+
+
+def _may_be_large(call: Call) -> bool:
+    """Whether a call may return a large value. A cast of a number or a date does not."""
+    return may_widen(call) and not (call.cast and call.args[0].type.length > 0)
+
+
+def _may_take_long(call: Call) -> bool:
+    if call.source == "{0}":
+        return False
+    if has_structure(call.type) or any(has_structure(arg.type) for arg in call.args):
+        return True
+    return call.name in _LONG_RUNNING or (
+        call.cast and call.type.category in ("U", "V") and _may_be_large(call)
+    )
+
+
 def cannot_fail(cast: Call) -> bool:
     """Return whether a cast succeeds for every argument, so that it may be computed before it is known to be needed."""
     source = cast.args[0].type
@@ -670,7 +720,7 @@ _VALUES: dict[type, Callable[[Codegen, Any], str]] = {
 
 
 def _tested(array: list[Datum] | None, test: Callable[[Datum], Datum]) -> list[Datum] | None:
-    for item in elements(array or []):
+    for item in paced(elements(array or [])):
         test(item)
     return array
 
@@ -703,7 +753,9 @@ def _quantified(
     if left is None:
         return None
     unknown = False
-    for item in elements(array) if isinstance(array[0], list) else array:
+    for number, item in enumerate(elements(array) if isinstance(array[0], list) else array, 1):
+        if not number & 1023:
+            pause(64)
         if item is None:
             unknown = True
             continue

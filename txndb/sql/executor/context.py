@@ -7,23 +7,20 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from txndb.datum import Datum
-from txndb.errors import LimitError
 from txndb.memory import MemoryBudget, MemoryKind, Reservation
 from txndb.sql.catalog.descriptors import ForeignKeyDesc, TableDesc
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.deferred import Deferred
-from txndb.sql.executor.memory import MemoryAccount, StatementRowStore
+from txndb.sql.executor.memory import LastingAccount, MemoryAccount
 from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.executor.spool import Spool
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.executor.table import Row, TableCodec
 from txndb.sql.executor.transactions import PointTxn
 from txndb.sql.executor.trigger_events import AfterTriggers
 from txndb.sql.types import EvalContext
 from txndb.txn.api import ReadView
 from txndb.txn.buffer.key_set import KeySet
-
-ROWS_HELD_MAX = 5_000_000
-"""The number of rows that the sorts, joins and aggregates of one statement may hold together."""
 
 PAUSE_ROWS = 4096
 """An operator yields to the event loop after this many rows, which take a few milliseconds."""
@@ -124,7 +121,6 @@ class ExecContext:
         "changed",
         "deferred",
         "env",
-        "held",
         "params",
         "shared",
         "txn",
@@ -154,11 +150,10 @@ class ExecContext:
         """Results that several operators share: a CTE's rows under its number `n`, and a columnar subplan's
         under `~n`.
         """
-        self.working: dict[int, list[Any]] = {}
+        self.working: dict[int, Sequence[Any]] = {}
         """The working tables of recursive CTEs and the results of data-modifying CTEs, by number."""
         self.unlocked: ReadView | None = None
         """The view through which the scans under the enclosing `LockRows` read the tables whose rows it will lock."""
-        self.held = 0
         self.work = StatementState()
         self.changed: Spool[RowChanges] | None = None
         """The queue of row changes to check at the end of the statement (`constraint_queue`)."""
@@ -185,7 +180,7 @@ class ExecContext:
         self.deferred = deferred
         self.changed = self.work.usage = None
         self.work.locked_parents = None
-        self.held = self.work.rows = 0
+        self.work.rows = 0
         return self
 
     def restart(self) -> None:
@@ -193,7 +188,6 @@ class ExecContext:
         self.release_shared()
         self.working.clear()
         self.changed = None
-        self.held = 0
         self.work.triggers = None
         self.work.restarts += 1
 
@@ -205,10 +199,17 @@ class ExecContext:
 
     def holding(self) -> MemoryAccount:
         """Return a context manager that counts an operator's rows against the memory budget."""
+        return MemoryAccount(self._usage())
+
+    def lasting_account(self) -> LastingAccount:
+        """Return an account for rows that outlive their operator."""
+        return LastingAccount(self._usage())
+
+    def _usage(self) -> Reservation:
         work = self.work
         if work.usage is None:
             work.usage = self.budget.open(MemoryKind.QUERY, self.env.process_id)
-        return MemoryAccount(work.usage)
+        return work.usage
 
     def new_key_set(self) -> KeySet:
         """Return an empty set of keys, which spills if it outgrows the memory budget."""
@@ -229,20 +230,11 @@ class ExecContext:
             work.rows = 0
             await asyncio.sleep(0)
 
-    def hold(self, rows: int) -> None:
-        """Count rows that stay in memory; raise 54000 above the limit."""
-        self.held += rows
-        if self.held > ROWS_HELD_MAX:
-            raise LimitError(
-                f"the statement holds more than {ROWS_HELD_MAX} rows in memory",
-                hint="Sort, group or join fewer rows at once.",
-            )
-
     def release_shared(self) -> None:
         """Free the rows of CTEs, when the statement has ended."""
         for rows in self.shared.values():
-            if isinstance(rows, StatementRowStore):
-                rows.release()
+            if isinstance(rows, RowStore):
+                rows.close()
         self.shared.clear()
 
     def with_view(self, view: ReadView) -> ExecContext:

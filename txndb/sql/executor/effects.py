@@ -9,14 +9,13 @@ effects cannot be observed, as for the serial column of an INSERT.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Any
 
 from msgspec.structs import replace
 
 from txndb.sql.binder.calls import has_side_effects
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.memory import ResidentRows
 from txndb.sql.executor.operators.base import OneRowPerBatch, Operator, Rows
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.plan.expr import Expr
 from txndb.sql.plan.logical import JoinKind, StatementKind
 from txndb.sql.plan.physical import FilterRows, HashJoin, LookupJoin, LoopJoin, MergeJoin, Physical, Plan
@@ -73,6 +72,12 @@ def with_effects_above(node: Physical) -> Physical:
     return FilterRows(layout=node.layout, width=node.width, input=join, conditions=moved)
 
 
+class _PartialRows(RowStore):
+    """The rows of a CTE that were computed so far, and the source of the others."""
+
+    source: AsyncIterator[Rows]
+
+
 class SharedOnDemand(Operator):
     """A CTE with side effects. Each row is computed only when the first of the CTE's readers asks for it."""
 
@@ -80,17 +85,16 @@ class SharedOnDemand(Operator):
     number: int
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        made: list[Any] = x.shared.setdefault(self.number, [])
-        if not made:
-            resident = ResidentRows(x.holding().budget, "a CTE with side effects")
-            made += (self.input.batches(x), resident)  # The batches are appended after these two entries.
-        at = 2
+        store = x.shared.get(self.number)
+        if store is None:
+            store = x.shared[self.number] = _PartialRows(x.lasting_account())
+            store.source = self.input.batches(x)
+        position = 0
         while True:
-            if at == len(made):
-                if (batch := await anext(made[0], None)) is None:
-                    return
-                x.hold(len(batch))
-                made.append(batch)
-                await made[1].add(batch, x.yield_to_loop)
-            yield made[at]
-            at += 1
+            for rows in store.pieces(1, position):
+                position += 1
+                yield rows
+                await x.yield_to_loop(1)
+            if (batch := await anext(store.source, None)) is None:
+                return
+            store.extend(batch)

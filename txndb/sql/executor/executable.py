@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from txndb.datum import Datum
 from txndb.errors import InternalError
-from txndb.sql.bridge import bridged, interruptible, is_bridged, steps_taken
+from txndb.sql.bridge import bridged, interruptible, is_bridged, requirement_count, steps_taken
 from txndb.sql.catalog.readset import LookupKey
 from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.catalog.virtual import session_of
@@ -27,6 +27,7 @@ from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.base import Limit, Operator, Rows, rebatched
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes
 from txndb.sql.executor.statement_snapshot import hiding_writes
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import (
@@ -93,6 +94,7 @@ class Executable:
         builder = builder or Builder(catalog, len(plan.param_types))
         builder.effects = Effects(plan)
         steps_before = steps_taken()
+        requirements_before = requirement_count()
         root = plan.root
         self.operator: Operator | ModifyTable
         if isinstance(root, Physical):
@@ -102,7 +104,9 @@ class Executable:
         self.changes = [(number, ModifyTable(builder, one, plan.calls)) for number, one in plan.changes]
         self.shares_rows = builder.shares_rows
         is_large = steps_taken() - steps_before > FUNCTION_NODES
-        self.may_wait = plan.has_effects or is_large
+        self.handles_large_values = requirement_count() > requirements_before
+        """Whether the plan has yield points that it reaches only with large values or many rows."""
+        self.may_wait = plan.has_effects or is_large or self.handles_large_values
         """Whether the plan must run through `sql.bridge`, because it calls a function that waits or has yield points.
         """
         self.is_by_key = not is_large and is_by_key(plan, catalog)
@@ -160,9 +164,9 @@ class Executable:
                     made = await self._in_order(x, len(self.changes))
             else:
                 made = await self._run(x)
-        except BaseException:
-            x.release_shared()  # The traceback keeps the context, which must not keep the rows of CTEs.
-            raise
+        finally:
+            if x.shared:  # A traceback or an unfinished CTE keeps the context, which must not keep the rows.
+                x.release_shared()
         if x.changed is not None:
             await run_after_checks(x)
         return made
@@ -198,6 +202,18 @@ class Executable:
             operator = (await self.for_execution(x)).operator
             assert isinstance(operator, Operator)
             rows = await self.enter(x, partial(Limit(operator, lambda *_: (count, 0)).collect, x))
+        return len(rows), rows
+
+    async def store(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
+        """Like `run`, but the rows of a query may spill."""
+        if self.changes or not isinstance(self.operator, Operator) or not _may_be_long(self.plan.root):
+            return await self.run(x)
+        operator = (await self.for_execution(x)).operator
+        assert isinstance(operator, Operator)
+        rows = RowStore(x.lasting_account())
+        await self.enter(x, lambda: rows.fill(_releasing_shared(x, operator.batches(x))))
+        if x.changed is not None:
+            await run_after_checks(x)
         return len(rows), rows
 
     def _run(self, x: ExecContext) -> Awaitable[tuple[int, Rows]]:

@@ -1,51 +1,83 @@
-"""The memory budget for the rows that statements hold, and the temporary files that they spill to.
+"""Counts the rows that operators hold against the node's memory budget, and spills them to scratch files.
 
-Sorts, joins, aggregates and DISTINCT count their rows, roughly, in a `MemoryAccount`. If a statement or the whole node
-exceeds its budget, they continue in a scratch file, which is deleted when they end.
+Each operator counts its rows, roughly, in a `MemoryAccount`. If its statement or the whole node exceeds its share, the
+operator continues in a scratch file, which is deleted when it ends.
 
-Values are pickled, because only this process ever reads the file.
+Values are pickled, because only this process ever reads the file. Each block ends with a checksum.
 """
 
 from __future__ import annotations
 
+import builtins
+import copyreg
 import pickle
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from sys import getsizeof
-from typing import Any, Final
+from collections.abc import AsyncIterator, Iterable
+from io import BytesIO
+from typing import Any, Final, NoReturn, TypeVar
+from zlib import crc32
 
-from txndb.datum import Datum
-from txndb.errors import sql_error
+from txndb.errors import InternalError, sql_error
 from txndb.memory import MemoryBudget, Reservation, Scratch
-from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
+from txndb.sql.executor.sizes import rows_bytes, stable_hash, value_bytes
 from txndb.sqlstate import SqlState
+
+C = TypeVar("C", bound=type)
 
 SPILL_BYTES_MIN: Final = 1024 * 1024
 """An operator that holds less than this does not spill, unless the statement's share is itself that small."""
 PARTITIONS: Final = 32
 PART_ROWS: Final = 1024
-"""This many rows are written or read at once, which takes a millisecond or two."""
-RESIDENT_BUDGETS: Final = 4
-"""Rows that cannot be written out may take this many times the statement's budget."""
-WIDE_BYTES: Final = 128
+"""At most this many rows are written or read at once, which takes a millisecond or two."""
+BLOCK_BYTES: Final = 256 * 1024
+CHECKSUM_BYTES: Final = 4
 
 Ref = tuple[int, int]
 """The offset and length of a block in a scratch file."""
+
+_BY_REFERENCE: Final[list[type]] = []
+
+
+def spilled_by_reference(container: C) -> C:
+    """Mark a class whose instances have a scratch file, and so stay in memory when a row that has one is spilled."""
+    _BY_REFERENCE.append(container)
+    return container
+
+
+def _referenced(identity: int) -> NoReturn:
+    """Stands for such an instance in a pickle. `_Unpickler` replaces this function."""
+    raise InternalError(f"the spilled reference {identity} was read through another account")
+
+
+class _Unpickler(pickle.Unpickler):
+    referenced: dict[int, object]
+
+    def find_class(self, module: str, name: str) -> Any:
+        target = super().find_class(module, name)
+        return self.referenced.__getitem__ if target is _referenced else target
 
 
 class MemoryAccount:
     """The memory and the scratch file of one operator, from its first row to its end."""
 
-    __slots__ = ("_scratch", "_usage", "bytes")
+    __slots__ = ("_pinned_bytes", "_referenced", "_scratch", "_usage", "bytes", "clear_count")
 
     def __init__(self, usage: Reservation) -> None:
         self._usage = usage
         self._scratch: Scratch | None = None
+        self._referenced: dict[int, object] = {}
+        self._pinned_bytes = 0
         self.bytes = 0
+        self.clear_count = 0
 
     @property
     def budget(self) -> MemoryBudget:
         """The node's budget."""
         return self._usage.budget
+
+    @property
+    def block_bytes(self) -> int:
+        """The memory of the rows that are written together."""
+        return min(BLOCK_BYTES, self._usage.budget.statement_bytes // 4)
 
     def add(self, size: int) -> bool:
         """Count `size` more bytes, and return whether the operator should spill."""
@@ -55,23 +87,69 @@ class MemoryAccount:
             SPILL_BYTES_MIN, usage.budget.statement_bytes // 4
         )
 
+    def pin(self, size: int) -> None:
+        """Count `size` more bytes that cannot spill. Raises 53200 if the node has no room for them."""
+        self._usage.pin(self._usage.pinned_bytes + size)
+        self._pinned_bytes += size
+
     def clear(self) -> None:
         """Release the counted bytes, after the rows were spilled or dropped."""
+        self.clear_count += 1
         if self.bytes:
-            self._usage.resize(self._usage.spillable_bytes - self.bytes)
-            self.bytes = 0
+            self.add(-self.bytes)
+        if self._pinned_bytes:
+            self.pin(-self._pinned_bytes)
 
     async def write(self, rows: Any) -> Ref:
         """Append rows to the operator's scratch file."""
-        if self._scratch is None:
-            self._scratch = self._usage.budget.open_scratch()
-        data = pickle.dumps(rows, 5)
-        return await self._scratch.write(data), len(data)
+        data = self._encode(rows)
+        return await self._file().write(data), len(data)
+
+    def write_now(self, rows: Any) -> Ref:
+        """Like `write`, for synchronous code."""
+        data = self._encode(rows)
+        return self._file().write_now(data), len(data)
 
     async def read(self, ref: Ref) -> Any:
         """Read rows that `write` stored."""
         assert self._scratch is not None
-        return pickle.loads(await self._scratch.read(*ref))
+        return self._decode(await self._scratch.read(*ref))
+
+    def read_now(self, ref: Ref) -> Any:
+        """Like `read`, for synchronous code."""
+        assert self._scratch is not None
+        return self._decode(self._scratch.read_now(*ref))
+
+    async def read_all(self, refs: list[Ref]) -> AsyncIterator[Any]:
+        """Read blocks one after the other."""
+        for ref in refs:
+            yield await self.read(ref)
+
+    def _file(self) -> Scratch:
+        if self._scratch is None:
+            self._scratch = self._usage.budget.open_scratch()
+        return self._scratch
+
+    def _encode(self, rows: Any) -> builtins.bytes:
+        output = BytesIO()
+        pickler = pickle.Pickler(output, 5)
+        pickler.dispatch_table = copyreg.dispatch_table | dict.fromkeys(_BY_REFERENCE, self._refer_to)
+        pickler.dump(rows)
+        output.write(crc32(output.getbuffer()).to_bytes(CHECKSUM_BYTES))
+        return output.getvalue()
+
+    def _refer_to(self, container: object) -> Any:
+        self._referenced[id(container)] = container
+        return _referenced, (id(container),)
+
+    def _decode(self, data: builtins.bytes) -> Any:
+        if crc32(memoryview(data)[:-CHECKSUM_BYTES]).to_bytes(CHECKSUM_BYTES) != data[-CHECKSUM_BYTES:]:
+            raise sql_error(SqlState.DATA_CORRUPTED, "a block of a temporary file has a wrong checksum")
+        if not self._referenced:
+            return pickle.loads(data)
+        unpickler = _Unpickler(BytesIO(data))
+        unpickler.referenced = self._referenced
+        return unpickler.load()
 
     def __enter__(self) -> MemoryAccount:
         return self
@@ -85,101 +163,57 @@ class MemoryAccount:
         if self._scratch is not None:
             self._scratch.close()
             self._scratch = None
+            self._referenced.clear()
 
 
-class RowStore:
-    """Rows that are read any number of times, in order, like PostgreSQL's tuplestore. Those beyond the budget are in
-    the scratch file."""
-
-    __slots__ = ("_hold", "refs", "rows")
-
-    def __init__(self, hold: MemoryAccount) -> None:
-        self._hold = hold
-        self.rows: list[Any] = []
-        """The first rows, which stay in memory."""
-        self.refs: list[Ref] = []
-
-    async def fill(self, batches: AsyncIterator[list[Any]], count: Callable[[int], None]) -> None:
-        """Store all rows, and call `count` with the length of each batch."""
-        full = False
-        unwritten: list[Any] = []
-        size = 0
-        async for batch in batches:
-            count(len(batch))
-            if not full:
-                self.rows += batch
-                full = self._hold.add(rows_bytes(batch))
-                continue
-            unwritten += batch
-            size += rows_bytes(batch)
-            if size >= BATCH_BYTES or len(unwritten) >= PART_ROWS:
-                self.refs.append(await self._hold.write(unwritten))
-                unwritten = []
-                size = 0
-        if unwritten:
-            self.refs.append(await self._hold.write(unwritten))
-
-    async def batches(self, most: int) -> AsyncIterator[list[Any]]:
-        """Yield all rows. Those in memory come `most` at a time."""
-        for at in range(0, len(self.rows), most):
-            yield self.rows[at : at + most]
-        for ref in self.refs:
-            yield await self._hold.read(ref)
-
-
-class StatementRowStore(RowStore):
-    """A `RowStore` that belongs to the whole statement, as for a CTE. It is released when the context drops it."""
+class LastingAccount(MemoryAccount):
+    """An account for rows that outlive the operator that made them. It closes when its last reference is dropped."""
 
     __slots__ = ()
 
-    def release(self) -> None:
-        """Give the memory and the file back."""
-        self.rows = []
-        self._hold.close()
-
-    __del__ = release
+    __del__ = MemoryAccount.close
 
 
-class ResidentRows:
-    """Enforces a memory limit on rows that an operator cannot spill to disk.
+class AccountShare:
+    """The bytes that one of several containers has counted in an account. They are released with the container."""
 
-    The cheap size estimate counts a value once for each row that shares it, so it may be far too high to justify an
-    error. Once it exceeds the limit, the large values are therefore measured exactly, each object once. Small values
-    are ignored, because the limit on the number of rows already bounds them.
-    """
+    __slots__ = ("_account", "_clear_count", "bytes")
 
-    __slots__ = ("_bytes", "_estimate", "_limit", "_pending", "_seen", "_what")
+    def __init__(self, account: MemoryAccount) -> None:
+        self._account = account
+        self._clear_count = account.clear_count
+        self.bytes = 0
 
-    def __init__(self, budget: MemoryBudget, what: str) -> None:
-        self._limit = RESIDENT_BUDGETS * budget.statement_bytes
-        self._what = what
-        self._estimate = self._bytes = 0
-        self._pending: list[list[Any]] = []
-        self._seen: set[int] = set()
+    def add(self, size: int) -> bool:
+        """Count `size` more bytes, and return whether the container should spill."""
+        self.bytes += size
+        return self._account.add(size)
 
-    async def add(self, rows: list[Any], give_way: Callable[[int], Awaitable[None]]) -> None:
-        """Count more rows, and raise 53200 if they are too large."""
-        self._estimate += rows_bytes(rows)
-        self._pending.append(rows)
-        while self._estimate > self._limit and self._pending:
-            self._count(batch := self._pending.pop())
-            if self._bytes > self._limit:
-                raise sql_error(
-                    SqlState.OUT_OF_MEMORY,
-                    f"out of memory: {self._what} takes more than {self._limit} bytes",
-                    hint="Use fewer or narrower rows, or start the node with a higher --limit statement_memory_bytes.",
-                )
-            await give_way(len(batch))
+    def __del__(self) -> None:
+        if self.bytes and self._clear_count == self._account.clear_count:
+            self._account.add(-self.bytes)
 
-    def _count(self, values: Iterable[Datum]) -> None:
-        for value in values:
-            if (size := getsizeof(value)) >= WIDE_BYTES:
-                if id(value) in self._seen:
-                    continue
-                self._seen.add(id(value))
-                self._bytes += size
-            if isinstance(value, tuple | list | dict):
-                self._count(value.values() if isinstance(value, dict) else value)
+
+class PinnedRows(list[Any]):
+    """A list of rows that must all be in memory at once. They count against the budget for as long as it exists."""
+
+    __slots__ = ("_account",)
+
+    def __init__(self, account: LastingAccount) -> None:
+        self._account = account
+
+    def add(self, batch: list[Any]) -> None:
+        """Append a batch, or raise 53200."""
+        self._account.pin(rows_bytes(batch))
+        self.extend(batch)
+
+    def discard(self) -> None:
+        """Drop the rows, and release their memory."""
+        self.clear()
+        self._account.close()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (self[:],)
 
 
 class Partitions:
@@ -188,20 +222,33 @@ class Partitions:
     def __init__(self, hold: MemoryAccount, level: int = 0) -> None:
         self._hold = hold
         self._level = level
+        self._block_bytes = hold.block_bytes // 2
         self._open: list[list[Any]] = [[] for _ in range(PARTITIONS)]
         self._bytes = [0] * PARTITIONS
         self.refs: list[list[Ref]] = [[] for _ in range(PARTITIONS)]
 
     async def add(self, key: Any, row: Any) -> None:
         """Add a row to the partition of its key."""
-        number = hash((self._level, key)) % PARTITIONS
-        part = self._open[number]
-        part.append(row)
-        self._bytes[number] += value_bytes(row)
-        if len(part) >= PART_ROWS or self._bytes[number] >= BATCH_BYTES:
-            self.refs[number].append(await self._hold.write(part))
-            self._open[number] = []
-            self._bytes[number] = 0
+        await self._add((key,), (row,), value_bytes(row))
+
+    async def extend(self, keys: Iterable[Any], rows: list[Any]) -> None:
+        """Add a batch of rows, each to the partition of its key."""
+        if rows:
+            await self._add(keys, rows, rows_bytes(rows) // len(rows))
+
+    async def _add(self, keys: Iterable[Any], rows: Iterable[Any], row_bytes: int) -> None:
+        sizes = self._bytes
+        level = self._level
+        for key, row in zip(keys, rows, strict=True):
+            # One round of mixing would keep the keys of a partition together at the next level.
+            number = hash((level, stable_hash(key), level, level)) % PARTITIONS
+            part = self._open[number]
+            part.append(row)
+            sizes[number] += row_bytes
+            if len(part) >= PART_ROWS or sizes[number] >= self._block_bytes:
+                self.refs[number].append(await self._hold.write(part))
+                self._open[number] = []
+                sizes[number] = 0
 
     async def finish(self) -> None:
         """Write the buffered rows, after the last `add`."""

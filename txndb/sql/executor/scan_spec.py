@@ -40,6 +40,10 @@ from txndb.sql.executor.codegen import Codegen, cannot_fail, is_invariant, row_t
 from txndb.sql.executor.pushdown import Columns, Groups, Nearest, Rows, compile_reducer
 from txndb.sql.executor.table import IndexCodec, TableCodec
 from txndb.sql.executor.vector_index import ENTRY_KINDS
+from txndb.sql.large_values import (
+    PAUSING,
+    Pausing,
+)
 from txndb.sql.plan.expr import (
     And,
     Call,
@@ -367,15 +371,22 @@ class ProgramCompiler:
 
 
 def _contained(function: Callable[A, T]) -> Callable[A, T]:
-    """Wrap a function of a program so that any exception becomes an SQL error of the statement."""
+    """Wrap a function of a program so that any exception becomes an SQL error of the statement.
+
+    The function never pauses, even if the leaseholder runs it on the greenlet of a local statement.
+    """
+    skipped = Pausing.SKIPPED
 
     def call(*arguments: A.args, **named: A.kwargs) -> T:
+        token = PAUSING.set(skipped)
         try:
             return function(*arguments, **named)
         except TxndbError:
             raise
         except Exception as error:
             raise InternalError("internal error in a pushed-down expression", detail=repr(error)) from error
+        finally:
+            PAUSING.reset(token)
 
     return call
 
@@ -383,7 +394,7 @@ def _contained(function: Callable[A, T]) -> Callable[A, T]:
 def _contained_reducer(reducer: ScanReducer) -> ScanReducer:
     def start() -> tuple[Take, Callable[[], bytes]]:
         take, answer = reducer.start()
-        return _contained(take), answer
+        return _contained(take), _contained(answer)
 
     return ScanReducer(start, reducer.rows_max)
 

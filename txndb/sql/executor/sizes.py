@@ -1,11 +1,13 @@
-"""Estimates of the memory that rows take, for the memory budgets."""
+"""Estimates of the memory that rows take, and the forms of the keys that operators hold or spill."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from hashlib import sha256
+from itertools import islice
 from sys import getsizeof
 from typing import Any, Final
+from zlib import crc32
 
 from txndb.datum import Datum
 
@@ -13,6 +15,8 @@ BATCH_BYTES: Final = 1024 * 1024
 """An operator that makes new values ends its batch with the row that exceeds this size."""
 SAMPLE_ROWS: Final = 8
 """This many rows of a batch, or elements of a long array, are sampled."""
+HASH_ENTRY_BYTES: Final = 80
+"""The memory of an entry of a set or a dict, without its key and value."""
 KEY_LENGTH_MAX: Final = 256
 _SCALARS: Final = frozenset((int, str, bytes, float, bool, type(None)))
 
@@ -38,6 +42,38 @@ def rows_bytes(rows: Sequence[Any]) -> int:
     others = len(rows) - 1
     sample = rows[: others : others // SAMPLE_ROWS + 1]
     return value_bytes(rows[-1]) + (sum(map(value_bytes, sample)) * others // len(sample) if others else 0)
+
+
+def in_batches(rows: Iterator[Any], most: int, *, are_wide: bool) -> Iterator[list[Any]]:
+    """Take rows from an iterator in batches of `most`. If they `are_wide`, a batch also ends at `BATCH_BYTES`."""
+    if not are_wide:
+        while batch := list(islice(rows, most)):
+            yield batch
+        return
+    batch = []
+    size = 0
+    for row in rows:
+        batch.append(row)
+        size += value_bytes(row)
+        if size >= BATCH_BYTES or len(batch) >= most:
+            yield batch
+            batch = []
+            size = 0
+    if batch:
+        yield batch
+
+
+def stable_hash(key: Any) -> int:
+    """Hash a key the same way in every process, so that spilling is deterministic. Equal keys have equal hashes."""
+    if type(key) is int:
+        return hash(key)
+    if isinstance(key, str):
+        return crc32(key.encode(errors="surrogatepass"))
+    if isinstance(key, tuple):
+        return hash(tuple(map(stable_hash, key)))
+    if isinstance(key, bytes):
+        return crc32(key)
+    return 0 if key is None or key is Ellipsis else hash(key)
 
 
 def short_key(key: Any) -> Any:

@@ -16,6 +16,7 @@ from zlib import crc32
 from txndb.errors import sql_error
 from txndb.memory import MemoryBudget, Scratch
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
+from txndb.sql.executor.stores import RowStore, ValueSet
 from txndb.sqlstate import SqlState
 
 T = TypeVar("T")
@@ -151,4 +152,4 @@ class _Unpickler(pickle.Unpickler):
         return self._shared_objects.__getitem__ if loaded is _SharedObject else loaded
 
 
-_SHARED_TYPES: Final = (TableDesc, TriggerDesc, Spool)
+_SHARED_TYPES: Final = (TableDesc, TriggerDesc, Spool, RowStore, ValueSet)

@@ -11,6 +11,7 @@ import math
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache, partial
+from operator import mul
 from typing import Final
 
 from txndb.datum import Datum
@@ -28,6 +29,11 @@ from txndb.sql.functions.definition import (
     collect,
     identity,
     with_types,
+)
+from txndb.sql.large_values import (
+    PART_BYTES,
+    check_room,
+    paced,
 )
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
@@ -70,12 +76,14 @@ def _by_equality(fn: Implementation) -> Generic:
 
 def _contains(key: Key, a: list[Datum], b: list[Datum]) -> bool:
     """Implement a @> b. A NULL element never counts as contained."""
-    wanted = set(map(key, elements(b)))
-    return None not in wanted and wanted.issubset(map(key, elements(a)))
+    wanted = set(map(key, paced(elements(b), PART_BYTES)))
+    return None not in wanted and wanted.issubset(map(key, paced(elements(a), PART_BYTES)))
 
 
 def _overlaps(key: Key, a: list[Datum], b: list[Datum]) -> bool:
-    return not (set(map(key, elements(a))) - {None}).isdisjoint(map(key, elements(b)))
+    return not (set(map(key, paced(elements(a), PART_BYTES))) - {None}).isdisjoint(
+        map(key, paced(elements(b)))
+    )
 
 
 def depth(value: Datum) -> int:
@@ -93,6 +101,7 @@ def concatenate(a: list[Datum] | None, b: list[Datum] | None) -> list[Datum] | N
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED, f"array size exceeds the maximum allowed ({ELEMENTS_MAX})"
         )
+    check_room(8 * (len(a) + len(b)))
     sizes_a = _dimensions(a)
     sizes_b = _dimensions(b)
     if sizes_a[1:] == sizes_b[1:]:
@@ -120,7 +129,7 @@ def accumulated(items: list[Datum] | None) -> list[Datum] | None:
     """Combine arrays as array_agg and ARRAY(subquery) do. None of them may be NULL or empty."""
     if items is None:
         return None
-    for item in items:
+    for item in paced(items):
         if item is None:
             raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "cannot accumulate null arrays")
         if not item or _dimensions(item) != _dimensions(items[0]):
@@ -131,11 +140,19 @@ def accumulated(items: list[Datum] | None) -> list[Datum] | None:
 
 def array_of_arrays(items: list[Datum]) -> list[Datum]:
     """Implement ARRAY[…] over arrays, which must all have the same dimensions."""
-    shapes = {_dimensions(item or []) for item in items}
+    shapes = {_dimensions(item or []) for item in paced(items)}
     if len(shapes) > 1:
         message = "multidimensional arrays must have array expressions with matching dimensions"
         raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, message)
-    return with_bounds([list(item) for item in items], (1, *lower_bounds(items[0]))) if any(items) else []
+    check_room(8 * len(items) * len(items[0] or ()) if items else 0)
+    return (
+        with_bounds(
+            [list(item) for item in paced(items, PART_BYTES + 8 * len(items[0]))],
+            (1, *lower_bounds(items[0])),
+        )
+        if any(items)
+        else []
+    )
 
 
 def append(a: list[Datum] | None, item: Datum) -> list[Datum]:
@@ -235,6 +252,7 @@ def _extended(value: list[Datum], low: int, high: int) -> tuple[list[Datum], int
         raise sql_error(
             SqlState.PROGRAM_LIMIT_EXCEEDED, f"array size exceeds the maximum allowed ({ELEMENTS_MAX})"
         )
+    check_room(16 * size)
     before = max(first - low, 0)
     after = max(high - first - len(value) + 1, 0)
     return [None] * before + list(value) + [None] * after, min(low, first)
@@ -325,7 +343,7 @@ def _shaped(items: Iterator[Datum], sizes: Sequence[int]) -> list[Datum]:
     """Arrange elements that are in storage order into an array of these sizes."""
     if len(sizes) == 1:
         return list(itertools.islice(items, sizes[0]))
-    return [_shaped(items, sizes[1:]) for _ in range(sizes[0])]
+    return [_shaped(items, sizes[1:]) for _ in paced(range(sizes[0]))]
 
 
 def fill(item: Datum, sizes: list[int] | None, lower: list[int] | None = _ONE) -> list[Datum]:
@@ -346,6 +364,7 @@ def fill(item: Datum, sizes: list[int] | None, lower: list[int] | None = _ONE) -
         )
     if not math.prod(sizes) or not sizes:
         return []
+    check_room(8 * math.prod(sizes) + PART_BYTES * sum(itertools.accumulate(sizes[:-1], mul)))
     return with_bounds(_shaped(itertools.repeat(item), sizes), (1,) if lower is _ONE else lower)
 
 
@@ -373,7 +392,7 @@ def _position(key: Key, value: list[Datum] | None, item: Datum, start: int | Non
     wanted = key(item)
     low = lower_bounds(value)[0]
     first = max(start - low, 0)
-    return next((at + low for at in range(first, len(value)) if key(value[at]) == wanted), None)
+    return next((at + low for at in paced(range(first, len(value))) if key(value[at]) == wanted), None)
 
 
 def _positions(key: Key, value: list[Datum] | None, item: Datum) -> list[int] | None:
@@ -385,14 +404,18 @@ def _positions(key: Key, value: list[Datum] | None, item: Datum) -> list[int] | 
             "searching for elements in multidimensional arrays is not supported",
         )
     wanted = key(item)
-    return [at for at, have in enumerate(value, lower_bounds(value)[0]) if key(have) == wanted]
+    return [
+        at
+        for at, have in enumerate(paced(value, PART_BYTES // 2), lower_bounds(value)[0])
+        if key(have) == wanted
+    ]
 
 
 def _replace(key: Key, value: list[Datum] | None, old: Datum, new: Datum) -> list[Datum] | None:
     wanted = key(old)
 
     def replace(items: list[Datum]) -> list[Datum]:
-        return [replace(i) if type(i) is list else new if key(i) == wanted else i for i in items]
+        return [replace(i) if type(i) is list else new if key(i) == wanted else i for i in paced(items)]
 
     return value and with_bounds(replace(value), lower_bounds(value))
 
@@ -403,7 +426,7 @@ def _remove(key: Key, value: list[Datum] | None, item: Datum) -> list[Datum] | N
             SqlState.FEATURE_NOT_SUPPORTED, "removing elements from multidimensional arrays is not supported"
         )
     wanted = key(item)
-    return value and with_bounds([have for have in value if key(have) != wanted], lower_bounds(value))
+    return value and with_bounds([have for have in paced(value) if key(have) != wanted], lower_bounds(value))
 
 
 def _join(
@@ -412,7 +435,7 @@ def _join(
     if value is None or separator is None:
         return None
     show = text_formatter(element_of(types[0]) or TEXT, ctx)
-    texts = [null if v is None else show(v) for v in elements(value)]
+    texts = [null if v is None else show(v) for v in paced(elements(value), PART_BYTES)]
     return strings.join(separator, [t for t in texts if t is not None])
 
 

@@ -17,6 +17,11 @@ from typing import Final
 from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.sql.functions.definition import Types
+from txndb.sql.large_values import (
+    PART_BYTES,
+    joined,
+    paced,
+)
 from txndb.sql.types import hstore
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
@@ -87,18 +92,18 @@ def _iso(text: str) -> str:
 
 def _array_writer(write: Writer) -> Writer:
     def write_array(value: list[Datum]) -> str:
-        parts = ["null" if i is None else write_array(i) if isinstance(i, list) else write(i) for i in value]
-        return "[" + ",".join(parts) + "]"
+        parts = ("null" if i is None else write_array(i) if isinstance(i, list) else write(i) for i in value)
+        return "[" + joined(",", parts) + "]"
 
     return write_array
 
 
 def write_row(value: tuple[Datum, ...], ctx: EvalContext, separator: str) -> str:
-    parts = [
+    parts = (
         f"{encode_basestring(name)}:{'null' if item is None else writer(type_, ctx)(item)}"
         for name, type_, item in zip(field_names(value), field_types(value), value, strict=True)
-    ]
-    return "{" + separator.join(parts) + "}"
+    )
+    return "{" + joined(separator, parts) + "}"
 
 
 def write(sql_type: SqlType, value: Datum, ctx: EvalContext) -> str:
@@ -117,11 +122,11 @@ def array_to_json(types: Types, ctx: EvalContext, value: list[Datum], pretty: bo
     show = writer(types[0], ctx)
     if not pretty or not value:
         return show(value)
-    return "[" + ",\n ".join("null" if item is None else show([item])[1:-1] for item in value) + "]"
+    return "[" + joined(",\n ", ("null" if item is None else show([item])[1:-1] for item in value)) + "]"
 
 
 def build_array(finish: Finish, types: Types, ctx: EvalContext, *values: Datum) -> str:
-    return finish("[" + ", ".join([write(t, v, ctx) for t, v in zip(types, values, strict=True)]) + "]")
+    return finish("[" + joined(", ", (write(t, v, ctx) for t, v in zip(types, values, strict=True))) + "]")
 
 
 def _key_text(sql_type: SqlType, value: Datum, ctx: EvalContext, position: int = 0) -> str:
@@ -150,11 +155,11 @@ def build_object(type_name: str, finish: Finish, types: Types, ctx: EvalContext,
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, "argument list must have even number of elements", hint=hint
         )
-    parts = [
+    parts = (
         f"{_key_text(types[i], values[i], ctx, i + 1)} : {write(types[i + 1], values[i + 1], ctx)}"
         for i in range(0, len(values), 2)
-    ]
-    return finish("{" + ", ".join(parts) + "}")
+    )
+    return finish("{" + joined(", ", parts) + "}")
 
 
 def object_of_texts(finish: Finish, keys: list[Datum], values: list[Datum] | None = None) -> str:
@@ -171,9 +176,9 @@ def object_of_texts(finish: Finish, keys: list[Datum], values: list[Datum] | Non
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "null value not allowed for object key")
     texts = [
         f"{encode_basestring(key)} : {'null' if value is None else encode_basestring(value)}"
-        for key, value in pairs
+        for key, value in paced(pairs, 2 * PART_BYTES)
     ]
-    return finish("{" + ", ".join(texts) + "}")
+    return finish("{" + joined(", ", texts) + "}")
 
 
 def _pairs(items: list[Datum]) -> list[tuple[Datum, Datum]]:

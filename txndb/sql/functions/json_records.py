@@ -7,6 +7,11 @@ from typing import Final
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    Progress,
+    paced,
+)
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import JSON, JSONB, SqlType, element_of
 from txndb.sql.types.json.access import items, json_plain, members, must_be, opening
@@ -66,14 +71,14 @@ def populated_rows(
     if text is None:
         return []
     must_be("[", text, f"call {name} on")
-    return [(populated(name, made, ctx, base, item),) for item in items(text)]
+    return [(populated(name, made, ctx, base, item),) for item in paced(_listed(text), 4 * PART_BYTES)]
 
 
 def _read_array(element: SqlType, text: str, ctx: EvalContext) -> tuple[list[Datum], tuple[int, ...]]:
     """Convert a JSON array to a SQL array. Also return the length of each dimension."""
-    found = list(items(text))
+    found = _listed(text)
     if not found or any(opening(item) != "[" for item in found) or element.oid in (JSON.oid, JSONB.oid):
-        return [read_value(element, item, ctx) for item in found], (len(found),)
+        return [read_value(element, item, ctx) for item in paced(found, PART_BYTES)], (len(found),)
     parts, lengths = zip(*(_read_array(element, item, ctx) for item in found), strict=True)
     if len(set(lengths)) > 1:
         raise sql_error(
@@ -101,6 +106,16 @@ def row_reader(
         if not several:
             return [row(ctx, text)]
         must_be("[", text, f"call {name} on")
-        return [row(ctx, item) for item in items(text)]
+        return [row(ctx, item) for item in paced(_listed(text), 4 * PART_BYTES)]
 
     return rows
+
+
+def _listed(text: str) -> list[str]:
+    """Return the text of each element of a JSON array."""
+    texts = []
+    progress = Progress()
+    for item in items(text):
+        progress.add(PART_BYTES + len(item))
+        texts.append(item)
+    return progress.finish(texts)

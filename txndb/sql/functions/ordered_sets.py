@@ -1,18 +1,19 @@
 """Ordered-set aggregates: percentiles and `mode`, as in `percentile_cont(0.5) WITHIN GROUP (ORDER BY x)`.
 
 The step function receives the values of x already sorted. The requested fraction (0.5) is passed along with every
-value, and is the same each time.
+value, and is the same each time. The executor may replace a long state by a sequence on disk, which has no slices.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import groupby
+from itertools import groupby, islice
 from typing import Final
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.bridge import yield_point
 from txndb.sql.functions.definition import Aggregate, Builtin, Generic
 from txndb.sql.types.core import ANYARRAY, ANYELEMENT, FLOAT8, INTERVAL, SqlType, array_of
 from txndb.sql.types.datetime import interval
@@ -46,27 +47,26 @@ def _between(low: Datum, high: Datum, share: float) -> Datum:
     return low + (high - low) * share
 
 
-def _continuous(values: list[Datum], fraction: float) -> Datum:
-    place = _checked(fraction) * (len(values) - 1)
+def _continuous(state: list[Datum], fraction: float) -> Datum:
+    place = _checked(fraction) * (len(state) - 2)
     low = int(place)
-    return values[low] if place == low else _between(values[low], values[low + 1], place - low)
+    return state[low + 1] if place == low else _between(state[low + 1], state[low + 2], place - low)
 
 
-def _discrete(values: list[Datum], fraction: float) -> Datum:
-    place = _checked(fraction) * len(values)
-    return values[max(0, int(place) - (place == int(place)))]
+def _discrete(state: list[Datum], fraction: float) -> Datum:
+    place = _checked(fraction) * (len(state) - 1)
+    return state[1 + max(0, int(place) - (place == int(place)))]
 
 
 def _percentile(pick: Callable[[list[Datum], float], Datum]) -> Callable[[list[Datum] | None], Datum]:
     def final(state: list[Datum] | None) -> Datum:
         if state is None:
             return None
-        values = state[1:]
 
         def at(fraction: Datum) -> Datum:
             if isinstance(fraction, list):
                 return [at(one) for one in fraction]
-            return None if fraction is None else pick(values, fraction)
+            return None if fraction is None else pick(state, fraction)
 
         return at(state[0])
 
@@ -81,7 +81,17 @@ def _most_frequent(types: Sequence[SqlType]) -> Callable[[list[Datum] | None], D
     key = group_key(types[0])
 
     def final(state: list[Datum] | None) -> Datum:
-        return state and max((list(run) for _, run in groupby(state[1:], key)), key=len)[0]
+        mode = None
+        longest = 0
+        for _, run in groupby(islice(state or (), 1, None), key):
+            yield_point()
+            equal = iter(run)
+            value = next(equal)
+            length = 1 + sum(1 for _ in equal)
+            if length > longest:
+                mode = value
+                longest = length
+        return mode
 
     return final
 

@@ -21,6 +21,9 @@ from txndb.sql.functions.definition import (
     with_text_cast,
     with_types,
 )
+from txndb.sql.large_values import (
+    CACHED_LENGTH_MAX,
+)
 from txndb.sql.types import lettercase
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.core import (
@@ -39,7 +42,7 @@ from txndb.sql.types.text import identifiers, patterns, strings
 from txndb.sql.types.textio import text_formatter
 from txndb.sqlstate import SqlState
 
-CONCATENATION: Final = f"(_t if len(_t := {{0}} + {{1}}) <= {strings.TEXT_CHARACTERS_MAX} else too_long())"
+CONCATENATION: Final = f"(_t if len(_t := {{0}} + {{1}}) <= {CACHED_LENGTH_MAX} else long_text(_t))"
 
 
 def _outputs(types: Types, ctx: EvalContext, values: tuple[Datum, ...]) -> list[str | None]:
@@ -49,11 +52,11 @@ def _outputs(types: Types, ctx: EvalContext, values: tuple[Datum, ...]) -> list[
 def _concat_ws(types: Types, ctx: EvalContext, separator: str | None, *values: Datum) -> str | None:
     if separator is None:
         return None
-    return separator.join(text for text in _outputs(types[1:], ctx, values) if text is not None)
+    return strings.join(separator, [text for text in _outputs(types[1:], ctx, values) if text is not None])
 
 
 def _concat(types: Types, ctx: EvalContext, *values: Datum) -> str:
-    return "".join(text for text in _outputs(types, ctx, values) if text is not None)
+    return strings.join("", [text for text in _outputs(types, ctx, values) if text is not None])
 
 
 def _format(types: Types, ctx: EvalContext, template: str | None, *values: Datum) -> str | None:

@@ -540,10 +540,19 @@ class MemberSet:
 
     __slots__ = ("_with_nulls", "has_null", "members")
 
-    def __init__(self, values: list[Datum]) -> None:
-        self.members = {v if v == v else "NaN" for v in values if v is not None}
-        self.has_null = any(v is None for v in values)
-        self._with_nulls: list[Datum] | None = None
+    def __init__(self, values: list[Datum], new_set: Callable[[], Any] = set) -> None:
+        """`new_set` may return a set that can spill."""
+        self.members = new_set()
+        self.has_null = False
+        self._with_nulls = new_set()
+        self.extend(values)
+
+    def extend(self, values: list[Datum]) -> None:
+        members = [value if value == value else "NaN" for value in values if value is not None]
+        self.members.update(members)
+        self.has_null |= len(members) < len(values)
+        if members and isinstance(members[0], tuple):
+            self._with_nulls.update([member for member in members if None in member])
 
     def test(self, value: Datum) -> bool | None:
         """`value IN (members)` in three-valued logic."""
@@ -555,8 +564,6 @@ class MemberSet:
 
     def test_row(self, row: tuple[Datum, ...]) -> bool | None:
         """Like `test`, for members that are rows. The result is NULL if a member differs from `row` only by NULLs."""
-        if self._with_nulls is None:
-            self._with_nulls = [member for member in self.members if None in member]
         whole = None not in row
         if whole and row in self.members:
             return True

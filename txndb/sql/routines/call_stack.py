@@ -194,13 +194,13 @@ class CallStack:
 
     # --- statements
 
-    def run(self, found: Executable, values: Sequence[Datum], wanted: int = 0) -> tuple[int, list[Row]]:
+    def run(self, found: Executable, values: Sequence[Datum], wanted: int = 0) -> tuple[int, Sequence[Row]]:
         """Run a planned statement. A query may stop after the first `wanted` rows."""
         self.step(STEPS_OF_SQL)
         x = self.context.exec_context(self.block, self.catalog(), ())
         x.view = self.view or x.view
         execution = Execution(self.session.transactions, self.block, found, x, values)
-        return wait(execution.run(partial(found.first, count=wanted) if wanted else found.run))
+        return wait(execution.run(partial(found.first, count=wanted) if wanted else found.store))
 
     def utility(self, source: Source, values: Sequence[Datum]) -> Result:
         """Run a utility statement."""

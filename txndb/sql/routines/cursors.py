@@ -6,12 +6,11 @@ its client. All rows are read at OPEN.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
 from typing import cast
 
 from txndb.errors import sql_error
 from txndb.sql.bridge import wait
-from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
 from txndb.sql.plan.physical import OutputColumn
@@ -22,10 +21,6 @@ from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.types.core import INT4, type_by_oid
 from txndb.sql.types.nested.records import Record, class_of
 from txndb.sqlstate import SqlState
-
-
-async def _single_batch(rows: list[Row]) -> AsyncIterator[list[Row]]:
-    yield rows
 
 
 def open_cursor(frame: Activation, step: pl.Open) -> None:
@@ -42,8 +37,11 @@ def open_cursor(frame: Activation, step: pl.Open) -> None:
         call_stack.cursors_named += 1
         name = frame.values[step.slot] = f"<unnamed portal {call_stack.cursors_named}>"
     columns = column_infos(tuple(map(OutputColumn, made.names, made.types))) or ()
-    opened[name] = Cursor(call_stack.block, _single_batch(rows), columns, scroll=step.scroll)
-    wait(opened[name].materialize())
+    new_account = call_stack.context.result_account
+    store = rows if isinstance(rows, RowStore) else RowStore(new_account())
+    if store is not rows:
+        store.extend(list(rows))
+    opened[name] = Cursor(call_stack.block, None, columns, new_account, store, scroll=step.scroll)
 
 
 def _name(frame: Activation, slot: int) -> str | None:
@@ -84,9 +82,11 @@ def fetch_rows(frame: Activation, step: pl.Fetch) -> int:
     count = frame.value(step.count, INT4) if isinstance(step.count, pl.Sql) else step.count
     if count is None and step.count is not None:
         raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "relative or absolute cursor position is null")
-    rows = wait(cursor.fetch(ast.FetchCursor("", step.direction, count)))
-    if step.into:
-        frame.assign_row(step.into, rows[0] if rows else None, row_class(cursor))
+    node = ast.FetchCursor("", step.direction, count)
+    if not step.into:
+        return len(wait(cursor.move(node)))
+    rows = wait(cursor.fetch(node))
+    frame.assign_row(step.into, rows[0] if rows else None, row_class(cursor))
     return len(rows)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from typing import NamedTuple, cast
 
 from msgspec.structs import replace
@@ -17,6 +18,7 @@ from txndb.sql.binder.variables import TRANSITION, Variables, not_assigned
 from txndb.sql.catalog.descriptors import TypeDesc
 from txndb.sql.catalog.rowtypes import fields_of, use_type
 from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.optimizer.routine_bodies import DeclaredType, declared_fields
 from txndb.sql.parse import ast
 from txndb.sql.parse.plpgsql import tree as pl
@@ -38,7 +40,7 @@ class StatementOutcome(NamedTuple):
     """A statement's result. `made` is the class of its rows, or None if it returns none."""
 
     affected: int
-    rows: list[Row]
+    rows: Sequence[Row]
     made: type[Record] | None
 
 
@@ -56,6 +58,10 @@ class Activation:
         self.declared = program.body.declared
         self.values: list[Datum] = [None] * len(self.declared)
         self.env = call_stack.context.env
+
+    def new_result(self) -> list[Row] | RowStore:
+        """Return an empty sequence for the rows that the function returns. Those of a set can spill."""
+        return RowStore(self.call_stack.context.result_account()) if self.program.function.returns_set else []
 
     # --- plans
 
@@ -125,7 +131,7 @@ class Activation:
             return self._run(self.planned(sql), self.values, wanted)
         return self._utility(self._source(sql), self.values)
 
-    def rows(self, sql: pl.Sql | pl.Dynamic) -> tuple[list[Row], type[Record]]:
+    def rows(self, sql: pl.Sql | pl.Dynamic) -> tuple[Sequence[Row], type[Record]]:
         """Run a statement, and return all its rows and their `Record` class. Raise 42P11 if it has no result set."""
         _, rows, made = self.query(sql)
         if made is None:
@@ -318,8 +324,8 @@ def run_sql_function(frame: Activation, statements: list[pl.Sql]) -> Datum:
     types = None if made is None else made.types
     whole = frame.call_stack.cached((made, result), lambda st: gives_whole_result(st.catalog, types, result))
     assert made is not None
-    values = []
-    for row in rows if function.returns_set else rows[:1]:
+    values = frame.new_result()
+    for row in rows if function.returns_set else islice(rows, 1):
         frame.call_stack.step()
         if (
             whole

@@ -12,9 +12,8 @@ from functools import partial
 from typing import Any, Final, Protocol, cast
 
 from txndb.datum import Datum
-from txndb.errors import LimitError, TxndbError, sql_error
+from txndb.errors import TxndbError, drop_tracebacks, sql_error
 from txndb.sql.catalog.signatures import signature_of
-from txndb.sql.executor.context import ROWS_HELD_MAX
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure, Do
@@ -64,7 +63,7 @@ class Interpreter:
         self._at: pl.Step = routine.block
         self._row_count = 0
         self._handled: TxndbError | None = None
-        self._returned: list[tuple[Datum]] = []
+        self._returned = frame.new_result()
 
     def where(self) -> str:
         """Return this call's line of an error's CONTEXT, which names the function, line number and statement."""
@@ -77,7 +76,7 @@ class Interpreter:
         return f"PL/pgSQL function {name} line {self._at.line} at {self._at.title}"
 
     def run(self) -> Datum:
-        """Run the function and return its result. For SETOF, that is a list of one-element tuples."""
+        """Run the function and return its result. For SETOF, that is a sequence of one-element tuples."""
         self.frame.set_found(False)
         self._block(self._routine.block)
         if self._function.returns_set:
@@ -126,6 +125,7 @@ class Interpreter:
         )
         if not isinstance(outcome, TxndbError):
             return outcome
+        drop_tracebacks(outcome)
         outcome.context = outcome.context or self._call_stack.backtrace()
         self.frame.values[block.sqlstate : block.sqlstate + 2] = outcome.code, outcome.message
         outer = self._handled
@@ -213,8 +213,6 @@ class Interpreter:
         return step
 
     def _add_result_row(self, value: Datum) -> None:
-        if len(self._returned) >= ROWS_HELD_MAX:
-            raise LimitError(f"a function may return at most {ROWS_HELD_MAX} rows")
         self._returned.append((value,))
 
     def _return_next(self, step: pl.ReturnNext) -> None:

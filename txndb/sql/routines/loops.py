@@ -49,7 +49,7 @@ def _numbers(frame: Activation, slot: int, over: pl.Counting) -> Generator[None,
 
 
 def _rows(
-    frame: Activation, places: Sequence[pl.Place], rows: list[Row], made: type[Record]
+    frame: Activation, places: Sequence[pl.Place], rows: Sequence[Row], made: type[Record]
 ) -> Generator[None, None, None]:
     if not rows:
         frame.assign_row(places, None, made)

@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager
 from typing import Protocol, cast
 
 from txndb.datum import Datum
+from txndb.memory import MemoryKind
 from txndb.scheduler import Job
 from txndb.sql.binder.coerce import coerce
 from txndb.sql.binder.expressions import ExprBinder, no_rows
@@ -22,6 +23,7 @@ from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.catalog.virtual import Backend, CatalogContext, SessionEvalContext, SessionInfo
 from txndb.sql.executor.codegen import Codegen, row_tuple
 from txndb.sql.executor.context import NOTHING_DEFERRED, ExecContext, SessionTransaction
+from txndb.sql.executor.memory import LastingAccount
 from txndb.sql.executor.routine_runtime import routines_of
 from txndb.sql.executor.sequences import SequenceState
 from txndb.sql.executor.transactions import PointTxn
@@ -89,6 +91,7 @@ class SessionContext:
         )
         self.parameters: dict[str, str] = {}
         """The parameters that are reported to the client, by display name."""
+        self.results = services.budget.open(MemoryKind.RESULT, info.backend_pid)
         self.notices: list[Notice] = []
         self.timeouts = Timeouts(settings)
         self.reads_only = False
@@ -107,6 +110,10 @@ class SessionContext:
         self.settings_version = 0
         """A counter that increases whenever a setting changes."""
         self.apply_settings()
+
+    def result_account(self) -> LastingAccount:
+        """Return an account for rows that a cursor, a portal or a function holds."""
+        return LastingAccount(self.results)
 
     def use_catalog(self, catalog: Catalog, block: Block) -> Catalog:
         """Make SQL functions use `catalog`, and return it in a form that records each look-up in the lease of `block`.

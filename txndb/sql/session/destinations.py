@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.context import SessionContext
@@ -85,8 +86,15 @@ class ToCursor(Destination[Cursor]):
         columns = execution.columns or ()
         if execution.block.snapshot is not None:
             execution.block.snapshot.fix()  # Otherwise the first FETCH would choose its timestamp.
+        new_account = execution.transactions.context.result_account
         cursor = Cursor(
-            execution.block, execution.batches(), columns, scroll=bool(node.scroll), hold=node.hold
+            execution.block,
+            execution.batches(),
+            columns,
+            new_account,
+            RowStore(new_account()),
+            scroll=bool(node.scroll),
+            hold=node.hold,
         )
         if execution.may_stay_open and not _would_delay_effects(execution):
             if execution.owns_block:

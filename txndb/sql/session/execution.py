@@ -16,10 +16,11 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from typing import Any, Generic, TypeVar
 
 from txndb.datum import Datum
-from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.read_committed import RestartStatementError, StatementView, read_committed_view
+from txndb.sql.executor.stores import pieces_of
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.block import Block
@@ -161,5 +162,7 @@ class Execution:
                 await stream.aclose()
 
     async def _all_at_once(self) -> AsyncGenerator[Rows, None]:
-        _, rows = await self.run(self.executable.run)
-        yield rows
+        _, rows = await self.run(self.executable.store)
+        for batch in pieces_of(rows, PAUSE_ROWS):
+            yield batch
+            await self.exec_context.yield_to_loop(len(batch))

@@ -22,6 +22,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 from txndb.errors import ClientGoneError, OverloadedError, QueryCanceledError, SessionTimeoutError, TxndbError
+from txndb.sql.large_values import (
+    CHARGED,
+)
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.statement_kinds import PLANNED, TRANSACTION_CONTROL
 from txndb.sql.session.timeouts import Bound
@@ -132,6 +135,9 @@ class Guard:
         assert task is not None
         self._cancel_count_at_start = task.cancelling()
         self._interrupt_reason = None
+        results = self._context.results
+        if CHARGED.get() is not results:
+            CHARGED.set(results)
         timeouts = self._context.timeouts
         timer = self._start_timer(since_s) if timeouts.statement_s or timeouts.transaction_s else None
         try:

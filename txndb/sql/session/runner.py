@@ -20,7 +20,7 @@ from typing import TypeVar
 from txndb.datum import Datum
 from txndb.errors import FeatureNotSupportedError, SqlError
 from txndb.ids import Timestamp
-from txndb.sql.bridge import interruptible
+from txndb.sql.bridge import CannotWaitError, interruptible
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.parse import ast
@@ -125,7 +125,10 @@ class QueryRunner:
         # A statement whose rows are read after this call needs a context of its own.
         reuse = executable.is_by_key and not executable.may_be_long and not destination.reads_on_demand
         exec_context = context.exec_context(block, catalog, (), reuse=reuse)
-        values = source.values(executable, params, context.env)
+        try:
+            values = source.values(executable, params, context.env)
+        except CannotWaitError:
+            values = await interruptible(partial(source.values, executable, params, context.env))
         execution = Execution(
             self._transactions, block, executable, exec_context, values, executes=destination.executes
         )
@@ -159,9 +162,8 @@ class QueryRunner:
             values = [*params, *(literal.value for literal in source.literals)]
             read_ts = await query_timestamp(services, env, as_of, values, ())
         else:
-            read_ts = await query_timestamp(
-                services, env, as_of, source.values(current, params, env), current.plan.relations
-            )
+            parsed = await interruptible(partial(source.values, current, params, env))
+            read_ts = await query_timestamp(services, env, as_of, parsed, current.plan.relations)
         try:
             block, catalog, executable = await self._plan_at(read_ts, source)
         except SqlError:

@@ -84,7 +84,7 @@ class Session:
         self.services = context.services
         self.utilities = utilities
         self.prepared = PreparedStatements()
-        self.queries = OpenQueries()
+        self.queries = OpenQueries(context.result_account)
         self.transactions = Transactions(context, self.queries)
         self.guard = Guard(self.transactions)
         self.backend_status = BackendStatus(self.transactions, self.guard)
@@ -137,6 +137,7 @@ class Session:
     def process_id(self, number: int) -> None:
         self.context.info.backend_pid = number
         self.context.env.process_id = number
+        self.context.results.owner = number
 
     def notice(self, severity: str, sqlstate: str, message: str, hint: str = "", detail: str = "") -> None:
         """Queue a notice for the client, unless `client_min_messages` suppresses it."""
@@ -175,6 +176,10 @@ class Session:
         columnar copies in DuckDB.
         """
         self.to_client.takes_arrow = True
+
+    async def run_interruptibly(self, work: partial[None]) -> None:
+        """Run long work for the next statement, such as parsing its parameters, under its timeout."""
+        await self.guard.run(interruptible(work))
 
     def charge_for(self, work: Awaitable[None]) -> Awaitable[None]:
         """Run work on a result, such as encoding it, and charge its processor time to the session's tenant."""
@@ -539,7 +544,9 @@ class Session:
             prepared.set_described(self.utilities.columns(self, prepared.source.node))
         block = self.transactions.current
         depth = len(block.savepoints) if block is not None else 0
-        new_portal = self.queries.portals[portal] = Portal(portal, prepared, params, depth)
+        new_portal = self.queries.portals[portal] = Portal(
+            portal, prepared, params, self.context.result_account, depth
+        )
         return new_portal
 
     def cursor(self, name: str) -> Cursor | None:

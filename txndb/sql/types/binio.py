@@ -14,6 +14,11 @@ from typing import Final
 from txndb.datum import Datum
 from txndb.encoding.values import with_bounds
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    joined,
+    paced,
+)
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.core import (
     MULTIRANGES,
@@ -216,15 +221,13 @@ def _encode_array(value: list[Datum], element_oid: int, encode: Encoder) -> byte
     items: list[Datum] = value
     for _ in dimensions[1:]:
         items = [inner for outer in items for inner in outer]
-    parts = [_ARRAY_HEADER.pack(len(dimensions), any(item is None for item in items), element_oid)]
+    parts = [_ARRAY_HEADER.pack(len(dimensions), None in items, element_oid)]
     parts += map(_ARRAY_DIMENSION.pack, dimensions, lower_bounds(value))
-    for item in items:
-        if item is None:
-            parts.append(b"\xff\xff\xff\xff")
-        else:
-            data = encode(item)
-            parts += (_INT4.pack(len(data)), data)
-    return b"".join(parts)
+    encoded = (
+        b"\xff\xff\xff\xff" if item is None else _INT4.pack(len(data := encode(item))) + data
+        for item in items
+    )
+    return b"".join(parts) + joined(b"", encoded)
 
 
 def _decode_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Datum]:
@@ -261,7 +264,7 @@ def _read_array(data: bytes, expected: SqlType, ctx: EvalContext) -> list[Datum]
         return []
     decode = binary_decoder(element, ctx)
     items = []
-    for _ in range(total):
+    for _ in paced(range(total), PART_BYTES):
         (size,) = _INT4.unpack_from(data, at)
         at += 4
         if size < -1 or at + max(size, 0) > len(data):

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable
 from typing import Final
 
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    joined,
+)
 from txndb.sqlstate import SqlState
 
 BITS_MAX: Final = 83_886_080
@@ -16,18 +20,15 @@ _LENGTH: Final = struct.Struct("!i")
 def parse(text: str) -> str:
     """Parse a literal: binary digits with an optional b prefix, or hexadecimal digits with an x prefix."""
     if text[:1] in ("x", "X"):
-        bits = []
-        for digit in text[1:]:
-            if digit not in "0123456789abcdefABCDEF":
-                raise sql_error(
-                    SqlState.INVALID_TEXT_REPRESENTATION, f'"{digit}" is not a valid hexadecimal digit'
-                )
-            bits.append(f"{int(digit, 16):04b}")
-        return "".join(bits)
+        if wrong := re.search("[^0-9a-fA-F]", text[1:]):
+            raise sql_error(
+                SqlState.INVALID_TEXT_REPRESENTATION, f'"{wrong[0]}" is not a valid hexadecimal digit'
+            )
+        chunks = (text[at : at + 1024] for at in range(1, len(text), 1024))
+        return joined("", (f"{int(chunk, 16):0{4 * len(chunk)}b}" for chunk in chunks))
     found = text[1:] if text[:1] in ("b", "B") else text
-    for digit in found:
-        if digit not in "01":
-            raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'"{digit}" is not a valid binary digit')
+    if rest := found.lstrip("01"):
+        raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'"{rest[0]}" is not a valid binary digit')
     return found
 
 

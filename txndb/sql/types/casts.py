@@ -24,6 +24,10 @@ from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
 from txndb.kinds import Kind
+from txndb.sql.large_values import (
+    PART_BYTES,
+    paced,
+)
 from txndb.sql.types import bits, embeddings, hstore, macaddr, network
 from txndb.sql.types import core as t
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
@@ -403,7 +407,10 @@ def _array_cast(source: SqlType, target: SqlType, context: Coercion) -> Cast | N
 
 
 def _each(value: list[Datum], convert: Convert) -> list[Datum]:
-    made = [None if v is None else _each(v, convert) if isinstance(v, list) else convert(v) for v in value]
+    made = [
+        None if v is None else _each(v, convert) if isinstance(v, list) else convert(v)
+        for v in paced(value, PART_BYTES)
+    ]
     return with_bounds(made, value.lower) if type(value) is BoundedArray else made
 
 

@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 import msgspec
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    CACHED_LENGTH_MAX,
+    PART_BYTES,
+    Progress,
+    joined,
+    paced,
+    paced_sort,
+)
 from txndb.sql.types.context import EvalContext
+from txndb.sql.types.json import text as jsontext
 from txndb.sql.types.representations import (
     Representation,
     ValueKind,
@@ -32,19 +41,21 @@ _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 
 
 def load(value: str) -> Pairs:
-    pairs: Pairs = msgspec.json.decode(value)
+    pairs: Pairs = msgspec.json.decode(value) if len(value) < CACHED_LENGTH_MAX else jsontext.load(value)
     return pairs
 
 
 def make(pairs: Iterable[tuple[str | None, str | None]]) -> str:
     """Build an hstore from pairs. If a key is repeated, its first pair is kept."""
     found: Pairs = {}
+    progress = Progress()
     for key, value in pairs:
         if key is None:
             raise sql_error(SqlState.NULL_VALUE_NOT_ALLOWED, "null value not allowed for hstore key")
+        progress.add(3 * PART_BYTES + 2 * len(key) + 2 * len(value or ""))
         found.setdefault(key, value)
-    keys = sorted(found, key=lambda key: (len(key.encode()), key))
-    return msgspec.json.encode({key: found[key] for key in keys}).decode()
+    keys = paced_sort(found, lambda key: (len(key.encode()), key))
+    return msgspec.json.encode({key: found[key] for key in paced(keys)}).decode()
 
 
 def of_array(items: list[Datum]) -> str:
@@ -63,18 +74,20 @@ def to_json(value: str) -> str:
 
 
 def _parse(text: str, ctx: EvalContext) -> str:
-    pairs = []
+    return make(_pairs(parse_text_value(text, ctx)))
+
+
+def _pairs(text: str) -> Iterator[tuple[str, str | None]]:
     at = 0
-    end = len(parse_text_value(text, ctx).rstrip(BLANKS))
+    end = len(text.rstrip(BLANKS))
     while at < end:
         found = _PAIR.match(text, at)
         if found is None:
             raise sql_error(SqlState.SYNTAX_ERROR, f"syntax error in hstore, in the pair at position {at}")
         key = _unescape(found[1] or found[2] or "")
         value = _unescape(found[3] or found[4] or "")
-        pairs.append((key, None if found[4] and value.lower() == "null" else value))
+        yield key, None if found[4] and value.lower() == "null" else value
         at = found.end()
-    return make(pairs)
 
 
 def _unescape(text: str) -> str:
@@ -86,13 +99,13 @@ def _quote(text: str | None) -> str:
 
 
 def _format(value: str) -> str:
-    return ", ".join(f"{_quote(key)}=>{_quote(item)}" for key, item in load(value).items())
+    return joined(", ", (f"{_quote(key)}=>{_quote(item)}" for key, item in load(value).items()))
 
 
 def _encode(value: str) -> bytes:
     pairs = load(value)
     parts = [len(pairs).to_bytes(4)]
-    for text in (text for pair in pairs.items() for text in pair):
+    for text in (text for pair in paced(pairs.items(), 2 * PART_BYTES) for text in pair):
         parts.append(b"\xff" * 4 if text is None else len(data := text.encode()).to_bytes(4) + data)
     return b"".join(parts)
 
@@ -100,7 +113,9 @@ def _encode(value: str) -> bytes:
 def _decode(data: bytes) -> str:
     texts = []
     at = 4
+    progress = Progress()
     while at < len(data):
+        progress.add(PART_BYTES)
         size = int.from_bytes(data[at : at + 4], signed=True)
         texts.append(None if size < 0 else decode_text(data[at + 4 : at + 4 + size]))
         at += 4 + max(size, 0)

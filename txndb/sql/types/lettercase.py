@@ -2,13 +2,38 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+
+from txndb.sql.large_values import (
+    CACHED_LENGTH_MAX,
+    FEW_PARTS,
+    joined,
+)
+
 
 def lower(value: str) -> str:
-    return value.lower() if value.isascii() else "".join(c.lower()[0] for c in value)
+    return value.lower() if value.isascii() else _mapped(value, _lower)
 
 
 def upper(value: str) -> str:
-    return value.upper() if value.isascii() else "".join(_single(c, c.upper()) for c in value)
+    return value.upper() if value.isascii() else _mapped(value, _upper)
+
+
+def _lower(character: str) -> str:
+    return character.lower()[0]
+
+
+def _upper(character: str) -> str:
+    return _single(character, character.upper())
+
+
+def _mapped(value: str, convert: Callable[[str], str]) -> str:
+    if len(value) <= FEW_PARTS:
+        return "".join(map(convert, value))
+    chunks = (value[at : at + CACHED_LENGTH_MAX] for at in range(0, len(value), CACHED_LENGTH_MAX))
+    return joined(
+        "", (chunk.translate({ord(c): convert(c) for c in dict.fromkeys(chunk)}) for chunk in chunks)
+    )
 
 
 def _single(character: str, mapped: str) -> str:
@@ -17,9 +42,11 @@ def _single(character: str, mapped: str) -> str:
 
 def initcap(value: str) -> str:
     """Each word's first letter in upper case, the others in lower case."""
-    out = []
+    return joined("", _capitalized(value))
+
+
+def _capitalized(value: str) -> Iterator[str]:
     inside = False
     for character in value:
-        out.append(_single(character, character.lower() if inside else character.upper()))
+        yield _single(character, character.lower() if inside else character.upper())
         inside = character.isalnum()
-    return "".join(out)

@@ -22,6 +22,10 @@ from msgspec.structs import replace
 from txndb.datum import Datum
 from txndb.encoding.keys import Form, encode_key
 from txndb.encoding.values import BoundedArray
+from txndb.sql.large_values import (
+    PART_BYTES,
+    paced,
+)
 from txndb.sql.types.arithmetic import float_sort_key
 from txndb.sql.types.collations import Collation
 from txndb.sql.types.core import DEFINITIONS, JSONB, MULTIRANGES, SqlType, element_of, values_of
@@ -126,10 +130,10 @@ def _array_form(element: SqlType) -> Form:
     def key(value: list[Datum]) -> bytes:
         items = elements(value)
         if form is not None:
-            items = [None if item is None else form(item) for item in items]
+            items = [None if item is None else form(item) for item in paced(items, PART_BYTES)]
         sizes = shape(value)
         shaped = (len(sizes), *sizes, *lower_bounds(value))
-        parts = [encode_key(kinds, (item,)) for item in items]
+        parts = [encode_key(kinds, (item,)) for item in paced(items, PART_BYTES)]
         return b"".join(parts) + b"\x02" + encode_key(("int",) * len(shaped), shaped)
 
     return key
@@ -155,7 +159,8 @@ def _array_key(sql_type: SqlType, key_of: Callable[[SqlType], Key | None]) -> Ke
         sizes = shape(value)
         items = value if len(sizes) < 2 else elements(value)
         keys = tuple(
-            (True, 0) if item is None else (False, item if inner is None else inner(item)) for item in items
+            (True, 0) if item is None else (False, item if inner is None else inner(item))
+            for item in paced(items, 2 * PART_BYTES)
         )
         return keys, len(sizes), sizes, value.lower if type(value) is BoundedArray else (1,) * len(sizes)
 
@@ -169,8 +174,10 @@ def lower_bounds(value: list[Datum]) -> tuple[int, ...]:
 
 def elements(value: list[Datum]) -> list[Datum]:
     """The elements of all dimensions in storage order."""
+    if not any(map(isinstance, paced(value, 8), repeat(list))):
+        return list(value)
     out: list[Datum] = []
-    for item in value:
+    for item in paced(value):
         out.extend(elements(item) if isinstance(item, list) else (item,))
     return out
 

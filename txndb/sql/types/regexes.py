@@ -15,12 +15,14 @@ string may be reported as empty.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 import regex
 
 from txndb.errors import SqlError, sql_error
+from txndb.sql.large_values import (
+    text_cache,
+)
 from txndb.sqlstate import SqlState
 
 Match = regex.Match[str]
@@ -379,7 +381,7 @@ class Compiled(NamedTuple):
     quick_characters: int
 
 
-@lru_cache(maxsize=1024)
+@text_cache(1024)
 def _compiled(text: str, flags: str, longest: bool) -> Compiled:
     if len(text) > PATTERN_CHARACTERS_MAX:
         raise _too_complex()

@@ -15,6 +15,10 @@ from typing import Any, Final, NamedTuple, NoReturn
 from txndb.datum import Datum
 from txndb.errors import sql_error
 from txndb.kinds import Kind
+from txndb.sql.large_values import (
+    paced,
+    pause,
+)
 from txndb.sql.types import bits, macaddr, network, tid
 from txndb.sql.types.context import DEFAULT_CONTEXT, EvalContext
 from txndb.sql.types.datetime import calendar, clock, interval
@@ -218,9 +222,12 @@ def parse_escaped(text: str) -> bytes:
     data = text.encode()
     at = 0
     while at < len(data):
+        pause()
         if data[at] != 0x5C:
-            out.append(data[at])
-            at += 1
+            end = data.find(b"\\", at)
+            end = len(data) if end < 0 else end
+            out += data[at:end]
+            at = end
         elif data[at + 1 : at + 2] == b"\\":
             out.append(0x5C)
             at += 2
@@ -237,7 +244,7 @@ def parse_hex(digits: str) -> bytes:
     try:
         return bytes.fromhex(digits)
     except ValueError:
-        for character in digits:
+        for character in paced(digits):
             if character not in "0123456789abcdefABCDEF \n\t\r":
                 raise sql_error(
                     SqlState.INVALID_PARAMETER_VALUE, f'invalid hexadecimal digit: "{character}"'

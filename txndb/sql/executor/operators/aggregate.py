@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from itertools import islice, repeat
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from itertools import islice
+from operator import concat, itemgetter
 from typing import Any, Final
 
 from txndb.datum import Datum
-from txndb.sql.executor.accumulate import finisher, initial_source, keeps_values, step_lines
+from txndb.sql.bridge import require_yield_points
+from txndb.sql.executor.accumulate import CellAggregate, initial_source, keeps_values, step_lines
 from txndb.sql.executor.bounds import BoundsCode
 from txndb.sql.executor.codegen import Batch, Codegen, batch_project, batch_value
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref
+from txndb.sql.executor.memory import MemoryAccount, Partitions
 from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.kept_values import KeptValues
 from txndb.sql.executor.operators.scan import pushed_down
 from txndb.sql.executor.pushdown import read_groups
 from txndb.sql.executor.scan_spec import Program
-from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.sizes import in_batches, rows_bytes
 from txndb.sql.functions.definition import identity
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Aggregate
@@ -26,19 +29,13 @@ from txndb.sql.types import EvalContext, group_key
 GROUP_BYTES: Final = 250
 STATE_BYTES: Final = 50
 """The approximate memory of a group, and of the state of one aggregate."""
+CELL_BYTES: Final = 250
 CALLS_PER_FUNCTION: Final = 16
 
 Groups = dict[Any, list[Any]]
 """The states of each group, by its hashable key."""
 Feed = Callable[[Rows, Iterable[list[Any]], Sequence[Datum], EvalContext], None]
 """A function that adds each row to the aggregate states of its group."""
-
-
-async def _parts(hold: MemoryAccount, refs: list[Ref]) -> AsyncIterator[Rows]:
-    """Read spilled rows back."""
-    for ref in refs:
-        rows: Rows = await hold.read(ref)
-        yield rows
 
 
 def _finished(
@@ -65,33 +62,52 @@ class HashAggregate(Operator):
     start: Callable[[], list[Any]]
     feeds: list[Feed]
     finals: list[Callable[[Any], Datum]]
-    keeps_values: bool
+    cells: list[CellAggregate]
     ordered: bool
     only_counts: bool
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        with x.holding() as hold:
+        kept = KeptValues(x, self.cells) if self.cells else None
+        try:
             if self.values is not None:
-                async for rows in self._groups(x, hold, self.input.batches(x), 0):
-                    yield rows
+                with x.holding() as hold:
+                    async for rows in self._groups(x, hold, kept, self.input.batches(x), 0):
+                        yield rows
                 return
             states = self.start()
             count = 0
             async for batch in self.input.batches(x):
                 count += len(batch)
                 if batch and not self.only_counts:
-                    await self._feed(x, batch, repeat(states))
-                if self.keeps_values:
-                    hold.add(rows_bytes(batch))
-            yield [(count,) * len(states)] if self.only_counts else _finished((), [states], self.finals)
+                    await self._feed(x, kept, batch, [states] * len(batch))
+            if kept is None:
+                yield [(count,) * len(states)] if self.only_counts else _finished((), [states], self.finals)
+                return
+            async for rows in self._emit(x, kept, {(): states}, {}):
+                yield rows
+        finally:
+            if kept is not None:
+                kept.close()
 
-    async def _feed(self, x: ExecContext, batch: Rows, states: Iterable[list[Any]]) -> None:
+    async def _feed(
+        self, x: ExecContext, kept: KeptValues | None, batch: Rows, states: list[list[Any]]
+    ) -> None:
+        """Add each row to the states of its group."""
+        if kept is not None:
+            kept.before_batch(states if self.key_count else states[:1])
         for feed in self.feeds:
             feed(batch, states, x.params, x.env)
             await x.yield_to_loop(len(batch))
+        if kept is not None:
+            await kept.after_batch(batch)
 
     async def _groups(
-        self, x: ExecContext, hold: MemoryAccount, batches: AsyncIterator[Rows], level: int
+        self,
+        x: ExecContext,
+        hold: MemoryAccount,
+        kept: KeptValues | None,
+        batches: AsyncIterator[Rows],
+        level: int,
     ) -> AsyncIterator[Rows]:
         """Aggregate the batches. Once the budget is used up, the rows of new groups are spilled, partitioned by key,
         and aggregated after the groups in memory."""
@@ -99,62 +115,80 @@ class HashAggregate(Operator):
         groups: Groups = defaultdict(self.start)
         shown: dict[Any, Any] = {}
         aside: Partitions | None = None
+        group_bytes = GROUP_BYTES + STATE_BYTES * len(self.finals) + CELL_BYTES * len(self.cells)
+
+        async def add(rows: Rows, keys: list[Any], values: list[Any]) -> None:
+            if self.hashable is not None:
+                deque(map(shown.setdefault, keys, values), 0)
+            await self._feed(x, kept, rows, list(map(groups.__getitem__, keys)))
+
         async for batch in batches:
             if aside is not None:
                 batch = await self._known(x, batch, groups, aside)
             if not batch:
                 continue
+            values = await x.call(self.values, batch)
+            keys = values if self.hashable is None else list(map(self.hashable, values))
+            if self.ordered and keys[-1] not in groups:
+                last = keys.index(keys[-1])
+                await add(batch[:last], keys[:last], values[:last])
+                async for rows in self._emit(x, kept, groups, shown):
+                    yield rows
+                await add(batch[last:], keys[last:], values[last:])
+                continue
             before = len(groups)
-            keys = values = await x.call(self.values, batch)
-            if self.hashable is not None:
-                keys = list(map(self.hashable, values))
-                deque(map(shown.setdefault, keys, values), 0)
-            await self._feed(x, batch, list(map(groups.__getitem__, keys)))
-            size = (len(groups) - before) * (GROUP_BYTES + STATE_BYTES * len(self.finals))
-            if self.keeps_values:
-                size += rows_bytes(batch)
-            elif len(groups) > before:  # A new group stores its key and any min or max value.
-                size += rows_bytes(batch) * (len(groups) - before) // len(batch)
-            if hold.add(size) and aside is None and not self.ordered:
-                aside = Partitions(hold, level)
-            if self.ordered and len(groups) > 1:
-                last = keys[-1]
-                open_group = groups.pop(last)
-                yield self._rows(list(groups), groups, shown)
-                hold.clear()
-                groups = defaultdict(self.start, {last: open_group})
-                shown = {last: shown[last]} if shown else {}
-        remaining = iter(groups)
-        while part := list(islice(remaining, PAUSE_ROWS)):
-            await x.yield_to_loop(len(part))
-            yield self._rows(part, groups, shown)
+            await add(batch, keys, values)
+            if added := len(groups) - before:  # A new group stores its key and any min or max value.
+                size = rows_bytes(batch) + (0 if self.hashable is None else rows_bytes(keys))
+                if hold.add(added * (group_bytes + size // len(batch))) and aside is None:
+                    aside = Partitions(hold, level)
+        async for rows in self._emit(x, kept, groups, shown):
+            yield rows
+        hold.clear()
         if aside is None:
             return
-        groups.clear()
-        shown.clear()
-        hold.clear()
         await aside.finish()
         for refs in filter(None, aside.refs):
-            async for rows in self._groups(x, hold, _parts(hold, refs), level + 1):
+            async for rows in self._groups(x, hold, kept, hold.read_all(refs), level + 1):
                 yield rows
 
     async def _known(self, x: ExecContext, batch: Rows, groups: Groups, aside: Partitions) -> Rows:
         """Return the rows of the groups that are in memory, and spill the others."""
         assert self.values is not None
         known: Rows = []
+        others: Rows = []
+        other_keys = []
         keys = map(self.hashable or identity, await x.call(self.values, batch))
         for row, key in zip(batch, keys, strict=True):
             if key in groups:
                 known.append(row)
             else:
-                await aside.add(key, row)
+                others.append(row)
+                other_keys.append(key)
+        await aside.extend(other_keys, others)
         await x.yield_to_loop(len(batch))
         return known
 
-    def _rows(self, keys: list[Any], groups: Groups, shown: dict[Any, Any]) -> Rows:
-        values = list(map(shown.__getitem__, keys)) if shown else keys
-        columns = [values] if self.key_count == 1 else zip(*values, strict=True)
-        return _finished(columns, list(map(groups.__getitem__, keys)), self.finals)
+    async def _emit(
+        self, x: ExecContext, kept: KeptValues | None, groups: Groups, shown: dict[Any, Any]
+    ) -> AsyncIterator[Rows]:
+        """Yield the output row of each group, and then drop the groups. `shown` has the values of converted keys."""
+        stored = {} if kept is None or kept.can_finish_in_cells() else await kept.finish()
+        values = map(shown.__getitem__, groups) if shown else iter(groups)
+        rows: Iterator[Any] = zip(values) if self.key_count == 1 else values
+        columns: list[Iterable[Datum]] = []
+        for at, final in enumerate(self.finals):
+            states = map(itemgetter(at), groups.values())
+            columns.append(stored.get(at, states if final is identity else map(final, states)))
+        if columns:
+            rows = map(concat, rows, zip(*columns, strict=True))
+        for batch in in_batches(rows, PAUSE_ROWS, are_wide=bool(stored)):
+            await x.yield_to_loop(len(batch))
+            yield batch
+        groups.clear()
+        shown.clear()
+        if kept is not None:
+            kept.close()
 
 
 class FinalAggregate(Operator):
@@ -226,6 +260,9 @@ def aggregate_operator(
     values = None
     if keys:
         values = batch_value(new_gen(), keys[0]) if len(keys) == 1 else batch_project(new_gen(), keys)
+    cells = {at: CellAggregate(call, at) for at, call in enumerate(calls) if keeps_values(call)}
+    if cells:
+        require_yield_points()
     return HashAggregate(
         below,
         len(keys),
@@ -233,8 +270,8 @@ def aggregate_operator(
         _hashable(new_gen(), [group_key(key.type) for key in keys]),
         gen.function("", initial_source(gen, calls)),
         [_feed(new_gen(), calls, first) for first in range(0, len(calls), CALLS_PER_FUNCTION)],
-        list(map(finisher, calls)),
-        any(map(keeps_values, calls)),
+        [cells[at].finish if at in cells else call.spec.final for at, call in enumerate(calls)],
+        list(cells.values()),
         node.ordered,
         not keys and all(call.name == "count" and not call.args and call.filter is None for call in calls),
     )

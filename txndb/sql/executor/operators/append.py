@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 
 from txndb.sql.executor.codegen import Row
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.operators.base import Operator, Rows, with_batch
 from txndb.sql.plan.physical import PartitionPruning
 
 
@@ -23,7 +23,11 @@ class Append(Operator):
         return [self.children[one] for one in self.pruning.partitions(await x.call(self.values, ()))]
 
     async def collect(self, x: ExecContext) -> Rows:
-        return [row for child in await self._chosen(x) for row in await child.collect(x)]
+        rows: Rows = []
+        for child in await self._chosen(x):
+            more = await child.collect(x)
+            rows = with_batch(x, rows, more) if rows else more
+        return rows
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         for child in await self._chosen(x):

@@ -10,9 +10,11 @@ from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import MemoryAccount
+from txndb.sql.executor.memory import LastingAccount, MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes, value_bytes
+from txndb.sql.executor.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes, value_bytes
+from txndb.sql.executor.stores import RowStore, ValueSet
+from txndb.sql.large_values import tracked
 from txndb.sql.plan.expr import MemberSet, SubqueryFailure
 from txndb.sql.plan.logical import ApplyKind
 from txndb.sql.types import EvalContext
@@ -24,6 +26,10 @@ RUNS_BY_INDEX: Final = 1000
 
 Each such run costs a request, so for more outer rows the subquery is read once in full, into a hash table.
 """
+_SPILLING_KINDS: Final = tuple(
+    kind for kind in ApplyKind if kind.is_lateral or kind in (ApplyKind.SET, ApplyKind.LIST)
+)
+SET_BYTES: Final = 500
 _EMPTY_SET: Final = MemberSet([])
 
 
@@ -50,13 +56,16 @@ class HashedSubPlan:
         sets: dict[Any, list[Datum]] = {}
         async for batch in self.subplan.batches(x):
             keys = await x.call(self.inner, batch)
+            set_count = len(sets)
             if self.kind == ApplyKind.EXISTS:
                 table.update(dict.fromkeys(keys, True))
             else:
                 for row, key in zip(batch, keys, strict=True):
                     sets.setdefault(key, []).append(row[0])
             await x.yield_to_loop(0)
-            if hold.add(rows_bytes(batch)):
+            if hold.add(
+                rows_bytes(batch) + HASH_ENTRY_BYTES * len(batch) + SET_BYTES * (len(sets) - set_count)
+            ):
                 table.clear()
                 hold.clear()
                 return False
@@ -103,6 +112,7 @@ class Apply(Operator):
             value = memo[_memo_key((), self.forms)] = await self.run_once(x, ())
             x = x.with_outer((self.first,), (value,))
         keyed = self.keyed
+        results = x.lasting_account() if self.kind in _SPILLING_KINDS else None
         with x.holding() as hold:
             async for batch in self.input.batches(x):
                 if keyed is not None and (keyed in memo or len(memo) + len(batch) > keyed.after):
@@ -110,7 +120,7 @@ class Apply(Operator):
                         yield out
                         continue
                     keyed = None
-                async for out in self._each(x, hold, batch, memo):
+                async for out in self._each(x, hold, results, batch, memo):
                     yield out
 
     async def _by_key(
@@ -127,7 +137,12 @@ class Apply(Operator):
             return None
 
     async def _each(
-        self, x: ExecContext, hold: MemoryAccount, batch: Rows, memo: dict[Any, Any]
+        self,
+        x: ExecContext,
+        hold: MemoryAccount,
+        results: LastingAccount | None,
+        batch: Rows,
+        memo: dict[Any, Any],
     ) -> AsyncIterator[Rows]:
         """Run the subplan row by row. The cached results are dropped when they exceed the budget."""
         lateral = self.kind.is_lateral
@@ -140,18 +155,23 @@ class Apply(Operator):
                 value = memo[token]
             else:
                 try:
-                    value = memo[token] = await self.run_once(x, key)
+                    value = memo[token] = await self.run_once(x, key, results)
                 except SqlError as error:
                     if not (self.may_fail and _is_data_error(error)):
                         raise
                     value = memo[token] = SubqueryFailure(error.code, error.message, error.detail, error.hint)
                 await x.yield_to_loop(1)
-                size += (added := value_bytes(value) + value_bytes(key))
+                size += (added := _result_bytes(value) + value_bytes(key))
                 if key and hold.add(added):
                     memo.clear()
                     hold.clear()
             if not lateral:
                 out.append((*row, value))
+            elif type(value) is RowStore:
+                for piece in value.pieces(PAUSE_ROWS):
+                    yield out + [(*row, *extra) for extra in piece]
+                    out = []
+                    await x.yield_to_loop(len(piece))
             elif value:
                 out += [(*row, *extra) for extra in value]
             elif self.kind == ApplyKind.LATERAL_LEFT:
@@ -164,26 +184,67 @@ class Apply(Operator):
         if out:
             yield out
 
-    async def run_once(self, x: ExecContext, key: Row) -> Datum:
-        """Run the subquery with `key` as the values of its outer columns, and return its result."""
+    async def run_once(self, x: ExecContext, key: Row, results: LastingAccount | None = None) -> Datum:
+        """Run the subquery with `key` as the values of its outer columns, and return its result.
+
+        A large result counts against the account `results`, so that those of many runs share one scratch file.
+        """
         inner = x.with_outer(self.slots, key) if key else x
         if self.kind == ApplyKind.EXISTS:
             async for rows in self.subplan.batches(inner):
                 if rows:  # an operator may yield an empty batch
                     return True
             return False
-        rows = await self.subplan.collect(inner)
-        if self.kind.is_lateral:
-            return rows
         if self.kind == ApplyKind.SCALAR:
-            if len(rows) > 1:
-                raise sql_error(
-                    SqlState.CARDINALITY_VIOLATION,
-                    "more than one row returned by a subquery used as an expression",
-                )
-            return rows[0][0] if rows else None
-        values = [r[0] for r in rows]
-        return MemberSet(values) if self.kind == ApplyKind.SET else values
+            return await self._scalar(inner)
+        if self.kind in _SPILLING_KINDS and self.first is None:
+            return await self._spillable(inner, results or x.lasting_account())
+        values = [row[0] for row in await self.subplan.collect(inner)]
+        return MemberSet(values) if self.kind == ApplyKind.SET else tracked(values, rows_bytes(values))
+
+    async def _scalar(self, x: ExecContext) -> Datum:
+        rows: Rows = []
+        if self.subplan.streams:
+            async for batch in self.subplan.batches(x):
+                rows += batch
+                if len(rows) > 1:
+                    break
+        else:
+            rows = await self.subplan.collect(x)
+        if len(rows) > 1:
+            raise sql_error(
+                SqlState.CARDINALITY_VIOLATION,
+                "more than one row returned by a subquery used as an expression",
+            )
+        return rows[0][0] if rows else None
+
+    async def _spillable(self, x: ExecContext, account: LastingAccount) -> Datum:
+        """Return the subquery's rows or values. If they exceed one block, they are in a container that can spill."""
+        is_set = self.kind == ApplyKind.SET
+        container: MemberSet | RowStore | None = None
+        values: list[Datum] = []
+        size = 0
+        async for batch in self.subplan.batches(x):
+            values += batch if self.kind.is_lateral else [row[0] for row in batch]
+            size += rows_bytes(batch)
+            if size > account.block_bytes:
+                if container is None:
+                    container = MemberSet([], lambda: ValueSet(account)) if is_set else RowStore(account)
+                container.extend(values)
+                values = []
+        if container is not None:
+            return container
+        return MemberSet(values) if is_set else values
+
+
+def _result_bytes(result: Datum) -> int:
+    """Estimate the memory of a subquery's result. A container that can spill counts all but its buffers itself."""
+    content = result.members if type(result) is MemberSet else result
+    if type(content) in (ValueSet, RowStore):
+        return BATCH_BYTES
+    if type(content) is set:
+        return SET_BYTES + sum(map(value_bytes, content)) + HASH_ENTRY_BYTES * len(content)
+    return value_bytes(content)
 
 
 def _is_data_error(error: SqlError) -> bool:

@@ -8,7 +8,6 @@ values limits the bytes of its batches (`sizes.BATCH_BYTES`).
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from itertools import islice
 
 from msgspec import Struct
 
@@ -17,8 +16,9 @@ from txndb.errors import sql_error
 from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.codegen import Rows as Rows
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import StatementRowStore
-from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
+from txndb.sql.executor.memory import PinnedRows
+from txndb.sql.executor.sizes import BATCH_BYTES, in_batches, rows_bytes
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.types import EvalContext
 from txndb.sqlstate import SqlState
 
@@ -34,10 +34,15 @@ class Operator(Struct, eq=False):
         return type(self).batches is not Operator.batches
 
     async def collect(self, x: ExecContext) -> Rows:
-        """Return all rows."""
+        """Return all rows. Raises 53200 if they do not fit in memory."""
         rows: Rows = []
-        async for batch in self.batches(x):
-            rows += batch
+        try:
+            async for batch in self.batches(x):
+                rows = with_batch(x, rows, batch) if rows else list(batch)
+        except BaseException:
+            if type(rows) is PinnedRows:
+                rows.discard()  # The traceback keeps the list.
+            raise
         return rows
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
@@ -70,6 +75,27 @@ async def rebatched(batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:
         yield rows
 
 
+def with_batch(x: ExecContext, rows: Rows, batch: Rows) -> PinnedRows:
+    """Append a further batch to collected rows, which then count as memory that cannot spill, and return the list."""
+    if type(rows) is not PinnedRows:
+        first = rows
+        rows = PinnedRows(x.lasting_account())
+        rows.add(first)
+    rows.add(batch)
+    return rows
+
+
+class StoredRows(Operator):
+    """Emits the rows of a store."""
+
+    store: RowStore
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        for batch in self.store.pieces(PAUSE_ROWS):
+            yield batch
+            await x.yield_to_loop(len(batch))
+
+
 class Constant(Operator):
     """Emits rows that are computed from expressions without columns."""
 
@@ -84,10 +110,12 @@ class Generated(Operator):
     """Emits the rows that a function generates on demand."""
 
     make: Callable[[Row, Sequence[Datum], EvalContext], Iterator[Row]]
+    is_wide: bool = False
+    """Whether the rows may be far larger than the function's arguments."""
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         rows: Iterator[Row] = await x.call(self.make, ())
-        while batch := list(islice(rows, PAUSE_ROWS)):
+        for batch in in_batches(rows, PAUSE_ROWS, are_wide=self.is_wide):
             await x.yield_to_loop(len(batch))
             yield batch
 
@@ -225,11 +253,11 @@ class Shared(Operator):
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         store = x.shared.get(self.number)
         if store is None:
-            store = StatementRowStore(x.holding())
+            store = RowStore(x.lasting_account())
             try:
-                await store.fill(self.input.batches(x), lambda _: None)
+                await store.fill(self.input.batches(x))
             except BaseException:
-                store.release()
+                store.close()
                 raise
             x.shared[self.number] = store
         async for batch in store.batches(PAUSE_ROWS):

@@ -7,10 +7,17 @@ from typing import Any
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import ExecContext
-from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref
+from txndb.sql.executor.memory import MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
-from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.operators.partitioned import (
+    Entries,
+    Positioned,
+    divide,
+    entries_of,
+    in_input_order,
+    positioned,
+)
+from txndb.sql.executor.sizes import HASH_ENTRY_BYTES, rows_bytes
 
 
 class Distinct(Operator):
@@ -23,49 +30,50 @@ class Distinct(Operator):
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         with x.holding() as hold:
             seen: set[Any] = set()
-            aside: Partitions | None = None
-            turn = 0
-            async for batch in self.input.batches(x):
-                keys = await x.call(self.key, batch)
-                if aside is not None:
-                    for row, key in zip(batch, keys, strict=True):
-                        turn += 1
-                        if key not in seen:
-                            await aside.add(key, (turn, key, row))
-                    await x.yield_to_loop(len(batch))
-                    continue
-                kept: Rows = []
-                for row, key in zip(batch, keys, strict=True):
-                    if key not in seen:
-                        seen.add(key)
-                        kept.append(row)
-                if hold.add(rows_bytes(kept)):
-                    aside = Partitions(hold)
+            batches = self.input.batches(x)
+            async for batch in batches:
+                kept, size = _unseen(await x.call(self.key, batch), batch, seen)
+                is_full = hold.add(size)
                 if kept:
                     yield kept
-            if aside is None:
-                return
-            seen.clear()
-            hold.clear()
-            await aside.finish()
-            runs = [await written(_first(x, hold, refs), hold) for refs in aside.refs if refs]
-            async for _, rows in merged(runs, INPUT_ORDER):
-                yield rows
+                if is_full:
+                    async for _, rows in _by_partition(x, hold, entries_of(x, batches, self.key), seen, 0):
+                        yield rows
 
 
-async def _first(
-    x: ExecContext, hold: MemoryAccount, refs: list[Ref]
-) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-    """Yield the first row of each key of one partition, with its position in the input."""
+def _unseen(keys: list[Any], rows: list[Any], seen: set[Any]) -> tuple[list[Any], int]:
+    """Add keys to `seen`. Return the first row of each new key, and the memory that the new keys take."""
+    kept = []
+    new_keys = []
+    for key, row in zip(keys, rows, strict=True):
+        if key not in seen:
+            seen.add(key)
+            new_keys.append(key)
+            kept.append(row)
+    return kept, rows_bytes(new_keys) + HASH_ENTRY_BYTES * len(kept)
+
+
+async def _by_partition(
+    x: ExecContext, hold: MemoryAccount, batches: AsyncIterator[Entries], seen: set[Any], level: int
+) -> Positioned:
+    """Yield the first row of each key that is not in `seen`, and empty that set."""
+    unseen = ([entry for entry in entries if entry[1] not in seen] async for entries in batches)
+    partitions = await divide(x, hold, unseen, level)
+    seen.clear()
+    hold.clear()
+    async for piece in in_input_order(hold, (_first(x, hold, refs, level) for refs in partitions if refs)):
+        yield piece
+
+
+async def _first(x: ExecContext, hold: MemoryAccount, refs: list[Ref], level: int) -> Positioned:
+    """Yield the first row of each key of one partition."""
     seen: set[Any] = set()
-    for ref in refs:
-        turns: list[Any] = []
-        rows: Rows = []
-        for turn, key, row in await hold.read(ref):
-            if key not in seen:
-                seen.add(key)
-                turns.append(turn)
-                rows.append(row)
-        await x.yield_to_loop(len(rows))
-        if rows:
-            yield [turns], rows
+    batches = hold.read_all(refs)
+    async for entries in batches:
+        kept, size = _unseen([key for _, key, _ in entries], entries, seen)
+        await x.yield_to_loop(len(entries))
+        yield positioned(kept)
+        if hold.add(size):
+            async for piece in _by_partition(x, hold, batches, seen, level + 1):
+                yield piece
+    hold.clear()

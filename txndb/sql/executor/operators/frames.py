@@ -6,11 +6,17 @@ The rows are sorted, so both ends only move forward, and one pass finds all fram
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import NamedTuple
+from itertools import chain, islice, repeat
+from typing import Any, NamedTuple
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.bridge import yield_point
 from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.context import PAUSE_ROWS
+from txndb.sql.executor.memory import MemoryAccount
+from txndb.sql.executor.sizes import in_batches
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.plan.expr import Frame
 from txndb.sql.types.datetime import interval
 from txndb.sql.types.representations import ValueKind
@@ -18,40 +24,65 @@ from txndb.sqlstate import SqlState
 
 Spans = tuple[tuple[int, int], ...]
 """The [first, last) ranges of rows in a frame. Without EXCLUDE there is at most one."""
+_NO_KEY = object()
 
 
 class Partition:
-    """The sorted rows of one partition, and their peer groups."""
+    """The sorted rows of one partition, and their peer groups.
 
-    __slots__ = ("ends", "groups", "rows", "starts")
+    The rows are a list if there are few, and a `RowStore` otherwise. The sequences that are derived from
+    them can then spill too.
+    """
 
-    def __init__(self, rows: list[Row], peers: Sequence[Datum] | None) -> None:
+    __slots__ = ("_account", "ends", "groups", "rows", "starts")
+
+    def __init__(
+        self, rows: Sequence[Row], peers: Iterator[list[Datum]] | None, account: MemoryAccount
+    ) -> None:
         self.rows = rows
-        self.starts: list[int] = [0]
-        """The index at which each peer group begins."""
-        self.groups: list[int] = []
-        """The number of each row's peer group."""
-        if peers is None:
-            self.groups = [0] * len(rows)
-        else:
-            before = peers[0]
-            number = 0
-            for place, key in enumerate(peers):
+        self._account = account
+        starts = self.new_sequence()
+        groups = self.new_sequence()
+        before: Any = _NO_KEY
+        for keys in peers or in_batches(repeat(None, len(rows)), PAUSE_ROWS, are_wide=False):
+            new_starts = []
+            numbers = []
+            number = len(starts) - 1
+            for place, key in enumerate(keys, len(groups)):
                 if key != before:
                     before = key
-                    number = number + 1
-                    self.starts.append(place)
-                self.groups.append(number)
-        self.ends = [*self.starts[1:], len(rows)]
+                    number += 1
+                    new_starts.append(place)
+                numbers.append(number)
+            starts.extend(new_starts)
+            groups.extend(numbers)
+            yield_point(len(keys) // 16)
+        self.starts: Sequence[int] = starts
+        """The index at which each peer group begins."""
+        self.groups: Sequence[int] = groups
+        """The number of each row's peer group."""
+        self.ends: Sequence[int] = self.keep(chain(islice(starts, 1, None), (len(rows),)))
         """The index at which each peer group ends."""
+
+    def new_sequence(self, *, is_wide: bool = False) -> list[Any] | RowStore:
+        """Return an empty sequence for one item of each row. `is_wide` means that items may be larger than rows."""
+        return [] if type(self.rows) is list and not is_wide else RowStore(self._account)
+
+    def keep(self, items: Iterator[Any], *, are_wide: bool = False) -> Sequence[Any]:
+        """Return a sequence of the items."""
+        if type(self.rows) is list and not are_wide:
+            return list(items)
+        store = RowStore(self._account)
+        for batch in in_batches(items, PAUSE_ROWS, are_wide=are_wide):
+            store.extend(batch)
+            yield_point(len(batch) // 8)
+        return store
 
 
 class Ranges(NamedTuple):
     """For RANGE with offsets: each row's ordering value, and the values at the two ends of its frame."""
 
-    values: Sequence[Datum]
-    lows: Sequence[Datum]
-    highs: Sequence[Datum]
+    triples: Sequence[Row]
     descending: bool
 
 
@@ -108,20 +139,20 @@ def _ends(
     count = len(part.rows)
     groups = part.groups
     if kind.startswith("unbounded"):
-        return iter([count if last else 0] * count)
+        return repeat(count if last else 0, count)
     if kind == "current":
         if frame.mode == "ROWS":
             return iter(range(1, count + 1) if last else range(count))
         edges = part.ends if last else part.starts
-        return iter([edges[group] for group in groups])
+        return map(edges.__getitem__, groups)
     if frame.mode == "RANGE":
         assert ranges is not None
         return _by_value(part, ranges, last=last)
     step = -distance if kind == "preceding" else distance
     if frame.mode == "ROWS":
         step += last
-        return iter([min(max(place + step, 0), count) for place in range(count)])
-    return iter([_edge(part, group + step, last) for group in groups])
+        return (min(max(place + step, 0), count) for place in range(count))
+    return (_edge(part, group + step, last) for group in groups)
 
 
 def _edge(part: Partition, group: int, last: bool) -> int:
@@ -134,18 +165,17 @@ def _edge(part: Partition, group: int, last: bool) -> int:
 
 def _by_value(part: Partition, ranges: Ranges, *, last: bool) -> Iterator[int]:
     """Find one end of each RANGE frame with an offset. The frame of a NULL ends at the edge of its peer group."""
-    values = ranges.values
-    limits = ranges.highs if last else ranges.lows
-    known = [place for place, value in enumerate(values) if value is not None]
-    begin, end = (known[0], known[-1] + 1) if known else (0, 0)
+    triples = ranges.triples
     beyond = _beyond(ranges.descending, last)
-    at = begin
-    for place, limit in enumerate(limits):
-        if values[place] is None:
+    # Any NULLs are the first or the last peer group.
+    at = part.ends[0] if triples[0][0] is None else 0
+    end = part.starts[len(part.starts) - 1] if triples[len(triples) - 1][0] is None else len(triples)
+    for place, (value, low, high) in enumerate(triples):
+        if value is None:
             group = part.groups[place]
             yield part.ends[group] if last else part.starts[group]
             continue
-        while at < end and not beyond(values[at], limit):
+        while at < end and not beyond(triples[at][0], high if last else low):
             at += 1
         yield at
 

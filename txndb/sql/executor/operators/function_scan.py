@@ -1,4 +1,4 @@
-"""Set-returning functions in FROM."""
+"""Set-returning functions in FROM. Their rows are generated lazily, as there may be millions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from txndb.sql.functions.lookup import resolve_set
 from txndb.sql.types import EvalContext
 from txndb.sql.types.core import SqlType
 
-Maker = Callable[[Row, Sequence[Datum], EvalContext], list[Row]]
+Maker = Callable[[Row, Sequence[Datum], EvalContext], Iterator[Row]]
 
 
 def function_rows(
@@ -23,24 +23,17 @@ def function_rows(
 ) -> Maker:
     """Return `(_, p, ctx) -> rows`. Each of `parts` is a function's name and its numbers of arguments and columns."""
 
-    def make(_row: Row, p: Sequence[Datum], ctx: EvalContext) -> list[Row]:
+    def make(_row: Row, p: Sequence[Datum], ctx: EvalContext) -> Iterator[Row]:
         values = args((), p, ctx)
-        made: list[list[Row]] = []
+        made: list[Iterator[Row]] = []
         at = 0
         for name, count, _ in parts:
-            made.append(list(_call(name, values[at : at + count], arg_types[at : at + count], ctx)))
+            made.append(iter(_call(name, values[at : at + count], arg_types[at : at + count], ctx)))
             at += count
         rows = made[0] if len(made) == 1 else _in_lockstep(made, [width for *_, width in parts])
-        return [(*r, i) for i, r in enumerate(rows, 1)] if ordinality else rows
+        return ((*r, i) for i, r in enumerate(rows, 1)) if ordinality else rows
 
     return make
-
-
-def lazy_function_rows(
-    name: str, args: Callable[[Row, Sequence[Datum], EvalContext], Row], arg_types: list[SqlType]
-) -> Callable[[Row, Sequence[Datum], EvalContext], Iterator[Row]]:
-    """Compile a call of one set-returning function. Its rows are generated lazily, as there may be millions."""
-    return lambda _, p, ctx: iter(_call(name, args((), p, ctx), arg_types, ctx))
 
 
 def _call(name: str, values: Row, arg_types: list[SqlType], ctx: EvalContext) -> Iterable[Row]:
@@ -53,10 +46,10 @@ def _call(name: str, values: Row, arg_types: list[SqlType], ctx: EvalContext) ->
     return rows
 
 
-def _in_lockstep(made: list[list[Row]], widths: list[int]) -> list[Row]:
+def _in_lockstep(made: list[Iterator[Row]], widths: list[int]) -> Iterator[Row]:
     """Put the functions' rows side by side, and pad the shorter results with NULLs."""
     missing = [(None,) * width for width in widths]
-    return [
+    return (
         tuple(v for row, none in zip(rows, missing, strict=True) for v in (none if row is None else row))
         for rows in zip_longest(*made)
-    ]
+    )

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Final
 
 from txndb.encoding.keys import prefix_end
+from txndb.sql.bridge import interruptible
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.inverted import InvertedCodec
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.scan import Fetcher, Values, scan_spans
+from txndb.sql.executor.stores import ValueSet
 from txndb.sql.executor.table import TableCodec
 from txndb.sql.plan.physical import InvertedSearch
 from txndb.txn.api import Lock, ScanOptions, Span
@@ -59,16 +62,14 @@ class InvertedScan(Operator):
                     yield rows
 
     async def _found(self, x: ExecContext, wanted: list[list[bytes]]) -> AsyncIterator[Rows]:
-        seen: set[bytes] = set()
+        seen = ValueSet(x.lasting_account())
         for starts in wanted:
             start = await _rarest(x, starts)
             await x.yield_to_loop(FETCHED_ROWS)
             async for entries in x.view.scan(start, prefix_end(start), lock=Lock.NONE):
                 keys = [self.table.primary.prefix + key[len(start) :] for key, _ in entries]
                 if len(wanted) > 1:
-                    keys = [key for key in keys if key not in seen]
-                    x.hold(len(keys))
-                    seen.update(keys)
+                    keys = await interruptible(partial(seen.keep_new, keys, keys))
                 for first in range(0, len(keys), FETCHED_ROWS):
                     piece = keys[first : first + FETCHED_ROWS]
                     await x.yield_to_loop(4 * len(piece))  # the rows are mostly large

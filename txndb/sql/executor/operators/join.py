@@ -4,17 +4,27 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from itertools import repeat
-from typing import Any
+from typing import Any, Final
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref, RowStore
+from txndb.sql.executor.memory import MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.pairing import Candidates, Marks, Pairing
+from txndb.sql.executor.operators.partitioned import (
+    Entries,
+    Positioned,
+    divide,
+    entries_of,
+    in_input_order,
+    positioned,
+)
 from txndb.sql.executor.operators.scan import FIRST_ROWS, GROWTH
-from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
-from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
+from txndb.sql.executor.sizes import BATCH_BYTES, HASH_ENTRY_BYTES, rows_bytes
+from txndb.sql.executor.stores import RowStore, pieces_of
 from txndb.sql.plan.logical import JoinKind
+
+AFTER_LEFT_ROWS: Final = 1 << 60
 
 
 class Join(Operator):
@@ -44,7 +54,7 @@ class HashJoin(Join):
             right: Rows = []
             async for batch in rights:
                 right += batch
-                if hold.add(rows_bytes(batch)):
+                if hold.add(rows_bytes(batch) + HASH_ENTRY_BYTES * len(batch)):
                     async for rows in self._in_parts(x, hold, lefts, right, rights):
                         yield rows
                     return
@@ -86,70 +96,148 @@ class HashJoin(Join):
     ) -> AsyncIterator[Rows]:
         """Join a right input that exceeds the budget: partition both inputs by key, join each pair of partitions, and
         merge the results back into the order of the left input."""
-        rights = Partitions(hold)
-        lefts = Partitions(hold)
-        pairing = self.pairing
-        count = 0
-        more: Rows | None = right
-        while more is not None:
-            for first in range(0, len(more), PAUSE_ROWS):
-                piece = more[first : first + PAUSE_ROWS]
-                for row, key in zip(piece, await x.call(self.right_key, piece), strict=True):
-                    if key is not None or pairing.keeps_unmatched_right:
-                        await rights.add(key, (count, key, row))
-                    count += 1
-                await x.yield_to_loop(len(piece))
+
+        async def all_rights() -> AsyncIterator[Rows]:
+            for piece in pieces_of(right, PAUSE_ROWS):
+                yield piece
             right.clear()
             hold.clear()
-            more = await anext(stream, None)
-        count = 0
-        async for batch in batches:
-            for row, key in zip(batch, await x.call(self.left_key, batch), strict=True):
-                if key is not None or pairing.keeps_unmatched_left:
-                    await lefts.add(key, (count, key, row))
-                count += 1
-            await x.yield_to_loop(len(batch))
-        await rights.finish()
-        await lefts.finish()
-        runs = []
-        for mine, others in zip(lefts.refs, rights.refs, strict=True):
-            if mine or (others and pairing.keeps_unmatched_right):
-                runs.append(await written(self._part(x, hold, mine, others, count), hold))
-        async for _, rows in merged(runs, INPUT_ORDER):
+            async for piece in stream:
+                yield piece
+
+        lefts = entries_of(x, batches, self.left_key)
+        rights = entries_of(x, all_rights(), self.right_key)
+        async for _, rows in _SpilledJoin(x, hold, self.pairing).join(lefts, rights, 0):
             yield rows
 
-    async def _part(
-        self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], count: int
-    ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-        """Join one pair of spilled partitions. Yield the output rows with their left rows' input positions, as merge
-        keys.
 
-        Unmatched right rows get higher positions, so they come last.
-        """
-        table = HashTable()
-        marks = self.pairing.new_marks()
+class _SpilledJoin:
+    """A Grace hash join. A partition that cannot be divided, because its rows share a key, is joined by a loop."""
+
+    def __init__(self, x: ExecContext, hold: MemoryAccount, pairing: Pairing) -> None:
+        self._x = x
+        self._hold = hold
+        self._pairing = pairing
+
+    async def join(
+        self, lefts: AsyncIterator[Entries], rights: AsyncIterator[Entries], level: int
+    ) -> Positioned:
+        pairing = self._pairing
+        right_parts = await self._divide(rights, level, keeps_nulls=pairing.keeps_unmatched_right)
+        left_parts = await self._divide(lefts, level, keeps_nulls=pairing.keeps_unmatched_left)
+        is_divisible = sum(map(bool, right_parts)) > 1
+        results = (
+            self._partition(mine, others, level, is_divisible=is_divisible)
+            for mine, others in zip(left_parts, right_parts, strict=True)
+            if mine or (others and pairing.keeps_unmatched_right)
+        )
+        async for piece in in_input_order(self._hold, results):
+            yield piece
+
+    async def _divide(
+        self, batches: AsyncIterator[Entries], level: int, *, keeps_nulls: bool
+    ) -> list[list[Ref]]:
+        wanted = (
+            [entry for entry in entries if keeps_nulls or entry[1] is not None] async for entries in batches
+        )
+        return await divide(self._x, self._hold, wanted, level)
+
+    async def _partition(
+        self, lefts: list[Ref], rights: list[Ref], level: int, *, is_divisible: bool
+    ) -> Positioned:
+        hold = self._hold
+        if (blocks := await self._load(rights)) is not None:
+            result = self._by_hash(lefts, blocks)
+        elif is_divisible:
+            result = self.join(hold.read_all(lefts), hold.read_all(rights), level + 1)
+        else:
+            result = self._by_loop(lefts, rights)
+        async for piece in result:
+            yield piece
+        hold.clear()
+
+    async def _load(self, refs: list[Ref]) -> list[Entries] | None:
+        """Read a partition, or return None if it does not fit in memory."""
         blocks = []
-        for ref in rights:
-            blocks.append(block := await hold.read(ref))
+        for ref in refs:
+            blocks.append(block := await self._hold.read(ref))
+            if self._hold.add(rows_bytes(block) + HASH_ENTRY_BYTES * len(block)) and len(blocks) < len(refs):
+                self._hold.clear()
+                return None
+        return blocks
+
+    async def _by_hash(self, lefts: list[Ref], blocks: list[Entries]) -> Positioned:
+        table = HashTable()
+        marks = self._pairing.new_marks()
+        for block in blocks:
             table.add([row for _, _, row in block], [key for _, key, _ in block])
-            await x.yield_to_loop(len(block))
-        for ref in lefts:
-            numbers: list[int] = []
-            out: Rows = []
-            for number, key, row in await hold.read(ref):
-                async for rows in self.pairing.join(x, [row], table.find([key]), marks):
-                    numbers += [number] * len(rows)
-                    out += rows
-                    if len(out) >= PAUSE_ROWS:
-                        yield [numbers], out
-                        numbers = []
-                        out = []
-            yield [numbers], out
+            await self._x.yield_to_loop(len(block))
+        async for entries in self._hold.read_all(lefts):
+            positions: list[int] = []
+            joined: Rows = []
+            for position, key, row in entries:
+                async for rows in self._pairing.join(self._x, [row], table.find([key]), marks):
+                    positions += [position] * len(rows)
+                    joined += rows
+                    if len(joined) >= PAUSE_ROWS:
+                        yield [positions], joined
+                        positions = []
+                        joined = []
+            yield [positions], joined
         if marks is not None:
             for block in blocks:
-                rest = [(count + n, one) for n, _, row in block for one in self.pairing.rest([row], marks)]
-                yield [[number for number, _ in rest]], [row for _, row in rest]
-                await x.yield_to_loop(len(block))
+                yield positioned(await self._rest(block, marks))
+
+    async def _by_loop(self, lefts: list[Ref], rights: list[Ref]) -> Positioned:
+        hold = self._hold
+        marks = self._pairing.new_marks()
+        matched = _MatchedRows()
+        keys = {key async for block in hold.read_all(rights) for _, key, _ in block} - {None}
+
+        async def candidates(wanted: Any) -> AsyncIterator[Rows]:
+            for number, ref in enumerate(rights if wanted in keys else ()):
+                block = await hold.read(ref)
+                yield [row for _, key, row in block if key == wanted]
+                if marks:
+                    matched.take(number, [row for _, _, row in block], marks)
+
+        async for entries in hold.read_all(lefts):
+            for position, key, row in entries:
+                async for rows in self._pairing.join_one(self._x, row, candidates(key), marks):
+                    yield [[position] * len(rows)], rows
+        for number, ref in enumerate(rights if marks is not None else ()):
+            block = await hold.read(ref)
+            yield positioned(await self._rest(block, matched.marks(number, [row for _, _, row in block])))
+
+    async def _rest(self, block: Entries, marks: Marks) -> Entries:
+        """Return the output that remains of some right rows, with positions that come after all left rows."""
+        await self._x.yield_to_loop(len(block))
+        return [
+            (AFTER_LEFT_ROWS + position, key, output)
+            for position, key, row in block
+            for output in self._pairing.rest([row], marks)
+        ]
+
+
+class _MatchedRows:
+    """Records which spilled right rows have matched, with a bit for each row of each block.
+
+    `Marks` cannot do that across passes, because each pass creates new row objects.
+    """
+
+    def __init__(self) -> None:
+        self._bits: dict[int, int] = {}
+
+    def take(self, number: int, block: Rows, marks: Marks) -> None:
+        """Record the marks of a block's rows, and clear them."""
+        bits = sum(1 << index for index, row in enumerate(block) if id(row) in marks)
+        self._bits[number] = self._bits.get(number, 0) | bits
+        marks.clear()
+
+    def marks(self, number: int, block: Rows) -> Marks:
+        """Return the marks for a new copy of a block."""
+        bits = self._bits.get(number, 0)
+        return {id(row) for index, row in enumerate(block) if bits >> index & 1}
 
 
 class HashTable:
@@ -244,9 +332,9 @@ class LoopJoin(Join):
         pairing = self.pairing
         with x.holding() as hold:
             right = RowStore(hold)
-            await right.fill(self.right.batches(x), x.hold)
+            await right.fill(self.right.batches(x))
             marks = pairing.new_marks()
-            matched: list[set[int]] = []
+            matched = _MatchedRows()
             async for batch in self.left.batches(x):
                 if not right.refs:
                     async for rows in pairing.join(x, batch, [right.rows] * len(batch), marks):
@@ -256,26 +344,17 @@ class LoopJoin(Join):
                     async for rows in pairing.join_one(x, row, _marking(right, marks, matched), marks):
                         yield rows
             if marks is not None:
-                number = 0
-                async for others in right.batches(PAUSE_ROWS):
-                    if matched:
-                        marks = {id(others[at]) for at in matched[number]}
-                    number += 1
+                for number, others in enumerate(right.pieces(PAUSE_ROWS)):
+                    if right.refs:
+                        marks = matched.marks(number, others)
                     if rest := pairing.rest(others, marks):
                         yield rest
                     await x.yield_to_loop(len(others))
 
 
-async def _marking(right: RowStore, marks: Marks | None, matched: list[set[int]]) -> AsyncIterator[Rows]:
-    """Yield batches of spilled right rows, and record the positions of the matched rows in `matched`. Object ids
-    cannot track matches across passes, because each pass creates new row objects.
-    """
-    number = 0
-    async for others in right.batches(PAUSE_ROWS):
+async def _marking(right: RowStore, marks: Marks | None, matched: _MatchedRows) -> AsyncIterator[Rows]:
+    """Yield batches of spilled right rows, and move their marks to `matched`."""
+    for number, others in enumerate(right.pieces(PAUSE_ROWS)):
         yield others
-        if marks is not None:
-            if number == len(matched):
-                matched.append(set())
-            matched[number].update([at for at, row in enumerate(others) if id(row) in marks])
-            marks.clear()
-        number += 1
+        if marks:
+            matched.take(number, others, marks)

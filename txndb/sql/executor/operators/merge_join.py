@@ -8,9 +8,9 @@ from typing import Any
 
 from txndb.sql.executor.codegen import Batch, Row
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import RowStore
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.operators.join import Join
+from txndb.sql.executor.stores import RowStore
 
 
 class MergeJoin(Join):
@@ -42,7 +42,7 @@ class MergeJoin(Join):
                         hold.close()
                         group = RowStore(hold)
                         group_key = key
-                        await group.fill(right.rows_of(key), lambda _: None)
+                        await group.fill(right.rows_of(key))
                     if others is None and group.refs:
                         async for rows in pairing.join_one(x, batch[at], group.batches(PAUSE_ROWS)):
                             yield rows
@@ -51,7 +51,7 @@ class MergeJoin(Join):
                         candidates.append(group.rows if others is None else others)
                 async for rows in pairing.join(x, batch[first:], candidates):
                     yield rows
-                if right.has_ended and not group.rows and not pairing.keeps_unmatched_left:
+                if right.has_ended and not group and not pairing.keeps_unmatched_left:
                     return
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
 from txndb.sql.executor.operators.base import Operator, Rows
+from txndb.sql.executor.stores import RowStore, ValueSet, pieces_of
 
 
 class Recursive(Operator):
@@ -23,31 +23,26 @@ class Recursive(Operator):
     key: Batch | None
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        seen: dict[Any, None] = {}
-        rows = await self._new(x, await self.base.collect(x), seen)
-        while rows:
-            for at in range(0, len(rows), PAUSE_ROWS):
-                yield rows[at : at + PAUSE_ROWS]
-            await x.yield_to_loop(PAUSE_ROWS // 16)  # an iteration costs more than its few rows
-            outer = x.working.get(self.number)
-            x.working[self.number] = rows
-            try:
-                made = await self.step.collect(x)
-            finally:
-                x.working[self.number] = outer or []
-            rows = await self._new(x, made, seen)
+        with x.holding() as hold:
+            seen = ValueSet(hold)
+            rows = await self._new_rows(x, self.base, RowStore(hold), seen)
+            while rows:
+                for batch in rows.pieces(PAUSE_ROWS):
+                    yield batch
+                    # An iteration costs more than its few rows.
+                    await x.yield_to_loop(max(len(batch), PAUSE_ROWS // 16))
+                outer = x.working.get(self.number)
+                x.working[self.number] = rows
+                try:
+                    rows = await self._new_rows(x, self.step, RowStore(hold), seen)
+                finally:
+                    x.working[self.number] = outer or []
 
-    async def _new(self, x: ExecContext, rows: Rows, seen: dict[Any, None]) -> Rows:
-        """Return the rows that no iteration has produced yet."""
-        if self.key is None:
-            return rows
-        new: Rows = []
-        for key, row in zip(await x.map(self.key, rows), rows, strict=True):
-            if key not in seen:
-                seen[key] = None
-                new.append(row)
-        x.hold(len(new))
-        return new
+    async def _new_rows(self, x: ExecContext, source: Operator, store: RowStore, seen: ValueSet) -> RowStore:
+        """Fill `store` with the rows of `source` that no iteration has produced yet, and return it."""
+        async for batch in source.batches(x):
+            store.extend(batch if self.key is None else seen.keep_new(await x.call(self.key, batch), batch))
+        return store
 
 
 class WorkingTable(Operator):
@@ -55,5 +50,7 @@ class WorkingTable(Operator):
 
     number: int
 
-    async def collect(self, x: ExecContext) -> Rows:
-        return x.working[self.number]
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        for batch in pieces_of(x.working[self.number], PAUSE_ROWS):
+            yield batch
+            await x.yield_to_loop(len(batch))

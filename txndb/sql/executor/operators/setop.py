@@ -4,13 +4,25 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import Any, Final
 
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
-from txndb.sql.executor.memory import MemoryAccount, Partitions, Ref, RowStore
+from txndb.sql.executor.memory import MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.operators.sort import INPUT_ORDER, merged, written
+from txndb.sql.executor.operators.partitioned import (
+    Entries,
+    Positioned,
+    divide,
+    entries_of,
+    in_input_order,
+    positioned,
+)
+from txndb.sql.executor.sizes import HASH_ENTRY_BYTES, rows_bytes
+from txndb.sql.executor.stores import RowStore
+
+LEVELS_MAX: Final = 6
+"""Keys that still share a partition after this many divisions have equal hashes."""
 
 
 class SetOperation(Operator):
@@ -29,17 +41,13 @@ class SetOperation(Operator):
         with x.holding() as hold:
             left = RowStore(hold)
             right = RowStore(hold)
-            await left.fill(self.left.batches(x), x.hold)
-            await right.fill(self.right.batches(x), x.hold)
+            await left.fill(self.left.batches(x))
+            await right.fill(self.right.batches(x))
             if left.refs or right.refs:
-                lefts = await self._divide(x, hold, left)
-                rights = await self._divide(x, hold, right)
-                hold.clear()
-                parts = zip(lefts, rights, strict=True)
-                runs = [
-                    await written(self._part(x, hold, mine, others), hold) for mine, others in parts if mine
-                ]
-                async for _, rows in merged(runs, INPUT_ORDER):
+                lefts = entries_of(x, left.batches(PAUSE_ROWS), self.key)
+                rights = entries_of(x, right.batches(PAUSE_ROWS), self.key)
+                del left, right  # Their memory is released as soon as they have been partitioned.
+                async for _, rows in self._by_partition(x, hold, lefts, rights, 0):
                     yield rows
                 return
             counts = Counter[Any]()
@@ -66,28 +74,52 @@ class SetOperation(Operator):
             counts[key] = int(not count)  # So that later duplicates are left out.
         return remains
 
-    async def _divide(self, x: ExecContext, hold: MemoryAccount, store: RowStore) -> list[list[Ref]]:
-        """Spill the rows into hash partitions, each with its input position and key. Return each partition's blocks."""
-        parts = Partitions(hold)
-        turn = 0
-        async for batch in store.batches(PAUSE_ROWS):
-            for row, key in zip(batch, await x.call(self.key, batch), strict=True):
-                await parts.add(key, (turn, key, row))
-                turn += 1
-            await x.yield_to_loop(len(batch))
-        await parts.finish()
-        store.rows = []
-        return parts.refs
+    async def _by_partition(
+        self,
+        x: ExecContext,
+        hold: MemoryAccount,
+        lefts: AsyncIterator[Entries],
+        rights: AsyncIterator[Entries],
+        level: int,
+    ) -> Positioned:
+        pairs = zip(await divide(x, hold, lefts, level), await divide(x, hold, rights, level), strict=True)
+        results = (self._partition(x, hold, mine, others, level) for mine, others in pairs if mine)
+        async for piece in in_input_order(hold, results):
+            yield piece
 
-    async def _part(
-        self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref]
-    ) -> AsyncIterator[tuple[list[list[Any]], Rows]]:
-        """Yield the result rows of one hash partition, with their positions in the left input."""
+    async def _partition(
+        self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], level: int
+    ) -> Positioned:
+        """Yield the result rows of one hash partition."""
+        counts = await self._counts(x, hold, lefts, rights, may_give_up=level < LEVELS_MAX)
+        if counts is None:
+            hold.clear()
+            async for piece in self._by_partition(
+                x, hold, hold.read_all(lefts), hold.read_all(rights), level + 1
+            ):
+                yield piece
+            return
+        async for entries in hold.read_all(lefts):
+            yield positioned([entry for entry in entries if self._remains(entry[1], counts)])
+            await x.yield_to_loop(len(entries))
+        hold.clear()
+
+    async def _counts(
+        self, x: ExecContext, hold: MemoryAccount, lefts: list[Ref], rights: list[Ref], *, may_give_up: bool
+    ) -> Counter[Any] | None:
+        """Count the right rows of each left key, or return None if the keys do not fit in memory."""
         counts = Counter[Any]()
-        for ref in rights:
-            counts.update(key for _, key, _ in await hold.read(ref))
-            await x.yield_to_loop(PAUSE_ROWS)
-        for ref in lefts:
-            if kept := [(turn, row) for turn, key, row in await hold.read(ref) if self._remains(key, counts)]:
-                yield [[turn for turn, _ in kept]], [row for _, row in kept]
-            await x.yield_to_loop(PAUSE_ROWS)
+        async for entries in hold.read_all(lefts):
+            new = {key: 0 for _, key, _ in entries if key not in counts}
+            counts.update(new)
+            if (
+                hold.add(rows_bytes(list(new)) + HASH_ENTRY_BYTES * len(new))
+                and len(counts) > 1
+                and may_give_up
+            ):
+                return None
+            await x.yield_to_loop(len(entries))
+        async for entries in hold.read_all(rights):
+            counts.update([key for _, key, _ in entries if key in counts])
+            await x.yield_to_loop(len(entries))
+        return counts

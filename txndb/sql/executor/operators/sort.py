@@ -6,7 +6,7 @@ scratch file as a sorted run.
 
 To merge runs, all rows below a common pivot are taken from every run and sorted together. Python's sort finds the runs
 among them, and so needs little more than one comparison a row. Rows that equal the pivot are emitted run by run, which
-keeps the sort stable.
+keeps the sort stable. One block of each run is in memory, so many runs are merged in several passes.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from itertools import pairwise
 from typing import Any, Final
 
 from txndb.datum import Datum
-from txndb.sql.executor.codegen import Batch, Row
+from txndb.sql.executor.codegen import Batch, BoundedBatch, Row
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.memory import PART_ROWS, MemoryAccount, Ref
 from txndb.sql.executor.operators.base import Operator, Rows
-from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.sizes import BATCH_BYTES, rows_bytes
 from txndb.sql.types import EvalContext
 from txndb.sql.types.ordering import Reversed
 
@@ -36,9 +36,12 @@ SAMPLE_STRIDE: Final = 0x9E3779B1
 the sample.
 """
 MERGED_AT_ONCE: Final = 4096
+MERGED_RUNS_MAX: Final = 48
+MERGED_BYTES_MAX: Final = 8 * 1024 * 1024
+"""The size of the blocks that a merge holds, unless two blocks are larger."""
 FREED_AT_ONCE: Final = 32_768
 KEY_BYTES: Final = 100
-"""The memory of a row's sort key, which shares its values with the row."""
+"""The memory of a row's sort key, without the values that were computed for it."""
 Keys = list[list[Any]]
 """The sort keys of some rows, column by column: one list of values for each ORDER BY item."""
 
@@ -157,7 +160,7 @@ async def _shares(
 class Run:
     """A sorted run. One block of it is in memory, and any others are in the scratch file."""
 
-    __slots__ = ("at", "hold", "keys", "refs", "rows")
+    __slots__ = ("at", "block_bytes", "hold", "keys", "refs", "rows")
 
     def __init__(
         self, keys: Keys, rows: Rows, hold: MemoryAccount | None = None, refs: list[Ref] | None = None
@@ -168,12 +171,16 @@ class Run:
         self.refs = refs or []
         """The blocks that follow, in reverse order."""
         self.at = 0
+        self.block_bytes = 0
+        """The memory of the largest block."""
 
     async def fill(self) -> bool:
         """Load the next block if this one is used up; return whether there is another row."""
         if self.at < len(self.rows):
             return True
         if not self.refs:
+            self.keys = []
+            self.rows = []
             return False
         assert self.hold is not None
         self.keys, self.rows = await self.hold.read(self.refs.pop())
@@ -183,6 +190,27 @@ class Run:
 
 async def merged(runs: list[Run], order: Order) -> AsyncIterator[tuple[Keys, Rows]]:
     """Merge sorted runs, and yield their keys and rows in order, in chunks that each take a few milliseconds."""
+    while len(groups := _merge_groups(runs)) > 1:
+        hold = next(run.hold for run in runs if run.hold is not None)
+        runs = [await written(_merged_at_once(group, order), hold) for group in groups]
+    async for piece in _merged_at_once(runs, order):
+        yield piece
+
+
+def _merge_groups(runs: list[Run]) -> list[list[Run]]:
+    """Divide runs into groups of neighbors, whose blocks fit in memory together."""
+    groups: list[list[Run]] = [[]]
+    size = 0
+    for run in runs:
+        if run.refs and len(groups[-1]) >= (2 if size > MERGED_BYTES_MAX else MERGED_RUNS_MAX):
+            groups.append([])
+            size = 0
+        groups[-1].append(run)
+        size += run.block_bytes
+    return groups
+
+
+async def _merged_at_once(runs: list[Run], order: Order) -> AsyncIterator[tuple[Keys, Rows]]:
     while runs := [run for run in runs if await run.fill()]:
         if len(runs) == 1:
             run = runs[0]
@@ -224,18 +252,43 @@ async def _equal(runs: list[Run], pivot: Any, order: Order) -> AsyncIterator[tup
 
 async def written(pieces: AsyncIterator[tuple[Keys, Rows]], hold: MemoryAccount) -> Run:
     """Write already sorted chunks of keys and rows to the scratch file, and return them as a `Run`."""
-    refs: list[Ref] = []
+    run = Run([], [], hold)
+    block_keys: Keys = []
+    block: Rows = []
+    size = 0
     async for keys, rows in pieces:
-        step = max(1, min(PART_ROWS, PART_ROWS * PART_ROWS * len(rows) // max(1, rows_bytes(rows))))
-        for at in range(0, len(rows), step):
-            refs.append(await hold.write(([k[at : at + step] for k in keys], rows[at : at + step])))
-    refs.reverse()
-    return Run([[] for _ in range(1)], [], hold, refs)
+        row_bytes = _size(keys, rows) // len(rows) if rows else 0
+        first = 0
+        while first < len(rows):
+            room = min(PART_ROWS - len(block), (hold.block_bytes - size) // row_bytes + 1)
+            end = min(first + room, len(rows))
+            block_keys = block_keys or [[] for _ in keys]
+            for taken, given in zip(block_keys, keys, strict=True):
+                taken += given[first:end]
+            block += rows[first:end]
+            size += (end - first) * row_bytes
+            run.block_bytes = max(run.block_bytes, size)
+            first = end
+            if len(block) >= PART_ROWS or size >= hold.block_bytes:
+                run.refs.append(await hold.write((block_keys, block)))
+                block_keys = []
+                block = []
+                size = 0
+    if block:
+        run.refs.append(await hold.write((block_keys, block)))
+    run.refs.reverse()
+    return run
 
 
-def _size(rows: Rows) -> int:
-    """The memory of rows and their keys."""
-    return rows_bytes(rows) + KEY_BYTES * len(rows)
+def _size(keys: Keys, rows: Rows) -> int:
+    """The memory of rows and their keys. A key that is a field of its row takes none of its own."""
+    if not rows:
+        return 0
+    fields = rows[-1] if isinstance(rows[-1], tuple) else ()
+    computed = [
+        values for values in keys if values[-1] is None or all(values[-1] is not field for field in fields)
+    ]
+    return rows_bytes(rows) + KEY_BYTES * len(rows) + sum(map(rows_bytes, computed))
 
 
 class SortBuffer:
@@ -292,6 +345,8 @@ class Sort(Operator):
     keys: list[Batch]
     order: Order
     wanted: Callable[[Row, Sequence[Datum], EvalContext], Row] | None
+    wide_keys: BoundedBatch | None = None
+    """Computes all keys instead of `keys`, a few rows at a time, if they may be very large."""
 
     def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         return self.after(x, 0)
@@ -340,27 +395,30 @@ class Sort(Operator):
         """Read the input into memory, or into runs in the scratch file; return those runs."""
         few = count if count is not None and count <= SHARE_ROWS else None
         files: list[Run] = []
-        unmeasured: Rows = []
+        measured = 0
         async for batch in batches:
-            first = not held.rows and not files
-            for at in range(0, len(batch), SHARE_ROWS):
-                rows = batch[at : at + SHARE_ROWS] if len(batch) > SHARE_ROWS else batch
-                held.add([await x.call(make, rows) for make in self.keys], rows)
-                if len(batch) > SHARE_ROWS:
+            while batch:
+                is_first = not held.rows and not files
+                rows = batch[:SHARE_ROWS]
+                if self.wide_keys is None:
+                    keys = [await x.call(make, rows) for make in self.keys]
+                else:
+                    tuples, taken = self.wide_keys(rows, x.params, x.env)
+                    keys = list(map(list, zip(*tuples, strict=True)))
+                    rows = rows[:taken]
+                held.add(keys, rows)
+                if batch := batch[len(rows) :]:
                     await asyncio.sleep(0)
+                # The first rows are usually the only ones, and are measured only if the share is very small.
+                if is_first and hold.budget.statement_bytes > BATCH_BYTES:
+                    continue
                 if few is not None and len(held.rows) >= 2 * SHARE_ROWS:
                     held.cut(few)
-            if first:  # usually the only batch
-                unmeasured = batch
-                continue
-            if few is not None:
-                hold.clear()
-                size = _size(held.rows)
-            else:
-                size = _size(unmeasured) + _size(batch)
-                unmeasured = []
-            if hold.add(size):
-                files.append(await held.written(hold))
+                    hold.clear()
+                    measured = 0
+                if hold.add(_size([values[measured:] for values in held.keys], held.rows[measured:])):
+                    files.append(await held.written(hold))
+                measured = len(held.rows)
         if files and held.rows:
             files.append(await held.written(hold))
         return files
@@ -377,7 +435,7 @@ class Sort(Operator):
             skip = max(0, skip - len(rows))
 
 
-class IncrementalSort(Sort):
+class IncrementalSort(Sort, kw_only=True):
     """Sorts input that is already in the order of the leading keys, which `presorted` computes. Rows are emitted as
     soon as a later row has other leading keys."""
 

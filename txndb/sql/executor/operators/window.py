@@ -1,7 +1,7 @@
 """Window functions, which compute a value for each row from the rows around it.
 
-Rows arrive sorted by partition and order. One partition is in memory at a time. A function is a generator whose values
-are taken in pieces, so a long partition does not block the event loop.
+Rows arrive sorted by partition and order. One partition is held at a time, and may spill. A function is a generator
+whose values are taken in pieces, so a long partition does not block the event loop.
 
 An aggregate over a frame that only grows carries its state from row to row. If the start of the frame moves too,
 partial states form a queue of two stacks, and each row costs at most two of them, however wide the frame is. That needs
@@ -11,11 +11,14 @@ an exact `combine`, so floating-point sums are recomputed for each frame, as in 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from itertools import islice
-from typing import Any
+from itertools import chain
+from operator import concat
+from typing import Any, Final
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.bridge import yield_point
+from txndb.sql.executor.accumulate import builds_value
 from txndb.sql.executor.codegen import (
     Batch,
     Codegen,
@@ -25,10 +28,13 @@ from txndb.sql.executor.codegen import (
     may_widen,
     row_tuple,
 )
-from txndb.sql.executor.context import PAUSE_ROWS, ROWS_HELD_MAX, ExecContext
-from txndb.sql.executor.memory import ResidentRows
+from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.memory import MemoryAccount
 from txndb.sql.executor.operators.base import Operator, Rows
 from txndb.sql.executor.operators.frames import Partition, Ranges, Spans, checked, frames
+from txndb.sql.executor.sizes import in_batches, rows_bytes
+from txndb.sql.executor.stores import RowStore, pieces_of
+from txndb.sql.large_values import check_room
 from txndb.sql.plan.expr import Const, WindowCall
 from txndb.sql.types import sort_key
 from txndb.sql.types.core import BOOL
@@ -36,6 +42,7 @@ from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 Values = Iterator[Datum]
+SHORT_FRAME_ROWS: Final = 8
 
 
 class Window(Operator):
@@ -47,54 +54,60 @@ class Window(Operator):
     functions: Sequence[Function]
 
     async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
-        async for rows in self._partitions(x):
-            peers = await x.map(self.peers, rows) if self.peers is not None else None
-            part = Partition(rows, peers)
-            columns = [await function.column(x, part) for function in self.functions]
-            for at in range(0, len(rows), PAUSE_ROWS):
-                made = zip(*(column[at : at + PAUSE_ROWS] for column in columns), strict=True)
-                yield [row + values for row, values in zip(rows[at : at + PAUSE_ROWS], made, strict=True)]
+        are_wide = any(function.has_wide_results for function in self.functions)
+        with x.holding() as hold:
+            async for rows in self._partitions(x, hold):
+                part = Partition(rows, self.peers and _computed(x, self.peers, rows), hold)
+                columns = zip(*[function.column(x, part) for function in self.functions], strict=True)
+                # Each result of a spilled partition may come from another block.
+                must_measure = are_wide or (type(rows) is RowStore and bool(rows.refs))
+                for batch in in_batches(map(concat, rows, columns), PAUSE_ROWS, are_wide=must_measure):
+                    yield batch
+                    await x.yield_to_loop(len(batch) * len(self.functions))
 
-    async def _partitions(self, x: ExecContext) -> AsyncIterator[Rows]:
-        rows: Rows = []
-        resident = None
+    async def _partitions(self, x: ExecContext, hold: MemoryAccount) -> AsyncIterator[Sequence[Row]]:
+        """Yield the rows of each partition, as a list if it is short."""
+        unfinished = RowStore(hold)
         last: Any = None
         async for batch in self.input.batches(x):
             first = 0
             for place, key in enumerate(await x.call(self.partition, batch) if self.partition else ()):
-                if key != last and (rows or place):
-                    rows += batch[first:place]
-                    if rows:
-                        yield rows
-                    rows = []
+                if key != last:
+                    if not first and unfinished:
+                        unfinished.extend(batch[:place])
+                        yield _simplest(unfinished)
+                        unfinished = RowStore(hold)
+                    elif place:
+                        yield batch[first:place]
                     first = place
-                    resident = None
-                last = key
-            rows += batch[first:]
-            _check(rows)
-            resident = resident or ResidentRows(x.holding().budget, "a window's partition")
-            await resident.add(batch[first:], x.yield_to_loop)
-        if rows:
-            yield rows
+                    last = key
+            unfinished.extend(batch[first:])
+        if unfinished:
+            yield _simplest(unfinished)
 
 
-def _check(rows: Rows) -> None:
-    if len(rows) > ROWS_HELD_MAX:
-        raise sql_error(
-            SqlState.PROGRAM_LIMIT_EXCEEDED, f"a window's partition has more than {ROWS_HELD_MAX} rows"
-        )
+def _simplest(store: RowStore) -> Sequence[Row]:
+    return store if store.refs or len(store) > PAUSE_ROWS else store.rows
+
+
+def _computed(x: ExecContext, compute: Batch, rows: Sequence[Row]) -> Iterator[list[Datum]]:
+    """Yield the values of an expression for the rows of a partition, in batches."""
+    for batch in pieces_of(rows, PAUSE_ROWS):
+        yield compute(batch, x.params, x.env)
+        yield_point(len(batch) // 4)
 
 
 class Function:
     """A compiled call of a window function."""
 
-    __slots__ = ("args", "call", "descending", "distances", "keep", "ranges", "wide")
+    __slots__ = ("args", "call", "descending", "distances", "has_wide_results", "keep", "ranges", "wide")
 
     def __init__(self, new_gen: Callable[[], Codegen], call: WindowCall) -> None:
         frame = call.frame
         null = Const(BOOL, None)
         self.call = call
         self.wide = any(map(may_widen, call.args))
+        self.has_wide_results = call.type.length < 0 and call.type.kind != ValueKind.DECIMAL
         self.args: Any = (bounded_project if self.wide else batch_project)(new_gen(), call.args)
         self.keep: Batch | None = None
         if call.filter is not None:
@@ -107,66 +120,56 @@ class Function:
             limits = (frame.value, frame.low or null, frame.high or null)
             self.ranges = batch_project(new_gen(), limits)
 
-    async def column(self, x: ExecContext, part: Partition) -> list[Datum]:
-        """Return the function's value for each row of a partition."""
-        args = await (self._wide_args(x, part.rows) if self.wide else x.map(self.args, part.rows))
-        keep = await x.map(self.keep, part.rows) if self.keep is not None else None
-        distances = checked(self.call.frame, await x.call(self.distances, ()))
-        ranges = None
-        if self.ranges is not None:
-            assert self.call.frame.value is not None
-            key = sort_key(self.call.frame.value.type)
-            triples = await x.map(self.ranges, part.rows)
-            if key is not None:
-                triples = [tuple(None if v is None else key(v) for v in triple) for triple in triples]
-            measured, lows, highs = zip(*triples, strict=True)
-            ranges = Ranges(measured, lows, highs, self.descending)
-        spans = frames(self.call.frame, part, distances, ranges)
-        made = self._values(part, args, keep, spans)
-        values: list[Datum] = []
-        while piece := list(islice(made, PAUSE_ROWS)):
-            values += piece
-            await x.yield_to_loop(len(piece))
-        return values
-
-    async def _wide_args(self, x: ExecContext, rows: Rows) -> Rows:
-        """Compute potentially large arguments in small batches, so that the memory limit is checked as they
-        accumulate.
-        """
-        resident = ResidentRows(x.holding().budget, "a window function's input")
-        args: Rows = []
-        while len(args) < len(rows):
-            made, _ = await x.call(self.args, rows[len(args) : len(args) + PAUSE_ROWS])
-            args += made
-            await resident.add(made, x.yield_to_loop)
-            await x.yield_to_loop(0)
-        return args
-
-    def _values(
-        self, part: Partition, args: list[Row], keep: list[bool] | None, spans: Iterator[Spans]
-    ) -> Values:
+    def column(self, x: ExecContext, part: Partition) -> Values:
+        """Return an iterator over the function's value for each row of a partition."""
         call = self.call
+        args = part.new_sequence(is_wide=self.wide)
+        for rows in pieces_of(part.rows, PAUSE_ROWS):
+            while rows:
+                computed = self._arguments(x, rows)
+                args.extend(computed)
+                yield_point(len(rows) // 4)
+                rows = rows[len(computed) :]
+        distances = checked(call.frame, self.distances((), x.params, x.env))
+        spans = frames(call.frame, part, distances, self._ranges(x, part))
         if call.spec is not None:
-            if call.spec.strict:
-                seen = [None not in values for values in args]
-                keep = seen if keep is None else [a and b for a, b in zip(seen, keep, strict=True)]
-            inputs = args if keep is None else [v if k else None for v, k in zip(args, keep, strict=True)]
-            return aggregated(call, inputs, spans)
+            return aggregated(call, part, args, spans)
         if call.name in _BY_PLACE:
             return _BY_PLACE[call.name](part, args)
         return _in_frame(call.name, args, spans)
+
+    def _arguments(self, x: ExecContext, rows: Rows) -> list[Any]:
+        """Compute the arguments for the rows, or for the first ones if they are large. An excluded row gets None."""
+        computed = self.args(rows, x.params, x.env)
+        args: list[Any] = computed[0] if self.wide else computed
+        if self.call.spec is not None and self.call.spec.strict:
+            args = [None if None in values else values for values in args]
+        if self.keep is not None:
+            kept = self.keep(rows[: len(args)], x.params, x.env)
+            args = [values if is_kept else None for values, is_kept in zip(args, kept, strict=True)]
+        return args
+
+    def _ranges(self, x: ExecContext, part: Partition) -> Ranges | None:
+        if self.ranges is None:
+            return None
+        assert self.call.frame.value is not None
+        triples: Iterator[Row] = chain.from_iterable(_computed(x, self.ranges, part.rows))
+        if (key := sort_key(self.call.frame.value.type)) is not None:
+            triples = (tuple(None if value is None else key(value) for value in triple) for triple in triples)
+        return Ranges(part.keep(triples), self.descending)
 
 
 # --- aggregates over frames
 
 
 def aggregated(
-    call: WindowCall, inputs: Sequence[tuple[Datum, ...] | None], spans: Iterator[Spans]
+    call: WindowCall, part: Partition, inputs: Sequence[tuple[Datum, ...] | None], spans: Iterator[Spans]
 ) -> Values:
     """Yield an aggregate's value for each frame. `inputs` has each row's arguments, or None if the row is excluded."""
     spec = call.spec
     exact = spec.combine is not None and not any(arg.type.kind == ValueKind.FLOAT for arg in call.args)
-    state = _Queue(spec, inputs) if exact else _RunningState(spec, inputs)
+    running = _GrowingState if builds_value(call.name, spec) else _RunningState
+    state = _Queue(spec, part, inputs) if exact else running(spec, inputs)
     before: Spans | None = None
     value = None
     for span in spans:
@@ -198,10 +201,32 @@ class _RunningState:
     def _take(self, first: int, last: int) -> None:
         state = self.state
         step = self.spec.step
-        for values in islice(self.inputs, first, last):
-            if values is not None:
+        inputs = self.inputs
+        for place in range(first, last):
+            if (values := inputs[place]) is not None:
                 state = step(state, *values)
+            if not place & 255:
+                yield_point(32)
         self.state = state
+
+
+class _GrowingState(_RunningState):
+    """The state of an aggregate such as `array_agg`, which holds all values of the frame and must fit in memory."""
+
+    size = 0
+
+    def _take(self, first: int, last: int) -> None:
+        if not self.state:
+            self.size = 0
+        if type(self.inputs) is list:
+            super()._take(first, last)
+            return
+        assert isinstance(self.inputs, RowStore)
+        for piece in self.inputs.pieces(PAUSE_ROWS, first, last):
+            self.size += rows_bytes(piece)
+            check_room(2 * self.size)
+            super()._take(first, first + len(piece))
+            first += len(piece)
 
 
 class _Queue:
@@ -212,12 +237,13 @@ class _Queue:
     frame.
     """
 
-    def __init__(self, spec: Any, inputs: Sequence[tuple[Datum, ...] | None]) -> None:
+    def __init__(self, spec: Any, part: Partition, inputs: Sequence[tuple[Datum, ...] | None]) -> None:
         self.spec = spec
+        self.part = part
         self.inputs = inputs
         self.plain = _RunningState(spec, inputs)
         self.base = self.middle = 0
-        self.front: list[Any] = []
+        self.front: Sequence[Any] = []
         """The partial states of the rows before `middle`: entry i covers the last i + 1 of them."""
         self.back = _RunningState(spec, inputs)
 
@@ -235,42 +261,48 @@ class _Queue:
 
     def _divide(self, first: int, last: int) -> None:
         """Move all rows of the frame to the front stack."""
+        self.middle = last
+        states = self._suffix_states(first, last)
+        if type(self.inputs) is list or last - first <= SHORT_FRAME_ROWS:
+            self.front = list(states)
+        else:
+            self.front = self.part.keep(states, are_wide=True)
+
+    def _suffix_states(self, first: int, last: int) -> Iterator[Any]:
         spec = self.spec
         state = None
-        self.front = []
-        self.middle = last
         for place in range(last - 1, first - 1, -1):
             values = self.inputs[place]
             own = spec.init() if values is None else spec.step(spec.init(), *values)
             state = own if place == last - 1 else spec.combine(own, state)
-            self.front.append(state)
+            yield state
 
 
 # --- functions of a row's place
 
 
-def _row_number(part: Partition, args: list[Row]) -> Values:
+def _row_number(part: Partition, args: Sequence[Row]) -> Values:
     return iter(range(1, len(part.rows) + 1))
 
 
-def _rank(part: Partition, args: list[Row]) -> Values:
+def _rank(part: Partition, args: Sequence[Row]) -> Values:
     return (part.starts[group] + 1 for group in part.groups)
 
 
-def _dense_rank(part: Partition, args: list[Row]) -> Values:
+def _dense_rank(part: Partition, args: Sequence[Row]) -> Values:
     return (group + 1 for group in part.groups)
 
 
-def _percent_rank(part: Partition, args: list[Row]) -> Values:
+def _percent_rank(part: Partition, args: Sequence[Row]) -> Values:
     others = len(part.rows) - 1
     return (part.starts[group] / others if others else 0.0 for group in part.groups)
 
 
-def _cume_dist(part: Partition, args: list[Row]) -> Values:
+def _cume_dist(part: Partition, args: Sequence[Row]) -> Values:
     return (part.ends[group] / len(part.rows) for group in part.groups)
 
 
-def _ntile(part: Partition, args: list[Row]) -> Values:
+def _ntile(part: Partition, args: Sequence[Row]) -> Values:
     """Compute ntile(n): number the rows by n buckets of equal size, the earlier ones getting any extra rows.
 
     The argument n is taken from the partition's first row.
@@ -290,8 +322,8 @@ def _ntile(part: Partition, args: list[Row]) -> Values:
     )
 
 
-def _shifted(sign: int) -> Callable[[Partition, list[Row]], Values]:
-    def values(part: Partition, args: list[Row]) -> Values:
+def _shifted(sign: int) -> Callable[[Partition, Sequence[Row]], Values]:
+    def values(part: Partition, args: Sequence[Row]) -> Values:
         for place, given in enumerate(args):
             distance = given[1] if len(given) > 1 else 1
             if distance is None:
@@ -306,7 +338,7 @@ def _shifted(sign: int) -> Callable[[Partition, list[Row]], Values]:
     return values
 
 
-_BY_PLACE: dict[str, Callable[[Partition, list[Row]], Values]] = {
+_BY_PLACE: dict[str, Callable[[Partition, Sequence[Row]], Values]] = {
     "row_number": _row_number,
     "rank": _rank,
     "dense_rank": _dense_rank,
@@ -318,7 +350,7 @@ _BY_PLACE: dict[str, Callable[[Partition, list[Row]], Values]] = {
 }
 
 
-def _in_frame(name: str, args: list[Row], spans: Iterator[Spans]) -> Values:
+def _in_frame(name: str, args: Sequence[Row], spans: Iterator[Spans]) -> Values:
     """Compute first_value, last_value or nth_value for each frame."""
     for given, seen in zip(args, spans, strict=True):
         if name == "nth_value":
@@ -338,7 +370,7 @@ def _in_frame(name: str, args: list[Row], spans: Iterator[Spans]) -> Values:
             yield _nth(args, seen, 0 if name == "first_value" else given[1] - 1)
 
 
-def _nth(args: list[Row], seen: Spans, number: int) -> Datum:
+def _nth(args: Sequence[Row], seen: Spans, number: int) -> Datum:
     for first, last in seen:
         if number < last - first:
             return args[first + number][0]

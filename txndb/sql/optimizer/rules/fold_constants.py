@@ -13,7 +13,11 @@ from typing import Final
 import msgspec
 
 from txndb.errors import TxndbError
+from txndb.memory import SMALL_BYTES
 from txndb.sql.bridge import yield_point
+from txndb.sql.large_values import (
+    estimated_bytes,
+)
 from txndb.sql.plan.expr import And, Call, Col, Const, Expr, InList, Not, Or, Param, walk
 from txndb.sql.plan.logical import Filter, Join, Logical, Project, Scan, transform_up
 from txndb.sql.types.core import BOOL
@@ -65,9 +69,12 @@ def _evaluate(call: Call) -> Expr:
     if call.strict and any(v is None for v in values):
         return Const(call.type, None)
     try:
-        return Const(call.type, call.fn(*values))
+        value = call.fn(*values)
     except TxndbError:
         return call
+    # A cached plan must not hold a value that is much larger than its statement.
+    is_large = estimated_bytes(value) > max(SMALL_BYTES, 2 * sum(map(estimated_bytes, values)))
+    return call if is_large and not call.cast else Const(call.type, value)
 
 
 def _as_in_list(expr: Or) -> InList | None:

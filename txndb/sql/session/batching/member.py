@@ -20,6 +20,10 @@ from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.large_values import (
+    PAUSING,
+    Pausing,
+)
 from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.source import Source
 from txndb.txn.api import Lock, LockMark, existence_key_of
@@ -152,6 +156,7 @@ class Member:
         """Continue the statement with the values of the wanted keys."""
         assert self._coroutine is not None
         self.wanted = None
+        token = PAUSING.set(Pausing.REFUSED) if self.executable.handles_large_values else None
         try:
             if self._coroutine.send(values) is not self:
                 # The statement has computed for so long that it tried to yield to the event loop.
@@ -160,6 +165,9 @@ class Member:
             self.result = end.value
         except Exception as error:  # noqa: BLE001 - it concerns this member only
             self.error = error
+        finally:
+            if token is not None:
+                PAUSING.reset(token)
 
     def undo(self) -> None:
         """Abandon the current execution: drop its notices, and rewind its sequence calls so that a retry gets the same

@@ -17,6 +17,10 @@ from txndb.limits import PARAMETERS_MAX
 from txndb.sql import types
 from txndb.sql.binder.variables import Variables
 from txndb.sql.executor.executable import Executable
+from txndb.sql.large_values import (
+    LONG_INPUT_LENGTH,
+    must_be_interruptible,
+)
 from txndb.sql.parse import ast
 from txndb.sql.parse.normalize import Lifted, Normalized, normalize
 from txndb.sql.plan.physical import Plan
@@ -96,6 +100,8 @@ class Source(msgspec.Struct, eq=False):
                     or type_.typmod >= 0
                     or type_.oid not in (TEXT.oid, VARCHAR.oid, UNKNOWN.oid)
                 ):
+                    if len(value) > LONG_INPUT_LENGTH:
+                        must_be_interruptible()
                     try:
                         value = types.parse_text(type_, value, env)
                     except TxndbError as error:

@@ -10,7 +10,7 @@ its current row and only moves forward (PostgreSQL lets some plans go backward, 
 
 Invariants:
 1. A cursor shows its transaction as it was at DECLARE: before the transaction writes, the rows still to come are read
-   (`materialize`), at most `CURSOR_ROWS_MAX` of them.
+   (`materialize`) into a store that can spill.
 2. A cursor ends with its transaction, or with the savepoint after which it was declared. A WITH HOLD cursor reads all
    its rows at the commit. If declared outside a transaction, it keeps reading at its own snapshot, without locks.
 
@@ -19,15 +19,17 @@ Cursors and protocol portals share a namespace: Execute can read a cursor, and F
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from typing import Final
 
 import msgspec
 
 from txndb.datum import Datum
 from txndb.errors import SqlError, TxndbError, sql_error
-from txndb.limits import CURSOR_ROWS_MAX
+from txndb.sql.executor.memory import LastingAccount, PinnedRows
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.parse import ast
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
@@ -35,18 +37,21 @@ from txndb.sqlstate import SqlState
 
 Row = tuple[Datum, ...]
 READ_AHEAD_ROWS: Final = 1000
+COPIED_ROWS_MAX: Final = 4096
 
 
 class Cursor(msgspec.Struct, eq=False):
     """An open cursor.
 
-    `position` is 0 before the first row, 1 to n on a row, and n + 1 after the last. `rows` holds the rows kept in
-    memory, starting with row number `first`.
+    `position` is 0 before the first row, 1 to n on a row, and n + 1 after the last. `rows` holds the retained
+    rows, starting with row number `first`.
     """
 
     block: Block
     stream: AsyncIterator[Rows] | None
     columns: tuple[ColumnInfo, ...]
+    new_account: Callable[[], LastingAccount]
+    rows: RowStore
     scroll: bool
     hold: bool = False
     """Whether it outlives the commit of its transaction."""
@@ -64,7 +69,6 @@ class Cursor(msgspec.Struct, eq=False):
     created_us: int = 0
     position: int = 0
     first: int = 1
-    rows: list[Row] = []
 
     def __post_init__(self) -> None:
         self.depth = len(self.block.savepoints)
@@ -75,7 +79,28 @@ class Cursor(msgspec.Struct, eq=False):
         return self.first + len(self.rows) - 1
 
     async def fetch(self, node: ast.FetchCursor) -> list[Row]:
-        """Return the rows that a FETCH or MOVE passes, in order. Raise 55000 for a direction that is not allowed."""
+        """Move the cursor, and return the rows that it passes. Raise 53200 if they do not fit in memory."""
+        numbers = await self.move(node)
+        if len(numbers) <= 1:
+            return [self.rows[number - self.first] for number in numbers]
+        first = min(numbers[0], numbers[-1]) - self.first
+        rows = PinnedRows(self.new_account())
+        try:
+            for piece in self.rows.pieces(first=first, end=first + len(numbers)):
+                if rows:
+                    await asyncio.sleep(0)
+                rows.add(piece)
+        except BaseException:
+            self.broken = True  # It has moved past rows that the client did not get.
+            rows.discard()
+            raise
+        if numbers.step < 0:
+            rows.reverse()
+        return rows
+
+    async def move(self, node: ast.FetchCursor) -> range:
+        """Return the numbers of the rows that a FETCH or MOVE passes. Raise 55000 for a forbidden direction."""
+        self._drop_passed_rows()
         count = node.count
         match node.direction:
             case "NEXT":
@@ -96,26 +121,25 @@ class Cursor(msgspec.Struct, eq=False):
         forward = count is None or count >= 0
         return await (self._forward(count) if forward else self._backward(-(count or 0)))
 
-    async def _forward(self, count: int | None) -> list[Row]:
+    async def _forward(self, count: int | None) -> range:
         if count == 0:
             return self._current_row()
         await self._read(None if count is None else self.position + count)
         end = self.read_count if count is None else min(self.position + count, self.read_count)
-        rows = self.rows[self.position + 1 - self.first : end + 1 - self.first]
+        rows = range(self.position + 1, end + 1)
         ran_out = count is None or len(rows) < count
         self.position = self.read_count + 1 if ran_out else end
-        self._drop_passed_rows()
         return rows
 
-    async def _backward(self, count: int | None) -> list[Row]:
+    async def _backward(self, count: int | None) -> range:
         self._check_scrollable()
         low = 1 if count is None else max(self.position - count, 1)
-        rows = self.rows[low - 1 : max(self.position - 1, 0)]
+        rows = range(low, self.position)
         ran_out = count is None or len(rows) < count
         self.position = 0 if ran_out else low
         return rows[::-1]
 
-    async def _absolute(self, row: int) -> list[Row]:
+    async def _absolute(self, row: int) -> range:
         if row < 0:
             self._check_scrollable()
             await self._read(None)
@@ -124,22 +148,20 @@ class Cursor(msgspec.Struct, eq=False):
             self._check_scrollable()
         return await self._move_to(row)
 
-    async def _relative(self, offset: int) -> list[Row]:
+    async def _relative(self, offset: int) -> range:
         if offset < 0:
             self._check_scrollable()
         return self._current_row() if offset == 0 else await self._move_to(max(self.position + offset, 0))
 
-    async def _move_to(self, row: int) -> list[Row]:
+    async def _move_to(self, row: int) -> range:
         """Move to the row with this number."""
         await self._read(row)
         self.position = min(row, self.read_count + 1)
-        rows = self._current_row()
-        self._drop_passed_rows()
-        return rows
+        return self._current_row()
 
-    def _current_row(self) -> list[Row]:
-        index = self.position - self.first
-        return self.rows[index : index + 1] if index >= 0 else []
+    def _current_row(self) -> range:
+        is_on_row = self.first <= self.position <= self.read_count
+        return range(self.position, self.position + is_on_row)
 
     def _check_scrollable(self) -> None:
         if not self.scroll:
@@ -150,29 +172,28 @@ class Cursor(msgspec.Struct, eq=False):
             )
 
     def _drop_passed_rows(self) -> None:
-        """Drop the rows that a cursor which only goes forward has left behind."""
-        if not self.scroll and self.position > self.first:
-            del self.rows[: self.position - self.first]
+        """Drop the rows that a cursor which only goes forward has left behind, once few others remain to be copied."""
+        passed = self.position - self.first
+        if not self.scroll and passed > 0 and len(self.rows) - passed <= min(passed, COPIED_ROWS_MAX):
+            remaining = RowStore(self.new_account())
+            for piece in self.rows.pieces(first=passed):
+                remaining.extend(piece)
+            self.rows = remaining
             self.first = self.position
 
     async def _read(self, until: int | None) -> None:
         """Read up to row number `until`, or all rows for None."""
         while self.stream is not None and (until is None or self.read_count < until):
             try:
-                self.rows += await anext(self.stream)
+                self.rows.extend(await anext(self.stream))
             except StopAsyncIteration:
                 self.stream = None
             except BaseException:
                 self.broken = True  # otherwise the query would seem to have no more rows
                 raise
-            if len(self.rows) > CURSOR_ROWS_MAX:
-                raise sql_error(
-                    SqlState.PROGRAM_LIMIT_EXCEEDED,
-                    f"a cursor would hold more than {CURSOR_ROWS_MAX} rows at once in memory",
-                )
 
     async def materialize(self) -> None:
-        """Read all remaining rows into memory. This is done before the transaction writes, so that the cursor does not
+        """Read all remaining rows. This is done before the transaction writes, so that the cursor does not
         see the write.
         """
         await self._read(None)
@@ -224,14 +245,14 @@ async def run_fetch(cursors: dict[str, Cursor], node: ast.FetchCursor) -> Result
     """Run FETCH or MOVE."""
     cursor = find(cursors, node.name)
     try:
+        if node.move:
+            return Result(f"MOVE {len(await cursor.move(node))}")
         rows = await cursor.fetch(node)
     except TxndbError as error:
         cursor.broken = not (
             isinstance(error, SqlError) and error.code == SqlState.OBJECT_NOT_IN_PREREQUISITE_STATE
         )
         raise
-    if node.move:
-        return Result(f"MOVE {len(rows)}")
     return Result(f"FETCH {len(rows)}", cursor.columns, rows, binary=cursor.binary)
 
 

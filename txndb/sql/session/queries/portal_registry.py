@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import TypeVar
 
+from txndb.sql.executor.memory import LastingAccount
 from txndb.sql.session.api import Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.queries.cursors import Cursor
@@ -17,7 +18,8 @@ Q = TypeVar("Q", Portal, Cursor)
 class OpenQueries:
     """Portals and cursors. They end with their transaction, except for cursors WITH HOLD."""
 
-    def __init__(self) -> None:
+    def __init__(self, new_account: Callable[[], LastingAccount]) -> None:
+        self._new_account = new_account
         self.portals: dict[str, Portal] = {}
         self.cursors: dict[str, Cursor] = {}
         self.finished: tuple[PreparedStatement, Result | None] | None = None
@@ -30,7 +32,7 @@ class OpenQueries:
         if not name and name not in self.portals and self.finished is not None:
             (prepared, result) = self.finished
             self.finished = None
-            portal = self.portals[name] = Portal(name, prepared, (), done=True)
+            portal = self.portals[name] = Portal(name, prepared, (), self._new_account, done=True)
             if result is not None and result.columns is not None:
                 portal.hold(result)
                 portal.buffer = []

@@ -5,20 +5,23 @@ If Execute has a row limit, the portal reads its rows from storage only as the c
 
 Invariants:
 1. A query's portal shows the data as it was when the portal was bound. So before the transaction writes, the remaining
-   rows are read into memory (`materialize`), at most `CURSOR_ROWS_MAX` of them.
+   rows are read into a store that can spill (`materialize`).
 2. A portal ends with its transaction, or with the savepoint after which it was bound.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 
 import msgspec
 
 from txndb.datum import Datum
-from txndb.errors import LimitError, SqlError
-from txndb.limits import CURSOR_ROWS_MAX
+from txndb.errors import SqlError
+from txndb.sql.executor.memory import LastingAccount
 from txndb.sql.executor.operators.base import Rows
+from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.queries.cursors import Cursor
@@ -31,6 +34,7 @@ class Portal(msgspec.Struct, eq=False):
     name: str
     prepared: PreparedStatement
     params: Sequence[Datum]
+    new_account: Callable[[], LastingAccount]
     depth: int = 0
     """How many savepoints were open when it was bound."""
     columns: tuple[ColumnInfo, ...] | None = None
@@ -45,6 +49,7 @@ class Portal(msgspec.Struct, eq=False):
     block: Block | None = None
     _rows_ahead: int = 1
     """How many rows to read ahead to learn whether there are more. It is 0 for a query with side effects."""
+    _is_materialized: bool = False
     tag: str = "SELECT 0"
     """The command tag, whose row count is replaced in each result."""
 
@@ -82,6 +87,7 @@ class Portal(msgspec.Struct, eq=False):
 
     async def read(self, max_rows: int) -> None:
         """Fill the buffer with `max_rows` rows (0 means all), plus any read-ahead, or until the query ends."""
+        account = self.new_account()
         try:
             while not self.done and (not max_rows or len(self.buffer) < max_rows + self._rows_ahead):
                 assert self.stream is not None
@@ -89,10 +95,13 @@ class Portal(msgspec.Struct, eq=False):
                 if row_batch is None:
                     self.done = True
                 else:
+                    account.pin(rows_bytes(row_batch) if self.buffer else 0)
                     self.buffer += row_batch
         except BaseException:
             self._fail()
             raise
+        finally:
+            account.close()
 
     def answer(self, max_rows: int) -> Result:
         """Return the next buffered rows."""
@@ -107,41 +116,43 @@ class Portal(msgspec.Struct, eq=False):
 
     def as_cursor(self, block: Block) -> Cursor:
         """Return a cursor that continues from the portal's position."""
-        cursor = Cursor(block, None if self.done else self.stream, self.columns or (), scroll=False)
+        cursor = Cursor(
+            block,
+            None if self.done else self.stream,
+            self.columns or (),
+            self.new_account,
+            RowStore(self.new_account()),
+            scroll=False,
+        )
         cursor.depth = self.depth
         cursor.broken = not self.readable
         cursor.text = self.prepared.source.text
         cursor.created_us = self.prepared.created_us
-        cursor.rows = self.current_row + self.buffer
+        cursor.rows.extend(self.current_row + self.buffer)
         cursor.first = self.returned_count + 1 - len(self.current_row)
         cursor.position = cursor.first if self.returned_count else 0
         return cursor
 
     async def materialize(self) -> None:
-        """Read all remaining rows into memory before the transaction writes, so that the portal does not see the write.
+        """Read all remaining rows before the transaction writes, so that the portal does not see the write.
 
         An error in the query does not fail the write. It is raised later, if the client reads that far.
         """
         stream = self.stream
-        if stream is None or self.done:
+        if stream is None or self.done or self._is_materialized:
             return
-        rows = list(self.buffer)
+        rows = RowStore(self.new_account())
+        failure = None
         try:
-            async for row_batch in stream:
-                rows += row_batch
-                if len(rows) > CURSOR_ROWS_MAX:
-                    raise LimitError(
-                        f"a portal would hold more than {CURSOR_ROWS_MAX} rows at once in memory"
-                    )
+            await rows.fill(stream)
+            self._rows_ahead = 1
         except SqlError as error:
-            self.stream = _failing_stream(error)
-            self.buffer = rows
-            return
+            failure = error
         except BaseException:
             self._fail()
             raise
-        self.buffer = rows
-        self.done = True
+        self.stream = _replay(rows, failure)
+        self._is_materialized = True
 
     async def close(self) -> None:
         """End the query."""
@@ -151,7 +162,10 @@ class Portal(msgspec.Struct, eq=False):
             await stream.aclose()
 
 
-async def _failing_stream(error: SqlError) -> AsyncIterator[Rows]:
-    """Return a stream that raises a deferred error."""
-    yield []
-    raise error
+async def _replay(rows: RowStore, failure: SqlError | None) -> AsyncIterator[Rows]:
+    """Yield stored rows, and then raise the error that ended their query, if there was one."""
+    for piece in rows.pieces():
+        yield piece
+        await asyncio.sleep(0)
+    if failure is not None:
+        raise failure

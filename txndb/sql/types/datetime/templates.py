@@ -8,10 +8,12 @@ padding, and the suffix TH or th adds an ordinal ending. Localized names (TM) ar
 from __future__ import annotations
 
 import re
-from functools import lru_cache
 from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    text_cache,
+)
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.datetime import calendar
 from txndb.sql.types.datetime.calendar import DAY_US, SECOND_US, Fields
@@ -72,7 +74,7 @@ def _with_upper_fields(template: str) -> str:
 _SPELLED: Final = re.compile(r"month|mon|day|dy|[ap]\.m\.|[ap]m|a\.d\.|b\.c\.|ad|bc|rm|tz|th|fm")
 
 
-@lru_cache(maxsize=256)
+@text_cache(256)
 def pieces_of(template: str) -> tuple[Piece, ...]:
     out = []
     fill = True

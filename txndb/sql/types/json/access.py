@@ -6,70 +6,63 @@ wrote it, so those operators scan the text and return a slice of it.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Any, Final
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    check_room,
+    joined,
+    paced,
+)
+from txndb.sql.types.json.scanning import Container, after_blanks, skip, validate
 from txndb.sql.types.json.text import canonical, dump, load
 from txndb.sqlstate import SqlState
 
-_BLANKS: Final = re.compile(r"[ \t\n\r]*")
 _INDEX: Final = re.compile(r"\s*[+-]?[0-9]+\Z", re.ASCII)
-_scan_string: Final[Callable[[str, int], tuple[str, int]]] = json.decoder.scanstring  # type: ignore[attr-defined]
-_scan: Final = json.JSONDecoder(parse_float=str, parse_int=str).raw_decode
 _MISSING: Final = object()
 
 
 # --- parts of JSON, as they were written
 
 
-def _after_blanks(text: str, at: int) -> int:
-    found = _BLANKS.match(text, at)
-    assert found is not None
-    return found.end()
-
-
 def members(text: str) -> Iterator[tuple[str, str]]:
     """Key and text of each value of an object, in the order written."""
-    at = _after_blanks(text, 0) + 1
-    while text[at := _after_blanks(text, at)] != "}":
-        key, at = _scan_string(text, at + 1)
-        start = _after_blanks(text, _after_blanks(text, at) + 1)
-        _, at = _scan(text, start)
-        yield key, text[start:at]
-        at = _after_blanks(text, at)
-        at += text[at] == ","
+    for key, _, start, end in Container(text, after_blanks(text, 0), validate, skip):
+        yield key, text[start:end]
 
 
 def items(text: str) -> Iterator[str]:
     """The text of each element of an array."""
-    at = _after_blanks(text, 0) + 1
-    while text[at := _after_blanks(text, at)] != "]":
-        _, end = _scan(text, at)
-        yield text[at:end]
-        at = _after_blanks(text, end)
-        at += text[at] == ","
+    for _, _, start, end in Container(text, after_blanks(text, 0), validate, skip):
+        yield text[start:end]
 
 
 def opening(text: str) -> str:
     """Return the first non-blank character, which determines the kind of value."""
-    return text[_after_blanks(text, 0)]
+    return text[after_blanks(text, 0)]
 
 
 def json_member(text: str, key: str) -> str | None:
     """Implement `json -> text`. If the key is repeated, its last value is returned."""
-    return dict(members(text)).get(key) if opening(text) == "{" else None
+    return (
+        {name: value for name, value in members(text) if name == key}.get(key)
+        if opening(text) == "{"
+        else None
+    )
 
 
 def json_item(text: str, index: int) -> str | None:
     """Implement `json -> int`. A negative index counts from the end."""
     if opening(text) != "[":
         return None
-    parts = list(items(text))
-    return parts[index] if -len(parts) <= index < len(parts) else None
+    if index < 0:
+        index += array_length(text)
+    return next(islice(items(text), index, None), None) if index >= 0 else None
 
 
 def _flat(items: list[Datum]) -> list[Datum]:
@@ -191,7 +184,7 @@ def contains(a: str, b: str) -> bool:
     whole = load(a)
     part = load(b)
     if type(whole) is list and type(part) not in (list, dict):
-        return any(_equal(item, part) for item in whole)
+        return any(_equal(item, part) for item in paced(whole))
     return _contains(whole, part)
 
 
@@ -201,9 +194,9 @@ def _equal(a: Any, b: Any) -> bool:
 
 def _contains(whole: Any, part: Any) -> bool:
     if type(whole) is dict and type(part) is dict:
-        return all(key in whole and _contains(whole[key], value) for key, value in part.items())
+        return all(key in whole and _contains(whole[key], value) for key, value in paced(part.items()))
     if type(whole) is list and type(part) is list:
-        return all(any(_contains(have, wanted) for have in whole) for wanted in part)
+        return all(any(_contains(have, wanted) for have in paced(whole)) for wanted in paced(part))
     return type(whole) not in (list, dict) and type(part) not in (list, dict) and _equal(whole, part)
 
 
@@ -216,11 +209,11 @@ def exists(text: str, key: str) -> bool:
 
 
 def exists_any(text: str, keys: list[str | None]) -> bool:
-    return any(key is not None and exists(text, key) for key in _flat(keys))
+    return any(key is not None and exists(text, key) for key in paced(_flat(keys)))
 
 
 def exists_all(text: str, keys: list[str | None]) -> bool:
-    return all(key is None or exists(text, key) for key in _flat(keys))
+    return all(key is None or exists(text, key) for key in paced(_flat(keys)))
 
 
 # --- changes
@@ -257,8 +250,8 @@ def delete_keys(text: str, keys: list[str | None]) -> str:
         raise sql_error(SqlState.ARRAY_SUBSCRIPT_ERROR, "wrong number of array subscripts")
     value = _container(text, "delete from")
     if type(value) is dict:
-        return dump({k: v for k, v in value.items() if k not in keys})
-    return dump([item for item in value if not (type(item) is str and item in keys)])
+        return dump({k: v for k, v in paced(value.items()) if k not in keys})
+    return dump([item for item in paced(value) if not (type(item) is str and item in keys)])
 
 
 def delete_index(text: str, index: int) -> str:
@@ -422,6 +415,7 @@ def _assigned(value: Any, steps: list[str], new: Any) -> Any:
         raise sql_error(
             SqlState.INVALID_PARAMETER_VALUE, f"path element at position 1 is out of range: {index}"
         )
+    check_room(16 * index)
     made = [*value, *([None] * (index - len(value) + 1))]
     made[index] = _assigned(made[index] if index < len(value) else _MISSING, rest, new)
     return made
@@ -434,18 +428,18 @@ def strip_nulls(text: str) -> str:
 
 def _without_nulls(value: Any) -> Any:
     if type(value) is dict:
-        return {key: _without_nulls(inner) for key, inner in value.items() if inner is not None}
-    return [_without_nulls(inner) for inner in value] if type(value) is list else value
+        return {key: _without_nulls(inner) for key, inner in paced(value.items()) if inner is not None}
+    return [_without_nulls(inner) for inner in paced(value, 3 * PART_BYTES)] if type(value) is list else value
 
 
 def strip_json_nulls(text: str) -> str:
     """Implement json_strip_nulls. The result has no white space between tokens."""
     kind = opening(text)
     if kind == "{":
-        kept = [(key, value) for key, value in members(text) if value != "null"]
-        return "{" + ",".join(f"{dump(key)}:{strip_json_nulls(value)}" for key, value in kept) + "}"
+        kept = ((key, value) for key, value in members(text) if value != "null")
+        return "{" + joined(",", (f"{dump(key)}:{strip_json_nulls(value)}" for key, value in kept)) + "}"
     if kind == "[":
-        return "[" + ",".join(map(strip_json_nulls, items(text))) + "]"
+        return "[" + joined(",", map(strip_json_nulls, items(text))) + "]"
     return text.strip(" \t\n\r")
 
 

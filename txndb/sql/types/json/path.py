@@ -17,6 +17,12 @@ from typing import Any, Final, NamedTuple
 
 from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    Progress,
+    paced,
+    pause,
+)
 from txndb.sql.types.context import EvalContext
 from txndb.sql.types.json import pathtimes
 from txndb.sql.types.json.pathtext import Node, like_regex, parse
@@ -104,8 +110,9 @@ class _Run:
         of_items = step[0] == "method" and step[1] not in ("type", "size")
         unwraps = self.lax and (of_items or step[0] in ("member", "members", "filter"))
         for value in values:
+            pause()
             if unwraps and type(value) is list:
-                for inner in value:
+                for inner in paced(value):
                     yield from take(step, inner, place)
             else:
                 yield from take(step, value, place)
@@ -183,7 +190,7 @@ class _Run:
                 yield inner
             if high is None or level < high:
                 children = inner.values() if type(inner) is dict else inner if type(inner) is list else ()
-                for child in children:
+                for child in paced(children):
                     yield from below(child, level + 1)
 
         return below(value, 0)
@@ -322,6 +329,7 @@ class _Run:
         """
         unknown = found = False
         for result in results:
+            pause()
             unknown |= result is None
             found |= result is True
             if found if self.lax else unknown:
@@ -396,8 +404,10 @@ def _run(
     mode, tree = parse(path)
     run = _Run(mode, load(value), load(variables), ctx)
     found = []
+    progress = Progress()
     try:
         for item in run.values(tree, run.root):
+            progress.add(PART_BYTES)
             found.append(str(item) if type(item) is PathDateTime else item)
             if any_ and run.lax:
                 break

@@ -8,11 +8,16 @@ from __future__ import annotations
 
 import re
 from decimal import Decimal
-from functools import lru_cache
 from json.encoder import encode_basestring
 from typing import Any, Final, NoReturn
 
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    Progress,
+    pause,
+    text_cache,
+)
 from txndb.sql.types import regexes
 from txndb.sql.types.json.text import dump
 from txndb.sql.types.numeric import decimals
@@ -22,9 +27,9 @@ Node = tuple[Any, ...]
 
 _TOKEN: Final = re.compile(
     r"""\s*(?:
-    (?P<string>"(?:[^"\\]|\\.)*")
+    (?P<string>"(?>[^"\\]++|\\.)*+")
     |(?P<number>(?>(?:0|[1-9][0-9]*)(?:\.[0-9]*)?|\.[0-9]+)(?>[eE][+-]?[0-9]+)?+(?!\w))
-    |(?P<variable>\$(?:"(?:[^"\\]|\\.)*"|\w+))
+    |(?P<variable>\$(?:"(?>[^"\\]++|\\.)*+"|\w+))
     |(?P<mark>\*\*|&&|\|\||==|!=|<>|<=|>=|[$@.\[\](){},?!*+\-/%<>=])
     |(?P<word>(?!\d)(?:\w++|\\u\{\w*\}|\\.)+)
     )""",
@@ -47,7 +52,9 @@ class _Parser:
         self.tokens: list[tuple[str, str]] = []
         at = 0
         end = len(text.rstrip())
+        self._progress = Progress()
         while at < end:
+            self._progress.add(4 * PART_BYTES)
             found = _TOKEN.match(text, at)
             if found is None or found.lastgroup is None:
                 self.fail(text[at:].strip()[:1])
@@ -72,6 +79,7 @@ class _Parser:
         return text.lower() if kind in ("mark", "word") else ""
 
     def take(self, mark: str) -> bool:
+        pause()
         found = self.mark == mark
         self.at += found
         return found
@@ -333,7 +341,7 @@ def like_regex(value: str, pattern: str, flags: str) -> bool:
     )
 
 
-@lru_cache(maxsize=512)
+@text_cache(512)
 def parse(text: str) -> Node:
     """Parse a JSON path, and return its mode ("strict" or "lax") and its syntax tree."""
     return _Parser(text).whole()

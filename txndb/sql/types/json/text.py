@@ -9,34 +9,56 @@ may be written differently (1.0 and 1.00), so JSONB compares by `order_key`.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Callable
 from decimal import Decimal
-from functools import lru_cache
+from functools import lru_cache, partial
 from json.encoder import encode_basestring
-from typing import Any, Final, NoReturn
+from sys import getsizeof
+from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
 
 from txndb.encoding.keys import encode_bool, encode_decimal, encode_int, encode_str
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    FEW_PARTS,
+    PART_BYTES,
+    PAUSING,
+    Pausing,
+    Progress,
+    check_room,
+    joined,
+    paced,
+    paced_sort,
+    pause,
+    tracked,
+)
+from txndb.sql.types.json.scanning import (
+    WINDOW_LENGTH,
+    Container,
+    decoder,
+    scan_whole,
+    skip,
+    validate,
+)
 from txndb.sql.types.numeric.decimals import format_numeric, parse_numeric
 from txndb.sqlstate import SqlState
 
 CACHED_CHARACTERS_MAX: Final = 10_000
 """`load` caches its result for JSONB texts that are shorter than this."""
 _ZERO_ESCAPE: Final = re.compile(r"(?<!\\)(?:\\\\)*\\u0000")
+LOADED_AT_ONCE_MAX: Final = 1024 * 1024
+"""`load` parses a text of up to this length in one call."""
+_MARK_BYTES: Final = {",": 40, "{": 200, "[": 80, '"': 25}
+"""The memory that `load` needs for each of these characters."""
 
 
-def _constant(word: str) -> NoReturn:
-    raise ValueError(word)
+def _integer(digits: str) -> int | Decimal:
+    return int(digits) if len(digits) < 19 else parse_numeric(digits)
 
 
-_check: Final = json.JSONDecoder(parse_constant=_constant, parse_float=str, parse_int=str, strict=True).decode
-_read: Final = json.JSONDecoder(
-    parse_constant=_constant, parse_float=parse_numeric, parse_int=parse_numeric, strict=True
-).decode
+_read: Final = decoder(parse_numeric, _integer).raw_decode
 _load: Final = msgspec.json.Decoder(float_hook=Decimal).decode
 
 
@@ -52,7 +74,8 @@ def _invalid(text: str) -> NoReturn:
 def check(text: str) -> str:
     """Validate a JSON text, and return it unchanged."""
     try:
-        _check(text)
+        pause(len(text) // 256)
+        scan_whole(text, validate, skip)
     except ValueError:
         _invalid(text)
     except RecursionError:
@@ -63,8 +86,8 @@ def check(text: str) -> str:
 def canonical(text: str) -> str:
     """Validate a JSON text and convert it to a JSONB value, which is the same data in canonical form."""
     try:
-        value = _read(text)
-        made = dump(value)
+        pause(len(text) // 32)
+        made = dump(scan_whole(text, _read, _canonical_container))
         if "\\" in text:
             _check_escapes(text, made)
     except ValueError:
@@ -74,8 +97,31 @@ def canonical(text: str) -> str:
     return made
 
 
+class _Canonical(NamedTuple):
+    """An array or object that is already in canonical form."""
+
+    text: str
+
+
+def _canonical_container(text: str, start: int) -> tuple[_Canonical, int]:
+    """Convert a large array or object member by member, so that it is never held as Python objects."""
+    container = Container(text, start, _read, _canonical_container)
+    if not container.is_object:
+        items = joined(", ", (dump(value) for _, value, _, _ in container))
+        return _Canonical(f"[{items}]"), container.end
+    members = {}
+    progress = Progress()
+    for key, value, _, _ in container:
+        members[key] = dump(value)
+        progress.add(2 * PART_BYTES + len(key) + len(members[key]))
+    pairs = joined(
+        ", ", (f"{encode_basestring(key)}: {members[key]}" for key in paced_sort(members, _key_order))
+    )
+    return _Canonical(f"{{{pairs}}}"), container.end
+
+
 def _check_escapes(text: str, made: str) -> None:
-    if _ZERO_ESCAPE.search(text):
+    if "\\u0000" in text and _ZERO_ESCAPE.search(text):
         raise sql_error(
             SqlState.UNTRANSLATABLE_CHARACTER,
             "unsupported Unicode escape sequence",
@@ -89,7 +135,36 @@ def _check_escapes(text: str, made: str) -> None:
 
 def load(text: str) -> Any:
     """Parse a JSONB text into Python objects."""
-    return _kept(text) if len(text) < CACHED_CHARACTERS_MAX else _load(text)
+    if len(text) < CACHED_CHARACTERS_MAX:
+        return _kept(text)
+    pause(len(text) // 256)
+    if len(text) <= LOADED_AT_ONCE_MAX or PAUSING.get() is Pausing.SKIPPED:
+        size = _loaded_bytes(text, 0, len(text)) if len(text) > LOADED_AT_ONCE_MAX // 8 else 0
+        check_room(size)
+        return tracked(_load(text), size)
+    progress = Progress()
+    return progress.finish(scan_whole(text, _read, partial(_load_container, progress)))
+
+
+def _loaded_bytes(text: str, start: int, end: int) -> int:
+    return end - start + sum([text.count(mark, start, end) * size for mark, size in _MARK_BYTES.items()])
+
+
+def _load_container(progress: Progress, text: str, start: int) -> tuple[Any, int]:
+    container = Container(text, start, _read, partial(_load_container, progress))
+    members = {}
+    items = []
+    for key, value, first, end in container:
+        if container.is_object:
+            members[key] = value
+            progress.add(2 * PART_BYTES + len(key))
+        else:
+            items.append(value)
+        if type(value) not in (dict, list):
+            progress.add(getsizeof(value) + 8)
+        elif end - first <= WINDOW_LENGTH:  # A longer one has counted its own members.
+            progress.add(_loaded_bytes(text, first, end))
+    return members if container.is_object else items, container.end
 
 
 _kept: Final = lru_cache(maxsize=512)(_load)
@@ -104,11 +179,23 @@ def dump(value: Any) -> str:
     if value is True or value is False:
         return "true" if value else "false"
     if type(value) is dict:
-        keys = sorted(value, key=_key_order)
-        return "{" + ", ".join([f"{encode_basestring(key)}: {dump(value[key])}" for key in keys]) + "}"
-    if type(value) is list:
-        return "[" + ", ".join([dump(item) for item in value]) + "]"
-    return format_numeric(value) if type(value) is Decimal else str(value)
+        if len(value) <= FEW_PARTS:
+            keys = sorted(value, key=_key_order)
+            text = "{" + ", ".join([f"{encode_basestring(key)}: {dump(value[key])}" for key in keys]) + "}"
+        else:
+            keys = paced_sort(value, _key_order)
+            text = "{" + joined(", ", (f"{encode_basestring(key)}: {dump(value[key])}" for key in keys)) + "}"
+    elif type(value) is list:
+        items = map(dump, value)
+        text = "[" + (", ".join(items) if len(value) <= FEW_PARTS else joined(", ", items)) + "]"
+    elif type(value) is _Canonical:
+        return value.text
+    else:
+        return format_numeric(value) if type(value) is Decimal else str(value)
+    if len(text) > CACHED_CHARACTERS_MAX:
+        pause(len(text) // 64)
+        tracked(text, len(text))
+    return text
 
 
 def _key_order(key: str) -> tuple[int, str]:
@@ -125,16 +212,16 @@ def _indented(value: Any, line: str) -> str:
         return dump(value)
     inner = line + "    "
     if type(value) is dict:
-        items = [
+        items = (
             f"{encode_basestring(key)}: {_indented(value[key], inner)}"
-            for key in sorted(value, key=_key_order)
-        ]
+            for key in paced_sort(value, _key_order)
+        )
     else:
-        items = [_indented(item, inner) for item in value]
+        items = (_indented(item, inner) for item in value)
     opening, closing = "{}" if type(value) is dict else "[]"
-    if not items:
+    if not value:
         return opening + line + closing
-    return opening + inner + ("," + inner).join(items) + line + closing
+    return opening + inner + joined("," + inner, items) + line + closing
 
 
 # --- order: null < string < number < boolean < array < object; of arrays and objects the shorter is less
@@ -144,7 +231,11 @@ def order_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, .
     """Return the key by which JSONB values are ordered, grouped and hashed. `string_key` orders their strings."""
     value = load(text)
     if type(value) in (dict, list):
-        return _order(value, string_key)
+        if len(text) < CACHED_CHARACTERS_MAX:
+            return _order(value, string_key)
+        size = 2 * PART_BYTES * text.count(", ")
+        check_room(size)
+        return tracked(_order(value, string_key), size)
     # A scalar counts as an array of one element, so it sorts after an empty array.
     return 4, 1, False, (_order(value, string_key),)
 
@@ -157,9 +248,11 @@ def _order(value: Any, string_key: Callable[[str], Any]) -> tuple[Any, ...]:
     if value is True or value is False:
         return (3, value)
     if type(value) is list:
-        return 4, len(value), True, tuple([_order(item, string_key) for item in value])
+        return 4, len(value), True, tuple([_order(item, string_key) for item in paced(value)])
     if type(value) is dict:
-        pairs = [(string_key(key), _order(value[key], string_key)) for key in sorted(value, key=_key_order)]
+        pairs = [
+            (string_key(key), _order(value[key], string_key)) for key in paced(paced_sort(value, _key_order))
+        ]
         return 5, len(value), tuple(pairs)
     return (2, value)
 
@@ -178,7 +271,7 @@ def _write_key(key: Any, parts: list[bytes]) -> None:
         if len(key) == 2 and key[0] == 2 and type(key[0]) is int:
             parts += (encode_int(2), encode_decimal(Decimal(key[1])))
             return
-        for item in key:
+        for item in paced(key, PART_BYTES):
             _write_key(item, parts)
     elif type(key) is str:
         parts.append(encode_str(key))

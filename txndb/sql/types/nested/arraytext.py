@@ -14,6 +14,13 @@ from typing import Final, NoReturn
 from txndb.datum import Datum
 from txndb.encoding.values import BoundedArray, with_bounds
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    Progress,
+    check_room,
+    joined,
+    paced,
+)
 from txndb.sql.types.whitespace import BLANKS
 from txndb.sqlstate import SqlState
 
@@ -22,7 +29,7 @@ DIMENSIONS_MAX: Final = 6
 _BOUNDS: Final = re.compile(r"\s*((?:\[\s*[+-]?\d+(?::[+-]?\d+)?\s*\]\s*)+)=", re.ASCII)
 _BOUND: Final = re.compile(r"([+-]?\d+)(?::([+-]?\d+))?", re.ASCII)
 _TOKEN: Final = re.compile(
-    r'[ \t\n\r\v\f]*(?:([{},])|"((?:[^"\\]|\\.)*)"|((?:[^{},"\\]|\\.)+))[ \t\n\r\v\f]*', re.DOTALL
+    r'[ \t\n\r\v\f]*(?:([{},])|"((?>[^"\\]++|\\.)*+)"|((?>[^{},"\\]++|\\.)++))[ \t\n\r\v\f]*', re.DOTALL
 )
 
 
@@ -41,12 +48,14 @@ def parse_array(text: str, parse_element: Callable[[str], Datum]) -> list[Datum]
     at = 0
     expect_item = True
     done = False
+    progress = Progress()
     while at < len(body):
         if done:
             _malformed(text, "Junk after closing right brace.")
         token = _TOKEN.match(body, at)
         if token is None:
             _malformed(text, "Unexpected end of input.")
+        progress.add(PART_BYTES // 2 + token.end() - at)
         at = token.end()
         mark = token[1]
         if mark == "{":
@@ -78,7 +87,7 @@ def parse_array(text: str, parse_element: Callable[[str], Datum]) -> list[Datum]
         _malformed(text, "Unexpected end of input.")
     _check_shape(root, text)
     items = [] if _is_empty(root) else root
-    return items if match is None else _bounded(items, match[1], text)
+    return progress.finish(items if match is None else _bounded(items, match[1], text))
 
 
 def _bounded(items: list[Datum], written: str, text: str) -> list[Datum]:
@@ -99,11 +108,18 @@ def _bounded(items: list[Datum], written: str, text: str) -> list[Datum]:
 
 def _element(token: re.Match[str], parse_element: Callable[[str], Datum]) -> Datum:
     if token[2] is not None:
-        return parse_element(re.sub(r"\\(.)", r"\1", token[2], flags=re.DOTALL))
+        return parse_element(_unescaped(token[2]))
     raw = _without_blanks(token[3])
     if raw.lower() == "null":
         return None
-    return parse_element(re.sub(r"\\(.)", r"\1", raw, flags=re.DOTALL))
+    return parse_element(_unescaped(raw))
+
+
+def _unescaped(text: str) -> str:
+    if "\\" not in text:
+        return text
+    check_room(PART_BYTES * text.count("\\\\"))
+    return joined("\\", (part.replace("\\", "") for part in text.split("\\\\")))
 
 
 def _without_blanks(raw: str) -> str:
@@ -127,11 +143,12 @@ def shape(value: Datum) -> tuple[int, ...]:
 
 
 def _check_shape(value: list[Datum], text: str) -> None:
-    for item in value:
-        if isinstance(item, list) != isinstance(value[0], list) or shape(item) != shape(value[0]):
+    for item in paced(value):
+        is_nested = isinstance(item, list)
+        if is_nested != isinstance(value[0], list) or (is_nested and shape(item) != shape(value[0])):
             detail = "Multidimensional arrays must have sub-arrays with matching dimensions."
             _malformed(text, detail)
-        if isinstance(item, list):
+        if is_nested:
             _check_shape(item, text)
 
 
@@ -141,7 +158,7 @@ def format_array(value: Sequence[Datum], format_element: Callable[[Datum], str])
         pairs = zip(value.lower, shape(list(value)), strict=True)
         bounds = "".join(f"[{low}:{low + size - 1}]" for low, size in pairs)
         return f"{bounds}={format_array(list(value), format_element)}"
-    return "{" + ",".join(_item_text(item, format_element) for item in value) + "}"
+    return "{" + joined(",", (_item_text(item, format_element) for item in value)) + "}"
 
 
 def _item_text(item: Datum, format_element: Callable[[Datum], str]) -> str:
@@ -157,7 +174,8 @@ def _item_text(item: Datum, format_element: Callable[[Datum], str]) -> str:
 
 def parse_vector(text: str, parse_element: Callable[[str], Datum]) -> list[Datum]:
     """Parse an int2vector or an oidvector, whose elements are separated by white space."""
-    return [parse_element(item) for item in text.split()]
+    check_room(len(text) * PART_BYTES // 2)
+    return [parse_element(item) for item in paced(text.split())]
 
 
 def format_vector(value: Sequence[Datum], format_element: Callable[[Datum], str]) -> str:

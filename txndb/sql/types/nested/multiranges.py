@@ -12,6 +12,12 @@ from typing import Any, Final
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    Progress,
+    paced,
+    paced_sort,
+)
 from txndb.sql.types.nested import ranges
 from txndb.sql.types.nested.ranges import EMPTY
 from txndb.sql.types.whitespace import BLANKS
@@ -21,7 +27,8 @@ from txndb.sqlstate import SqlState
 # input.
 _MEMBER: Final = r'empty|[\[(](?>[^\\"\])]|\\.|"(?>[^"\\]|\\.)*+")*+[\])]'
 _FLAGS: Final = re.DOTALL | re.IGNORECASE
-_LITERAL: Final = re.compile(rf"\{{\s*+(?:(?:{_MEMBER})\s*+(?>,\s*+(?:{_MEMBER})\s*+)*+)?\}}", _FLAGS)
+_NEXT_MEMBER: Final = re.compile(rf"\s*+({_MEMBER})\s*+(?:,(?=.)|\}}\Z)", _FLAGS)
+_NO_MEMBERS: Final = re.compile(r"\{\s*+\}")
 
 
 def members(value: str) -> list[str]:
@@ -31,7 +38,12 @@ def members(value: str) -> list[str]:
 def make(values: Iterable[str]) -> str:
     """The union of ranges or multiranges."""
     made: list[str] = []
-    for one in sorted((one for value in values for one in members(value)), key=ranges.order_key):
+    given: list[str] = []
+    progress = Progress()
+    for value in values:
+        progress.add(2 * PART_BYTES + 4 * len(value))
+        given += members(value)
+    for one in paced(paced_sort(given, ranges.order_key)):
         if made and (ranges.overlaps(made[-1], one) or ranges.adjacent(made[-1], one)):
             made[-1] = ranges.merge(made[-1], one)
         else:
@@ -50,9 +62,20 @@ def of(*values: str | None) -> str | None:
 
 def parse(text: str, parse_range: Callable[[str], str]) -> str:
     """Parse a multirange literal."""
-    if not _LITERAL.fullmatch(text.strip(BLANKS)):
-        raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'malformed multirange literal: "{text}"')
-    return make(map(parse_range, re.findall(_MEMBER, text, _FLAGS)))
+    body = text.strip(BLANKS)
+    if _NO_MEMBERS.fullmatch(body):
+        return make(())
+    written: list[str] = []
+    progress = Progress()
+    at = 1
+    while at < len(body) or not written:
+        member = _NEXT_MEMBER.match(body, at)
+        if member is None or body[0] != "{":
+            raise sql_error(SqlState.INVALID_TEXT_REPRESENTATION, f'malformed multirange literal: "{text}"')
+        progress.add(PART_BYTES + len(member[1]))
+        written.append(member[1])
+        at = member.end()
+    return make(map(parse_range, written))
 
 
 def order_key(value: str) -> tuple[Any, ...]:

@@ -77,8 +77,8 @@ def type_of_record(value: tuple[Datum, ...]) -> SqlType:
     return row_type(zip(field_types(value), field_names(value), strict=True))
 
 
-_FIELD: Final = re.compile(r'(?>[^"\\,)]|\\.|"(?>[^"\\]|\\.|"")*+")*+', re.DOTALL)
-_QUOTING: Final = re.compile(r'\\(.)|"((?>[^"\\]|\\.|"")*+)"', re.DOTALL)
+_FIELD: Final = re.compile(r'(?>[^"\\,)]++|\\.|"(?>[^"\\]++|\\.|"")*+")*+', re.DOTALL)
+_QUOTING: Final = re.compile(r'\\(.)|"((?>[^"\\]++|\\.|"")*+)"', re.DOTALL)
 _IN_QUOTES: Final = re.compile(r'\\(.)|"(")', re.DOTALL)
 
 

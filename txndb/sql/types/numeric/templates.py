@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import re
 from decimal import Context, Decimal
-from functools import lru_cache
 from math import isfinite
 from typing import Final, NamedTuple
 
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    text_cache,
+)
 from txndb.sql.types.numeric import decimals
 from txndb.sqlstate import SqlState
 
@@ -53,7 +55,7 @@ class _Template(NamedTuple):
     marks: frozenset[str]
 
 
-@lru_cache(maxsize=256)
+@text_cache(256)
 def _parse(template: str) -> _Template:
     """Cut a template into (kind, text) pieces and count its digit places."""
     pieces: list[tuple[str, str]] = []

@@ -10,10 +10,14 @@ import re
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import lru_cache
 from typing import Final, NamedTuple, NoReturn
 
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    Progress,
+    text_cache,
+)
 from txndb.sql.types.search.vectors import POSITION_MAX, QUOTED, WEIGHTS, quoted, unquoted
 from txndb.sqlstate import SqlState
 
@@ -40,7 +44,7 @@ Query = Lexeme | Joined | None
 
 _LEVELS: Final = {"|": 1, "&": 2, "<": 3, "!": 4}
 _CODES: Final = " !&|<"
-_LEXEME: Final = re.compile(rf"({QUOTED}|(?!')(?>[^\s!&|()<:\\]|\\.)++)(?::([A-Da-d*]*))?", re.DOTALL)
+_LEXEME: Final = re.compile(rf"({QUOTED}|(?!')(?>[^\s!&|()<:\\]++|\\.)++)(?::([A-Da-d*]*))?", re.DOTALL)
 _SIGN: Final = re.compile(r"\s*+([!&|()]|<(?:-|[0-9]{1,9})>|)")
 
 
@@ -55,9 +59,11 @@ class _Parser:
     def __init__(self, text: str, operand: Callable[[Lexeme], Query]) -> None:
         self._text = text
         self._operand = operand
+        self._progress = Progress()
         self._move(0)
 
     def _move(self, to: int) -> None:
+        self._progress.add(2 * PART_BYTES)
         found = _SIGN.match(self._text, to)
         assert found is not None
         self._sign, self._at = found[1], found.end()
@@ -98,7 +104,7 @@ def parse(text: str, operand: Callable[[Lexeme], Query] = lambda lexeme: lexeme)
     return _Parser(text, operand).whole() if text.strip() else None
 
 
-load: Final = lru_cache(maxsize=256)(parse)
+load: Final = text_cache(256)(parse)
 
 
 def _without_gaps(query: Query) -> tuple[Query, int, int]:

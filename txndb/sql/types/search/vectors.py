@@ -5,12 +5,21 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterable, Iterator
-from functools import lru_cache
+from operator import itemgetter
 from typing import Final
 
 from txndb.datum import Datum
 from txndb.encoding.keys import encode_int
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    Progress,
+    check_room,
+    paced,
+    paced_sort,
+    pause,
+    text_cache,
+)
 from txndb.sqlstate import SqlState
 
 Places = dict[int, int]
@@ -22,10 +31,10 @@ POSITION_MAX: Final = 16383
 LEXEME_BYTES_MAX: Final = 2046
 _PLACES_MAX: Final = 256
 _BYTES_MAX: Final = 1048575
-QUOTED: Final = r"'(?>[^'\\]|\\.|'')++'"
+QUOTED: Final = r"'(?>[^'\\]++|\\.|'')++'"
 _PLACE: Final = r"0*[1-9][0-9]{0,8}[A-Da-d*]?"
 _ENTRY: Final = re.compile(
-    rf"\s*+({QUOTED}|(?!'):?(?>[^\s:\\]|\\.)*+)(?::({_PLACE}(?:,{_PLACE})*)(?=\s|\Z)|(?![:\\]))\s*+",
+    rf"\s*+({QUOTED}|(?!'):?(?>[^\s:\\]++|\\.)*+)(?::({_PLACE}(?>,{_PLACE})*+)(?=\s|\Z)|(?![:\\]))\s*+",
     re.DOTALL,
 )
 
@@ -52,14 +61,16 @@ def _entries(text: str) -> Iterator[tuple[str, Places]]:
         if found is None or not found[1]:
             raise sql_error(SqlState.SYNTAX_ERROR, f'syntax error in tsvector: "{text}"')
         places: Places = {}
-        for place in found[2].upper().replace("*", "A").split(",") if found[2] else ():
+        pause()
+        check_room(len(found[2] or "") * PART_BYTES // 2)
+        for place in paced(found[2].upper().replace("*", "A").split(",")) if found[2] else ():
             position = int(place.rstrip(WEIGHTS).lstrip("0") or "0")
             places[position] = max(places.get(position, 0), WEIGHTS.find(place[-1]))
         yield unquoted(found[1]), places
         at = found.end()
 
 
-@lru_cache(maxsize=16)
+@text_cache(16)
 def load(value: str) -> Vector:
     """Parse a TSVECTOR value. Callers must not change the result."""
     return dict(_entries(value))
@@ -68,7 +79,10 @@ def load(value: str) -> Vector:
 def make(entries: Iterable[tuple[str, Places]], places_max: int = _PLACES_MAX) -> str:
     """Build a TSVECTOR from lexemes in any order. The positions of repeated lexemes are merged."""
     merged: Vector = {}
+    progress = Progress()
     for lexeme, places in entries:
+        pause()
+        progress.add(PART_BYTES * (len(places) + (0 if lexeme in merged else 4)))
         known = merged.setdefault(lexeme, {})
         for given, weight in places.items():
             position = min(given, POSITION_MAX)
@@ -83,7 +97,7 @@ def make(entries: Iterable[tuple[str, Places]], places_max: int = _PLACES_MAX) -
         + ",".join(
             f"{at}{WEIGHTS[weight] if weight else ''}" for at, weight in sorted(places.items())[:places_max]
         )
-        for lexeme, places in sorted(merged.items())
+        for lexeme, places in paced(paced_sort(merged.items(), itemgetter(0)))
     )
 
 
@@ -113,10 +127,12 @@ def encode(value: str) -> bytes:
 
 def decode(data: bytes) -> str:
     entries = []
+    progress = Progress()
     at = 4
     data = bytes(data)
     try:
         for _ in range(*struct.unpack_from("!I", data)):
+            progress.add(4 * PART_BYTES)
             end = data.index(0, at + 1)
             numbers = struct.unpack_from(f"!{int.from_bytes(data[end + 1 : end + 3])}H", data, end + 3)
             entries.append((data[at:end].decode(), {n & POSITION_MAX: n >> 14 for n in numbers}))

@@ -7,12 +7,14 @@ searched for from left to right, without backtracking. Compiled patterns are cac
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import lru_cache
 from itertools import takewhile
 
 import regex
 
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    text_cache,
+)
 from txndb.sql.types.lettercase import lower
 from txndb.sql.types.regexes import MATCH_S_MAX, too_slow
 from txndb.sqlstate import SqlState
@@ -22,7 +24,7 @@ Run = list[str | None]
 """The characters of a pattern between two `%` wildcards. None stands for the wildcard `_`."""
 
 
-@lru_cache(maxsize=1024)
+@text_cache(1024)
 def like_matcher(pattern: str, escape: str = "\\") -> Matcher:
     """Return a function that tests a text against a LIKE pattern."""
     if _ends_escaping(pattern, escape):
@@ -72,7 +74,7 @@ def _in_order(first: Run, middle: list[Run], last: Run) -> Matcher:
     return test
 
 
-@lru_cache(maxsize=1024)
+@text_cache(1024)
 def ilike_matcher(pattern: str) -> Matcher:
     """As `like_matcher`, ignoring case."""
     matcher = like_matcher(lower(pattern))

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import itertools
-from functools import lru_cache
+from collections.abc import Sized
 from typing import Final
 
 import regex
 
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    PART_BYTES,
+    check_room,
+    text_cache,
+)
 from txndb.sql.types.regexes import Match, find, find_all, similar_to_regex
 from txndb.sql.types.text.strings import TEXT_CHARACTERS_MAX, too_long
 from txndb.sqlstate import SqlState
@@ -38,7 +43,7 @@ def substring_similar(value: str, pattern: str, escape: str) -> str | None:
     return substring(value, similar_to_regex(pattern, escape))
 
 
-@lru_cache(maxsize=256)
+@text_cache(256)
 def _replacement(template: str) -> tuple[str | int, ...]:
     r"""Parse the replacement string of `regexp_replace` into a sequence of literal texts and group numbers.
 
@@ -79,7 +84,17 @@ def regexp_match(value: str, pattern: str, flags: str = "") -> list[str | None] 
 
 def regexp_matches(value: str, pattern: str, flags: str = "") -> list[list[str | None]]:
     """Implement regexp_matches, which is like `regexp_match` but returns every match under the flag g."""
-    return list(map(_groups, itertools.islice(find_all(value, pattern, flags), None if "g" in flags else 1)))
+    matches = []
+    for found in itertools.islice(find_all(value, pattern, flags), None if "g" in flags else 1):
+        matches.append(_groups(found))
+        _check_room_for(matches, 2 + found.re.groups)
+    return matches
+
+
+def _check_room_for(parts: Sized, objects_each: int = 1) -> None:
+    """Check now and then that a growing list fits in memory. A pause would count against the pattern's timeout."""
+    if len(parts) % 4096 == 0:
+        check_room(len(parts) * objects_each * PART_BYTES)
 
 
 def _groups(found: Match) -> list[str | None]:
@@ -124,6 +139,7 @@ def regexp_replace_from(
     for number, found in enumerate(find_all(value, pattern, flags.replace("g", ""), start - 1), 1):
         if count in (0, number):
             out += (value[at : found.start()], _expand_template(template, found))
+            _check_room_for(out)
             at = found.end()
             length = length + len(out[-1])
             if length > TEXT_CHARACTERS_MAX:
@@ -162,5 +178,6 @@ def regexp_split_to_array(value: str, pattern: str, flags: str = "") -> list[str
         if found.end() == found.start() and found.start() in (last, len(value)):
             continue
         parts.append(value[last : found.start()])
+        _check_room_for(parts)
         last = found.end()
     return [*parts, value[last:]]

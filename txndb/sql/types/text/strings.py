@@ -9,6 +9,15 @@ from typing import AnyStr, Final, NoReturn
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.large_values import (
+    CACHED_LENGTH_MAX,
+    PART_BYTES,
+    Progress,
+    check_room,
+    counted,
+    joined,
+    paced,
+)
 from txndb.sql.types.casts import int4_of
 from txndb.sql.types.representations import parse_escaped, parse_hex
 from txndb.sqlstate import SqlState
@@ -23,8 +32,17 @@ def too_long() -> NoReturn:
 
 
 def _bounded(length: int) -> None:
-    if length > TEXT_CHARACTERS_MAX:
+    if length > CACHED_LENGTH_MAX:
+        if length > TEXT_CHARACTERS_MAX:
+            too_long()
+        check_room(length)
+
+
+def long_text(value: Datum) -> Datum:
+    """Check and count the result of a concatenation."""
+    if len(value) > TEXT_CHARACTERS_MAX:
         too_long()
+    return counted(value)
 
 
 def concatenate(a: Datum, b: Datum) -> Datum:
@@ -36,6 +54,7 @@ def concatenate(a: Datum, b: Datum) -> Datum:
 def join(separator: str, texts: list[str]) -> str:
     """The texts with the separator between them."""
     _bounded(len(separator) * len(texts))
+    check_room(sum(map(len, texts)))
     return separator.join(texts)
 
 
@@ -111,6 +130,8 @@ def _padding(value: str, length: int, fill: str) -> str:
 
 def repeat(value: str, count: int) -> str:
     _bounded(len(value) * count)
+    if not value.isascii():
+        check_room(4 * len(value) * count)
     return value * max(count, 0)
 
 
@@ -118,10 +139,20 @@ def reverse(value: str) -> str:
     return value[::-1]
 
 
+def _split(value: str, delimiter: str, most: int = -1) -> list[str]:
+    """Split at the first `most` delimiters, or at all for -1."""
+    if not delimiter:
+        return [value]
+    if len(value) > CACHED_LENGTH_MAX:
+        count = value.count(delimiter)
+        check_room(len(value) + PART_BYTES * (count if most < 0 else min(most, count)))
+    return value.split(delimiter, most)
+
+
 def split_part(value: str, delimiter: str, field: int) -> str:
     if field == 0:
         raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "field position must not be zero")
-    parts = value.split(delimiter) if delimiter else [value]
+    parts = _split(value, delimiter, max(field, -1))
     if field > 0:
         return parts[field - 1] if field <= len(parts) else ""
     return parts[field] if -field <= len(parts) else ""
@@ -158,13 +189,14 @@ def to_hex8(value: int) -> str:
 def encode(data: bytes, form: str) -> str:
     """Implement `encode(bytea, format)` for the formats hex, base64 (in lines of 76 characters) and escape."""
     name = form.lower()
+    check_room(2 * len(data))
     if name == "hex":
         return data.hex()
     if name == "base64":
         text = base64.b64encode(data).decode()
-        return "\n".join(text[at : at + 76] for at in range(0, len(text), 76))
+        return joined("\n", (text[at : at + 76] for at in range(0, len(text), 76)))
     if name == "escape":
-        return "".join(_escaped(byte) for byte in data)
+        return joined("", map(_escaped, data))
     raise sql_error(SqlState.INVALID_PARAMETER_VALUE, f'unrecognized encoding: "{form}"')
 
 
@@ -262,10 +294,10 @@ def string_to_array(
     if not value:
         return []
     if delimiter is None:
-        parts = list(value)
+        parts = list(paced(value, 16 if value.isascii() else 2 * PART_BYTES))
     else:
-        parts = value.split(delimiter) if delimiter else [value]
-    return [None if null is not None and part == null else part for part in parts]
+        parts = _split(value, delimiter)
+    return [None if null is not None and part == null else part for part in paced(parts)]
 
 
 _FORMAT_SPECIFIER: Final = re.compile(
@@ -292,7 +324,9 @@ def format_sql(template: str, arguments: list[str | None]) -> str:
             raise sql_error(SqlState.INVALID_PARAMETER_VALUE, "too few arguments for format()")
         return arguments[taken - 1]
 
+    progress = Progress()
     for found in _FORMAT_SPECIFIER.finditer(template):
+        progress.add(PART_BYTES)
         out.append(template[at : found.start()])
         at = found.end()
         kind = found["kind"]

@@ -1,0 +1,55 @@
+"""JSON that is taken apart window by window gives the same results and errors as JSON that is parsed in one call."""
+
+import json
+from collections.abc import Callable
+from random import Random
+from typing import Any
+
+import pytest
+
+from txndb.errors import SqlError
+from txndb.sql.types.json import access, scanning, text
+
+SCALARS = (None, True, 0, -12, 10**25, 1.5, 1e30, "", "a", 'é"],\\', "x" * 30)
+
+
+def _value(rng: Random, depth: int) -> Any:
+    if not depth or rng.random() < 0.2:
+        return rng.choice(SCALARS)
+    members = [_value(rng, depth - 1) for _ in range(rng.randrange(5))]
+    return (
+        members if rng.random() < 0.5 else {rng.choice(("a", "b", "ab", "é", "")): each for each in members}
+    )
+
+
+def _document(rng: Random) -> str:
+    """Return JSON with some duplicate keys. Half of the documents are damaged."""
+    document = json.dumps(_value(rng, 3), indent=rng.choice((None, 1))).replace('"b"', '"a"')
+    if rng.random() < 0.5:
+        at = rng.randrange(len(document) + 1)
+        document = document[:at] + rng.choice(("", *',:[]{}" 1e')) + document[at + rng.randrange(2) :]
+    return document
+
+
+def _outcome(function: Callable[[str], Any], document: str) -> Any:
+    try:
+        return function(document)
+    except SqlError as error:
+        return error.code
+
+
+@pytest.mark.parametrize("window", [1, 7, 40])
+def test_results_do_not_depend_on_the_window(window: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = Random(window)
+    functions = (
+        text.check,
+        text.canonical,
+        lambda document: text.dump(text.load(text.canonical(document))),
+        lambda document: access.strip_json_nulls(text.check(document)),
+    )
+    cases = [(function, _document(rng)) for function in functions for _ in range(300)]
+    expected = [_outcome(*case) for case in cases]
+    monkeypatch.setattr(scanning, "WINDOW_LENGTH", window)
+    monkeypatch.setattr(text, "CACHED_CHARACTERS_MAX", 0)
+    monkeypatch.setattr(text, "LOADED_AT_ONCE_MAX", 0)
+    assert [_outcome(*case) for case in cases] == expected

@@ -1,0 +1,206 @@
+"""Makes work on large values count against the node's memory budget, and lets other tasks run meanwhile.
+
+A value cannot spill, so a function that is about to build a large one first checks that there is room, and the value
+then counts for as long as it is in use. Functions get no context argument for this: the budget and the session are
+those of the running task.
+
+A loop over the parts of a value calls `pause`, usually through `paced` or `Progress`. That is a yield point (see
+`bridge`), so it also raises a cancel or a timeout.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextvars import ContextVar
+from enum import Enum, auto
+from functools import lru_cache, wraps
+from heapq import merge
+from itertools import chain, islice
+from sys import getsizeof
+from typing import Any, AnyStr, Final, TypeVar, cast
+
+from txndb.limits import STATEMENT_TURN_STEPS
+from txndb.memory import SMALL_BYTES, MemoryKind, Reservation
+from txndb.sql.bridge import CannotWaitError, is_bridged, yield_point
+
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
+
+FEW_PARTS: Final = 64
+"""A value with at most this many parts is processed without any accounting."""
+CHUNK_PARTS: Final = 1024
+SORTED_PARTS: Final = 16_384
+PART_BYTES: Final = 64
+"""The typical memory of one part of a value as a Python object, without its text."""
+COPIED_BYTES_PER_STEP: Final = 2048
+LONG_INPUT_LENGTH: Final = 64 * 1024
+"""A parameter or literal of this length is parsed on a greenlet."""
+CACHED_LENGTH_MAX: Final = 16 * 1024
+
+
+class Pausing(Enum):
+    """What `pause` does."""
+
+    YIELDS = auto()
+    SKIPPED = auto()
+    """The caller must not be suspended, as when a leaseholder evaluates a filter."""
+    REFUSED = auto()
+    """Long work raises `CannotWaitError`, so that a batched statement starts again alone."""
+
+
+PAUSING: Final = ContextVar("pausing", default=Pausing.YIELDS)
+CHARGED: Final[ContextVar[Reservation | None]] = ContextVar("charged", default=None)
+"""A reservation whose budget and owner are charged for the values that the running task builds."""
+
+
+def pause(steps: int = 1) -> None:
+    """Count steps of work, each of a few microseconds, and let other tasks run when they are due."""
+    pausing = PAUSING.get()
+    if pausing is Pausing.YIELDS:
+        yield_point(steps)
+    elif pausing is Pausing.REFUSED and steps >= STATEMENT_TURN_STEPS // 4:
+        raise CannotWaitError("a large value cannot be processed in a batch")
+
+
+def must_be_interruptible() -> None:
+    """Raise `CannotWaitError` unless yield points work. The caller then parses its long input on a greenlet."""
+    if not is_bridged():
+        raise CannotWaitError("a large value cannot be parsed here")
+
+
+def check_room(size: int) -> None:
+    """Raise 53200 if the node has no room for a value of `size` bytes."""
+    if size >= SMALL_BYTES and (charged := CHARGED.get()) is not None:
+        charged.budget.admit(charged.owner, size)
+
+
+def tracked(value: T, size: int) -> T:
+    """Count `size` bytes for as long as the value is in use, and return it. Raises 53200."""
+    if size >= SMALL_BYTES and (charged := CHARGED.get()) is not None:
+        charged.budget.track(value, size, charged.owner)
+    return value
+
+
+def counted(value: Any) -> Any:
+    """Count the result of a function, if it is a large string or array, and return it."""
+    if isinstance(value, list):
+        if len(value) <= FEW_PARTS and not (value and type(value[0]) is list):
+            return value
+    elif (type(value) is not str and type(value) is not bytes) or len(value) < CACHED_LENGTH_MAX:
+        return value
+    size = estimated_bytes(value)
+    tracked(value, size)
+    pause(size // COPIED_BYTES_PER_STEP)
+    return value
+
+
+def estimated_bytes(value: Any) -> int:
+    """Estimate the memory of a string or array. The median of three elements stands for all, unless they are shared."""
+    size = getsizeof(value)
+    if not isinstance(value, list) or not value:
+        return size
+    if type(value[0]) is list:
+        return size + len(value) * estimated_bytes(value[0])
+    sample = (value[0], value[len(value) // 2], value[-1])
+    return size if sample[0] is sample[1] else size + len(value) * sorted(map(getsizeof, sample))[1]
+
+
+def _chunks(parts: Iterable[T], count: int = CHUNK_PARTS) -> Iterator[list[T]]:
+    remaining = iter(parts)
+    while chunk := list(islice(remaining, count)):
+        pause(len(chunk) // 2)
+        yield chunk
+
+
+def paced(parts: Collection[T], part_bytes: int = 0) -> Iterable[T]:
+    """Iterate over the parts of a value with pauses. `part_bytes` is the memory that the caller needs for each."""
+    if len(parts) <= FEW_PARTS:
+        return parts
+    return _paced(parts, tracked(object(), len(parts) * part_bytes))
+
+
+def _paced(parts: Iterable[T], tracked_until_the_end: object) -> Iterator[T]:
+    yield from chain.from_iterable(_chunks(parts))
+
+
+def paced_sort(parts: Collection[T], key: Callable[[T], Any]) -> list[T]:
+    """Like `sorted`, with pauses."""
+    if len(parts) <= SORTED_PARTS:
+        return sorted(parts, key=key)
+    runs = [sorted(chunk, key=key) for chunk in _chunks(parts, SORTED_PARTS)]
+    return list(chain.from_iterable(_chunks(merge(*runs, key=key))))
+
+
+def joined(separator: AnyStr, parts: Iterable[AnyStr]) -> AnyStr:
+    """Like `join`, with pauses, within the budget, and without holding an object for each part."""
+    pieces = []
+    pending = []
+    size = 0
+    progress = None
+    for part in parts:
+        pending.append(part)
+        size += len(part) + len(separator)
+        if size >= SMALL_BYTES or len(pending) >= CHUNK_PARTS:
+            pause(len(pending) // 2)
+            progress = progress or Progress()
+            progress.add(2 * size)  # The last join copies everything.
+            pieces.append(separator.join(pending))
+            pending = []
+            size = 0
+    return separator.join(pieces + pending)
+
+
+class Progress:
+    """Counts the memory of a value while it is built part by part, and pauses in proportion to it.
+
+    The memory is released when the last reference to this object is dropped.
+    """
+
+    __slots__ = ("_pinned", "_unreported_bytes", "bytes")
+
+    def __init__(self) -> None:
+        self.bytes = 0
+        self._unreported_bytes = 0
+        self._pinned: _Pinned | None = None
+
+    def add(self, size: int) -> None:
+        """Count a part of `size` bytes. Raises 53200."""
+        self._unreported_bytes += size
+        if self._unreported_bytes < CHUNK_PARTS * PART_BYTES:
+            return
+        self.bytes += self._unreported_bytes
+        self._unreported_bytes = 0
+        if self._pinned is None and (charged := CHARGED.get()) is not None:
+            self._pinned = _Pinned(charged.budget.open(MemoryKind.VALUE, charged.owner))
+        if self._pinned is not None:
+            self._pinned.reservation.pin(self.bytes)
+        pause(CHUNK_PARTS // 2)
+
+    def finish(self, value: T) -> T:
+        """Count the memory for as long as the finished value is in use, and return the value."""
+        self._pinned = None
+        return tracked(value, self.bytes)
+
+
+class _Pinned:
+    def __init__(self, reservation: Reservation) -> None:
+        self.reservation = reservation
+
+    def __del__(self) -> None:
+        self.reservation.close()
+
+
+def text_cache(entries: int) -> Callable[[F], F]:
+    """Like `lru_cache`, for a function whose first argument is a user's text. It keeps at most one long text."""
+
+    def decorate(function: F) -> F:
+        @lru_cache(maxsize=entries)
+        @wraps(function)
+        def cached(text: str, *others: Any) -> Any:
+            if len(text) > CACHED_LENGTH_MAX:
+                cached.cache_clear()
+            return function(text, *others)
+
+        return cast(F, cached)
+
+    return decorate
