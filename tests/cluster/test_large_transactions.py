@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from tests.support.cluster.lease_world import OUTCOME_TTL_US, LeaseWorld
-from txndb.errors import LockTimeoutError
+from txndb.errors import DiskFullError, LockTimeoutError
+from txndb.limits import LOG_ROOM_BYTES_MIN
 from txndb.ranges import pacing
 from txndb.txn.commit import committer, presplit, write_set
 from txndb.txn.commit.participants import Participants
@@ -163,6 +164,20 @@ def test_W4_split_that_times_out_does_not_fail_the_commit(monkeypatch):
     monkeypatch.setattr(world.node(2), "split_range", lambda key: asyncio.Event().wait())
     world.at(2, "BEGIN", LOAD, "COMMIT")
     assert world.at(3, "SELECT count(*) FROM big") == [(ROWS,)]
+
+
+@pytest.mark.parametrize("short_node", [1, 3])
+def test_W4_staging_is_refused_if_a_replica_could_not_resolve_it(monkeypatch, short_node):
+    monkeypatch.setattr(write_set, "ENTRY_WRITES_MAX", 50)
+    world = small_world()
+    with monkeypatch.context() as patch:
+        patch.setattr(world.hosts[short_node - 1].disk, "free_bytes", lambda: LOG_ROOM_BYTES_MIN + 400_000)
+        world.wait(3)
+        with pytest.raises(DiskFullError, match=f"node {short_node} has too little space"):
+            world.at(2, LOAD)
+        assert world.at(2, "INSERT INTO big VALUES (0, '')", "SELECT count(*) FROM big") == [(1,)]
+    world.wait(3)
+    assert world.at(2, LOAD, "SELECT count(*) FROM big") == [(ROWS + 1,)]
 
 
 def test_M6_old_transaction_commits_in_a_range_in_which_it_had_no_lock(monkeypatch):

@@ -54,7 +54,7 @@ from txndb.ranges.pacing import SLOW_ENTRIES_MAX, ResolvePacer
 from txndb.ranges.pages import PageLru
 from txndb.ranges.reading import ReplicaReader
 from txndb.ranges.stale import read_closed
-from txndb.ranges.state import RAFT_INITIAL_TERM, Effect, RangeState, Verdict, apply_entries
+from txndb.ranges.state import RAFT_INITIAL_TERM, UNBOUNDED, Effect, RangeState, Verdict, apply_entries
 
 QUIESCE_TICKS = 40
 """A range may quiesce after this many ticks of its store without a request or an entry."""
@@ -67,6 +67,10 @@ Waking a quiescent range costs such a round trip.
 _COLLECTING = (GcCommand, OutcomeGcCommand, ClearCommand)
 _SERVED_WHILE_WITHHELD = (api.Describe, api.FindInDoubt, api.Resolve, api.Forget, api.ForgetMany)
 RAFT_READY = RaftReady()
+STAGED_COPIES = 2
+"""A staged part is stored in the Raft log and in the engine."""
+RESOLVED_COPIES = 2
+"""Resolving a part writes the new versions, and moves those that they supersede."""
 PAUSE_US_MAX = 500_000
 """The longest pause between throttled writes."""
 
@@ -95,7 +99,7 @@ class NodeResources:
     The store updates the status when it checks the disk (P1).
     """
 
-    __slots__ = ("absent", "for_entries", "for_proposals", "full_peers", "pacer", "pages")
+    __slots__ = ("absent", "for_entries", "for_proposals", "full_peers", "pacer", "pages", "staging_room")
 
     def __init__(self, page_cache_bytes: int = PAGE_CACHE_BYTES_MIN) -> None:
         self.for_proposals = True
@@ -107,6 +111,8 @@ class NodeResources:
         """The other nodes that last reported that their disks are full."""
         self.pages = PageLru(page_cache_bytes)
         """The memory for cached pages of rows."""
+        self.staging_room: dict[NodeId, int] = {}
+        """The bytes that each node's disk would have left after resolving everything staged on it (W4)."""
         self.pacer = ResolvePacer()
         self.absent: set[NodeId] = set()
         """The nodes that are unreachable. A range may quiesce without waiting for its replicas on them to catch up."""
@@ -158,6 +164,23 @@ class Replica:
         full = self._room.full_peers
         return not quorum.holds(self.raft.config, lambda voter: node_of(voter) not in full)
 
+    def _reserve_disk_space(self, part_bytes: int) -> None:
+        """Raise `DiskFullError` unless every replica that will store a staged part can also resolve it (W4)."""
+        room = self._room
+        needed_bytes = (STAGED_COPIES + RESOLVED_COPIES) * part_bytes
+        nodes = [
+            node
+            for node in map(node_of, self.raft.config.members)
+            if node in room.staging_room and node not in room.full_peers and node not in room.absent
+        ]
+        for node in nodes:
+            if room.staging_room[node] < needed_bytes:
+                raise DiskFullError(
+                    f"the disk of node {node} has too little space to commit this transaction"
+                )
+        for node in nodes:
+            room.staging_room[node] -= needed_bytes
+
     def propose(self, command: Command) -> int:
         """Append a command to the log and return its index. Raises `NotLeader`, `ProposalDropped` or
         `DiskFullError`."""
@@ -167,6 +190,8 @@ class Replica:
             whose = "the disks of most replicas are" if self._room.for_proposals else "the node's disk is"
             raise DiskFullError(f"{whose} full: writes are refused until space is freed")
         data = encode_command(command)
+        if type(command) is PrepareCommand and command.bound == UNBOUNDED and brings_data(command):
+            self._reserve_disk_space(len(data))
         now_us = self._clock.source.monotonic_us()
         index = self.raft.propose(data, now_us)
         self.proposed_bytes += len(data)

@@ -22,7 +22,6 @@ from txndb.cluster.policy import DecommissionStage
 from txndb.cluster.role import NodeRole
 from txndb.cluster.wire.messages import Descriptors, Member, PolicyNews, Report
 from txndb.ids import NodeId, RangeId
-from txndb.limits import LOG_ROOM_BYTES_MIN
 from txndb.raft.quorum import majority_value
 from txndb.versions import Since
 
@@ -57,6 +56,8 @@ class StorePool:
         node = self._node
         before = self.reports.get(sender)
         self.reports[sender] = report
+        if report.stored_bytes or report.free_bytes:
+            self._node.store.resources.staging_room[sender] = report.free_bytes
         self.has_changed |= _differs(before, report)
         self.detector.on_heard(sender, report.suspects)
         if report.is_probe and not self._probes_all:
@@ -138,7 +139,8 @@ class StorePool:
         report = Report(self._keeper.synced_version, is_available, *self._counts, silent, aligning)
         if node.version_in_use >= Since.DISK_BALANCE:
             capacity = node.store.capacity
-            free_bytes = max(0, capacity.free_bytes - LOG_ROOM_BYTES_MIN)
+            free_bytes = capacity.unreserved_bytes(slot.replica for slot in node.store.slots.values())
+            node.store.resources.staging_room[node.node] = free_bytes
             report = replace(report, stored_bytes=capacity.stored_bytes, free_bytes=free_bytes)
         self.reports[node.node] = report
         receivers = dict.fromkeys(self.detector.probed if probe else (), True)

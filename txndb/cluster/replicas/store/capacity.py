@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterable
 from txndb.cluster.environment import Environment
 from txndb.limits import (
     LATE_STATISTICS_BYTES_MAX,
+    LOG_ROOM_BYTES_MIN,
 )
 from txndb.raft.types import (
     KIND_NORMAL,
     Entry,
 )
 from txndb.ranges.command import decode_command
-from txndb.ranges.replica import NodeResources, Replica, brings_data, stores_statistics
+from txndb.ranges.replica import RESOLVED_COPIES, NodeResources, Replica, brings_data, stores_statistics
 from txndb.storage.raftlog import RaftLog
 from txndb.storage.versioned import VersionedEngine
 
@@ -53,6 +54,17 @@ class Capacity:
     def takes_data(self) -> bool:
         """Whether followers on this node accept snapshots, and entries with data."""
         return self._resources.for_entries and not self.is_stalled
+
+    def unreserved_bytes(self, replicas: Iterable[Replica]) -> int:
+        """Return the disk space that is left for new data, once all prepared writes are resolved (W4)."""
+        prepared_bytes = sum(
+            part.size_bytes
+            for replica in replicas
+            if replica.state is not None
+            for prepared in replica.state.prepares.values()
+            for part in prepared.parts.values()
+        )
+        return max(0, self.free_bytes - LOG_ROOM_BYTES_MIN - RESOLVED_COPIES * prepared_bytes)
 
     def refuses(self, entries: Iterable[Entry]) -> bool:
         """Return whether a node that accepts no new data must drop these Raft entries.
