@@ -153,11 +153,13 @@ def page_decoder(kinds: Sequence[str], decode: RowDecoder) -> Callable[[bytes], 
     def decode_page(page: bytes) -> list[tuple[Datum, ...]]:
         try:
             rows: list[tuple[Datum, ...]] = whole(page)
-        except msgspec.ValidationError:  # some rows predate an added column, or hold an unusual array
+        except (
+            msgspec.ValidationError
+        ):  # some rows predate an added or dropped column, or hold an unusual array
             rows = decode_single(page)
         return rows
 
-    return decode_page if {"dropped", "record", "record[]"}.isdisjoint(kinds) else decode_single
+    return decode_page if {"record", "record[]"}.isdisjoint(kinds) else decode_single
 
 
 def _page_type(kind: str) -> Any:
@@ -166,7 +168,7 @@ def _page_type(kind: str) -> Any:
     """
     if kind.endswith("[]"):
         return list[_page_type(kind.removesuffix("[]"))] | None  # type: ignore[misc]
-    return {"decimal": Decimal | None, "interval": Interval | None}.get(kind, Any)
+    return {"decimal": Decimal | None, "interval": Interval | None, "dropped": None}.get(kind, Any)
 
 
 def pays_to_skip(kinds: Sequence[str], wanted: Collection[int]) -> bool:

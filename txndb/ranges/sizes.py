@@ -1,8 +1,8 @@
 """An approximate map of how a range's bytes are spread over its keys, for splitting it without a scan.
 
 It serves ranges that are being bulk-loaded. It is in memory only, and no query result depends on it. A scan that
-measures the range initializes it, each ingest adds to it, and a split divides it. Other writes only make it less
-precise.
+measures the range initializes it, each ingest and each resolved part of a large transaction adds to it, and a split
+divides it. Other writes only make it less precise.
 """
 
 from __future__ import annotations

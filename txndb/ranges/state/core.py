@@ -111,11 +111,14 @@ class RangeState:
         applied = Applied(index, self.applied_term, self.max_applied_ts)
         batch.put(keys.applied_key(self.range_id), encode_record(applied))
         self.engine.write(batch)
-        self.unmeasured_bytes += batch.bytes
-        self.size_bytes += batch.bytes
-        self.sketch.unplaced_bytes += batch.bytes
+        self._count_growth(batch.bytes)
         self._fresh_outcomes.clear()
         self._fresh_parts.clear()
+
+    def _count_growth(self, size_bytes: int) -> None:
+        self.unmeasured_bytes += size_bytes
+        self.size_bytes += size_bytes
+        self.sketch.unplaced_bytes += size_bytes
 
     def _settings(self) -> RangeSettings:
         return RangeSettings(
@@ -197,6 +200,8 @@ class RangeState:
         batch.put(key, value)
         prepared.add(number, writes, len(value))
         self._fresh_parts[key] = writes
+        if prepared.is_staged:
+            self._count_growth(-len(value))  # The range grows only when the part is resolved.
 
     def read_part(self, prepared: PreparedAttempt, number: int) -> Sequence[Write]:
         """Return the writes of a part. Those of a staged part are read from the engine (W3)."""

@@ -19,6 +19,7 @@ from txndb.ranges.command import (
     ResolveCommand,
     SettleCommand,
 )
+from txndb.ranges.pacing import LARGE_PART_BYTES
 from txndb.ranges.state.core import RangeState
 from txndb.ranges.state.effects import Effect, Verdict
 from txndb.ranges.state.prepared import PreparedAttempt
@@ -165,10 +166,13 @@ def apply_resolve(state: RangeState, batch: WriteBatch, entry: Entry, command: R
     if number is None:
         number = prepared.lowest_part()
     writes = state.read_part(prepared, number)
-    del prepared.parts[number]
+    part = prepared.parts.pop(number)
     batch.delete(keys.prepare_key(state.range_id, command.attempt, number))
     if command.at:
+        earlier_bytes = batch.bytes
         state.write_versions(batch, writes, command.at)
+        if prepared.is_staged and part.size_bytes >= LARGE_PART_BYTES:
+            state.sketch.place(part.first_key, batch.bytes - earlier_bytes)
     resume = b""
     if prepared.parts:
         resume = prepared.first_key()

@@ -12,16 +12,18 @@ entries are deleted if the DDL aborts. The DDL deletes the garbage row when it c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
 from operator import itemgetter
 from typing import Any
 
 from msgspec.structs import replace
 
-from txndb.encoding.keys import index_prefix, prefix_end
+from txndb.encoding.keys import index_prefix, index_span_of, prefix_end
 from txndb.errors import RetryError, SqlError, sql_error
 from txndb.limits import KEY_BYTES_MAX, ROW_BYTES_MAX
+from txndb.ranges import api
 from txndb.sql import types
 from txndb.sql.binder.dml import default_of
 from txndb.sql.catalog.descriptors import ColumnDesc, IndexDesc, TableDesc, rowid_key, table_fields
@@ -44,7 +46,9 @@ from txndb.sql.executor.scan_spec import make_program
 from txndb.sql.executor.table import IndexCodec, Row, TableCodec
 from txndb.sql.executor.writer import size_check
 from txndb.sqlstate import SqlState
-from txndb.txn.api import KV, ReadView, Txn
+from txndb.txn.api import KV, ReadView, Span, Txn
+from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
+from txndb.txn.commit.write_set import split_into_entries
 from txndb.txn.gather import gather
 from txndb.txn.run import run
 
@@ -71,7 +75,9 @@ _KEY = itemgetter(0)
 class IndexWriter:
     """Writes the entries of new indexes, which no other transaction can see yet.
 
-    A few entries are written as part of the DDL's transaction. Larger amounts are written in chunks outside it.
+    A few entries are written as part of the DDL's transaction. Larger amounts are written in chunks outside it, in
+    key order, which is several times cheaper for the storage engine. Entries that arrive out of order are therefore
+    sorted in scratch files, and written at the end.
     """
 
     def __init__(self, kv: KV, txn: Txn, indexes: Sequence[tuple[int, int]]) -> None:
@@ -87,6 +93,12 @@ class IndexWriter:
         self.owned = False
         """Whether the transaction owns the index spans exclusively, and so can ingest entries directly."""
         self._writing: asyncio.Task[None] | None = None
+        self._highest_keys: dict[Span, bytes] = {}
+        """The highest key that was sent for each index."""
+        self._out_of_order = WriteBuffer(UNLIMITED, txn.memory, txn.attempt_id)
+
+    def __del__(self) -> None:
+        self._out_of_order.close()  # The client of a COPY may just disconnect.
 
     async def write(self, writes: list[Write]) -> None:
         """Buffer entries, flushing as needed. Raise 54000 for an entry that is too large, as INSERT would."""
@@ -124,16 +136,29 @@ class IndexWriter:
         self.pending = []
         self.pending_bytes = 0
         if self.owned:
+            in_order = self._set_aside_out_of_order(sorted(pending, key=_KEY))
             await self._written()
-            self._writing = asyncio.create_task(self._ingest(pending))
+            self._writing = asyncio.create_task(self._ingest([in_order]))
         else:
             await ingest_batch(self.kv, pending)
 
-    async def _ingest(self, pending: list[Write]) -> None:
-        """Ingest entries in key order, because adjacent keys are cheaper for the storage engine."""
-        pending.sort(key=_KEY)
-        size = min(CHUNK_ROWS, INGESTED_ROWS)
-        chunks = (pending[first : first + size] for first in range(0, len(pending), size))
+    def _set_aside_out_of_order(self, writes: list[Write]) -> list[api.Write]:
+        """Return those of the sorted entries that lie above all earlier ones of their index, and keep the others."""
+        in_order: list[api.Write] = []
+        while writes:
+            index_span = index_span_of(writes[0][0])
+            assert index_span is not None
+            end = bisect_left(writes, index_span[1], key=_KEY)
+            first = bisect_left(writes, self._highest_keys.get(index_span, b""), key=_KEY)
+            self._out_of_order.put_all(dict(writes[:first]))
+            if first < end:
+                in_order += writes[first:end]
+                self._highest_keys[index_span] = writes[end - 1][0]
+            writes = writes[end:]
+        return in_order
+
+    async def _ingest(self, sorted_pages: Iterable[list[api.Write]]) -> None:
+        chunks = split_into_entries(sorted_pages, min(CHUNK_ROWS, INGESTED_ROWS), by_index=True)
 
         async def send() -> None:
             for chunk in chunks:
@@ -157,7 +182,8 @@ class IndexWriter:
             self.abandon()
 
     def abandon(self) -> None:
-        """Stop sending entries, because the statement has failed."""
+        """Stop sending entries, and drop those that are left, because the statement has ended."""
+        self._out_of_order.close()
         writing = self._writing
         self._writing = None
         if writing is not None and not writing.cancel() and not writing.cancelled():
@@ -172,9 +198,13 @@ class IndexWriter:
             for key, value in self.pending:
                 self.txn.put(key, value)
             return
-        if self.pending:
-            await self.flush()
-        await self._written()
+        try:
+            if self.pending:
+                await self.flush()
+            await self._written()
+            await self._ingest(self._out_of_order.sorted_pages())
+        finally:
+            self.abandon()
         try:
             await self.txn.check()
         except RetryError:

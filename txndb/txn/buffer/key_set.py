@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import Final
 
-from txndb.limits import NodeLimits
 from txndb.memory import MemoryBudget, Owner
-from txndb.txn.buffer.write_buffer import WriteBuffer
-
-_UNLIMITED: Final = NodeLimits(transaction_bytes=sys.maxsize, transaction_keys=sys.maxsize)
+from txndb.txn.buffer.write_buffer import UNLIMITED, WriteBuffer
 
 
 class KeySet:
@@ -19,7 +14,7 @@ class KeySet:
     __slots__ = ("_buffer",)
 
     def __init__(self, budget: MemoryBudget, owner: Owner) -> None:
-        self._buffer = WriteBuffer(_UNLIMITED, budget, owner)
+        self._buffer = WriteBuffer(UNLIMITED, budget, owner)
 
     def __contains__(self, key: bytes) -> bool:
         return bool(self._buffer.values_at(None, (key,)))

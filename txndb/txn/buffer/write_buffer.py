@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import sys
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
@@ -19,6 +20,7 @@ from txndb.encoding.keys import KEY_MAX
 from txndb.errors import LimitError
 from txndb.limits import NodeLimits
 from txndb.memory import MemoryBudget, MemoryKind, Owner, Reservation
+from txndb.ranges.api import Write, key_of
 from txndb.txn.api import Span
 from txndb.txn.buffer.memtable import Memtable, Writes, bytes_of
 from txndb.txn.buffer.sorted_run import NO_EPOCH_LIMIT, PAGE_BYTES
@@ -32,6 +34,8 @@ MEMTABLE_VERSIONS_MAX: Final = 131_072
 """The most writes that spill at once, whatever the budget. The event loop waits about 0.1 s for them."""
 PAGE_KEYS = 4096
 SHORT_PAGE_KEYS = 32
+UNLIMITED: Final = NodeLimits(transaction_bytes=sys.maxsize, transaction_keys=sys.maxsize)
+"""The limits of a buffer that only serves to sort or to look up keys."""
 MERGE_SPEED: Final = 2
 """Merges write this many bytes for each byte that is buffered, so that they keep ahead."""
 
@@ -228,6 +232,10 @@ class WriteBuffer:
             (_, start), writes = self.first_page((start, end))
             if writes:
                 yield writes
+
+    def sorted_pages(self, start: bytes = b"", end: bytes = KEY_MAX) -> Iterator[list[Write]]:
+        """Like `pages`, but each page is a list in key order."""
+        return (sorted(page.items(), key=key_of) for page in self.pages(start, end))
 
     def first_key(self, start: bytes, end: bytes, savepoint: int | None = None) -> bytes | None:
         """Return the lowest written key in [start, end), if there is any."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 from operator import itemgetter
 
@@ -66,26 +66,32 @@ class WriteSet:
 
         With `by_index`, a part lies in one index, so that a new leader that locks its span blocks no other table (W3).
         """
-        pages = self._buffer.pages(start, end)
-        pending: list[api.Write] = []
-        while True:
-            count = _count_that_fits(pending, by_index=by_index)
-            if count == len(pending) and (page := next(pages, None)):
-                pending += sorted(page.items(), key=api.key_of)
-            elif pending:
-                yield pending[:count]
-                del pending[:count]
-            else:
-                return
+        return split_into_entries(self._buffer.sorted_pages(start, end), ENTRY_WRITES_MAX, by_index=by_index)
+
+
+def split_into_entries(
+    sorted_pages: Iterable[list[api.Write]], count_max: int, *, by_index: bool
+) -> Iterator[list[api.Write]]:
+    """Regroup ascending writes into lists that each fit one log entry and, with `by_index`, lie in one index."""
+    pages = filter(None, sorted_pages)
+    pending: list[api.Write] = []
+    while True:
+        count = _count_that_fits(pending[:count_max], by_index=by_index)
+        if count == len(pending) and (page := next(pages, None)):
+            pending += page
+        elif pending:
+            yield pending[:count]
+            del pending[:count]
+        else:
+            return
 
 
 def _count_that_fits(writes: list[api.Write], *, by_index: bool) -> int:
     """Return how many of the sorted writes go into the next part. A single write always fits."""
-    writes = writes[:ENTRY_WRITES_MAX]
     if writes and by_index:
         first_key, _ = writes[0]
         _, index_end = index_span_of(first_key) or (b"", TABLES if first_key < TABLES else KEY_MAX)
-        del writes[bisect_left(writes, index_end, key=api.key_of) :]
+        writes = writes[: bisect_left(writes, index_end, key=api.key_of)]
     size_bytes = sum(map(len, map(api.key_of, writes))) + sum(map(len, filter(None, map(_value_of, writes))))
     if size_bytes <= ENTRY_WRITE_BYTES_MAX:
         return len(writes)
