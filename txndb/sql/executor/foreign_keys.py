@@ -62,13 +62,14 @@ from txndb.sql.types import EvalContext
 from txndb.sql.types.core import BOOL, CITEXT, MONEY
 from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
-from txndb.txn.api import Lock, Txn, existence_key_of
+from txndb.txn.api import Lock, ScanOptions, Txn, existence_key_of
 
 KEYS_AT_ONCE = 2048
 FILTERED_KEYS_MAX: Final = 1024
 REMEMBERED_ROWS_MIN = 64
 """A check of this many rows remembers their parents, because the statement probably has further batches."""
 REMEMBERED_KEY_BYTES: Final = 128
+PROBED_PREFIXES_MIN: Final = 16
 SEARCH_WORK: Final = 64
 """The cost of one search for children, counted in rows of an ordinary operator."""
 Filter = Callable[[Sequence[Datum], EvalContext], bytes]
@@ -371,6 +372,8 @@ class Reference:
                     yield rows
             return
         page_size = 1 if one and self._same_equality and self._depth == len(self.columns) else KEYS_AT_ONCE
+        if len(prefixes) >= PROBED_PREFIXES_MIN and not txn.no_wound:
+            prefixes = await _prefixes_in_use(txn, prefixes)
         for prefix in prefixes:
             pages = _PrefixPages(txn, prefix, page_size)
             spooled: Spool[Rows] = Spool(rows_bytes)
@@ -553,6 +556,16 @@ class Reference:
             row_at_a_time = plan.calls or not names or root.inheritance is not None
             made = self._setters[known] = ModifyTable(builder, root, row_at_a_time)
         return made
+
+
+async def _prefixes_in_use(txn: Txn, prefixes: list[bytes]) -> list[bytes]:
+    """Return the prefixes that have an index entry, and lock the spans of the others, with few requests.
+
+    This does not serve READ COMMITTED, which locks one span at a time (see `Reference._follow_entries`).
+    """
+    spans = [(prefix, prefix_end(prefix)) for prefix in prefixes]
+    batches = txn.scan_spans(spans, ScanOptions(Lock.SHARED, limit=1))
+    return [prefixes[number] async for numbers, _ in batches for number in numbers]
 
 
 class _PrefixPages:

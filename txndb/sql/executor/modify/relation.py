@@ -166,9 +166,15 @@ class ResultRelation:
     async def find_conflict(self, row: Row, txn: PointTxn, conflict: OnConflict) -> Row | None:
         """Return the first stored row that conflicts with `row` on an arbiter index. DO NOTHING neither reads nor
         locks that row, and gets `row` in its place."""
-        values = await self._lock_unique_keys([row], self._arbiters, txn, conflict)
+        locked = await self._lock_unique_keys([row], self._arbiters, txn, conflict)
+        return await self._find_locked_conflict(row, txn, conflict, locked)
+
+    async def _find_locked_conflict(
+        self, row: Row, txn: PointTxn, conflict: OnConflict, locked: dict[bytes, bytes | None]
+    ) -> Row | None:
+        """Like `find_conflict`, after the row's keys were locked and read into `locked`."""
         for index, key in _keys(row, self._arbiters):
-            value = values.get(key)
+            value = _current_value(key, txn, locked)
             if value is None:
                 continue
             if not conflict.updates:
@@ -192,19 +198,21 @@ class ResultRelation:
         rows, error = await self.complete_batch(rows, x)
         txn = txn_of(x)
         codec = self.codec
-        await self._lock_unique_keys(rows, self._unique, txn, conflict)
+        locked = await self._lock_unique_keys(rows, self._unique, txn, conflict)
         results: Rows = []
         inserted: Rows = []
         old: Rows = []
         updated: Rows = []
         for row in rows:
-            existing = await self.find_conflict(row, txn, conflict)
+            existing = await self._find_locked_conflict(row, txn, conflict, locked)
             if existing is None:
                 for index, key in _keys(row, self._non_arbiters):
-                    if await txn.get([key], Lock.EXCLUSIVE) != [None]:
+                    if _current_value(key, txn, locked) is not None:
                         raise unique_violation(codec, index.index, row)
                 write_row(codec, txn, row)
                 inserted.append(stored := row)
+            elif not conflict.updates:
+                continue
             elif (new := conflict.resolve(existing, row, codec.key_of(existing) in written, x)) is not None:
                 stored = await self.complete(new, x, "UPDATE")
                 (existing,) = await read_index_values(codec, txn, [existing])
@@ -221,6 +229,11 @@ class ResultRelation:
         self.writer.queue_after_checks(x, [], inserted)
         self.writer.queue_after_checks(x, old, updated)
         return results
+
+
+def _current_value(key: bytes, txn: PointTxn, locked: dict[bytes, bytes | None]) -> bytes | None:
+    """Return the value of a key that was locked and read earlier, which only this transaction can have changed."""
+    return txn.buffered((key,)).get(key, locked.get(key))
 
 
 def _keys(row: Row, indexes: Sequence[IndexCodec]) -> list[tuple[IndexCodec, bytes]]:
