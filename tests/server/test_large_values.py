@@ -37,6 +37,8 @@ def _sqlstate(conn: txndb.Connection, sql: str, *params: object) -> str | None:
         "('$' || repeat('.a', n))::jsonpath",
         "('{' || repeat('[1,2),', n) || 'empty}')::int4multirange",
         "repeat('\\001', n)::bytea",
+        "('[' || repeat('\\1', n) || ',)')::numrange",
+        "('(' || repeat('\\1', n) || ',,)')::t",
         "array_fill(now(), ARRAY[n])::text",
     ],
 )
@@ -62,6 +64,7 @@ def test_timeout_interrupts_the_parsing_of_a_parameter_or_literal(conn: txndb.Co
         "SELECT string_to_array(repeat('ab,', 2 * n), ',') IS NULL FROM t",
         "SELECT ('[' || repeat('1e100000,', 1000) || '0]')::jsonb IS NULL",
         "UPDATE t SET doc = '[]'; UPDATE t SET doc[2000000000] = '1'",
+        "SELECT length(max(repeat('x', g / 1000 * 100000))) FROM generate_series(0, 1999) g GROUP BY g % 1000",
         f"SELECT json_agg(x) IS NULL FROM ({WIDE_ROWS}) s",
         f"SELECT array_agg(x) OVER () IS NULL FROM ({WIDE_ROWS}) s",
         f"SELECT ARRAY(SELECT x FROM ({WIDE_ROWS}) s) IS NULL",

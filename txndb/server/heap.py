@@ -40,4 +40,5 @@ async def trim_heap(memory_bytes: int) -> None:
         lowest = resident_bytes()
         has_helped = before - lowest >= RELEASED_BYTES_MIN
         pause_s = TRIM_INTERVAL_S if has_helped else min(2 * pause_s, TRIM_INTERVAL_MAX_S)
-        due_in_s = pause_s
+        # What has made the trim urgent may still be in use.
+        due_in_s = 3 * CHECK_INTERVAL_S if is_urgent else pause_s

@@ -605,7 +605,7 @@ def _may_take_long(call: Call) -> bool:
     if has_structure(call.type) or any(has_structure(arg.type) for arg in call.args):
         return True
     return call.name in _LONG_RUNNING or (
-        call.cast and call.type.category in ("U", "V") and _may_be_large(call)
+        call.cast and call.type.category in ("R", "U", "V") and _may_be_large(call)
     )
 
 

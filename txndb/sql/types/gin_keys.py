@@ -31,7 +31,7 @@ from txndb.sql.types.ordering import elements, key_form
 from txndb.sql.types.search import matching, queries, vectors
 
 Terms = list[bytes]
-_LITERAL: Final = re.compile(r"(?:[^%_\\]|\\.)+", re.DOTALL)
+_LITERAL: Final = re.compile(r"(?>[^%_\\]++|\\.)++", re.DOTALL)
 _ESCAPED: Final = re.compile(r"\\(.)", re.DOTALL)
 _PATH_BYTES: Final = 256
 

@@ -20,7 +20,7 @@ from txndb.sql.executor.operators.kept_values import KeptValues
 from txndb.sql.executor.operators.scan import pushed_down
 from txndb.sql.executor.pushdown import read_groups
 from txndb.sql.executor.scan_spec import Program
-from txndb.sql.executor.sizes import in_batches, rows_bytes
+from txndb.sql.executor.sizes import in_batches, rows_bytes, value_bytes
 from txndb.sql.functions.definition import identity
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import Aggregate
@@ -29,6 +29,7 @@ from txndb.sql.types import EvalContext, group_key
 GROUP_BYTES: Final = 250
 STATE_BYTES: Final = 50
 """The approximate memory of a group, and of the state of one aggregate."""
+WIDE_ROW_BYTES: Final = 512
 CELL_BYTES: Final = 250
 CALLS_PER_FUNCTION: Final = 16
 
@@ -63,6 +64,8 @@ class HashAggregate(Operator):
     feeds: list[Feed]
     finals: list[Callable[[Any], Datum]]
     cells: list[CellAggregate]
+    extremes: list[int]
+    """The positions of the calls of min and max on values of variable length."""
     ordered: bool
     only_counts: bool
 
@@ -115,6 +118,7 @@ class HashAggregate(Operator):
         groups: Groups = defaultdict(self.start)
         shown: dict[Any, Any] = {}
         aside: Partitions | None = None
+        widened_bytes = 0
         group_bytes = GROUP_BYTES + STATE_BYTES * len(self.finals) + CELL_BYTES * len(self.cells)
 
         async def add(rows: Rows, keys: list[Any], values: list[Any]) -> None:
@@ -137,7 +141,13 @@ class HashAggregate(Operator):
                 await add(batch[last:], keys[last:], values[last:])
                 continue
             before = len(groups)
+            widening = self._widening_groups(batch, keys, groups)
+            bytes_before = self._extremes_bytes(widening)
             await add(batch, keys, values)
+            if widening:
+                growth = max(self._extremes_bytes(widening) - bytes_before, -widened_bytes)
+                hold.pin(growth)
+                widened_bytes += growth
             if added := len(groups) - before:  # A new group stores its key and any min or max value.
                 size = rows_bytes(batch) + (0 if self.hashable is None else rows_bytes(keys))
                 if hold.add(added * (group_bytes + size // len(batch))) and aside is None:
@@ -151,6 +161,15 @@ class HashAggregate(Operator):
         for refs in filter(None, aside.refs):
             async for rows in self._groups(x, hold, kept, hold.read_all(refs), level + 1):
                 yield rows
+
+    def _widening_groups(self, batch: Rows, keys: list[Any], groups: Groups) -> list[list[Any]]:
+        """Return the existing groups whose minimum or maximum may become much wider. Their states cannot spill."""
+        if not self.extremes or self.ordered or rows_bytes(batch) < WIDE_ROW_BYTES * len(batch):
+            return []
+        return [groups[key] for key in dict.fromkeys(keys) if key in groups]
+
+    def _extremes_bytes(self, groups: list[list[Any]]) -> int:
+        return sum(value_bytes(states[at]) for states in groups for at in self.extremes)
 
     async def _known(self, x: ExecContext, batch: Rows, groups: Groups, aside: Partitions) -> Rows:
         """Return the rows of the groups that are in memory, and spill the others."""
@@ -272,6 +291,11 @@ def aggregate_operator(
         [_feed(new_gen(), calls, first) for first in range(0, len(calls), CALLS_PER_FUNCTION)],
         [cells[at].finish if at in cells else call.spec.final for at, call in enumerate(calls)],
         list(cells.values()),
+        [
+            at
+            for at, call in enumerate(calls)
+            if call.name in ("min", "max") and call.type.length < 0 and at not in cells
+        ],
         node.ordered,
         not keys and all(call.name == "count" and not call.args and call.filter is None for call in calls),
     )

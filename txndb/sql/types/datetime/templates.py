@@ -30,7 +30,7 @@ Q RM rm TZH TZM TZ tz OF
 """
 _ALTERNATIVES: Final = "|".join(sorted(map(re.escape, _FIELDS.split()), key=len, reverse=True))
 _PIECE: Final = re.compile(
-    r'(?P<escaped>\\")|(?P<quoted>"(?:[^"\\]|\\.)*"?)|(?P<fm>FM|fm)|(?P<skip>FX|TM)'
+    r'(?P<escaped>\\")|(?P<quoted>"(?>[^"\\]++|\\.)*+"?)|(?P<fm>FM|fm)|(?P<skip>FX|TM)'
     rf"|(?P<field>{_ALTERNATIVES})(?P<suffix>TH|th)?|(?P<other>.)",
     re.DOTALL,
 )
@@ -62,7 +62,7 @@ def _with_upper_fields(template: str) -> str:
     """
     out = []
     for part in re.split(
-        r'(\\"|"(?:[^"\\]|\\.)*"?|MONTH|Month|month|MON|Mon|mon|DAY|Day|day|DY|Dy|dy|a\.m\.|p\.m\.|am|pm'
+        r'(\\"|"(?>[^"\\]++|\\.)*+"?|MONTH|Month|month|MON|Mon|mon|DAY|Day|day|DY|Dy|dy|a\.m\.|p\.m\.|am|pm'
         r"|a\.d\.|b\.c\.|ad|bc|rm|tz(?![hm])|th|fm)",
         template,
     ):

@@ -25,7 +25,7 @@ from txndb.sqlstate import SqlState
 
 # The possessive groups are also atomic, because before Python 3.11.5 a failed last repetition may still consume
 # input.
-_MEMBER: Final = r'empty|[\[(](?>[^\\"\])]|\\.|"(?>[^"\\]|\\.)*+")*+[\])]'
+_MEMBER: Final = r'empty|[\[(](?>[^\\"\])]++|\\.|"(?>[^"\\]++|\\.)*+")*+[\])]'
 _FLAGS: Final = re.DOTALL | re.IGNORECASE
 _NEXT_MEMBER: Final = re.compile(rf"\s*+({_MEMBER})\s*+(?:,(?=.)|\}}\Z)", _FLAGS)
 _NO_MEMBERS: Final = re.compile(r"\{\s*+\}")

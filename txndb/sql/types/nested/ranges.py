@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 from txndb.datum import Datum
 from txndb.encoding.keys import encode_decimal, encode_int
 from txndb.errors import sql_error
+from txndb.sql.types.nested.fields import read_field
 from txndb.sqlstate import SqlState
 
 EMPTY: Final = "empty"
@@ -26,7 +27,6 @@ _DISCRETE: Final = {
     3912: (-(2**31) + 1, 2**31 - 2, "date out of range"),
 }
 """The discrete range types, with their least and greatest values and the error message for exceeding them."""
-_BOUND: Final = re.compile(r'(?:[^\\",()\[\]]|\\.|"(?:[^"\\]|\\.|"")*")*', re.DOTALL)
 _NEEDS_QUOTES: Final = re.compile(r'[\s"\\(),\[\]]')
 
 
@@ -143,32 +143,16 @@ def parse_range(oid: int, text: str, parse: Callable[[str], Datum]) -> str:
         return EMPTY
     if body[:1] not in ("[", "("):
         _malformed(text, "Missing left parenthesis or bracket.")
-    low, at = _read_bound(body, 1)
+    low, at = read_field(body, 1, ",()[]")
     if body[at : at + 1] != ",":
         _malformed(text, "Missing comma after lower bound.")
-    high, at = _read_bound(body, at + 1)
+    high, at = read_field(body, at + 1, ",()[]")
     if body[at : at + 1] not in ("]", ")"):
         _malformed(text, "Too many commas." if body[at : at + 1] == "," else "Unexpected end of input.")
     if at + 1 < len(body):
         _malformed(text, "Junk after right parenthesis or bracket.")
     lower, upper = (None if bound is None else parse(bound) for bound in (low, high))
     return make(oid, lower, upper, body[0] == "[", body[at] == "]")
-
-
-def _read_bound(text: str, at: int) -> tuple[str | None, int]:
-    found = _BOUND.match(text, at)
-    assert found is not None
-    raw = found[0]
-    if not raw:
-        return None, at
-    plain = re.sub(r'\\(.)|"((?:[^"\\]|\\.|"")*)"', _unquoted, raw, flags=re.DOTALL)
-    return plain, found.end()
-
-
-def _unquoted(found: re.Match[str]) -> str:
-    if found[1] is not None:
-        return found[1]
-    return re.sub(r'\\(.)|""', lambda m: m[1] or '"', found[2], flags=re.DOTALL)
 
 
 def format_range(value: str, show: Callable[[Datum], str]) -> str:

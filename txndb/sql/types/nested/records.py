@@ -6,14 +6,14 @@ class. A plain tuple may also serve as a record if it holds only texts and boole
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar
 
 from txndb.datum import Datum
 from txndb.errors import SqlError, sql_error
 from txndb.sql.types.core import TEXT, SqlType, format_type, row_type
+from txndb.sql.types.nested.fields import read_field
 from txndb.sqlstate import SqlState
 
 
@@ -77,15 +77,6 @@ def type_of_record(value: tuple[Datum, ...]) -> SqlType:
     return row_type(zip(field_types(value), field_names(value), strict=True))
 
 
-_FIELD: Final = re.compile(r'(?>[^"\\,)]++|\\.|"(?>[^"\\]++|\\.|"")*+")*+', re.DOTALL)
-_QUOTING: Final = re.compile(r'\\(.)|"((?>[^"\\]++|\\.|"")*+)"', re.DOTALL)
-_IN_QUOTES: Final = re.compile(r'\\(.)|"(")', re.DOTALL)
-
-
-def _unquoted(found: re.Match[str]) -> str:
-    return found[1] or _IN_QUOTES.sub(r"\1\2", found[2])
-
-
 def split_record(text: str, count: int) -> list[str | None]:
     """Split a row literal into the texts of its `count` fields. Raise 22P02 if it is malformed."""
 
@@ -102,12 +93,10 @@ def split_record(text: str, count: int) -> list[str | None]:
     for number in range(count):
         if number and rest[at] != ",":
             raise malformed("Too few columns.")
-        found = _FIELD.match(rest, at + bool(number))
-        assert found is not None  # the pattern also matches the empty string
-        at = found.end()
+        field, at = read_field(rest, at + bool(number), ",)")
         if rest[at : at + 1] not in (",", ")"):
             raise malformed("Unexpected end of input.")
-        fields.append(_QUOTING.sub(_unquoted, found[0]) if found[0] else None)
+        fields.append(field)
     if rest[at:] != ")":
         raise malformed("Junk after right parenthesis." if rest.startswith(")", at) else "Too many columns.")
     return fields

@@ -120,6 +120,8 @@ def parse_numeric(text: str) -> Decimal:
                 SqlState.INVALID_TEXT_REPRESENTATION, f'invalid input syntax for type numeric: "{text}"'
             )
         return NAN if word == "nan" else Decimal(word)
+    if len(match[1].lstrip("+-0.")) > 2 * (DIGITS_BEFORE_POINT_MAX + SCALE_MAX):
+        overflow()  # Converting it first would take ten bytes for each digit.
     try:
         return normalize(Decimal(match[1]))
     except InvalidOperation:  # the exponent alone has too many digits

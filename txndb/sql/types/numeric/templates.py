@@ -20,7 +20,7 @@ from txndb.sql.types.numeric import decimals
 from txndb.sqlstate import SqlState
 
 _PIECE: Final = re.compile(
-    r'(?P<escaped>\\")|"(?P<quoted>(?:[^"\\]|\\.)*)"?'
+    r'(?P<escaped>\\")|"(?P<quoted>(?>[^"\\]++|\\.)*+)"?'
     r"|(?P<mark>EEEE|eeee|FM|fm|SG|sg|MI|mi|PL|pl|PR|pr|TH|th|RN|rn|[9.,0DdGgSsLlVvBbCc])|(?P<other>.)",
     re.DOTALL,
 )
