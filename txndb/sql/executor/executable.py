@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from functools import partial
+from itertools import islice
 from math import dist
 from typing import Any, Final, TypeVar
 
@@ -27,7 +28,7 @@ from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.base import Limit, Operator, Rows, rebatched
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes
 from txndb.sql.executor.statement_snapshot import hiding_writes
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.stores import ResultRows, as_list
 from txndb.sql.plan.expr import Const
 from txndb.sql.plan.logical import StatementKind
 from txndb.sql.plan.physical import (
@@ -88,7 +89,8 @@ class Executable:
         self.read_only = plan.kind == StatementKind.SELECT and not plan.locks and not plan.may_write
         self.may_write = plan.kind != StatementKind.SELECT or plan.may_write or bool(plan.changes)
         self.calls = plan.calls
-        self.may_be_long = self.read_only and _may_be_long(plan.root)
+        self._has_many_rows = _may_be_long(plan.root)
+        self.may_be_long = self.read_only and self._has_many_rows
         """Whether a query may return too many rows to hold in memory."""
         self._variants = PlanVariants(self, plan.choices) if plan.choices is not None else None
         builder = builder or Builder(catalog, len(plan.param_types))
@@ -130,8 +132,11 @@ class Executable:
         """Return the plan to run for the parameter values in `x`: a custom plan for such values, or this one."""
         return self if self._variants is None else await self._variants.choose(x)
 
-    def run(self, x: ExecContext) -> Coroutine[Any, Any, tuple[int, Rows]]:
-        """Run the statement to its end; return the number of rows affected or returned, and the rows for the client."""
+    def run(self, x: ExecContext) -> Coroutine[Any, Any, tuple[int, Sequence[Row]]]:
+        """Run the statement to its end; return the number of rows affected or returned, and the rows for the client.
+
+        These are a list, or a `RowStore` if they are many.
+        """
         return self._run_whole(x) if self._variants is None else self._run_chosen(x)
 
     async def run_without_waiting(self, x: ExecContext) -> tuple[int, Rows]:
@@ -143,20 +148,20 @@ class Executable:
         if isinstance(operator, Operator):
             rows = await operator.collect(x)
             return len(rows), rows
-        made = await operator.run(x)
+        count, returned = await operator.run(x)
         if x.changed is not None:
             await run_after_checks(x)
-        return made
+        return count, as_list(returned)
 
-    async def _run_chosen(self, x: ExecContext) -> tuple[int, Rows]:
+    async def _run_chosen(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
         return await (await self.for_execution(x))._run_whole(x)
 
-    async def _run_whole(self, x: ExecContext) -> tuple[int, Rows]:
+    async def _run_whole(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
         if self.may_wait and not is_bridged():
             return await bridged(self._run_whole(x))
         try:
             if self.calls:
-                made: tuple[int, Rows] = await self.enter(
+                made: tuple[int, Sequence[Row]] = await self.enter(
                     x, partial(self._in_order, x, self.plan.changes_read)
                 )
             elif self.changes:
@@ -180,7 +185,7 @@ class Executable:
         with hiding_writes(x), watching_writes(x):
             return await routines_of(x.env).entered(x, work, self.plan.relations)
 
-    async def _in_order(self, x: ExecContext, leading_count: int) -> tuple[int, Rows]:
+    async def _in_order(self, x: ExecContext, leading_count: int) -> tuple[int, Sequence[Row]]:
         """Run the first `leading_count` data-modifying CTEs, then the main statement, and then the other CTEs.
 
         PostgreSQL runs the CTEs that nothing reads last.
@@ -192,33 +197,23 @@ class Executable:
             _, x.working[number] = await cte.run(x)
         return made
 
-    async def first(self, x: ExecContext, count: int) -> tuple[int, Rows]:
+    async def first(self, x: ExecContext, count: int) -> tuple[int, Sequence[Row]]:
         """Like `run`, but a query stops after `count` rows."""
         if not isinstance(self.operator, Operator):
             return await self.run(x)
         if self.changes or not (self.may_be_long or self.calls):
-            rows = (await self.run(x))[1][:count]
+            rows = list(islice((await self.run(x))[1], count))
         else:
             operator = (await self.for_execution(x)).operator
             assert isinstance(operator, Operator)
             rows = await self.enter(x, partial(Limit(operator, lambda *_: (count, 0)).collect, x))
         return len(rows), rows
 
-    async def store(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
-        """Like `run`, but the rows of a query may spill."""
-        if self.changes or not isinstance(self.operator, Operator) or not _may_be_long(self.plan.root):
-            return await self.run(x)
-        operator = (await self.for_execution(x)).operator
-        assert isinstance(operator, Operator)
-        rows = RowStore(x.lasting_account())
-        await self.enter(x, lambda: rows.fill(_releasing_shared(x, operator.batches(x))))
-        if x.changed is not None:
-            await run_after_checks(x)
-        return len(rows), rows
-
-    def _run(self, x: ExecContext) -> Awaitable[tuple[int, Rows]]:
+    def _run(self, x: ExecContext) -> Awaitable[tuple[int, Sequence[Row]]]:
         operator = self.operator
-        return _counted(operator, x) if isinstance(operator, Operator) else operator.run(x)
+        if not isinstance(operator, Operator):
+            return operator.run(x)
+        return _stored(operator, x) if self._has_many_rows else _counted(operator, x)
 
     def stream(self, x: ExecContext, *, to_the_end: bool = False) -> AsyncIterator[list[Row]]:
         """Return an iterator over a query's rows, in batches.
@@ -292,9 +287,16 @@ class PlanVariants:
         return made
 
 
-async def _counted(operator: Operator, x: ExecContext) -> tuple[int, Rows]:
+async def _counted(operator: Operator, x: ExecContext) -> tuple[int, Sequence[Row]]:
     rows = await operator.collect(x)
     return len(rows), rows
+
+
+async def _stored(operator: Operator, x: ExecContext) -> tuple[int, Sequence[Row]]:
+    result = ResultRows(x.lasting_account, x.budget)
+    async for batch in operator.batches(x):
+        result.extend(batch)
+    return len(result.rows), result.rows
 
 
 async def _releasing_shared(x: ExecContext, batches: AsyncIterator[Rows]) -> AsyncIterator[Rows]:

@@ -38,7 +38,7 @@ _BY_REFERENCE: Final[list[type]] = []
 
 
 def spilled_by_reference(container: C) -> C:
-    """Mark a class whose instances have a scratch file, and so stay in memory when a row that has one is spilled."""
+    """Mark a class whose instances stay in memory when a row that has one is spilled, such as those with a file."""
     _BY_REFERENCE.append(container)
     return container
 

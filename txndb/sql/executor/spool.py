@@ -1,23 +1,19 @@
 """A list that moves to a scratch file as it grows, for what a writing statement has to handle later (rule W1).
 
 It holds pending constraint checks, trigger events, transition tables and rows that are chosen but not yet written.
-These are added and read inside triggers, so the file is accessed without awaiting.
+Unlike a `stores.RowStore`, it keeps only one batch in memory. It therefore needs no share of the memory budget, costs a
+small statement next to nothing, and can outlive its statement.
 """
 
 from __future__ import annotations
 
-import io
-import pickle
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
-from typing import Any, Final, Generic, NamedTuple, TypeVar
-from zlib import crc32
+from typing import Final, Generic, NamedTuple, TypeVar
 
-from txndb.errors import sql_error
-from txndb.memory import MemoryBudget, Scratch
+from txndb.memory import MemoryBudget, MemoryKind
 from txndb.sql.catalog.descriptors import TableDesc, TriggerDesc
-from txndb.sql.executor.stores import RowStore, ValueSet
-from txndb.sqlstate import SqlState
+from txndb.sql.executor.memory import LastingAccount, Ref, spilled_by_reference
 
 T = TypeVar("T")
 
@@ -29,13 +25,14 @@ class _Chunk(NamedTuple):
     """Items in the scratch file."""
 
     first_position: int
-    offset: int
-    size_bytes: int
-    checksum: int
-    shared_objects: list[object]
-    """The descriptors and other spools to which the items refer. They stay in memory, and keep their identity."""
+    ref: Ref
 
 
+spilled_by_reference(TableDesc)
+spilled_by_reference(TriggerDesc)
+
+
+@spilled_by_reference
 class Spool(Generic[T]):
     """A list that grows at its end. Its file is deleted with its last reference."""
 
@@ -48,7 +45,7 @@ class Spool(Generic[T]):
         """The memory of the tail without its last item. Most spools get one item, which is thus never measured."""
         self._spilled_count = 0
         self._chunks: list[_Chunk] = []
-        self._file: _OwnedFile | None = None
+        self._file: LastingAccount | None = None
 
     def __len__(self) -> int:
         return self._spilled_count + len(self._tail)
@@ -62,27 +59,15 @@ class Spool(Generic[T]):
 
     def _spill(self, budget: MemoryBudget) -> None:
         if self._file is None:
-            self._file = _OwnedFile(budget.open_scratch())
-        stream = io.BytesIO()
-        pickler = _Pickler(stream)
-        pickler.dump(self._tail)
-        data = stream.getvalue()
-        offset = self._file.scratch.write_now(data)
-        self._chunks.append(
-            _Chunk(self._spilled_count, offset, len(data), crc32(data), pickler.shared_objects)
-        )
+            self._file = LastingAccount(budget.open(MemoryKind.QUERY, None))
+        self._chunks.append(_Chunk(self._spilled_count, self._file.write_now(self._tail)))
         self._spilled_count += len(self._tail)
         self._tail = []
         self._tail_bytes = 0
 
     def _read(self, chunk: _Chunk) -> list[T]:
         assert self._file is not None
-        data = self._file.scratch.read_now(chunk.offset, chunk.size_bytes)
-        if crc32(data) != chunk.checksum:
-            raise sql_error(
-                SqlState.DATA_CORRUPTED, f"a temporary file has a wrong checksum at offset {chunk.offset}"
-            )
-        items: list[T] = _Unpickler(data, chunk.shared_objects).load()
+        items: list[T] = self._file.read_now(chunk.ref)
         return items
 
     def _chunk_number(self, position: int) -> int:
@@ -114,42 +99,3 @@ class Spool(Generic[T]):
         kept_count = count - self._spilled_count
         self._tail_bytes -= sum(map(self._size_of, self._tail[max(0, kept_count - 1) : -1]))
         del self._tail[kept_count:]
-
-
-class _OwnedFile:
-    """Closes a scratch file when nothing refers to it any more."""
-
-    def __init__(self, scratch: Scratch) -> None:
-        self.scratch = scratch
-
-    def __del__(self) -> None:
-        self.scratch.close()
-
-
-class _SharedObject(int):
-    """The position of an object in `_Chunk.shared_objects`, which is pickled in place of the object."""
-
-
-class _Pickler(pickle.Pickler):
-    def __init__(self, stream: io.BytesIO) -> None:
-        super().__init__(stream, protocol=5)
-        self.shared_objects: list[object] = []
-
-    def reducer_override(self, value: object) -> Any:
-        if not isinstance(value, _SHARED_TYPES):
-            return NotImplemented
-        self.shared_objects.append(value)
-        return _SharedObject, (len(self.shared_objects) - 1,)
-
-
-class _Unpickler(pickle.Unpickler):
-    def __init__(self, data: bytes, shared_objects: list[object]) -> None:
-        super().__init__(io.BytesIO(data))
-        self._shared_objects = shared_objects
-
-    def find_class(self, module: str, name: str) -> Any:
-        loaded = super().find_class(module, name)
-        return self._shared_objects.__getitem__ if loaded is _SharedObject else loaded
-
-
-_SHARED_TYPES: Final = (TableDesc, TriggerDesc, Spool, RowStore, ValueSet)

@@ -9,11 +9,12 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_right
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import chain, islice
 from typing import Any, Final
 
+from txndb.memory import MemoryBudget
 from txndb.sql.bridge import yield_point
 from txndb.sql.executor.memory import PART_ROWS, AccountShare, MemoryAccount, Ref, spilled_by_reference
 from txndb.sql.executor.sizes import (
@@ -145,6 +146,42 @@ class RowStore(Sequence[Any]):
         self.rows = []
         self._cache.clear()
         self.account.close()
+
+
+class ResultRows:
+    """Collects the result of a statement that runs to its end. It is a list, until it grows into a `RowStore`."""
+
+    __slots__ = ("_last_batch", "_new_account", "_room_bytes", "rows")
+
+    def __init__(self, new_account: Callable[[], MemoryAccount], budget: MemoryBudget) -> None:
+        self.rows: list[Any] | RowStore = []
+        self._new_account = new_account
+        self._last_batch: list[Any] = []
+        self._room_bytes = min(BATCH_BYTES, budget.statement_bytes)
+
+    def extend(self, batch: list[Any]) -> None:
+        # A batch is measured only when another follows, so that most results never are.
+        if self._last_batch and isinstance(self.rows, list):
+            self._room_bytes -= rows_bytes(self._last_batch)
+            if self._room_bytes < 0:
+                store = RowStore(self._new_account())
+                store.extend(self.rows)
+                self.rows = store
+        self.rows.extend(batch)
+        self._last_batch = batch
+
+
+def as_list(rows: Sequence[Any]) -> list[Any]:
+    """Return the rows of a list or a `RowStore` as a list, and close the store. Raise 53200 if there is no room."""
+    if isinstance(rows, list):
+        return rows
+    assert isinstance(rows, RowStore)
+    loaded: list[Any] = []
+    with rows.account as account:
+        for piece in rows.pieces():
+            account.pin(rows_bytes(piece))
+            loaded += piece
+    return loaded
 
 
 def pieces_of(rows: Sequence[Any], most: int) -> Iterator[list[Any]]:

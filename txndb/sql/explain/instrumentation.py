@@ -99,7 +99,7 @@ class Meter:
         """Measure an INSERT, UPDATE, DELETE or MERGE."""
         run = modification.run
 
-        async def measured(x: ExecContext) -> tuple[int, Rows]:
+        async def measured(x: ExecContext) -> tuple[int, Sequence[Row]]:
             count, rows = await self.timed(run(x), is_startup=True)
             self.actual.loops += 1
             self.actual.rows += len(rows)

@@ -200,7 +200,7 @@ class CallStack:
         x = self.context.exec_context(self.block, self.catalog(), ())
         x.view = self.view or x.view
         execution = Execution(self.session.transactions, self.block, found, x, values)
-        return wait(execution.run(partial(found.first, count=wanted) if wanted else found.store))
+        return wait(execution.run(partial(found.first, count=wanted) if wanted else found.run))
 
     def utility(self, source: Source, values: Sequence[Datum]) -> Result:
         """Run a utility statement."""

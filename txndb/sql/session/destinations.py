@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.stores import RowStore, as_list
 from txndb.sql.parse import ast
 from txndb.sql.session.api import Result, command_tag
 from txndb.sql.session.context import SessionContext
@@ -10,7 +10,7 @@ from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.queries.cursors import Cursor
 from txndb.sql.session.queries.portals import Portal
-from txndb.sql.session.streaming import StreamingResult
+from txndb.sql.session.streaming import StoredResult, StreamingResult
 from txndb.sql.types.context import USUAL_STYLES
 
 
@@ -28,7 +28,10 @@ class ToResult(Destination[Result]):
         executable = execution.executable
         if not (self.streams and executable.may_be_long and execution.may_stay_open):
             count, rows = await execution.run(executable.run)
-            return Result(command_tag(executable.kind, count), execution.columns, rows)
+            tag = command_tag(executable.kind, count)
+            if self.streams and type(rows) is RowStore:
+                return Result(tag, execution.columns, rest=StoredResult(tag, rows, self._guard))
+            return Result(tag, execution.columns, as_list(rows))
         execution.exec_context.work.takes_arrow = self.takes_arrow and _sends_exact_text(
             execution.transactions.context
         )
@@ -64,7 +67,9 @@ class ToPortal(Destination[None]):
         is_read_later = self._only_rows is None
         if executable.may_write or (is_read_later and _would_delay_effects(execution)):
             count, rows = await execution.run(executable.run)
-            portal.hold(Result(command_tag(executable.kind, count), execution.columns, rows))
+            portal.hold_rows(command_tag(executable.kind, count), execution.columns, rows)
+            if self._only_rows is not None:
+                await portal.read(self._only_rows)
             return
         portal.begin(execution.columns, execution.batches(), has_effects=executable.plan.has_effects)
         if self._only_rows is None:

@@ -162,7 +162,7 @@ class Execution:
                 await stream.aclose()
 
     async def _all_at_once(self) -> AsyncGenerator[Rows, None]:
-        _, rows = await self.run(self.executable.store)
+        _, rows = await self.run(self.executable.run)
         for batch in pieces_of(rows, PAUSE_ROWS):
             yield batch
             await self.exec_context.yield_to_loop(len(batch))

@@ -50,6 +50,7 @@ from txndb.sql.session.queries.prepared import PreparedStatement, PreparedStatem
 from txndb.sql.session.runner import QueryRunner, inner_source
 from txndb.sql.session.settings import MESSAGE_LEVELS
 from txndb.sql.session.statement_kinds import PLANNED, opens_no_implicit_block
+from txndb.sql.session.streaming import StoredResult
 from txndb.sql.session.temporary import TemporaryTables
 from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
@@ -605,9 +606,9 @@ class Session:
         portal.done = True
         if isinstance(node, ast.Execute):  # the name may mean another statement by now
             check_same_columns(self.utilities.columns(self, node), portal.columns)
-        # The portal keeps the rows beyond a limit, so they cannot be streamed.
+        # The portal keeps the rows beyond a limit, so they cannot be streamed. Those of DML are stored already.
         streams = self.to_client.streams
-        self.to_client.streams = streams and not max_rows
+        self.to_client.streams = streams and (not max_rows or isinstance(node, PLANNED))
         try:
             result = await self._run(source, portal.params)
         finally:
@@ -617,6 +618,9 @@ class Session:
         portal.hold(result)
         portal.block = self.transactions.current
         if max_rows:
+            if isinstance(result.rest, StoredResult):
+                portal.hold_rows(result.tag, result.columns, result.rest.rows)
+                await portal.read(max_rows)
             return portal.answer(max_rows)
         portal.buffer = []
         return result

@@ -20,6 +20,7 @@ from txndb.errors import TxndbError
 from txndb.sql.catalog.activity import StatementCounts
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.executor.stores import RowStore
 from txndb.sql.session.execution import Execution
 from txndb.sql.session.guard import Guard
 
@@ -91,3 +92,28 @@ class StreamingResult:
     async def close(self) -> None:
         """Stop reading and release the stream."""
         await self._stream.aclose()
+
+
+class StoredResult:
+    """The many rows of a statement that has run to its end, such as those of RETURNING. They may be in a file."""
+
+    def __init__(self, tag: str, rows: RowStore, guard: Guard) -> None:
+        self.tag = tag
+        self.rows = rows
+        self.then: Callable[[], Awaitable[None]] | None = None
+        """A callback to await after the last row. It is set if the transaction must commit after this statement."""
+        self.counts = StatementCounts()
+        self._guard = guard
+        self._since_s = asyncio.get_running_loop().time()
+
+    async def __aiter__(self) -> AsyncGenerator[Rows, None]:
+        for rows in self.rows.pieces():
+            self.counts.rows += len(rows)
+            yield rows
+            await asyncio.sleep(0)  # The statement may have committed, so nothing may cancel it now.
+        if self.then is not None:
+            await self._guard.run(self.then(), self._since_s)
+
+    async def close(self) -> None:
+        """Drop the rows."""
+        self.rows.close()

@@ -28,6 +28,7 @@ from txndb.sql.session.destinations import ToResult
 from txndb.sql.session.execution import Destination, Execution
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.session import Session
+from txndb.sql.session.streaming import StoredResult
 from txndb.sqlstate import SqlState
 
 
@@ -99,6 +100,10 @@ class CopyTo:
         self._may_be_cancelled = not execution.commits_at_once
         async for piece in in_turns(len(result.rows)):
             self._first.append(self._encode(result.rows[piece.start : piece.stop]))
+        if isinstance(result.rest, StoredResult) and execution.commits_at_once:
+            for rows in result.rest.rows.pieces():
+                self._lines(rows)  # A value may not exist in the client's encoding.
+                await asyncio.sleep(0)
 
     async def __aiter__(self) -> AsyncIterator[list[bytes]]:
         try:

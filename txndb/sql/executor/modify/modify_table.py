@@ -9,7 +9,7 @@ back or returns to a savepoint.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator, Awaitable, Sequence
 
 from txndb.errors import SqlError
 from txndb.sql.catalog.inheritance import table_of
@@ -56,7 +56,7 @@ class ModifyTable:
             and not self.target.is_indexed(dml.assigned | {position for position, _ in plan.generated})
         )
 
-    async def run(self, x: ExecContext) -> tuple[int, Rows]:
+    async def run(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
         """Run the statement over all rows of its input."""
         if self.row_at_a_time:
             state = self._begin(x)

@@ -12,6 +12,7 @@ the statement has itself modified is skipped; one that its triggers or functions
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final
 
@@ -272,7 +273,7 @@ class ModifyState:
                 _move_to_queue(changes, x, below=root_id)
         self._unqueued_bytes = 0
 
-    def finish(self) -> tuple[int, Rows]:
+    def finish(self) -> tuple[int, Sequence[Row]]:
         """Queue the end-of-statement checks and AFTER STATEMENT triggers; return the count and RETURNING's rows."""
         self._queue_checks()
         for triggers in reversed(self._triggers.values()):

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import cached_property
 from typing import Final
 
 from txndb.sql.executor.build import Builder
-from txndb.sql.executor.codegen import Codegen, Row, batch_project, bounded_assign, row_condition
+from txndb.sql.executor.codegen import Codegen, Row, bounded_assign, bounded_project, row_condition
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.modify.relation import OnConflict, ResultRelation
 from txndb.sql.executor.modify.routing import TupleRouter
+from txndb.sql.executor.stores import ResultRows
 from txndb.sql.plan.physical import (
     ConstantRows,
     DeletePlan,
@@ -81,7 +83,7 @@ class CompiledDml:
         if isinstance(plan, InsertPlan) and plan.conflict is not None:
             layout = layout | {plan.conflict.was_updated_id: self.width}
         self.returning = (
-            None if plan.returning is None else batch_project(Codegen(layout, params), plan.returning)
+            None if plan.returning is None else bounded_project(Codegen(layout, params), plan.returning)
         )
 
     def locate(self, row: Row) -> tuple[ResultRelation, Row]:
@@ -96,7 +98,11 @@ class DmlResult:
         self._returning = dml.returning
         self._x = x
         self.count = 0
-        self.rows: list[Row] = []
+        self._returned = None if dml.returning is None else ResultRows(x.lasting_account, x.budget)
+
+    @property
+    def rows(self) -> Sequence[Row]:
+        return [] if self._returned is None else self._returned.rows
 
     @cached_property
     def handled_keys(self) -> KeySet:
@@ -106,5 +112,11 @@ class DmlResult:
     def add(self, written: list[Row]) -> None:
         """Count written rows, and evaluate RETURNING for them."""
         self.count += len(written)
-        if self._returning is not None:
-            self.rows += self._returning(written, self._x.params, self._x.env)
+        if self._returning is None or self._returned is None:
+            return
+        while written:
+            rows, count = self._returning(
+                written, self._x.params, self._x.env
+            )  # It stops early at wide values.
+            self._returned.extend(rows)
+            written = written[count:]

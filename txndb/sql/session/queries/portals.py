@@ -18,10 +18,11 @@ import msgspec
 
 from txndb.datum import Datum
 from txndb.errors import SqlError
-from txndb.sql.executor.memory import LastingAccount
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.memory import PART_ROWS, LastingAccount
 from txndb.sql.executor.operators.base import Rows
 from txndb.sql.executor.sizes import rows_bytes
-from txndb.sql.executor.stores import RowStore
+from txndb.sql.executor.stores import RowStore, as_list
 from txndb.sql.session.api import ColumnInfo, Result
 from txndb.sql.session.block import Block
 from txndb.sql.session.queries.cursors import Cursor
@@ -77,6 +78,15 @@ class Portal(msgspec.Struct, eq=False):
         self.columns = result.columns
         self.buffer = result.rows
         self.done = self.readable = True
+
+    def hold_rows(self, tag: str, columns: tuple[ColumnInfo, ...] | None, rows: Sequence[Row]) -> None:
+        """Like `hold`, but many rows stay in their `RowStore` until they are fetched."""
+        if isinstance(rows, RowStore):
+            self.begin(columns, rows.batches(PART_ROWS), has_effects=False)
+            self.tag = tag
+            self._is_materialized = True
+        else:
+            self.hold(Result(tag, columns, as_list(rows)))
 
     def _fail(self) -> None:
         """Mark the query as ended early."""
