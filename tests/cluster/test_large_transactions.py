@@ -202,3 +202,4 @@ def test_only_two_ranges_resolve_one_transaction_at_a_time():
     assert pacer.try_turn(b"load", 3, 10)
     assert not pacer.try_turn(b"load", 4, pacing.TURN_US - 1)
     assert pacer.try_turn(b"load", 4, pacing.TURN_US)
+    assert pacer.try_turn(b"load", 5, pacing.TURN_US, is_awaited=True)

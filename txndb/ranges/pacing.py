@@ -11,6 +11,8 @@ from typing import Final
 from txndb.ids import AttemptId, RangeId
 
 RANGES_MAX: Final = 2
+AWAITED_RANGES_MAX: Final = 3
+"""A range in which requests wait for locks gets an extra turn, so that they need not wait for all other ranges."""
 TURN_US: Final = 1_000_000
 """A range loses its turn if it resolves no part for this long, for example because it has lost its quorum."""
 POLL_US: Final = 50_000
@@ -26,11 +28,14 @@ class ResolvePacer:
     def __init__(self) -> None:
         self._turn_ends_us: dict[tuple[AttemptId, RangeId], int] = {}
 
-    def try_turn(self, attempt: AttemptId, range_id: RangeId, now_us: int) -> bool:
+    def try_turn(
+        self, attempt: AttemptId, range_id: RangeId, now_us: int, *, is_awaited: bool = False
+    ) -> bool:
         """Start or extend a range's turn, and return whether it has one."""
         turns = {turn: end_us for turn, end_us in self._turn_ends_us.items() if end_us > now_us}
         self._turn_ends_us = turns
-        if (attempt, range_id) not in turns and sum(other == attempt for other, _ in turns) >= RANGES_MAX:
+        ranges_max = AWAITED_RANGES_MAX if is_awaited else RANGES_MAX
+        if (attempt, range_id) not in turns and sum(other == attempt for other, _ in turns) >= ranges_max:
             return False
         turns[attempt, range_id] = now_us + TURN_US
         return True

@@ -70,7 +70,10 @@ class Resolution:
         if entry is not None:
             entry.commit_ts = request.at
         if self._state.prepares[attempt].has_large_parts:
-            if not self._pacer.try_turn(attempt, descriptor.range_id, self._time.monotonic_us()):
+            now_us = self._time.monotonic_us()
+            if not self._pacer.try_turn(
+                attempt, descriptor.range_id, now_us, is_awaited=bool(self._locks.queue)
+            ):
                 return self._waits.for_time(POLL_US, handle, request)
         command = ResolveCommand(self._proposals.term, descriptor.generation, attempt, request.at)
         self._proposals.propose(command, handle, self._complete_resolve, attempts=(attempt,), entry=entry)
