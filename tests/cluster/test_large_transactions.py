@@ -113,6 +113,14 @@ def test_W2_read_committed_releases_a_span_that_covers_no_earlier_lock():
     world.execute(large, "COMMIT")
 
 
+def test_W2_repeated_reads_of_a_few_rows_do_not_escalate():
+    world = small_world()
+    reader = world.connect(2)
+    world.execute(reader, "BEGIN", *["SELECT FROM t WHERE k IN (10, 6000)"] * 50)
+    assert not is_blocked(world, "DELETE FROM t WHERE k = 3000")
+    world.execute(reader, "COMMIT")
+
+
 def test_W2_locks_do_not_escalate_in_an_older_cluster():
     world = small_world(binary_version=11)
     large = world.connect(2)

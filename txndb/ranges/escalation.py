@@ -8,10 +8,14 @@ other transaction holds or awaits a conflicting lock in that gap. The gateway de
 from __future__ import annotations
 
 from itertools import accumulate
+from typing import Final
 
 from txndb.ranges.locks import LockEntry, LockTable
 
 Span = tuple[bytes, bytes]
+
+SECTIONS_MAX: Final = 1024
+"""The search for contended gaps divides the locks into about this many sections at most, which bounds its time."""
 
 
 def escalate(table: LockTable, entry: LockEntry, span: Span, mode: int) -> list[Span]:
@@ -45,8 +49,8 @@ def _join_across_free_gaps(table: LockTable, entry: LockEntry, held: list[Span],
         gap_end = held[last][0]
         if gap_start >= gap_end or table.is_free(entry, gap_start, gap_end, mode):
             return []
-        if last == first + 1:
-            return [first]
+        if last - first <= 1 + len(held) // SECTIONS_MAX:
+            return [position for position in range(first, last) if ends[position] < held[position + 1][0]]
         middle = (first + last) // 2
         return contended_gaps(first, middle) + contended_gaps(middle, last)
 

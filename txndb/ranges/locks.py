@@ -463,6 +463,9 @@ class LockTable:
         for item in request.items:
             for holder in self._holders_of_points(item):
                 yield holder, item[0]
+        yield from self._holders_of_spans(request)
+
+    def _holders_of_spans(self, request: LockRequest) -> Iterator[tuple[LockEntry, bytes]]:
         for mode, holders in self._span_holders.items():
             if not holders or (mode == SHARED and all(item[2] == SHARED for item in request.items)):
                 continue
@@ -652,7 +655,12 @@ class LockTable:
         request = LockRequest(entry, [(start, end, mode)])
         if any(waiter.wanted.conflicts(request.wanted) for waiter in self.queue):
             return False
-        return len(self.entries) == 1 or all(holder is entry for holder, _ in self._holders(request))
+        if len(self.entries) == 1:
+            return True
+        _, keys = self._points.between(start, end)
+        return all(holder is entry for key in keys for holder in self._points.holders(key, mode)) and all(
+            holder is entry for holder, _ in self._holders_of_spans(request)
+        )
 
     def has_writer(self, entry: LockEntry, start: bytes, end: bytes, *, only_older: bool) -> bool:
         """Whether another transaction that has not begun to commit holds something in [start, end) EXCLUSIVE."""

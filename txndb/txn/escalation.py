@@ -32,6 +32,8 @@ LOCK_MEMORY_BYTES: Final = 256
 """The memory of one record in a footprint, with its part of the lock at the leaseholder."""
 RECORDS_MAX = 32_768
 """Locks escalate above this many records, whatever the budget. Most locks have two: for their token and their mode."""
+HOPELESS_RECORDS: Final = 300_000
+"""If escalation has left this many records, it is not tried again, because it would block the event loop too long."""
 UNCOUNTED_RECORDS_MAX: Final = 1024
 
 
@@ -58,9 +60,13 @@ async def limit_locks(gateway: Gateway, attempt: Attempt) -> None:
     footprint = attempt.footprint
     budget = gateway.memory
     # If locks cannot escalate, the next try waits until they have doubled, which keeps the total cost linear.
-    is_due = footprint.record_count > max(records_max(budget), 2 * footprint.unescalated_count)
-    if is_due and gateway.version_in_use >= Since.LOCK_ESCALATION:
-        await _escalate(gateway.sender, attempt)
+    if max(records_max(budget), 2 * footprint.unescalated_count) < footprint.record_count < HOPELESS_RECORDS:
+        footprint.drop_repeats()
+        if (
+            2 * footprint.record_count > records_max(budget)
+            and gateway.version_in_use >= Since.LOCK_ESCALATION
+        ):
+            await _escalate(gateway.sender, attempt)
         footprint.unescalated_count = footprint.record_count
     footprint.check_above_count = footprint.record_count + uncounted_records(budget)
     if attempt.lock_memory is None:

@@ -55,7 +55,7 @@ class LockFootprint:
     check_above_count = 0
     """The `record_count` above which `escalation.limit_locks` has to run."""
     unescalated_count = 0
-    """The `record_count` that the last escalation left."""
+    """The `record_count` after the last try to reduce it."""
     _marks: WeakSet[LockMark] | None = None
     _covered: HeldSpans | None = None
     """The spans in `_escalated`, sorted for searching."""
@@ -174,20 +174,28 @@ class LockFootprint:
             self._covered = HeldSpans()
         self._covered.add(*span, mode)
 
+    def drop_repeats(self) -> None:
+        """Keep only the first record of a key or span that was read several times."""
+        self._rewrite_spans(self.spans)
+
+    def _rewrite_spans(self, spans: Iterable[LockedSpan]) -> None:
+        self.spans, counts = _without_repeats(spans)
+        for mark in self._marks or ():
+            # The mark of a savepoint that has been discarded may lie beyond the end.
+            mark.spans = counts[min(mark.spans, len(counts) - 1)]
+
     def replace_by_spans(self, granted: Sequence[LockedSpan], mode: int) -> None:
         """Replace the locks that lie within granted spans by those spans, and drop repeated records.
 
         A span takes the position of the earliest lock in it, so that a rollback to a later savepoint keeps it.
         """
         grants = _Grants(granted)
-        self.spans, span_counts = _without_repeats(chain(map(grants.replace_span, self.spans), granted))
+        self._rewrite_spans(chain(map(grants.replace_span, self.spans), granted))
         locks = self.exclusive if mode == EXCLUSIVE else self.shared
         replaced, lock_counts = _without_repeats(map(grants.replace_lock, locks))
         locks.clear()
         locks.update(dict.fromkeys(replaced))
         for mark in self._marks or ():
-            # The mark of a savepoint that has been discarded may lie beyond the end.
-            mark.spans = span_counts[min(mark.spans, len(span_counts) - 1)]
             if mode == EXCLUSIVE:
                 mark.exclusive = lock_counts[min(mark.exclusive, len(lock_counts) - 1)]
             else:

@@ -17,7 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from txndb.encoding.keys import KEY_MAX
-from txndb.errors import LimitError
+from txndb.errors import LimitError, RetryError
 from txndb.limits import NodeLimits
 from txndb.memory import MemoryBudget, MemoryKind, Owner, Reservation
 from txndb.ranges.api import Write, key_of
@@ -48,6 +48,7 @@ class WriteBuffer:
         "_check_above_bytes",
         "_checked_bytes",
         "_epochs",
+        "_is_discarded",
         "_last_epoch",
         "_limits",
         "_memtable",
@@ -71,6 +72,7 @@ class WriteBuffer:
         self._epochs: list[int] = []
         """The epoch of each open savepoint (see `sorted_run`)."""
         self._last_epoch = 0
+        self._is_discarded = False
         self._checked_bytes = 0
         """The memtable's `size_bytes` at the last check."""
         self._check_above_bytes = min(
@@ -186,6 +188,7 @@ class WriteBuffer:
     def close(self) -> None:
         """Give back the memory and the files of a large buffer, whose transaction has ended."""
         if self._reservation is not None:
+            self._is_discarded = True
             self._reservation.close()
             self._memtable.clear()
             if self._spilled is not None:
@@ -195,6 +198,8 @@ class WriteBuffer:
 
     def values_at(self, savepoint: int | None, keys: Sequence[bytes]) -> Writes:
         """Return the writes to `keys` as they were when `savepoint` was opened, or as they are now if it is None."""
+        if self._is_discarded:
+            raise _discarded()
         values = self._memtable.values_at(savepoint, keys)
         if self._spilled is not None:
             other_keys = sorted([key for key in keys if key not in values] if values else keys)
@@ -211,6 +216,8 @@ class WriteBuffer:
 
         A page has some thousand writes at most, and far fewer with `is_short`. It may be empty although more follow.
         """
+        if self._is_discarded:
+            raise _discarded()
         low, high = span
         count_max = SHORT_PAGE_KEYS if is_short else PAGE_KEYS
         keys = self._memtable.keys_between(low, high, count_max, reverse=reverse)
@@ -297,6 +304,10 @@ class WriteBuffer:
 
 def _fit(writes: Writes, count_max: int, bytes_max: int) -> bool:
     return len(writes) == 1 or (len(writes) <= count_max and bytes_of(writes) <= bytes_max)
+
+
+def _discarded() -> RetryError:
+    return RetryError("the transaction has ended, and its writes were discarded")
 
 
 def _too_large(limit: str) -> LimitError:
