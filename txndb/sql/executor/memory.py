@@ -29,6 +29,7 @@ PARTITIONS: Final = 32
 PART_ROWS: Final = 1024
 """At most this many rows are written or read at once, which takes a millisecond or two."""
 BLOCK_BYTES: Final = 256 * 1024
+BLOCK_GROWTH_BYTES: Final = 32
 CHECKSUM_BYTES: Final = 4
 
 Ref = tuple[int, int]
@@ -59,13 +60,14 @@ class _Unpickler(pickle.Unpickler):
 class MemoryAccount:
     """The memory and the scratch file of one operator, from its first row to its end."""
 
-    __slots__ = ("_pinned_bytes", "_referenced", "_scratch", "_usage", "bytes", "clear_count")
+    __slots__ = ("_block_count", "_pinned_bytes", "_referenced", "_scratch", "_usage", "bytes", "clear_count")
 
     def __init__(self, usage: Reservation) -> None:
         self._usage = usage
         self._scratch: Scratch | None = None
         self._referenced: dict[int, object] = {}
         self._pinned_bytes = 0
+        self._block_count = 0
         self.bytes = 0
         self.clear_count = 0
 
@@ -76,8 +78,10 @@ class MemoryAccount:
 
     @property
     def block_bytes(self) -> int:
-        """The memory of the rows that are written together."""
-        return min(BLOCK_BYTES, self._usage.budget.statement_bytes // 4)
+        """The memory of the rows that are written together. Under a tiny share, it grows with the file."""
+        return min(
+            BLOCK_BYTES, self._usage.budget.statement_bytes // 4 + BLOCK_GROWTH_BYTES * self._block_count
+        )
 
     def add(self, size: int) -> bool:
         """Count `size` more bytes, and return whether the operator should spill."""
@@ -131,6 +135,7 @@ class MemoryAccount:
         return self._scratch
 
     def _encode(self, rows: Any) -> builtins.bytes:
+        self._block_count += 1
         output = BytesIO()
         pickler = pickle.Pickler(output, 5)
         pickler.dispatch_table = copyreg.dispatch_table | dict.fromkeys(_BY_REFERENCE, self._refer_to)

@@ -205,9 +205,17 @@ def pair_text(types: Types, ctx: EvalContext, key: Datum, value: Datum) -> str:
     return f"{_key_text(types[0], key, ctx)} : {write(types[1], value, ctx)}"
 
 
+def _enclosed(opening: str, texts: list[str], closing: str) -> str:
+    """Join texts between brackets. The result may be very large, so it is built without intermediate copies."""
+    parts = texts.copy()
+    parts[0] = opening + parts[0].removeprefix("\n ")
+    parts[-1] += closing
+    return ", ".join(parts)
+
+
 def array_of_items(finish: Finish, state: list[str] | None) -> str | None:
-    return None if state is None else finish("[" + ", ".join(state).removeprefix("\n ") + "]")
+    return None if state is None else finish(_enclosed("[", state, "]"))
 
 
 def object_of_pairs(finish: Finish, state: list[str] | None) -> str | None:
-    return None if state is None else finish("{ " + ", ".join(state) + " }")
+    return None if state is None else finish(_enclosed("{ ", state, " }"))

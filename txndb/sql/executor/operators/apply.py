@@ -227,7 +227,7 @@ class Apply(Operator):
         async for batch in self.subplan.batches(x):
             values += batch if self.kind.is_lateral else [row[0] for row in batch]
             size += rows_bytes(batch)
-            if size > account.block_bytes:
+            if container is not None or size > account.block_bytes:
                 if container is None:
                     container = MemberSet([], lambda: ValueSet(account)) if is_set else RowStore(account)
                 container.extend(values)
