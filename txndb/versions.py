@@ -136,5 +136,7 @@ class Since:
     """Nodes report their disk use, and leaders consider it when they place replicas."""
     LIVE_ROWS: Final = 12
     """A store keeps the newest versions of live rows apart from their history."""
+    GC_BYTE_LIMIT: Final = 12
+    """A command that collects old versions also limits the bytes that it reads."""
     LOCK_ESCALATION: Final = 12
     """A gateway can ask leaseholders to replace a transaction's locks by covering spans (rule W2)."""

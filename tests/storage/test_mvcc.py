@@ -172,6 +172,22 @@ def test_gc_keeps_versions_above_the_threshold_and_continues_from_its_resume_key
         assert mvcc.get(engine, b"k%d" % i, 4) == (None, 0)
 
 
+def test_gc_of_wide_rows_stops_at_its_byte_limit_and_still_makes_progress(engine: VersionedEngine) -> None:
+    for number in range(5):
+        for ts in range(1, 5):
+            put(engine, b"k%d" % number, ts, b"x" * 1000)
+    removed_counts = []
+    resume: bytes | None = b""
+    while resume is not None:
+        batch = WriteBatch()
+        page = mvcc.gc(engine, batch, resume, KEY_END, 3, rows_max=1000, bytes_max=500)
+        engine.write(batch)
+        removed_counts.append(page.removed)
+        assert len(removed_counts) <= 10
+        resume = page.resume_key
+    assert removed_counts == [1] * 10
+
+
 class CountingEngine:
     """Wraps an engine and counts the iterators that are created."""
 

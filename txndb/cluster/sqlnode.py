@@ -182,6 +182,7 @@ class SqlNode:
                 RangeSize(description.descriptor.start, description.descriptor.end, description.bytes)
             )
             start = description.descriptor.end
+            await asyncio.sleep(0)  # A local range answers without suspending, and takes milliseconds.
         return sizes
 
     def on_message(self, sender: NodeId, item: SessionMessage) -> None:

@@ -118,6 +118,8 @@ class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
     end: bytes
     rows_max: int
     examined_max: int = 65_536
+    bytes_max: int = 0
+    """If set, it also stops soon after reading this many bytes of values. Since cluster version 12."""
 
 
 class OutcomeGcCommand(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):

@@ -24,6 +24,7 @@ timestamps.
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
@@ -467,11 +468,13 @@ def gc(
     *,
     rows_max: int,
     examined_max: int = SCAN_EXAMINED_MAX,
+    bytes_max: int = sys.maxsize,
 ) -> GcPage:
     """Add deletions to `batch` for the versions in [start, end) that no read at or above `threshold_ts` can see.
 
-    One call removes about `rows_max` versions and examines about `examined_max` at most. Apply the batch before the
-    next call. The result is deterministic, so all replicas remove the same versions at the same log index.
+    One call removes about `rows_max` versions and examines about `examined_max`, or `bytes_max` of values, at most.
+    Apply the batch before the next call. The result is deterministic, so all replicas remove the same versions at the
+    same log index.
     """
     if rows_max < 2:
         raise ValueError("rows_max must be at least 2")
@@ -483,22 +486,27 @@ def gc(
         b""  # the engine key of the current key's tombstone, while its older versions are being removed
     )
     skipped_to = b""
+    first_raw = b""
     iterator = reader.iterate(low, high)
     while (pair := next(iterator, None)) is not None:
         engine_key, stored = pair
+        bytes_max -= len(stored)
         if engine_key < skipped_to:
             stepped += 1
             if stepped >= WALK_MAX:
                 iterator = reader.iterate(skipped_to, high)
             continue
         raw = engine_key[:-8]
+        first_raw = first_raw or raw
+        # The next call starts again at the current key, so this one must not stop before it has made progress.
+        has_read_enough = bytes_max < 0 and (removed > 0 or raw != first_raw)
         examined += 1
         if raw != decided:
             if tombstone:
                 batch.delete(tombstone)
                 removed += 1
                 tombstone = b""
-            if removed >= rows_max or examined > examined_max:
+            if removed >= rows_max or examined > examined_max or has_read_enough:
                 return GcPage(removed, user_key(raw))
             if engine_key[-8:] < stamp:  # newer than the threshold: kept
                 walked += 1
@@ -510,7 +518,7 @@ def gc(
             walked = 0
             tombstone = b"" if stored else engine_key
             continue
-        if removed >= rows_max:  # the tombstone stays: it still hides older versions
+        if removed >= rows_max or has_read_enough:  # the tombstone stays: it still hides older versions
             return GcPage(removed, user_key(raw))
         batch.delete(engine_key)
         removed += 1

@@ -63,7 +63,7 @@ FORCED_FLUSH_BYTES: Final = 5 * FLUSH_BYTES // 2
 OP_OVERHEAD_BYTES: Final = 48
 """The approximate overhead of a memtable entry (skip list node and sequence number)."""
 APPROXIMATE_PAIRS_MAX: Final = 10_000
-APPROXIMATE_BYTES_MAX: Final = 64 * 1024 * 1024
+APPROXIMATE_BYTES_MAX: Final = 2 * 1024 * 1024
 LOG_TOTAL_BYTES_MAX: Final = 1 << 40
 """RocksDB's limit on the total size of its write-ahead log. It is set too high to reach, because at the limit RocksDB
 would switch memtables by itself, without the sync that must come first.

@@ -56,6 +56,7 @@ ROWS_MAX: Final = 1_000
 """The most removals in one batch."""
 EXAMINED_MAX: Final = 4_096
 """The most versions that one batch examines, which takes some milliseconds."""
+EXAMINED_BYTES_MAX: Final = 1024 * 1024
 ROUNDS_PER_TTL: Final = 32
 """How often a range is scanned for old versions within their TTL. With a TTL of four hours, that is every
 7.5 minutes.
@@ -274,6 +275,7 @@ class GarbageCollector:
             end=end,
             rows_max=ROWS_MAX,
             examined_max=EXAMINED_MAX,
+            bytes_max=EXAMINED_BYTES_MAX if self._node.version_in_use >= Since.GC_BYTE_LIMIT else 0,
         )
 
     def _outcomes(self, leaseholder: Leaseholder, now_us: int) -> OutcomeGcCommand | None:

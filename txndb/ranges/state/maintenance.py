@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 
 from txndb.encoding.keys import data_span
@@ -51,6 +52,7 @@ def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcComm
         command.threshold,
         rows_max=command.rows_max,
         examined_max=command.examined_max,
+        bytes_max=command.bytes_max or sys.maxsize,
     )
     if page.removed:
         state.sketch = SizeSketch()
