@@ -142,8 +142,6 @@ class CellAggregate:
 
     def advance(self, state: Any, entries: list[Any]) -> Any:
         """Add entries, which are in their final order, to a state, and return the new state."""
-        if self.only_counts:
-            return state + len(entries)
         step = self.spec.step
         if self._has_one_argument:
             return reduce(step, self.values_of(entries), state)

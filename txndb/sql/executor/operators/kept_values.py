@@ -7,7 +7,8 @@ at a time. Only a state that becomes a single value, such as an array, has to fi
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
 from itertools import groupby, islice, repeat
 from operator import itemgetter
 from typing import Any, Final
@@ -15,6 +16,7 @@ from typing import Any, Final
 from txndb.sql.executor.accumulate import CellAggregate
 from txndb.sql.executor.codegen import Batch
 from txndb.sql.executor.context import PAUSE_ROWS, ExecContext
+from txndb.sql.executor.memory import Partitions
 from txndb.sql.executor.operators.base import Operator, Rows, StoredRows
 from txndb.sql.executor.operators.distinct import Distinct
 from txndb.sql.executor.operators.sort import Order, Sort
@@ -116,6 +118,11 @@ class KeptValues:
     async def _final_values(self, aggregate: CellAggregate, store: RowStore) -> RowStore:
         spec = aggregate.spec
         finals = RowStore(self._moved)
+        if aggregate.only_counts:
+            counts = Counter[int]()
+            await self._count_distinct(store.batches(PAUSE_ROWS), counts, 0)
+            finals.extend([counts[number] for number in range(len(self._numbers))])
+            return finals
         state = spec.init()
 
         async def finish_groups_before(number: int) -> None:
@@ -139,6 +146,28 @@ class KeptValues:
                     state.extend(values)
         await finish_groups_before(len(self._numbers))
         return finals
+
+    async def _count_distinct(self, batches: AsyncIterator[Rows], counts: Counter[int], level: int) -> None:
+        """Count the distinct values of each group. Unlike `Distinct`, this need not restore their order."""
+        identity = itemgetter(0, 1) if len(self._numbers) > 1 else itemgetter(1)
+        seen: set[Any] = set()
+        aside: Partitions | None = None
+        async for batch in batches:
+            new = [tagged for tagged in dict.fromkeys(batch) if tagged not in seen]
+            if aside is not None:
+                await aside.extend(map(identity, new), new)
+            else:
+                seen.update(new)
+                counts.update(map(itemgetter(0), new))
+                if self._in_cells.add(rows_bytes(new) + HASH_ENTRY_BYTES * len(new)):
+                    aside = Partitions(self._moved, level)
+            await self._x.yield_to_loop(len(batch))
+        seen.clear()
+        self._in_cells.clear()
+        if aside is not None:
+            await aside.finish()
+            for refs in filter(None, aside.refs):
+                await self._count_distinct(self._moved.read_all(refs), counts, level + 1)
 
     def close(self) -> None:
         """Forget the groups and release their memory. The object may be used for other groups."""
