@@ -2,7 +2,7 @@
 
 One node, which keeps old versions for a minute, runs a job queue and transfers between accounts at a fixed rate. The
 amount of live data stays the same. For each interval, the benchmark reports the latencies, the node's processor time
-and memory, and the mean size of its directory. It fails if a job is lost or the sum of the balances changes.
+and memory, and the mean sizes of its directories. It fails if a job is lost or the sum of the balances changes.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ TABLES = f"""
 """
 HEADER = (
     "| Minute | Job, median ms | Job, p99 ms | Transfer, median ms | Transfer, p99 ms "
-    "| Processor, ms a round | Memory, MB | Disk, MB |"
+    "| Processor, ms a round | Memory, MB | Engine, MB | Raft log, MB |"
 )
 
 
@@ -104,10 +104,11 @@ def run_interval(node: LocalNode, workload: Workload, seconds: int, rate: int) -
         time.sleep(max(0, len(rounds) / rate - elapsed_s))
         rounds.append(workload.run_round())
         if len(sizes) < elapsed_s:
-            sizes.append(directory_bytes(node.directory))
+            sizes.append([directory_bytes(node.directory / "data" / name) for name in ("engine", "log")])
     cells = [f"{median(ms):.1f} | {quantiles(ms, n=100)[-1]:.1f}" for ms in zip(*rounds, strict=True)]
     cells.append(f"{(processor_ms([node.info.pid]) - began_ms) / len(rounds):.1f}")
-    cells.append(f"{resident_bytes_of(node.info.pid) / MB:.0f} | {mean(sizes) / MB:.0f}")
+    cells.append(f"{resident_bytes_of(node.info.pid) / MB:.0f}")
+    cells += [f"{mean(samples) / MB:.0f}" for samples in zip(*sizes, strict=True)]
     workload.check()
     return " | ".join(cells)
 
@@ -121,7 +122,7 @@ def main() -> None:
     )
     parser.add_argument("--write", type=Path, help="replace the table in this file, between its two markers")
     options = parser.parse_args()
-    lines = [HEADER, "|---" * 8 + "|"]
+    lines = [HEADER, "|---" * 9 + "|"]
     print(*lines, sep="\n")
     with (
         tempfile.TemporaryDirectory(prefix="txndb-steady-") as directory,

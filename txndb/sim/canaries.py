@@ -177,7 +177,7 @@ CANARIES: Final = tuple(
         ("P5", "the right half of a split begins before the engine is durable", POWER),
         ("P6", "recovery does not sync the tail it found in the page cache", POWER),
         ("P8", "the entries of an idle range keep all later log segments"),
-        ("live-only", "a scan misses the rows that were deleted after its snapshot", (), ("ddl",)),
+        ("live-only", "a scan misses the rows that were deleted after its snapshot"),
         ("B5", "a leader counts itself, and applies, before its own sync", ("power_in_io",)),
         ("torn-tail", "recovery accepts a torn flush at the end of the log", POWER),
         (

@@ -18,6 +18,7 @@ minus and plus its error. The promises for each range are:
 7. A read is answered only while true time lies between the leaseholder's `earliest` and `latest` (rule T1).
 8. A commit is reported only when true time has passed its timestamp (rules T1, T3).
 9. No timestamp is used that is a minute ahead of true time, which only a step of a clock could cause (rule T8).
+10. A scan of the live rows agrees with the stored versions (`txndb.sim.watchers.scans`).
 
 These checks only observe, and have no effect on a run.
 """
@@ -47,6 +48,7 @@ from txndb.ranges.state import UNBOUNDED, Effect, RangeState
 from txndb.sim.watchers.moments import Moments
 from txndb.sim.watchers.parallel import ParallelCommits
 from txndb.sim.watchers.placement import ClosedReads, judge_change, judge_commit
+from txndb.sim.watchers.scans import judge_scan
 
 _DRIFT_MAX_US: Final = 60_000_000
 """No simulated clock gets this far ahead without a step."""
@@ -142,6 +144,11 @@ class Promises:
                 f"promises: {name} answers a read at {at} in range {holder.state.range_id}, but its read_ts is only "
                 f"{holder.read_ts}"
             )
+
+    def on_scan(self, name: str, state: RangeState, request: api.Scan | api.SnapshotScan) -> None:
+        """Check that scans of a request's span agree with the stored versions."""
+        for finding in judge_scan(state, request):
+            self._problem(f"promises: on {name}, in range {state.range_id}, {finding}")
 
     def on_split(
         self, name: str, left: RangeId, right: RangeId, known: Timestamp, applied: Timestamp
@@ -290,6 +297,8 @@ class WatchedReplica(Replica):
         if holder is not None and isinstance(response, api.Values | api.Rows | api.Ok | api.AppliedIndex):
             if isinstance(request, api.SnapshotGet | api.SnapshotScan | api.Validate | api.ReadIndex):
                 self._promises.on_read(self._name, holder, request.at)
+            if isinstance(request, api.Scan | api.SnapshotScan):
+                self._promises.on_scan(self._name, holder.state, request)
             if not isinstance(response, api.Ok) or isinstance(request, api.Validate):
                 self._promises.on_answer(self._name, holder)
         self._locked.has_come()

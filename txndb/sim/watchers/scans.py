@@ -1,0 +1,41 @@
+"""Checks scans, which read the live rows, against a plain reading of all stored versions.
+
+A workload notices a missing row only if a deletion falls between its snapshot and its scan, which is rare. So each
+checked scan is also repeated just below the newest deletion in its span.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from txndb.encoding.keys import data_span, decode_data_key
+from txndb.ids import TIMESTAMP_MAX
+from txndb.ranges import api
+from txndb.ranges.state import RangeState
+from txndb.storage import mvcc
+
+VERSIONS_MAX: Final = 200
+"""Spans with more versions are not checked, because that would slow down the simulation."""
+
+
+def judge_scan(state: RangeState, request: api.Scan | api.SnapshotScan) -> Iterator[str]:
+    """Yield a finding for each timestamp at which a scan of the request's span differs from the stored versions."""
+    pairs = islice(state.engine.iterate(*data_span(request.start, request.end)), VERSIONS_MAX + 1)
+    versions = [(*decode_data_key(key), stored) for key, stored in pairs]
+    if not 0 < len(versions) <= VERSIONS_MAX:
+        return
+    timestamps: list[int] = [request.at if isinstance(request, api.SnapshotScan) else TIMESTAMP_MAX]
+    if deleted_ts := max((ts for _, ts, stored in versions if not stored), default=0):
+        timestamps.append(deleted_ts - 1)
+    for at in timestamps:
+        visible = {key: stored for key, ts, stored in reversed(versions) if ts <= at}
+        expected = [(key, mvcc.decode_value(stored)) for key, stored in visible.items() if stored]
+        scanner = mvcc.Scanner(state.engine, request.start, request.end, at, state.max_applied_ts)
+        page = scanner.scan(request.start, request.end, bytes_max=sys.maxsize, reverse=request.reverse)
+        if page.rows != sorted(expected, reverse=request.reverse):
+            yield f"a scan at {at} returns {len(page.rows)} rows that differ from the {len(expected)} stored ones"
+        if any(page.max_version_ts < ts <= at for _, ts, _ in versions):
+            yield f"a scan at {at} reports {page.max_version_ts} as its newest timestamp, below a visible version"
