@@ -56,6 +56,14 @@ def test_timeout_interrupts_the_parsing_of_a_parameter_or_literal(conn: txndb.Co
         assert _sqlstate(other, f"UPDATE t SET doc = '{DOCUMENT}!' WHERE k = 1") == "57014"
 
 
+def test_timeout_interrupts_the_parsing_of_a_copied_value(conn: txndb.Connection) -> None:
+    with conn.clone() as other:
+        other.execute("SET statement_timeout = '400ms'")
+        with pytest.raises(txndb.Error) as raised:
+            other.copy_in("COPY t (k, doc) FROM STDIN", [f"2\t{DOCUMENT}!\n".encode()])
+        assert raised.value.sqlstate == "57014"
+
+
 @pytest.mark.parametrize(
     "sql",
     [

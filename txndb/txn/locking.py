@@ -20,6 +20,7 @@ from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED, existence_key_of,
 from txndb.txn import compat
 from txndb.txn.api import Lock, Span
 from txndb.txn.attempt import Attempt
+from txndb.txn.buffer.memtable import bytes_of
 from txndb.txn.dispatch import send_to_first_range, split_and_send, split_keys
 from txndb.txn.escalation import limit_locks, uncounted_records
 from txndb.txn.gateway import Gateway
@@ -133,6 +134,10 @@ class Locker:
             for half in (keys[:middle], keys[middle:]):
                 send = partial(self._lock_in_range, lock, read_into, sender.deadline_us())
                 await split_and_send(sender, half, split_keys, send)
+                if read_into and isinstance(error, AnswerTooLargeError):
+                    # A thousand wide rows may be more than the node has room for.
+                    self.gateway.memory.admit(attempt.meta.attempt, bytes_of(read_into))
+                    await asyncio.sleep(0)
             return
         if response.is_escalated:
             self.record_escalated(descriptor, response.token, (min(keys), max(keys) + b"\0"), mode)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from operator import add
 
 from txndb.datum import Datum
@@ -20,6 +21,7 @@ from txndb.errors import (
     TxndbError,
 )
 from txndb.sql.binder.targets import has_instead, view_as_table
+from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.descriptors import ViewDesc, column_type, is_rowid
 from txndb.sql.catalog.virtual import session_of
 from txndb.sql.commands.copy.binary import BinaryReader
@@ -46,6 +48,8 @@ from txndb.sql.types.context import EvalContext
 from txndb.sqlstate import SqlState
 
 BATCH_ROWS = 1000
+BATCH_INPUT_BYTES = 2 * 1024 * 1024
+"""A batch of wide rows ends once this much input has been read for it."""
 
 PIECE_BYTES_MAX = 16 * 1024
 """This much input is parsed at once, in a few milliseconds, before the node's other tasks get a turn."""
@@ -147,6 +151,7 @@ class CopyFrom:
         each batch. A row may reference a later one, and AFTER triggers must see all rows.
         """
         self.count = 0
+        self._unflushed_bytes = 0
         self.loader: BulkLoader | None = None
         assert block.catalog is not None
         x = session.context.exec_context(block, block.catalog, ())
@@ -173,17 +178,23 @@ class CopyFrom:
         batch = self.batch
         try:
             for start in range(0, len(chunk) or 1, PIECE_BYTES_MAX):
+                piece = chunk[start : start + PIECE_BYTES_MAX]
+                self._unflushed_bytes += len(piece)
                 try:
-                    self.reader.feed(chunk[start : start + PIECE_BYTES_MAX], batch, last=last)
+                    # The piece may complete a large value.
+                    await interruptible(partial(self.reader.feed, piece, batch, last=last))
                 except TxndbError:
                     if not self.found.calls:  # a trigger may fix an invalid row
                         await self.found.enter(self.x, self._check)
                     raise
-                while len(batch.rows) >= BATCH_ROWS or (last and batch.rows):
+                while batch.rows and (last or self._is_batch_full()):
                     await self.found.enter(self.x, self._flush)
                     await asyncio.sleep(0)
         except TxndbError as error:
             raise await self._fail(error) from None
+
+    def _is_batch_full(self) -> bool:
+        return len(self.batch.rows) >= BATCH_ROWS or self._unflushed_bytes >= BATCH_INPUT_BYTES
 
     async def _check(self) -> None:
         """Check the constraints of the buffered rows after a malformed line was found, so that the error of the
@@ -201,7 +212,7 @@ class CopyFrom:
     async def _flush(self) -> None:
         batch = self.batch
         given = batch.rows[:BATCH_ROWS]
-        if not self.count and len(given) == BATCH_ROWS and not self.found.calls:
+        if not self.count and self._is_batch_full() and not self.found.calls:
             self.loader = await bulk_loader_for(self.block, self.insert.target, self.x)
         try:
             inserted_count = await (self.loader or self.insert).insert(
@@ -214,6 +225,7 @@ class CopyFrom:
             raise
         self.count += inserted_count
         batch.clear(len(given))
+        self._unflushed_bytes = 0
         if self.x.changed is not None and not self.checks_at_end:
             await run_after_checks(self.x)
 
