@@ -99,6 +99,7 @@ bench: $(STAMP)
 	$(BIN)/python bench/hosts.py
 	$(BIN)/python bench/run.py
 	$(BIN)/python bench/realsizes.py
+	$(BIN)/python bench/large.py
 	$(BIN)/python bench/aged.py
 	$(BIN)/python bench/placement.py
 	$(BIN)/python bench/overload.py
