@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.support.cluster.lease_world import OUTCOME_TTL_US, LeaseWorld
-from txndb.errors import DiskFullError, LockTimeoutError
+from txndb.errors import DiskFullError, LockTimeoutError, SqlError
 from txndb.limits import LOG_ROOM_BYTES_MIN
 from txndb.ranges import pacing
 from txndb.txn.commit import committer, presplit, write_set
@@ -211,3 +211,26 @@ def test_only_two_ranges_resolve_one_transaction_at_a_time():
     assert not pacer.try_turn(b"load", 4, pacing.TURN_US - 1)
     assert pacer.try_turn(b"load", 4, pacing.TURN_US)
     assert pacer.try_turn(b"load", 5, pacing.TURN_US, is_awaited=True)
+
+
+def world_with_meddling_trigger(children):
+    """Return a cluster in which a cascade to the first child fires a trigger that changes the last child."""
+    world = LeaseWorld(started=1, machines=1)
+    world.at(
+        1,
+        "CREATE TABLE parent (k int PRIMARY KEY)",
+        "CREATE TABLE child (k int PRIMARY KEY, p int REFERENCES parent ON UPDATE CASCADE, n int)",
+        "INSERT INTO parent VALUES (2), (3)",
+        f"INSERT INTO child SELECT g, 3 - g / {children}, 0 FROM generate_series(1, {children}) g",
+        "CREATE FUNCTION meddle() RETURNS trigger LANGUAGE plpgsql AS "
+        f"$$ BEGIN UPDATE child SET n = 1 WHERE k = {children}; RETURN NEW; END $$",
+        "CREATE TRIGGER meddle BEFORE UPDATE ON child FOR EACH ROW WHEN (OLD.k = 1 AND OLD.p = 3) "
+        "EXECUTE FUNCTION meddle()",
+    )
+    return world
+
+
+def test_cascade_does_not_move_a_child_twice_when_it_repeats_a_search():
+    world = world_with_meddling_trigger(children=2)
+    with pytest.raises(SqlError, match="already modified"):
+        world.at(1, "UPDATE parent SET k = k - 1")

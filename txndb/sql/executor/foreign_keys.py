@@ -471,6 +471,7 @@ class Reference:
         values = tuple(ast.Param(index=at) for at in range(1, len(self.columns) + 1))
         names = tuple(self.child.table.column_at(p).name for p in self.columns)
         setter = await self._begin_action(names, values, x)
+        assigned_keys: set[bytes] = set()
         async for rows in self._children(gone, x, Lock.EXCLUSIVE):
             groups: dict[bytes, Rows] = {}
             for row, key in zip(rows, self.keys_of(rows), strict=True):
@@ -480,9 +481,13 @@ class Reference:
                 given = x.with_params([new[p] for p in self.key.columns])
                 if not setter.row_at_a_time or self._are_unchanged(group, x):
                     await setter.run_referential_action(group, given)
-                    continue
-                async for again in self._children({key: gone[key]}, x, Lock.EXCLUSIVE):
-                    await setter.run_referential_action(again, given)
+                elif key in assigned_keys:  # A new search would also find the children of another parent.
+                    raise modified_by_trigger("updated")
+                else:
+                    async for again in self._children({key: gone[key]}, x, Lock.EXCLUSIVE):
+                        await setter.run_referential_action(again, given)
+                if setter.row_at_a_time and None not in given.params:
+                    assigned_keys.add(self.key.unique_key(new))
 
     def _are_unchanged(self, rows: Rows, x: ExecContext) -> bool:
         """Whether the child rows are still as they were read. A trigger that fired for an earlier row may have
