@@ -234,3 +234,10 @@ def test_cascade_does_not_move_a_child_twice_when_it_repeats_a_search():
     world = world_with_meddling_trigger(children=2)
     with pytest.raises(SqlError, match="already modified"):
         world.at(1, "UPDATE parent SET k = k - 1")
+
+
+def test_cascade_follows_a_child_of_a_later_batch_that_a_trigger_has_changed():
+    world = world_with_meddling_trigger(children=9000)
+    world.at(1, "UPDATE parent SET k = k + 100")
+    rows = world.at(1, "SELECT p, count(*), sum(n) FROM child GROUP BY p ORDER BY p")
+    assert rows == [(102, 1, 1), (103, 8999, 0)]

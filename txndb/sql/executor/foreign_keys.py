@@ -320,10 +320,13 @@ class Reference:
             raise self._referenced(gone[self.keys_of(rows[:1])[0]])
 
     async def _children(
-        self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool = False
+        self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool = False, may_be_stale: bool = False
     ) -> AsyncIterator[Rows]:
-        """Yield the child rows that refer to these keys. With `one`, finding one is enough."""
-        batches = self._search_children(gone, x, lock, one=one)
+        """Yield the child rows that refer to these keys. With `one`, finding one is enough.
+
+        With `may_be_stale`, the caller handles rows that triggers have changed since they were read.
+        """
+        batches = self._search_children(gone, x, lock, one=one, may_be_stale=may_be_stale)
         if one or (self._path is not None and not self.child.table.strategy):
             async for rows in batches:
                 yield rows
@@ -332,20 +335,22 @@ class Reference:
         spooled: Spool[Rows] = Spool(rows_bytes)
         async for rows in rebatched(batches):
             spooled.append(rows, x.budget)
-        async for rows in self._replay(spooled, x):
+        async for rows in self._replay(spooled, x, may_be_stale=may_be_stale):
             yield rows
 
-    async def _replay(self, batches: Spool[Rows], x: ExecContext) -> AsyncIterator[Rows]:
-        """Yield locked child rows. Raise 27000 if the triggers of an earlier batch have changed one meanwhile."""
+    async def _replay(
+        self, batches: Spool[Rows], x: ExecContext, *, may_be_stale: bool
+    ) -> AsyncIterator[Rows]:
+        """Yield locked child rows. Unless `may_be_stale`, raise 27000 if an earlier batch's triggers changed one."""
         for number, rows in enumerate(batches):
             if number:
                 await asyncio.sleep(0)
-                if not self._are_unchanged(rows, x):
+                if not may_be_stale and not self._are_unchanged(rows, x):
                     raise modified_by_trigger("updated or deleted")
             yield rows
 
     async def _search_children(
-        self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool
+        self, gone: Gone, x: ExecContext, lock: Lock, *, one: bool, may_be_stale: bool = False
     ) -> AsyncIterator[Rows]:
         if self.child.table.strategy:
             async for rows in self._in_partitions(gone, x, lock, one=one):
@@ -381,7 +386,7 @@ class Reference:
                 if rows := await self._search(index, pages.read, gone, txn, lock):
                     spooled.append(await self._locked(rows, x, lock), x.budget)
                 await x.yield_to_loop(SEARCH_WORK + len(rows))
-            async for rows in self._replay(spooled, x):
+            async for rows in self._replay(spooled, x, may_be_stale=may_be_stale):
                 yield rows
 
     async def _locked(self, rows: Rows, x: ExecContext, lock: Lock) -> Rows:
@@ -472,10 +477,12 @@ class Reference:
         names = tuple(self.child.table.column_at(p).name for p in self.columns)
         setter = await self._begin_action(names, values, x)
         assigned_keys: set[bytes] = set()
-        async for rows in self._children(gone, x, Lock.EXCLUSIVE):
+        finished_keys: set[bytes] = set()
+        async for rows in self._children(gone, x, Lock.EXCLUSIVE, may_be_stale=True):
             groups: dict[bytes, Rows] = {}
             for row, key in zip(rows, self.keys_of(rows), strict=True):
-                groups.setdefault(key, []).append(row)
+                if key not in finished_keys:
+                    groups.setdefault(key, []).append(row)
             for key, group in groups.items():
                 new = successor[key]
                 given = x.with_params([new[p] for p in self.key.columns])
@@ -486,6 +493,7 @@ class Reference:
                 else:
                     async for again in self._children({key: gone[key]}, x, Lock.EXCLUSIVE):
                         await setter.run_referential_action(again, given)
+                    finished_keys.add(key)
                 if setter.row_at_a_time and None not in given.params:
                     assigned_keys.add(self.key.unique_key(new))
 
