@@ -9,6 +9,7 @@ import pytest
 from tests.support.cluster.lease_world import OUTCOME_TTL_US, LeaseWorld
 from txndb.errors import DiskFullError, LockTimeoutError, SqlError
 from txndb.limits import LOG_ROOM_BYTES_MIN
+from txndb.memory import MemoryScratch
 from txndb.ranges import pacing
 from txndb.txn.commit import committer, presplit, write_set
 from txndb.txn.commit.participants import Participants
@@ -241,3 +242,20 @@ def test_cascade_follows_a_child_of_a_later_batch_that_a_trigger_has_changed():
     world.at(1, "UPDATE parent SET k = k + 100")
     rows = world.at(1, "SELECT p, count(*), sum(n) FROM child GROUP BY p ORDER BY p")
     assert rows == [(102, 1, 1), (103, 8999, 0)]
+
+
+@pytest.mark.parametrize("later", [(), ("SAVEPOINT s", "SET CONSTRAINTS ALL IMMEDIATE")])
+def test_rollback_deletes_the_scratch_file_of_deferred_checks(monkeypatch, later):
+    files = []
+
+    def open_scratch():
+        files.append(MemoryScratch())
+        return files[-1]
+
+    world = small_world()
+    world.at(1, "CREATE TABLE child (k int REFERENCES t INITIALLY DEFERRED)")
+    monkeypatch.setattr(world.node(2).memory, "open_scratch", open_scratch)
+    connection = world.connect(2)
+    world.execute(connection, "BEGIN", *["INSERT INTO child SELECT k FROM t"] * 2, *later, "ROLLBACK")
+    assert files
+    assert not any(file.content for file in files)

@@ -99,3 +99,11 @@ class Spool(Generic[T]):
         kept_count = count - self._spilled_count
         self._tail_bytes -= sum(map(self._size_of, self._tail[max(0, kept_count - 1) : -1]))
         del self._tail[kept_count:]
+
+    def clear(self) -> None:
+        """Drop all items, and delete the file."""
+        self._tail = []
+        self._tail_bytes = 0
+        self._spilled_count = 0
+        self._chunks = []
+        self._file = None

@@ -599,6 +599,11 @@ class Block:
     async def rollback(self) -> None:
         """Roll back the transaction and release its locks and lease."""
         self.pending_notifies = None
+        # An idle session still refers to its last transaction, which must not keep scratch files.
+        self.deferred.waiting.clear()
+        for savepoint in self.savepoints:
+            waiting, *_ = savepoint.deferred
+            waiting.clear()
         try:
             if self.txn is not None:
                 await self.txn.rollback()
