@@ -219,14 +219,16 @@ class RangeState:
         return read_prepare(value).writes
 
     def unprepared(self, attempt: AttemptId, wanted: list[bytes]) -> list[bytes]:
-        """Return those of the ascending keys that the attempt has not prepared here.
+        """Return those of the keys that the attempt has not prepared here.
 
         A key within a part's span need not be in the part, so the overlapping parts are read (W3).
         """
         prepared = self.prepares.get(attempt)
-        if prepared is not None:
+        if prepared is not None and wanted:
+            lowest = min(wanted)
+            highest = max(wanted)
             for number, part in prepared.parts.items():
-                if wanted and part.first_key <= wanted[-1] and wanted[0] <= part.last_key:
+                if wanted and part.first_key <= highest and lowest <= part.last_key:
                     held = set(map(key_of, self.read_part(prepared, number)))
                     wanted = [key for key in wanted if key not in held]
         return wanted
