@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from contextlib import ExitStack, closing
 from pathlib import Path
 from random import Random
@@ -55,3 +56,24 @@ def test_space_of_deleted_rows_records_and_spans_is_returned(tmp_path: Path) -> 
         wait_until(has_shrunk)
         for engine in engines:
             assert list(engine.iterate(b"", b"z")) == [(b"kept", b"v")]
+
+
+def test_reader_does_not_delete_the_files_that_it_kept_alive(tmp_path: Path) -> None:
+    """Deleting large files takes seconds, during which the event loop would lose its leases."""
+    batch = WriteBatch()
+    batch.put(b"first", b"value")
+    batch.put(b"last", b"value")
+
+    with closing(RocksEngine(str(tmp_path))) as engine:
+        engine.write(batch)
+    with closing(RocksEngine(str(tmp_path))) as engine:
+        old_files = list(tmp_path.glob("*.sst"))
+        reader = engine.iterate(b"a", b"z")
+        next(reader)
+        engine.write(batch)
+        engine._db.compact_range(None, None)
+        del reader
+        wait_until(lambda: not any(path.exists() for path in old_files))
+    log = (tmp_path / "LOG").read_text().splitlines()
+    deleting_threads = {int(line.split()[1]) for line in log if ".sst immediately" in line}
+    assert deleting_threads and not deleting_threads & {threading.get_ident(), threading.get_native_id()}

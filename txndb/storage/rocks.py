@@ -442,6 +442,10 @@ def _options(cache_bytes: int) -> Options:
     options.set_hard_pending_compaction_bytes_limit(0)
     options.set_max_total_wal_size(LOG_TOTAL_BYTES_MAX)
     options.set_max_open_files(256)
+    # Otherwise the last reader of compacted files deletes them, which can block the event loop for seconds.
+    options.set_avoid_unnecessary_blocking_io(True)
+    # New files are written out gradually, so that a sync of the Raft log does not queue behind a whole file.
+    options.set_bytes_per_sync(1024 * 1024)
     options.set_keep_log_file_num(2)
     options.set_max_log_file_size(1024 * 1024)
     options.set_compression_type(DBCompressionType.lz4())
