@@ -99,6 +99,8 @@ class GcPage(msgspec.Struct, gc=False):
 
     removed: int
     resume_key: bytes | None
+    due_ts: int
+    """No threshold below this would remove more of the versions that were passed."""
 
 
 # ---- writing -------------------------------------------------------------------------------------------------------
@@ -487,13 +489,16 @@ def gc(
     )
     skipped_to = b""
     first_raw = b""
+    due_stamp = stamp_of(TIMESTAMP_MAX)
     iterator = reader.iterate(low, high)
     while (pair := next(iterator, None)) is not None:
         engine_key, stored = pair
         bytes_max -= len(stored)
         if engine_key < skipped_to:
+            due_stamp = max(due_stamp, engine_key[-8:])
             stepped += 1
             if stepped >= WALK_MAX:
+                due_stamp = stamp  # The age of the skipped versions is unknown.
                 iterator = reader.iterate(skipped_to, high)
             continue
         raw = engine_key[:-8]
@@ -507,8 +512,9 @@ def gc(
                 removed += 1
                 tombstone = b""
             if removed >= rows_max or examined > examined_max or has_read_enough:
-                return GcPage(removed, user_key(raw))
+                return GcPage(removed, user_key(raw), timestamp_of(due_stamp))
             if engine_key[-8:] < stamp:  # newer than the threshold: kept
+                due_stamp = max(due_stamp, engine_key[-8:])
                 walked += 1
                 if walked >= WALK_MAX:
                     walked = stepped = 0
@@ -519,13 +525,13 @@ def gc(
             tombstone = b"" if stored else engine_key
             continue
         if removed >= rows_max or has_read_enough:  # the tombstone stays: it still hides older versions
-            return GcPage(removed, user_key(raw))
+            return GcPage(removed, user_key(raw), timestamp_of(due_stamp))
         batch.delete(engine_key)
         removed += 1
     if tombstone:
         batch.delete(tombstone)
         removed += 1
-    return GcPage(removed, None)
+    return GcPage(removed, None, timestamp_of(due_stamp))
 
 
 def user_key(raw: bytes) -> bytes:

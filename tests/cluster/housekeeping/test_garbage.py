@@ -121,6 +121,27 @@ def test_cluster_startup_and_splits_do_not_trigger_an_extra_gc_scan(
     assert len(set(walks)) == 3 and versions(world) == {ROWS}
 
 
+def test_range_is_not_scanned_again_until_a_version_can_have_expired(monkeypatch):
+    scanned_thresholds = set()
+    gc = mvcc.gc
+
+    def counted(reader, batch, start, end, threshold, **limits):
+        if TABLES <= start < end:
+            scanned_thresholds.add(threshold)
+        return gc(reader, batch, start, end, threshold, **limits)
+
+    monkeypatch.setattr(mvcc, "gc", counted)
+    world = with_table(LeaseWorld())
+    ttl_s = world.node(1).limits.versions_us / 1e6
+    world.wait(2 * ttl_s)
+    scanned_thresholds.clear()
+    world.at(1, "UPDATE t SET k = k")
+    world.wait(0.9 * ttl_s)
+    assert len(scanned_thresholds) <= 1 and versions(world) == {2 * ROWS}
+    world.wait(0.6 * ttl_s)
+    assert versions(world) == {ROWS}
+
+
 def test_old_cluster_version_deletes_a_large_table_key_by_key() -> None:
     world = with_table(LeaseWorld(binary_version=Since.RANGE_DELETIONS - 1))
     world.at(1, "DROP TABLE t", "VACUUM")

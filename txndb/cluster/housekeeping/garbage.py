@@ -14,13 +14,15 @@ Invariants:
    its retirement. From then on, reads that could see its data are refused.
 6. A scan of a range's versions begins at most `ROUNDS_PER_TTL` times in their TTL. A split or a new leader does not
    start one, because the replicated GC threshold tells when the last one began.
+7. After a complete scan, a range is not scanned again until a version that it saw, or a later one, can have expired.
+   Meanwhile only its GC threshold rises.
 """
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -65,6 +67,15 @@ ROUNDS_PER_TTL: Final = 32
 Command = GcCommand | OutcomeGcCommand | ClearCommand
 
 
+class CompleteScan(NamedTuple):
+    """The latest scan for old versions that reached the end of a range."""
+
+    generation: int
+    threshold: Timestamp
+    due_ts: int
+    """The threshold at which the next scan is due."""
+
+
 class GarbageCollector:
     """Runs the rounds of garbage collection on one node."""
 
@@ -77,8 +88,7 @@ class GarbageCollector:
         self._protected: int | None = 0
         """The timestamp that this node protects for its sessions: 0 for none, or None after a failed change."""
         self._pending_batch: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
-        self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
-        """For each range: its generation, and the threshold up to which it was fully collected."""
+        self._collected: dict[RangeId, CompleteScan] = {}
         self._walk_thresholds: dict[RangeId, Timestamp] = {}
         """For each range, the GC threshold of the latest scan for old versions that was started, whether or not it
         finished.
@@ -217,12 +227,16 @@ class GarbageCollector:
 
     async def _collect(self, replica: Replica, command: GcCommand | OutcomeGcCommand) -> None:
         first = command.start
+        due_ts: int = make_timestamp(self._node.clock.time.now_us())
         while (effect := await self._apply(replica, command)) is not None:
+            due_ts = min(due_ts, effect.due_ts)
             if not effect.resume:
                 if isinstance(command, OutcomeGcCommand):
                     self._outcomes_collected[replica.range_id] = command.before
                 elif command.threshold and command.end > first:
-                    self._collected[replica.range_id] = (command.generation, command.threshold)
+                    self._collected[replica.range_id] = CompleteScan(
+                        command.generation, command.threshold, due_ts
+                    )
                     if replica.state is not None:
                         replica.state.unmeasured_bytes = max(replica.state.unmeasured_bytes, 0)
                 return
@@ -256,9 +270,12 @@ class GarbageCollector:
         descriptor = leaseholder.state.descriptor
         threshold = self._threshold(descriptor, now_us)
         period_us = self._node.limits.versions_us // ROUNDS_PER_TTL
-        generation, collected_ts = self._collected.get(descriptor.range_id, (0, Timestamp(0)))
-        if generation == descriptor.generation and state.max_applied_ts < collected_ts:
-            return None
+        scan = self._collected.get(descriptor.range_id)
+        is_due = True
+        if scan is not None and scan.generation == descriptor.generation:
+            if state.max_applied_ts < scan.threshold:
+                return None
+            is_due = threshold >= scan.due_ts
         if threshold - self._walk_thresholds.setdefault(
             descriptor.range_id, state.gc_threshold
         ) < make_timestamp(period_us):
@@ -266,7 +283,7 @@ class GarbageCollector:
         self._walk_thresholds[descriptor.range_id] = threshold
         # The first period of a new cluster only sets the thresholds.
         is_new = not state.gc_threshold and self._node.env.time.monotonic_us() < self._started_us + period_us
-        end = descriptor.start if is_new else descriptor.end
+        end = descriptor.end if is_due and not is_new else descriptor.start
         return GcCommand(
             term=leaseholder.term,
             generation=descriptor.generation,

@@ -56,7 +56,9 @@ def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcComm
     )
     if page.removed:
         state.sketch = SizeSketch()
-    return Effect(entry.index, entry.term, command, Verdict.APPLIED, resume=page.resume_key or b"")
+    return Effect(
+        entry.index, entry.term, command, Verdict.APPLIED, resume=page.resume_key or b"", due_ts=page.due_ts
+    )
 
 
 def apply_outcome_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: OutcomeGcCommand) -> Effect:
