@@ -40,7 +40,6 @@ EXEMPT = {
     "sql.types.datetime.interval._ISO_PART": "The length of the text is limited first.",
     "sql.types.regexes._compiled": "The client writes the pattern, and each match has a timeout.",
     "sql.types.search.words._tokens": "The search has a timeout, after which the statement fails.",
-    "sql.types.nested.multiranges.parse": "The whole literal has matched before, so no attempt fails.",
 }
 
 

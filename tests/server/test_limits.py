@@ -107,10 +107,10 @@ def test_transaction_that_writes_too_many_bytes_fails(client: psycopg.Connection
     ],
     ids=["insert", "update"],
 )
-def test_huge_write_hits_the_memory_limit_before_buffering_all_rows(
+def test_huge_write_hits_the_size_limit_before_buffering_all_rows(
     client: psycopg.Connection, sql: str
 ) -> None:
-    assert "at most 134217728 bytes of memory" in _refused(client, sql, "54000", [])
+    assert "may write at most 102400 bytes" in _refused(client, sql, "54000", [])
     assert client.execute("SELECT count(*), max(v) FROM t").fetchone() == (450, "v")
 
 
@@ -262,7 +262,7 @@ def test_command_line_limit_flag_accepts_size_and_time_units() -> None:
     "text",
     [
         *("colour=3", "connections", "connections=0", "connections=3s", "lock_wait=5", "lock_wait=-1s"),
-        *("message_bytes=1TB", "message_bytes=10GB", "parameters=65536", "transaction_bytes=2GB"),
+        *("message_bytes=1TB", "message_bytes=10GB", "parameters=65536", "transaction_bytes=2048GB"),
     ],
 )
 def test_command_line_limit_flag_rejects_invalid_names_and_values(text: str) -> None:
