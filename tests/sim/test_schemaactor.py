@@ -6,6 +6,7 @@ from random import Random
 
 from tests.support.cluster.lease_world import NODES, LeaseWorld
 from txndb.checkers.history import History
+from txndb.encoding.keys import prefix_end
 from txndb.sim.clients import Client
 from txndb.sim.operators.schemaactor import SchemaActor
 from txndb.sim.trace import Trace
@@ -61,6 +62,6 @@ def test_missing_index_entry_is_detected() -> None:
     for number in range(1, NODES + 1):
         batch = WriteBatch()
         for key in longest[-3:]:
-            batch.delete(key)
+            batch.delete_range(key[:-8], prefix_end(key[:-8]))
         world.node(number).engine.write(batch)
     assert any("but the index finds" in text for text in setting.check())
