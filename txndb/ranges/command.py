@@ -120,6 +120,8 @@ class GcCommand(msgspec.Struct, frozen=True, array_like=True, tag=8, gc=False):
     examined_max: int = 65_536
     bytes_max: int = 0
     """If set, it also stops soon after reading this many bytes of values. Since cluster version 12."""
+    due_ts: int = 0
+    """The leaseholder's `RangeState.gc_due_ts`. It is only a hint, which releases before 0.12 ignore."""
 
 
 class OutcomeGcCommand(msgspec.Struct, frozen=True, array_like=True, tag=9, gc=False):

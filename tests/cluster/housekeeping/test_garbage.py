@@ -136,9 +136,11 @@ def test_range_is_not_scanned_again_until_a_version_can_have_expired(monkeypatch
     world.wait(2 * ttl_s)
     scanned_thresholds.clear()
     world.at(1, "UPDATE t SET k = k")
-    world.wait(0.9 * ttl_s)
+    world.wait(0.4 * ttl_s)
+    world.at(1, "ALTER TABLE t SPLIT AT VALUES (20)")
+    world.wait(0.4 * ttl_s)
     assert len(scanned_thresholds) <= 1 and versions(world) == {2 * ROWS}
-    world.wait(0.6 * ttl_s)
+    world.wait(0.7 * ttl_s)
     assert versions(world) == {ROWS}
 
 

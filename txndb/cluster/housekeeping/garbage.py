@@ -14,15 +14,15 @@ Invariants:
    its retirement. From then on, reads that could see its data are refused.
 6. A scan of a range's versions begins at most `ROUNDS_PER_TTL` times in their TTL. A split or a new leader does not
    start one, because the replicated GC threshold tells when the last one began.
-7. After a complete scan, a range is not scanned again until a version that it saw, or a later one, can have expired.
-   Meanwhile only its GC threshold rises.
+7. After a complete scan, a range and those that split off it are not scanned again until a version that the scan kept,
+   or a later one, can have expired. Meanwhile only their GC thresholds rise.
 """
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -67,15 +67,6 @@ ROUNDS_PER_TTL: Final = 32
 Command = GcCommand | OutcomeGcCommand | ClearCommand
 
 
-class CompleteScan(NamedTuple):
-    """The latest scan for old versions that reached the end of a range."""
-
-    generation: int
-    threshold: Timestamp
-    due_ts: int
-    """The threshold at which the next scan is due."""
-
-
 class GarbageCollector:
     """Runs the rounds of garbage collection on one node."""
 
@@ -88,7 +79,8 @@ class GarbageCollector:
         self._protected: int | None = 0
         """The timestamp that this node protects for its sessions: 0 for none, or None after a failed change."""
         self._pending_batch: tuple[RangeId, Command, asyncio.Future[Effect]] | None = None
-        self._collected: dict[RangeId, CompleteScan] = {}
+        self._collected: dict[RangeId, tuple[int, Timestamp]] = {}
+        """For each range: its generation, and the threshold up to which it was fully collected."""
         self._walk_thresholds: dict[RangeId, Timestamp] = {}
         """For each range, the GC threshold of the latest scan for old versions that was started, whether or not it
         finished.
@@ -227,17 +219,16 @@ class GarbageCollector:
 
     async def _collect(self, replica: Replica, command: GcCommand | OutcomeGcCommand) -> None:
         first = command.start
-        due_ts: int = make_timestamp(self._node.clock.time.now_us())
+        due_ts: int = make_timestamp(self._protected_timestamps_read_us)  # This round began then.
         while (effect := await self._apply(replica, command)) is not None:
             due_ts = min(due_ts, effect.due_ts)
             if not effect.resume:
                 if isinstance(command, OutcomeGcCommand):
                     self._outcomes_collected[replica.range_id] = command.before
                 elif command.threshold and command.end > first:
-                    self._collected[replica.range_id] = CompleteScan(
-                        command.generation, command.threshold, due_ts
-                    )
+                    self._collected[replica.range_id] = (command.generation, command.threshold)
                     if replica.state is not None:
+                        replica.state.gc_due_ts = due_ts
                         replica.state.unmeasured_bytes = max(replica.state.unmeasured_bytes, 0)
                 return
             await asyncio.sleep(OVERLOADED_PAUSE_S if self._node.scheduler.is_overloaded else PAUSE_S)
@@ -270,29 +261,27 @@ class GarbageCollector:
         descriptor = leaseholder.state.descriptor
         threshold = self._threshold(descriptor, now_us)
         period_us = self._node.limits.versions_us // ROUNDS_PER_TTL
-        scan = self._collected.get(descriptor.range_id)
-        is_due = True
-        if scan is not None and scan.generation == descriptor.generation:
-            if state.max_applied_ts < scan.threshold:
-                return None
-            is_due = threshold >= scan.due_ts
+        generation, collected_ts = self._collected.get(descriptor.range_id, (0, Timestamp(0)))
+        if generation == descriptor.generation and state.max_applied_ts < collected_ts:
+            return None
         if threshold - self._walk_thresholds.setdefault(
             descriptor.range_id, state.gc_threshold
         ) < make_timestamp(period_us):
             return None
         self._walk_thresholds[descriptor.range_id] = threshold
-        # The first period of a new cluster only sets the thresholds.
-        is_new = not state.gc_threshold and self._node.env.time.monotonic_us() < self._started_us + period_us
-        end = descriptor.end if is_due and not is_new else descriptor.start
+        uptime_us = self._node.env.time.monotonic_us() - self._started_us
+        is_new_cluster = not state.gc_threshold and uptime_us < period_us
+        due_ts = make_timestamp(max(0, now_us - uptime_us)) if is_new_cluster else state.gc_due_ts
         return GcCommand(
             term=leaseholder.term,
             generation=descriptor.generation,
             threshold=threshold,
             start=descriptor.start,
-            end=end,
+            end=descriptor.end if threshold >= due_ts else descriptor.start,
             rows_max=ROWS_MAX,
             examined_max=EXAMINED_MAX,
             bytes_max=EXAMINED_BYTES_MAX if self._node.version_in_use >= Since.GC_BYTE_LIMIT else 0,
+            due_ts=due_ts,
         )
 
     def _outcomes(self, leaseholder: Leaseholder, now_us: int) -> OutcomeGcCommand | None:

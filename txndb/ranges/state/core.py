@@ -65,6 +65,8 @@ class RangeState:
         """The bytes applied since the last size measurement. It is negative while there is no need to measure again."""
         self.size_bytes = 0
         """The size shown to operators: the measured size plus everything applied since."""
+        self.gc_due_ts = 0
+        """The GC threshold at which a scan for old versions is next worthwhile, or 0 if unknown. It is not stored."""
         self.sketch = SizeSketch()
         self.right_sketches: dict[RangeId, SizeSketch] = {}
         """The size estimates of ranges that were just split off this one, kept until the store opens their replicas."""

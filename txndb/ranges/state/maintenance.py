@@ -44,6 +44,7 @@ def apply_clear(state: RangeState, batch: WriteBatch, entry: Entry, command: Cle
 
 def apply_gc(state: RangeState, batch: WriteBatch, entry: Entry, command: GcCommand) -> Effect:
     _raise_gc_threshold(state, batch, command.threshold)
+    state.gc_due_ts = command.due_ts
     page = mvcc.gc(
         state.engine,
         batch,

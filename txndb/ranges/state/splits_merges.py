@@ -146,6 +146,7 @@ def apply_merge(state: RangeState, batch: WriteBatch, entry: Entry, command: Mer
     # What was cached for these keys before a split is out of date.
     state.pages.on_writes(right.start, right.end)
     state.unmeasured_bytes = 0
+    state.gc_due_ts = 0
     state.sketch = SizeSketch()
     put_marker(batch, right.range_id, UninitializedMarker(other.replica_id, merged_away=True))
     return Effect(entry.index, entry.term, command, Verdict.APPLIED, read_ts=other.freeze.read_ts)

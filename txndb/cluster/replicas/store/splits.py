@@ -90,9 +90,12 @@ class RightHalves:
             self._owner.on_descriptor(state.descriptor)
         self._owner.on_descriptor(right)
         sketch = SizeSketch() if state is None else state.right_sketches.pop(right.range_id)
-        self._owner.spawn(self._open(right, output.handover, sketch), f"split r{right.range_id}")
+        gc_due_ts = 0 if state is None else state.gc_due_ts
+        self._owner.spawn(self._open(right, output.handover, sketch, gc_due_ts), f"split r{right.range_id}")
 
-    async def _open(self, right: RangeDescriptor, handover: Handover | None, sketch: SizeSketch) -> None:
+    async def _open(
+        self, right: RangeDescriptor, handover: Handover | None, sketch: SizeSketch, gc_due_ts: int
+    ) -> None:
         try:
             await self._sync()
         except (OSError, TxndbError) as error:
@@ -117,6 +120,7 @@ class RightHalves:
                 f"the split did not store the initial state of the new range {right.range_id}"
             )
         state.sketch = sketch
+        state.gc_due_ts = gc_due_ts
         # A message may have created the replica before its split applied. Its vote stays (P5), but messages since its
         # last flush go unanswered: its successor does not know of them, and might vote differently in the same term.
         if placeholder is not None:
