@@ -8,6 +8,7 @@ Invariants (checked by `validate`):
 2. A pending split or merge is a proposal in flight.
 3. Every committing lock entry has something that will advance it: a PROPOSED entry has a proposal (C3), a PREPARED
    entry has a prepare record or a proposal, and a COMMITTING entry is in commit wait.
+4. A PREPARED entry locks the first and the last key of each of its staged parts (W3).
 """
 
 from __future__ import annotations
@@ -564,6 +565,8 @@ class Leaseholder:
             if entry.state is EntryState.PREPARED and attempt not in self.state.prepares:
                 if attempt not in self._proposals.by_attempt:
                     return f"transaction {entry} is marked as prepared, but has no prepare record"
+            if entry.state is EntryState.PREPARED and self.serving and not self._locks_staged_parts(entry):
+                return f"transaction {entry} has a staged part that is not locked"
             if (
                 entry.state is EntryState.COMMITTING
                 and self.serving
@@ -571,3 +574,9 @@ class Leaseholder:
             ):
                 return f"transaction {entry} is marked as committing, but is not in commit wait"
         return None
+
+    def _locks_staged_parts(self, entry: LockEntry) -> bool:
+        prepared = self.state.prepares.get(entry.attempt)
+        if prepared is None or not prepared.is_staged:
+            return True
+        return all(entry.covers(key, None) for key in prepared.known_keys())
