@@ -60,8 +60,8 @@ EXAMINED_MAX: Final = 4_096
 """The most versions that one batch examines, which takes some milliseconds."""
 EXAMINED_BYTES_MAX: Final = 1024 * 1024
 ROUNDS_PER_TTL: Final = 32
-"""How often a range is scanned for old versions within their TTL. With a TTL of four hours, that is every
-7.5 minutes.
+"""How often a written range's GC threshold rises within the TTL of versions, and the most scans in that time. With a
+TTL of four hours, that is every 7.5 minutes.
 """
 
 Command = GcCommand | OutcomeGcCommand | ClearCommand
