@@ -26,6 +26,7 @@ RELEASES = {
     9: "4d5801f6",
     10: "a76a5f56",
     11: "a7836d99",
+    12: "2ad77b84",
 }
 """The Git commit that stands for each earlier release, by that release's cluster version."""
 
