@@ -140,3 +140,6 @@ class Since:
     """A command that collects old versions also limits the bytes that it reads."""
     LOCK_ESCALATION: Final = 12
     """A gateway can ask leaseholders to replace a transaction's locks by covering spans (rule W2)."""
+
+    READERS_YIELD: Final = 13
+    """Leaseholders ask a transaction that has only read to yield before they wound it (rule K10)."""

@@ -34,6 +34,7 @@ EXPECTED_OPERATIONS: dict[str, set[str]] = {
     "monotonic": {"add", "read"},
     "multi-register": {"txn"},
     "mutex": {"acquire", "release"},
+    "readers": {"read", "rewrite", "transfer"},
     "register": {"cas", "is", "read", "write"},
     "queue": {"dequeue", "drain", "enqueue"},
     "restarts": {"generate", "move", "read"},
@@ -162,6 +163,7 @@ INVALID_HISTORIES: list[tuple[str, str, list[tuple[Any, ...]]]] = [
             *_completed_call(1, "read", None, [1], 0),
         ],
     ),
+    ("readers", _BROKEN, _completed_call(0, "read", None, [(0, 5, 0)])),
     ("migrations", _BROKEN, [*_completed_call(0, "add", 7, 7), *_completed_call(0, "read", None, [])]),
     ("set", _BROKEN, [*_completed_call(0, "add", 7, 7, 0), *_completed_call(0, "read", None, [], 0)]),
     (

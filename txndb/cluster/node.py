@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from txndb.clock import Clock
-from txndb.cluster import activity, probes, tracer
+from txndb.cluster import activity, probes, tracer, yield_requests
 from txndb.cluster.clocks import bound
 from txndb.cluster.clocks import watch as clockwatch
 from txndb.cluster.clocks.bound import ClockBound
@@ -68,6 +68,8 @@ from txndb.cluster.wire.messages import (
     SessionMessage,
     Unanswered,
     WoundNotice,
+    YieldRefusal,
+    YieldRequest,
     decode_frame,
 )
 from txndb.cluster.wire.routes import Routes
@@ -513,6 +515,9 @@ class Node:
         else:
             self.send(entry.txn.gateway, WoundNotice(entry.attempt, why.key, why.winner))
 
+    def ask_to_yield(self, gateway: NodeId, request: YieldRequest) -> None:
+        yield_requests.send_request(self, gateway, request)
+
     def send_probe(self, probe: api.Probe) -> None:
         probes.send_probe(self, probe.target.gateway, ProbeEnvelope(RangeId(0), probe))
 
@@ -899,6 +904,8 @@ _ITEM_HANDLERS: dict[type[Item], Callable[..., None]] = {
     Report: Node._on_report,
     PolicyNews: Node._on_policy_news,
     ProbeEnvelope: probes.on_probe,
+    YieldRequest: yield_requests.on_request,
+    YieldRefusal: yield_requests.on_refusal,
     Relayed: Node._on_relayed,
     Ping: Node._on_ping,
     Unanswered: Node._on_unanswered,

@@ -59,6 +59,15 @@ class WaitPolicy(IntEnum):
     """Leave the locked keys out. Only a `Get` can do so."""
 
 
+class YieldPolicy(IntEnum):
+    """When a transaction releases its locks and continues as a snapshot (rule K10). Since cluster version 13."""
+
+    NEVER = 0
+    INSTEAD_OF_WOUND = 1
+    AFTER_DELAY = 2
+    """It yields instead of being wounded, and also some time after it has first obstructed a request."""
+
+
 class TxnMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Identifies the transaction that sends a request.
 
@@ -115,6 +124,7 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """Asks for one span lock from the lowest to the highest key, if that span is free (rule W2). Since cluster version
     12.
     """
+    yield_policy: int = YieldPolicy.NEVER
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -143,6 +153,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Asks for an exclusive lock on the span of a page with many rows, instead of on each row, if that span is free
     (rule W2). Since cluster version 12.
     """
+    yield_policy: int = YieldPolicy.NEVER
 
 
 class SnapshotGet(msgspec.Struct, frozen=True, array_like=True, tag=3):

@@ -125,8 +125,7 @@ class Deadlocks:
     def _wound(self, waiter: Waiter, holder: LockEntry, key: bytes) -> None:
         locks = self._locks
         alive = waiter in locks.queue and locks.entries.get(holder.attempt) is holder
-        if alive and waiter.entry.may_wound(holder):
-            locks.wound(holder, waiter.entry, key)
+        if alive and waiter.entry.may_wound(holder) and locks.wound_or_spare(holder, waiter, key):
             locks.pump()
 
     def _reached_from(self, first: LockEntry) -> dict[LockEntry, None]:

@@ -18,7 +18,7 @@ from typing import Annotated, Final
 import msgspec
 
 from txndb.ids import Timestamp, Token
-from txndb.ranges.api import TxnMeta
+from txndb.ranges.api import TxnMeta, YieldPolicy
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED
 from txndb.ranges.locks import EntryState, LockEntry
 from txndb.ranges.outputs import Handover
@@ -43,6 +43,7 @@ class HandedEntry(msgspec.Struct, frozen=True, array_like=True):
     no_wound: bool = False
     successor: TxnMeta | None = None
     """The attempt that inherits these locks (`api.TransferLocks`). Since cluster version 7."""
+    yield_policy: int = YieldPolicy.NEVER
 
 
 class HandedTable(msgspec.Struct, frozen=True, array_like=True):
@@ -73,6 +74,7 @@ def encode_handover(generation: int, read_ts: Timestamp, entries: list[LockEntry
             writes=sorted(entry.writes),
             no_wound=entry.no_wound,
             successor=entry.successor,
+            yield_policy=entry.yield_policy,
         )
         for entry in entries
     ]
@@ -99,4 +101,5 @@ def _entry(handed: HandedEntry) -> LockEntry:
     entry.writes = dict.fromkeys(handed.writes)
     entry.no_wound = handed.no_wound
     entry.successor = handed.successor
+    entry.yield_policy = handed.yield_policy
     return entry

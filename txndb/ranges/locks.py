@@ -12,6 +12,8 @@ does not count: neither wounds the other or queues behind it, and their gateways
 A request with a *grace period* waits for younger holders too, until the period ends or `txndb.ranges.deadlocks` finds a
 cycle (K9). Meanwhile those holders may overtake it in the queue, since it cannot be granted before they end anyway.
 
+A holder that has only read is *spared* instead of wounded, until `txndb.ranges.readers` has asked it to yield (K10).
+
 Invariants (checked by `validate`):
 
 1. No two entries hold conflicting locks on overlapping keys. The only exception is a span that a new leader has
@@ -23,8 +25,8 @@ Invariants (checked by `validate`):
 4. An entry that is proposed or prepared is never wounded (C3), and never waits (K2).
 5. Every waiter conflicts with some holder that it may not wound yet, or with some older waiter.
 
-The table chooses no timestamps and reads no clock. After every call, the leaseholder processes and empties the lists
-`wounded` and `granted`.
+The table chooses no timestamps and reads no clock. After every call, the leaseholder processes and empties
+`wounded`, `spared` and `granted`.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ from typing import Final
 from txndb.errors import InternalError, LimitError
 from txndb.ids import RangeId, Timestamp, Token
 from txndb.limits import LOCK_WAITERS_MAX
-from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta
+from txndb.ranges.api import DowngradeLocks, LockingRequest, Span, TxnMeta, YieldPolicy
 from txndb.ranges.lockitems import EXCLUSIVE, SHARED, Item, ItemSet, items_conflict, items_of_keys
 from txndb.ranges.lockqueue import Age as Age
 from txndb.ranges.lockqueue import WaitersByKey
@@ -106,6 +108,7 @@ class LockEntry:
         "commit_ts",
         "downgrade_number",
         "heard_us",
+        "next_yield_request_us",
         "no_wound",
         "points",
         "resolved_until",
@@ -117,6 +120,7 @@ class LockEntry:
         "waited",
         "waiters",
         "writes",
+        "yield_policy",
     )
 
     def __init__(self, txn: TxnMeta, token: Token) -> None:
@@ -145,6 +149,10 @@ class LockEntry:
         self.heard_us = 0
         """When the gateway last showed that the transaction is still running (monotonic)."""
         self.no_wound = False
+        self.yield_policy: int = YieldPolicy.NEVER
+        """The policy in the attempt's latest request. The attempt may have begun to write in another range since."""
+        self.next_yield_request_us = 0
+        """When a request to yield may be repeated (monotonic)."""
         self.waited = False
         """Whether one of its requests has been queued."""
         self.waiters: list[Waiter] = []
@@ -261,6 +269,8 @@ class LockTable:
         self.entries: dict[bytes, LockEntry] = {}
         self.wounded: list[tuple[LockEntry, list[Waiter]]] = []
         """The entries wounded since the list was last drained, each with the requests it had waiting."""
+        self.spared: dict[LockEntry, tuple[Waiter, bytes]] = {}
+        """The readers that would have been wounded, each with the request that it blocks and the contended key."""
         self.causes: dict[bytes, tuple[bytes, bytes]] = {}
         """For recently wounded attempts: the contended key and the winner. This is only used in error messages."""
         self.granted: list[Waiter] = []
@@ -440,9 +450,8 @@ class LockTable:
         for holder, key in self._holders(request):
             if holder is entry or self.entries.get(holder.attempt) is not holder:
                 continue  # A holder may be listed twice, and is then wounded already.
-            if not request.grace_us and entry.may_wound(holder):
-                self.wound(holder, entry, key)
-            else:
+            may_wound = not request.grace_us and entry.may_wound(holder)
+            if not (may_wound and self.wound_or_spare(holder, request, key)):
                 blocked = True
         return blocked
 
@@ -551,6 +560,14 @@ class LockTable:
             self.adopt(successor)
         if self.queue:
             self.pump()
+
+    def wound_or_spare(self, holder: LockEntry, request: Waiter, key: bytes) -> bool:
+        """Wound a holder for `request` and return True, unless the holder must first be asked to yield (K10)."""
+        if holder.yield_policy:
+            self.spared.setdefault(holder, (request, key))
+            return False
+        self.wound(holder, request.entry, key)
+        return True
 
     def wound(self, entry: LockEntry, winner: LockEntry, key: bytes) -> None:
         """Kill an ACTIVE entry for `winner`, which wants `key` (K1, K3). Its waiting requests are reported in
@@ -782,6 +799,7 @@ class LockTable:
             right_half.heard_us = entry.heard_us
             right_half.commit_ts = entry.commit_ts
             right_half.no_wound = entry.no_wound
+            right_half.yield_policy = entry.yield_policy
             right_half.successor = entry.successor
             left_items: list[Item] = [
                 (point, None, mode) for point, mode in entry.points.items() if point < cut
@@ -843,7 +861,7 @@ class LockTable:
 
     @staticmethod
     def _blocks(holder: LockEntry, waiter: Waiter) -> bool:
-        return bool(waiter.grace_us) or not waiter.entry.may_wound(holder)
+        return bool(waiter.grace_us or holder.yield_policy) or not waiter.entry.may_wound(holder)
 
     def validate(self) -> None:
         """Raise `InternalError` if an invariant of the module docstring does not hold."""

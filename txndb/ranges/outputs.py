@@ -57,6 +57,14 @@ class NotifyWounded(NamedTuple):
     why: api.Wounded
 
 
+class AskToYield(NamedTuple):
+    """Tell a reader's gateway that its lock on `key` is in the way. If that is urgent, it must yield at once (K10)."""
+
+    reader: api.TxnMeta
+    key: bytes
+    is_urgent: bool
+
+
 class SendProbe(NamedTuple):
     """Send a deadlock probe to the gateway of the transaction `probe.target`."""
 
@@ -115,6 +123,7 @@ class ComputeChecksum(NamedTuple):
 Output = (
     SendResponse
     | NotifyWounded
+    | AskToYield
     | SendProbe
     | WakeIn
     | RaftReady

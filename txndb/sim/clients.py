@@ -121,12 +121,19 @@ class SimConnection:
         self._key = host.watch_stop(self._reset)
         self.broken = not host.ready
 
-    async def open(self, database: str = "defaultdb") -> None:
-        """Log in."""
+    async def open(self, database: str = "defaultdb", *, reader_yield_ms: int = 0) -> None:
+        """Log in, with a value for `txndb.reader_yield_after`."""
         core = self._host.core
         if self.broken or core is None:
             raise ConnectionLostError("the node is not ready")
-        session = await self._remote(lambda: core.new_session("root", database))
+
+        async def log_in() -> SqlSession:
+            session = await core.new_session("root", database)
+            if reader_yield_ms:
+                await session.execute(f"SET txndb.reader_yield_after = {reader_yield_ms}", ())
+            return session
+
+        session = await self._remote(log_in)
         self._session = session if self._behavior is None else self._behavior.wrap_protocol(session)
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
@@ -253,10 +260,12 @@ class Client(RecordingClient):
         timeout_us: int,
         behavior: ClientBehavior | None = None,
         locking: bool = False,
+        reader_yield_ms: int = 0,
     ) -> None:
         """Create a client. With `locking`, all reads take locks, so that no clock error can affect them."""
         super().__init__(number, rng, history, count, clients=clients, locking=locking)
         self._hosts = hosts
+        self._reader_yield_ms = reader_yield_ms
         self._timeout_us = timeout_us
         self.behavior = behavior
         self._loop = hosts[0].shared.loop
@@ -265,7 +274,7 @@ class Client(RecordingClient):
         hosts = [host for host in self._hosts if not host.lost]
         host = hosts[self.rng.randrange(len(hosts))]
         fresh = SimConnection(host, self._timeout_us, self.behavior)
-        await fresh.open()
+        await fresh.open(reader_yield_ms=self._reader_yield_ms)
         return fresh
 
     def _now_us(self) -> int:

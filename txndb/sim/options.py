@@ -73,7 +73,19 @@ ANALYTICS: Final = "analytics"
 ANALYTICS_SHARE: Final = 0.05
 MIGRATIONS: Final = "migrations"
 MIGRATIONS_SHARE: Final = 0.06
-SQL_WORKLOADS: Final = (*_FIRST_SQL_WORKLOADS, *LOCK_WORKLOADS, PATHS, BATCHES, ANALYTICS, MIGRATIONS)
+READERS: Final = "readers"
+READERS_SHARE: Final = 0.08
+YIELD_DELAYS_MS: Final = (0, 0, 1, 1, 10, 100)
+"""The values from which a seed picks `txndb.reader_yield_after` for its clients."""
+SQL_WORKLOADS: Final = (
+    *_FIRST_SQL_WORKLOADS,
+    *LOCK_WORKLOADS,
+    PATHS,
+    BATCHES,
+    ANALYTICS,
+    MIGRATIONS,
+    READERS,
+)
 """The workloads that need the real SQL database."""
 SQL_WORKLOADS_SHARE: Final = 0.6
 CHANGES_ITS_SCHEMA: Final = "ddl"
@@ -252,6 +264,8 @@ class WorldOptions(msgspec.Struct, frozen=True):
     """
     memory_share_bytes: int = 0
     """The memory of one statement and of one transaction, or 0 for the defaults."""
+    reader_yield_ms: int = 0
+    """The clients' value of `txndb.reader_yield_after`."""
 
     @property
     def real_time_holds(self) -> bool:
@@ -317,6 +331,7 @@ def draw_options(
         catalog_lease_us=catalog_lease_us,
         outcome_ttl_us=derive(seed, "options/outcomes").choice(OUTCOME_TTLS_US),
         memory_share_bytes=derive(seed, "options/memory").choice(MEMORY_SHARES_BYTES),
+        reader_yield_ms=_draw_yield_delay(seed, kinds) if sql else 0,
         page_rows=_draw_page_rows(derive(seed, "options/pages"), workload or drawn_workload),
         raft=_draw_raft(derive(seed, "options/log")),
         client=_draw_client(seed, sql=sql) if CLIENT in allowed else ClientOptions(),
@@ -343,6 +358,8 @@ def _draw_sql_workload(rng: Random, seed: int, *, sql: bool) -> str:
         return ANALYTICS
     if sql and derive(seed, MIGRATIONS).random() < MIGRATIONS_SHARE:
         return MIGRATIONS
+    if sql and derive(seed, READERS).random() < READERS_SHARE:
+        return READERS
     return locks.choice(LOCK_WORKLOADS) if sql and locks.random() < LOCK_WORKLOADS_SHARE else drawn
 
 
@@ -526,6 +543,11 @@ def _draw_raft_kinds(rng: Random, used: tuple[str, ...]) -> list[str]:
     return [kind for kind in kinds if rng.random() < 0.4 for _ in range(RAFT_WEIGHT)]
 
 
+def _draw_yield_delay(seed: int, faults: list[str]) -> int:
+    """Draw when readers yield. They never do if a clock may exceed its bound, which snapshots depend on."""
+    return -1 if CLOCK_BEYOND in faults else derive(seed, "options/yield").choice(YIELD_DELAYS_MS)
+
+
 def _draw_page_rows(rng: Random, workload: str) -> int:
     return 0 if workload == LONG_TABLES else rng.choice(PAGES_ROWS)
 
@@ -552,7 +574,7 @@ def _draw_sql_kinds(rng: Random, workload: str, faults: list[str]) -> tuple[str,
 
 
 def _draw_race(rng: Random, workload: str) -> bool:
-    return rng.random() < 0.5 and workload not in (CHANGES_ITS_SCHEMA, MIGRATIONS)
+    return rng.random() < 0.5 and workload not in (CHANGES_ITS_SCHEMA, MIGRATIONS, READERS)
 
 
 def _draw_network(rng: Random, *, faulty: bool) -> NetworkOptions:

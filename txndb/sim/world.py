@@ -515,6 +515,7 @@ class World:
             if drawn
             else None,
             locking=not self.options.real_time_holds,
+            reader_yield_ms=self.options.reader_yield_ms,
         )
 
     def _count(self, what: str) -> None:

@@ -19,7 +19,7 @@ from txndb.clock import Clock
 from txndb.ids import Timestamp
 from txndb.limits import DEADLOCK_TIMEOUT_US, NodeLimits
 from txndb.memory import MemoryBudget
-from txndb.ranges.api import WaitPolicy
+from txndb.ranges.api import WaitPolicy, YieldPolicy
 from txndb.ranges.lockitems import existence_key_of as existence_key_of
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
@@ -78,6 +78,7 @@ class LockWaits:
     first request.
     """
     policy = WaitPolicy.BLOCK
+    yield_policy = YieldPolicy.NEVER
     request_count = 0
     pending_request = 0
     """The number of the unanswered lock request, or 0 if there is none."""
@@ -186,6 +187,13 @@ class Validity(Protocol):
     @property
     def not_after(self) -> Timestamp:
         """The highest permitted commit timestamp."""
+
+
+class ReaderLease(Validity, Protocol):
+    """The catalog lease of a transaction that may yield (rule K10)."""
+
+    def pin(self, read_ts: Timestamp) -> None:
+        """Keep the transaction on the catalog as of `read_ts`, which lies within the lease."""
 
 
 class Txn(ReadView, Protocol):
@@ -323,6 +331,20 @@ class Txn(ReadView, Protocol):
         Exclusive key locks become shared instead of being released, because the rollback does not undo the reads (K7).
         At READ COMMITTED, every lock taken since the mark is released (K2).
         """
+
+    def allow_yield(self, lease: ReaderLease, after_us: int) -> None:
+        """Let the transaction release its locks and continue as a snapshot, instead of being wounded (rule K10).
+
+        If `after_us` is positive, it also does so that long after it has first obstructed a request. If it is negative,
+        the transaction never yields.
+        """
+
+    def forbid_yield(self) -> None:
+        """Keep the locks from now on, in order to write or to lock. Raise `RetryError` if it is too late for that."""
+
+    @property
+    def has_yielded(self) -> bool:
+        """Whether the transaction has become a snapshot."""
 
     def commit_within(self, validity: Validity) -> None:
         """Require the commit timestamp to lie within `validity`, normally the catalog lease (rule D1).

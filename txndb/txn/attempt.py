@@ -13,7 +13,7 @@ from txndb.ids import TIMESTAMP_MAX, Timestamp
 from txndb.limits import NodeLimits
 from txndb.memory import MemoryBudget, Reservation
 from txndb.ranges import api
-from txndb.txn.api import LockWaits, Validity
+from txndb.txn.api import LockWaits, ReaderLease, Validity
 from txndb.txn.buffer.write_buffer import WriteBuffer
 from txndb.txn.dispatch import unexpected_response
 from txndb.txn.footprint import LockFootprint
@@ -49,6 +49,16 @@ class Attempt:
     If the commit has to restart, the same object continues under a new attempt id.
     """
 
+    # Most attempts never set these fields, which belong to `txndb.txn.yielding` (rule K10).
+    yield_lease: ReaderLease | None = None
+    yield_after_us = 0
+    yield_timer: asyncio.TimerHandle | None = None
+    yield_ts = Timestamp(0)
+    """The timestamp of the snapshot that the attempt has become, or 0 if it has not yielded."""
+    yield_key = b""
+    """The key that another transaction needed, if that is why the attempt has yielded."""
+    yield_validation: asyncio.Task[None] | None = None
+
     def __init__(
         self, meta: api.TxnMeta, limits: NodeLimits, memory: MemoryBudget, upgrades: UpgradeTracker
     ) -> None:
@@ -77,9 +87,9 @@ class Attempt:
         """Record that a leaseholder has taken away this attempt's locks, so that its next request fails.
 
         The notice is ignored once a request that may commit has been sent, since only the recorded outcome counts then
-        (rule M7).
+        (rule M7). Likewise, only the validation of its reads counts once the attempt has yielded (rule K10).
         """
-        if self.can_commit and not self.state.is_sealed:
+        if self.can_commit and not self.state.is_sealed and not self.yield_ts:
             self.wound = api.Wounded(reason, key, winner)
 
     def check_not_wounded(self) -> None:
@@ -103,6 +113,17 @@ class Attempt:
         error.key = self.wound.key
         return error
 
+    def fail_after_yield(self) -> RetryError:
+        """Fail an attempt that wants to write or to lock after it has yielded, and return the error to raise."""
+        error = self.fail("it had only read, and yielded its locks to another transaction", self.yield_key)
+        error.hint = "Retry the transaction. To keep the locks, read with FOR UPDATE or FOR SHARE."
+        return error
+
+    def stop_yield_timer(self) -> None:
+        if self.yield_timer is not None:
+            self.yield_timer.cancel()
+            self.yield_timer = None
+
     def expect(self, response: api.Response, expected: type[ResponseT]) -> ResponseT:
         """Like `dispatch.expect`, but fail the attempt if the response says that it was wounded."""
         if isinstance(response, expected):
@@ -119,6 +140,7 @@ class Attempt:
     def free_memory(self) -> None:
         """Give the attempt's memory and scratch files back to the node, after it has ended."""
         self.buffer.close()
+        self.stop_yield_timer()
         if self.lock_memory is not None:
             self.lock_memory.close()
 
@@ -130,5 +152,7 @@ class Attempt:
             raise InternalError(f"an attempt releases its locks in the phase {state.phase.name}")
         if state.is_sealed and not self.buffer.has_writes:
             raise InternalError(f"an attempt without writes uses the protocol {state.protocol.name}")
+        if state.is_sealed and self.yield_ts:
+            raise InternalError("an attempt commits writes after it has yielded")
         if state.may_have_committed and self.waits.pending_request:
             raise InternalError(f"an attempt waits for a lock in the phase {state.phase.name}")

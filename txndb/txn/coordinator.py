@@ -6,6 +6,7 @@ and commits at one timestamp. `Transaction` only connects the parts:
     attempt                           the data: write buffer, lock footprint, timestamp bounds and commit state
     locking, scanning, skip_locked    acquire locks and read
     held_locks, escalation, unlocking validate, escalate, downgrade and release locks
+    yielding                          turns a transaction that has only read into a snapshot
     commit                            runs the commit protocols
 
 Only one task uses a transaction at a time.
@@ -22,12 +23,13 @@ from txndb.clock import Clock
 from txndb.errors import LockTimeoutError
 from txndb.ids import AttemptId, Timestamp, make_timestamp
 from txndb.ranges import api
-from txndb.txn import compat, held_locks, optimistic_scan, skip_locked, unlocking
+from txndb.txn import compat, held_locks, optimistic_scan, skip_locked, unlocking, yielding
 from txndb.txn.api import (
     Claim,
     KeyValue,
     Lock,
     LockMark,
+    ReaderLease,
     ScanOptions,
     Span,
     SpanBatch,
@@ -161,9 +163,36 @@ class Transaction:
     async def check(self) -> None:
         attempt = self.attempt
         attempt.check_not_wounded()
-        await held_locks.confirm(self._gateway.sender, attempt)
+        if not attempt.yield_ts:
+            await held_locks.confirm(self._gateway.sender, attempt)
+        if attempt.yield_ts:  # It may have yielded during the confirmation.
+            await yielding.wait_until_valid(attempt)
         if attempt.footprint.optimistic_pages:
             await optimistic_scan.validate(self._gateway.sender, attempt, self.unlocked_view().fix())
+
+    # --- yielding
+
+    def allow_yield(self, lease: ReaderLease, after_us: int) -> None:
+        attempt = self.attempt
+        if attempt.yield_ts or self._gateway.version_in_use < Since.READERS_YIELD:
+            return
+        if after_us != attempt.yield_after_us:
+            attempt.stop_yield_timer()
+            attempt.yield_after_us = after_us
+        attempt.yield_lease = lease
+        if after_us == 0:
+            self.waits.yield_policy = api.YieldPolicy.INSTEAD_OF_WOUND
+        else:
+            self.waits.yield_policy = api.YieldPolicy.AFTER_DELAY if after_us > 0 else api.YieldPolicy.NEVER
+
+    def forbid_yield(self) -> None:
+        if self.attempt.yield_ts:
+            raise self.attempt.fail_after_yield()
+        self.waits.yield_policy = api.YieldPolicy.NEVER
+
+    @property
+    def has_yielded(self) -> bool:
+        return bool(self.attempt.yield_ts)
 
     # --- writing
 
@@ -232,6 +261,8 @@ class Transaction:
 
     async def commit(self) -> Timestamp:
         try:
+            if self.attempt.yield_ts:
+                return await yielding.commit(self.attempt)
             return await commit(self._locker, is_batch=self.is_batch)
         finally:
             self.attempt.free_memory()
@@ -247,7 +278,8 @@ class Transaction:
             return
         # Only the shutdown of the node interrupts a commit whose outcome is open.
         state.enter(Phase.UNKNOWN if state.may_have_committed else Phase.ABORTED)
-        held_locks.release_in_background(self._gateway, self.attempt)
+        if not self.attempt.yield_ts:
+            held_locks.release_in_background(self._gateway, self.attempt)
 
     async def released(self, timeout_s: float) -> None:
         if self.attempt.cleanup is not None:

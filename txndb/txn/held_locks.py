@@ -61,7 +61,10 @@ async def _validate_in_range(
         key, _, token = spans[first]
         page = [(start, end) for start, end, _ in spans[first : first + CHECKED_LOCKS_MAX]]
         request = api.Validate(attempt.meta, token, page, read_ts)
-        attempt.expect(await sender.send(key, request, deadline_us), api.Ok)
+        response = await sender.send(key, request, deadline_us)
+        if attempt.yield_ts and not read_ts:
+            return  # The attempt has yielded meanwhile, and may have released the locks itself (K10).
+        attempt.expect(response, api.Ok)
 
 
 async def transfer(sender: Sender, attempt: Attempt, successor: api.TxnMeta) -> None:
@@ -120,12 +123,13 @@ def release_in_background(gateway: Gateway, attempt: Attempt) -> None:
     This is for an attempt that has ended without preparing any write.
     """
     if attempt.footprint.spans or attempt.footprint.stray_keys:
-        attempt.cleanup = gateway.spawn(_release_and_unregister(gateway, attempt), "release")
+        attempt.cleanup = gateway.spawn(release_and_unregister(gateway, attempt), "release")
     else:
         gateway.unregister(attempt)
 
 
-async def _release_and_unregister(gateway: Gateway, attempt: Attempt) -> None:
+async def release_and_unregister(gateway: Gateway, attempt: Attempt) -> None:
+    """Release the locks of an attempt that has prepared no write, and unregister it from the gateway."""
     try:
         # A leaseholder that misses the release asks the gateway about the attempt later (K5).
         with suppress(UnavailableError):

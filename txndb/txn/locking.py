@@ -11,13 +11,13 @@ from functools import partial
 from itertools import repeat
 from typing import Final
 
-from txndb.errors import AnswerTooLargeError, LimitError, LockTimeoutError, UnavailableError
+from txndb.errors import AnswerTooLargeError, LimitError, LockTimeoutError, TxndbError, UnavailableError
 from txndb.ids import Timestamp, Token
 from txndb.limits import GET_KEYS_MAX
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE, RUN_MIN, SHARED, existence_key_of, without_existence_keys
-from txndb.txn import compat
+from txndb.txn import compat, yielding
 from txndb.txn.api import Lock, Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.memtable import bytes_of
@@ -122,6 +122,7 @@ class Locker:
             no_wound=waits.no_wound,
             wait_policy=waits.policy,
             grace_us=waits.grace_us,
+            yield_policy=waits.yield_policy,
             escalate=len(keys) >= RUN_MIN and attempt.footprint.has_escalated(min(keys), max(keys), mode),
         )
         try:
@@ -180,20 +181,31 @@ class Locker:
 
         If the request is canceled or gets no usable answer, the leaseholder may still queue or grant it. So its key is
         recorded for release at the end of the transaction.
+
+        If the attempt has yielded, the answer comes from its snapshot. The caller must record granted locks before it
+        awaits anything else, because yielding validates only the recorded ones (rule K10).
         """
         gateway = self.gateway
+        if self.attempt.yield_ts:
+            return await yielding.read(gateway, self.attempt, key, request)
         request = compat.adapt_lock_request(gateway.version_in_use, request)
         waits = self.attempt.waits
         waits.request_count += 1
         waits.pending_request = waits.request_count
         waits.pending_key = key
         try:
-            return await gateway.sender.send(key, request, deadline_us)
+            response = await gateway.sender.send(key, request, deadline_us)
+            if not self.attempt.yield_ts:
+                return response
         except (asyncio.CancelledError, UnavailableError, AnswerTooLargeError):
             self.attempt.footprint.add_stray(key)
             raise
+        except TxndbError:
+            if not self.attempt.yield_ts:
+                raise
         finally:
             waits.pending_request = 0
+        return await yielding.read_again(gateway, self.attempt, key, request)
 
     def record_spans(self, descriptor: RangeDescriptor, token: bytes, spans: Iterable[api.Span]) -> None:
         """Record the spans that a range has locked, and raise `LimitError` if the transaction holds too many locks.
@@ -201,6 +213,10 @@ class Locker:
         `token` identifies the transaction's entry in the range's lock table. If it differs from the token seen before,
         the range has lost the earlier locks, and the transaction must retry (rule K1).
         """
+        if self.attempt.yield_ts:
+            if token:
+                raise self.attempt.fail("it yielded before one of its reads was recorded")
+            return
         footprint = self.attempt.footprint
         earlier_token = footprint.token_for(descriptor)
         if earlier_token and earlier_token != token:

@@ -24,6 +24,7 @@ from txndb.workloads.multiregister import MultiRegister
 from txndb.workloads.mutex import Mutex
 from txndb.workloads.paths import Paths
 from txndb.workloads.queue import Queue
+from txndb.workloads.readers import Readers
 from txndb.workloads.register import Register
 from txndb.workloads.restarts import Restarts
 from txndb.workloads.rw import Rw
@@ -50,6 +51,7 @@ MAKERS: Final[dict[str, Callable[[Random], Workload]]] = {
     "mutex": Mutex,
     "paths": Paths,
     "queue": Queue,
+    "readers": Readers,
     "register": Register,
     "restarts": Restarts,
     "rw": Rw,

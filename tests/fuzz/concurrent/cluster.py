@@ -44,6 +44,7 @@ class _Run:
         for client, node in zip(CLIENTS, script.nodes, strict=False):
             self._sessions[client] = world.connect(node)
             world.execute(self._sessions[client], f"SET default_transaction_isolation = '{script.isolation}'")
+            world.execute(self._sessions[client], f"SET txndb.reader_yield_after = {script.reader_yield_ms}")
         self._unsent = list(script.steps)
 
     async def run(self) -> None:

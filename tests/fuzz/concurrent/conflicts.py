@@ -47,6 +47,8 @@ def cause_of_conflict(
     if not others:
         return None
     if script.isolation == SERIALIZABLE:
+        if all(_only_reads(event.step.sql) for event in transaction):
+            return None  # It should have yielded (rule K10).
         return None if failed.reply.sqlstate == DEADLOCK else "a serializable transaction was aborted"
     if any(map(is_migration, [transaction, *others])):
         return "a conflict with a migration aborted a transaction"
@@ -62,6 +64,11 @@ def cause_of_conflict(
         if event.start_us < failed.end_us < event.end_us + REPLY_DELAY_US and event.step.sql != "COMMIT"
     ]
     return UNCONFIRMED_DEADLOCK if waiting and failed.step.sql != "COMMIT" else None
+
+
+def _only_reads(sql: str) -> bool:
+    is_query = sql.startswith("SELECT") and " FOR " not in sql and "pg_advisory" not in sql
+    return is_query or sql.startswith(("BEGIN", "COMMIT", "SAVEPOINT", "ROLLBACK"))
 
 
 def _deadlocks_in_postgres(oracle: Oracle, script: Script, history: History, victim: Event) -> bool:

@@ -12,7 +12,7 @@ from typing import Final
 
 from tests.fuzz.concurrent import statements
 from tests.fuzz.concurrent.script import CLIENTS, CONTROL, READ_COMMITTED, SERIALIZABLE, Script, Step
-from txndb.sim.options import MEMORY_SHARES_BYTES
+from txndb.sim.options import MEMORY_SHARES_BYTES, YIELD_DELAYS_MS
 
 _ACTIONS: Final = ("", "ON DELETE CASCADE ON UPDATE CASCADE", "ON DELETE SET NULL")
 _FINAL_QUERIES: Final = (
@@ -29,7 +29,9 @@ _FINAL_QUERIES: Final = (
 
 def generate(seed: int) -> Script:
     share = Random(f"memory {seed}").choice(MEMORY_SHARES_BYTES)
-    return replace(_Generator(Random(seed)).script(), memory_share_bytes=share)
+    generator = _Generator(Random(seed))
+    script = replace(generator.script(), memory_share_bytes=share)
+    return generator.with_reader(script) if script.isolation == SERIALIZABLE else script
 
 
 class _Generator:
@@ -75,6 +77,25 @@ class _Generator:
             final_queries=_FINAL_QUERIES,
             steps=tuple(self._interleave(sessions)),
         )
+
+    def with_reader(self, script: Script) -> Script:
+        """Draw when readers yield (rule K10). A free session reads throughout the script, and may then write."""
+        rng = self._rng
+        script = replace(script, reader_yield_ms=rng.choice(YIELD_DELAYS_MS))
+        if len(script.nodes) == len(CLIENTS):
+            return script
+        client = CLIENTS[len(script.nodes)]
+        number = next(self._transactions)
+        templates = rng.choices(statements.FAMILIES["queries"], k=3)
+        if rng.random() < 0.3:
+            templates.append(rng.choice(statements.FAMILIES["writes"]))
+        steps = list(script.steps)
+        templates = ["BEGIN", *templates, "COMMIT"]
+        positions = sorted(rng.sample(range(len(steps) + len(templates)), len(templates)))
+        for position, template in zip(positions, templates, strict=True):
+            where = self._fill(rng.choice(statements.CONDITIONS))
+            steps.insert(position, Step(client, number, self._fill(template, where)))
+        return replace(script, nodes=(*script.nodes, rng.randint(1, 3)), steps=tuple(steps))
 
     def _tables(self) -> list[str]:
         items = ["CREATE TABLE items (k int PRIMARY KEY, u int UNIQUE, v int)"]

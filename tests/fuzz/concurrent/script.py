@@ -56,6 +56,8 @@ class Script:
     steps: tuple[Step, ...]
     memory_share_bytes: int = 0
     """The memory of one statement and of one transaction on txndb, or 0 for the defaults."""
+    reader_yield_ms: int = 0
+    """The value of `txndb.reader_yield_after` on txndb."""
 
     @property
     def pauses(self) -> list[str]:

@@ -49,6 +49,7 @@ class Trial:
         lines = [
             self.verdict.failure or self.verdict.kind,
             f"-- The sessions run at {script.isolation}: {nodes}.",
+            f"SET txndb.reader_yield_after = {script.reader_yield_ms};",
         ]
         lines += [f"{sql};" for sql in (*script.tables, *script.extras, *script.splits, *script.pauses)]
         return "\n".join([*lines, str(self.history)])

@@ -91,7 +91,7 @@ def test_retried_transaction_keeps_its_original_age_whichever_statement_begins_t
     async def run():
         db, session = await _with_table()
         older = await db.older_transaction()
-        results = session.simple(f"{begin}; SELECT b FROM t WHERE a = 1; {end}")
+        results = session.simple(f"{begin}; SELECT b FROM t WHERE a = 1 FOR SHARE; {end}")
         await anext(results)
         await anext(results)
         age = session.transactions.current.txn.age
@@ -116,7 +116,7 @@ def test_error_in_a_wounded_transaction_is_reported_as_40001() -> None:
         db, session = await _with_table()
         older = await db.older_transaction()
         await session.execute("BEGIN")
-        await rows(session, "SELECT b FROM t WHERE a = 1")
+        await rows(session, "SELECT b FROM t WHERE a = 1 FOR SHARE")
         await older.execute("UPDATE t SET b = 99 WHERE a = 1")
         await older.execute("COMMIT")
         return (await error_of(session, "SELECT 1 / 0")).code
@@ -134,7 +134,7 @@ def test_rollback_to_savepoint_is_rejected_after_a_serialization_failure() -> No
         older = await db.older_transaction()
         await session.execute("BEGIN")
         await session.execute("SAVEPOINT s")
-        await rows(session, "SELECT b FROM t WHERE a = 1")
+        await rows(session, "SELECT b FROM t WHERE a = 1 FOR SHARE")
         await older.execute("UPDATE t SET b = 99 WHERE a = 1")
         await older.execute("COMMIT")
         codes = [(await error_of(session, "SELECT b FROM t WHERE a = 2")).code]
@@ -184,7 +184,7 @@ def test_rollback_to_savepoint_reports_lost_locks_with_40001(failing: str) -> No
     async def run() -> list[Any]:
         db, session = await _with_table()
         older = await db.older_transaction()
-        for sql in ("BEGIN", "SELECT b FROM t WHERE a = 1", "SAVEPOINT s", "SAVEPOINT inner_level"):
+        for sql in ("BEGIN", "SELECT b FROM t WHERE a = 1 FOR SHARE", "SAVEPOINT s", "SAVEPOINT inner_level"):
             await session.execute(sql)
         if failing:
             await error_of(session, failing)

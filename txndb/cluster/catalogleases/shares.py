@@ -126,6 +126,18 @@ class UserLease(CatalogLease):
         if at > self._latest_use.recorded_ts:
             self._latest_use.recorded_ts = at
 
+    def pin(self, read_ts: Timestamp) -> None:
+        """Move this share to a private copy of its lease, which neither expires nor hears of later DDL.
+
+        Such DDL commits above `read_ts` (D4). Only the objects whose lease has ended before `read_ts` may differ from
+        this catalog, so they stay unusable.
+        """
+        self.note_use(read_ts)
+        held = self.held
+        held.users.pop(self, None)
+        self.held = HeldLease(held.catalog, held.number, held.not_before, TIMESTAMP_MAX)
+        self.held.ended = {key: Timestamp(0) for key, end in held.ended.items() if end < read_ts}
+
     def move(self, held: HeldLease, changed: frozenset[LookupKey]) -> None:
         """Move this share to the lease on a later catalog version. The transaction must have used no key in
         `changed`.

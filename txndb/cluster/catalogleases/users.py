@@ -18,6 +18,7 @@ from txndb.cluster.role import NodeRole
 from txndb.ids import Timestamp
 from txndb.sql.catalog.leases import Age
 from txndb.sql.catalog.readset import LookupKey, is_list
+from txndb.txn import yielding
 from txndb.txn.attempt import Attempt
 from txndb.txn.coordinator import Transaction
 
@@ -32,7 +33,7 @@ class Conflict(Enum):
 
     WAIT = auto()
     WOUND = auto()
-    """The user is aborted. If it has already sent its commit, it is waited for instead."""
+    """The user yields or is aborted. If it has already sent its commit, it is waited for instead."""
 
 
 def _without_lists(objects: frozenset[LookupKey]) -> frozenset[LookupKey]:
@@ -53,7 +54,10 @@ class Users:
     def has_older(
         self, objects: frozenset[LookupKey], age: Age, *, local_ddl: Transaction | None = None
     ) -> bool:
-        """Return whether a running transaction that is older than the DDL uses one of these objects."""
+        """Return whether a running transaction that is older than the DDL uses one of these objects.
+
+        The DDL waits for such a transaction, so one that has only read starts its delay for yielding (K10).
+        """
         single_objects = _without_lists(objects)
         earliest = self._node.clock.earliest()
         older_ages = {
@@ -65,9 +69,7 @@ class Users:
             and user.uses(single_objects)
             and user.not_after >= earliest
         }
-        return bool(older_ages) and any(
-            attempt.age in older_ages for attempt in self._live_attempts(local_ddl)
-        )
+        return bool(self._wound_users(dict.fromkeys(older_ages, Conflict.WAIT), local_ddl))
 
     def oldest_running(self, leases: list[HeldLease], *, excluding: Collection[Age]) -> Age | None:
         """Return the age of the oldest user of these leases that has yet to send its commit."""
@@ -138,8 +140,10 @@ class Users:
         for attempt in self._live_attempts(local_ddl):
             conflict = conflicts.get(attempt.age)
             if conflict is Conflict.WOUND and not attempt.state.is_sealed:
-                attempt.on_wound(CHANGED)
+                if not yielding.try_yield(self._node, attempt):
+                    attempt.on_wound(CHANGED)
             elif conflict is not None:
+                yielding.on_obstruction(self._node, attempt)
                 blockers.append(attempt)
         return blockers
 

@@ -201,6 +201,23 @@ class CallStatus(msgspec.Struct, frozen=True, array_like=True, tag=44, gc=False)
     is_running: bool
 
 
+class YieldRequest(msgspec.Struct, frozen=True, array_like=True, tag=50, gc=False):
+    """Tells a gateway that a reader's lock on `key` obstructs a request (rule K10). Since cluster version 13."""
+
+    range_id: RangeId
+    attempt: AttemptId
+    key: bytes
+    is_urgent: bool
+    """Whether the reader will be wounded unless it yields at once."""
+
+
+class YieldRefusal(msgspec.Struct, frozen=True, array_like=True, tag=51, gc=False):
+    """Answers a `YieldRequest` for a transaction that cannot yield."""
+
+    range_id: RangeId
+    attempt: AttemptId
+
+
 Item = (
     RaftEnvelope
     | KvRequest
@@ -221,6 +238,8 @@ Item = (
     | Unanswered
     | CallQuery
     | CallStatus
+    | YieldRequest
+    | YieldRefusal
 )
 
 _encoder = msgspec.msgpack.Encoder()

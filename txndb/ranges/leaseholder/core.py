@@ -332,7 +332,7 @@ class Leaseholder:
             reply = self._redirect()
         except TxndbError as error:
             reply = api.Refused(error.code, error.message, error.detail)
-        if self.locks.wounded or self.locks.granted:
+        if self.locks.wounded or self.locks.granted or self.locks.spared:
             self._locking.drain()
         if reply is DEFERRED:
             return None
@@ -382,6 +382,11 @@ class Leaseholder:
         """Follow a deadlock probe through this range (K9)."""
         if self.phase is Phase.SERVING:
             self._locking.on_probe(probe)
+
+    def on_yield_refusal(self, attempt: AttemptId) -> None:
+        """Handle a gateway's answer that its transaction cannot yield (K10)."""
+        if self.phase is Phase.SERVING:
+            self._locking.on_yield_refusal(attempt)
 
     # -- applied entries -------------------------------------------------------------------------------------
 

@@ -17,8 +17,9 @@ from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.replies import Reply
 from txndb.ranges.leaseholder.waits import Parked, Waits
 from txndb.ranges.lockitems import EXCLUSIVE, Item
-from txndb.ranges.locks import EntryState, LockEntry, LockTable, Waiter
+from txndb.ranges.locks import EntryState, LockEntry, LockRequest, LockTable, Waiter
 from txndb.ranges.outputs import Handle, NotifyWounded, Outbox, SendResponse
+from txndb.ranges.readers import ASK_AGAIN_US, Readers
 from txndb.ranges.state import UNBOUNDED
 from txndb.sqlstate import SqlState
 
@@ -43,10 +44,18 @@ class Locking:
         self._out = out
         self._redispatch = redispatch
         self._deadlocks = Deadlocks(locks, out)
+        self._readers = Readers(locks, out)
 
     # -- acquiring -------------------------------------------------------------------------------------------
 
-    def open(self, txn: api.TxnMeta, token: bytes, *, no_wound: bool = False) -> LockEntry | None:
+    def open(
+        self,
+        txn: api.TxnMeta,
+        token: bytes,
+        *,
+        no_wound: bool = False,
+        yield_policy: int = api.YieldPolicy.NEVER,
+    ) -> LockEntry | None:
         """Return a transaction's entry in the lock table, creating it on the first request (with an empty `token`).
 
         Return None if the transaction has lost its locks or has begun to commit.
@@ -58,6 +67,11 @@ class Locking:
             entry.heard_us = self._time.monotonic_us()
             if entry.downgrade_number is not None:  # The entry is new, and was not handed over.
                 entry.no_wound = no_wound
+        has_begun_writing = entry.yield_policy and not yield_policy
+        entry.yield_policy = yield_policy
+        if has_begun_writing and entry.next_yield_request_us:
+            self._readers.on_refusal(entry.attempt)
+            return self._locks.find(entry.attempt, entry.token)
         if entry.no_wound and not no_wound:
             # Age decides from now on, so an older waiter may wound this entry at once.
             entry.no_wound = False
@@ -69,16 +83,29 @@ class Locking:
         self, entry: LockEntry, items: list[Item], handle: Handle, request: api.LockingRequest
     ) -> bool:
         """Lock the keys and spans in `items` and return True, or queue the request for them and return False."""
-        if request.wait_policy == api.WaitPolicy.NOWAIT and self._locks.is_taken(entry, items):
+        if request.wait_policy == api.WaitPolicy.NOWAIT and self.is_taken(entry, items):
             raise SqlError(SqlState.LOCK_NOT_AVAILABLE, "could not obtain lock")
         now_us = self._time.monotonic_us()
         due_us = now_us + request.wait_us if request.wait_us else 0
-        if self._locks.acquire(entry, items, (handle, request), due_us, request.grace_us):
+        is_granted = self._locks.acquire(entry, items, (handle, request), due_us, request.grace_us)
+        if self._locks.queue and self._readers.has_reader_with_delay():
+            # A reader that gets its lock may obstruct the requests that are waiting already.
+            for waiter in self._locks.queue if is_granted and entry.yield_policy else entry.waiters:
+                self._readers.report_obstruction(waiter, now_us)
+            self._waits.add_deadline(now_us + ASK_AGAIN_US)
+        if is_granted:
             return True
         for check_us in (self._deadlocks.on_wait(entry, now_us), due_us):
             if check_us:
                 self._waits.add_deadline(check_us)
         return False
+
+    def is_taken(self, entry: LockEntry, items: list[Item]) -> bool:
+        """Whether a request that does not wait must do without these locks. Readers in its way are told so (K10)."""
+        is_taken = self._locks.is_taken(entry, items)
+        if is_taken and self._readers.has_reader_with_delay():
+            self._readers.report_obstruction(LockRequest(entry, items), self._time.monotonic_us())
+        return is_taken
 
     def begin_commit(self, entry: LockEntry, bound: Timestamp, request: api.CommitRequest) -> None:
         """Mark a lock entry as PROPOSED after its writes went to Raft, and lock the request's `unlocked` keys.
@@ -121,7 +148,7 @@ class Locking:
         if entry.waited:
             self._respond(locks.waiters_of(entry), api.Wounded("it has ended"))
         locks.release(entry)
-        if locks.wounded or locks.granted:
+        if locks.wounded or locks.granted or locks.spared:
             self.drain()
         if self._waits.by_attempt:
             self.wake_waiters_for(entry.attempt)
@@ -163,9 +190,13 @@ class Locking:
     # -- waiting requests ------------------------------------------------------------------------------------
 
     def drain(self) -> None:
-        """Notify the transactions that were wounded, and dispatch the requests that were granted their locks."""
+        """Notify the transactions that were wounded or spared, and dispatch the requests that got their locks."""
         locks = self._locks
-        while locks.wounded or locks.granted:
+        while locks.wounded or locks.granted or locks.spared:
+            if locks.spared:
+                now_us = self._time.monotonic_us()
+                self._readers.ask_spared(now_us)
+                self._waits.add_deadline(now_us + ASK_AGAIN_US)
             wounded = locks.wounded
             locks.wounded = []
             granted = locks.granted
@@ -204,12 +235,18 @@ class Locking:
         self._deadlocks.on_probe(probe)
         self.drain()
 
+    def on_yield_refusal(self, attempt: AttemptId) -> None:
+        """Handle a gateway's answer that its transaction cannot yield (K10)."""
+        self._readers.on_refusal(attempt)
+        self.drain()
+
     def check_deadlocks(self, now_us: int) -> int:
         """Send due deadlock probes, and let requests that have waited out their grace period wound younger holders.
 
-        Return when to check again, or 0. The caller must then call `drain`.
+        This also repeats the requests to yield. Return when to check again, or 0. The caller must then call `drain`.
         """
-        return self._deadlocks.on_time(now_us)
+        checks_us = (self._deadlocks.on_time(now_us), self._readers.on_time(now_us))
+        return min(filter(None, checks_us), default=0)
 
     def fail_overdue(self, now_us: int) -> int:
         """Fail the requests whose lock timeout is over. Return the next timeout, or 0. The caller must call `drain`."""

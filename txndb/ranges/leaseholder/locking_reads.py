@@ -51,7 +51,9 @@ class LockingReads:
         mode = request.mode
         if (moved := self._boundaries.check_keys(keys)) is not None:
             return moved
-        entry = self._locking.open(request.txn, request.token, no_wound=request.no_wound)
+        entry = self._locking.open(
+            request.txn, request.token, no_wound=request.no_wound, yield_policy=request.yield_policy
+        )
         if entry is None:
             return self._locking.explain_loss(request.txn.attempt, keys[0])
         if mode == compat.FREE_ONLY:
@@ -90,7 +92,9 @@ class LockingReads:
         free: list[bytes] = []
         skipped: list[bytes] = []
         for keys in group_with_existence_keys(request.keys):
-            if not locks.are_unwanted(keys, mode) and locks.is_taken(entry, items_of_keys(keys, mode)):
+            if not locks.are_unwanted(keys, mode) and self._locking.is_taken(
+                entry, items_of_keys(keys, mode)
+            ):
                 skipped += keys
             else:
                 free += keys
@@ -113,7 +117,9 @@ class LockingReads:
         """
         if (moved := self._boundaries.check_span(*api.bounding_span(request))) is not None:
             return moved
-        entry = self._locking.open(request.txn, request.token, no_wound=request.no_wound)
+        entry = self._locking.open(
+            request.txn, request.token, no_wound=request.no_wound, yield_policy=request.yield_policy
+        )
         if entry is None:
             return self._locking.explain_loss(request.txn.attempt, request.start)
         page = self._reader.page(request, TIMESTAMP_MAX)

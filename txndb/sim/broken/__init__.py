@@ -31,6 +31,7 @@ from txndb.sim.broken import (
     stores,
     txn,
     wires,
+    yielding,
 )
 from txndb.sim.broken.variants import Variant
 
@@ -46,6 +47,7 @@ _PARTS: Final = (
     admission,
     columnar,
     wires,
+    yielding,
     routes,
     placement,
     jobs,

@@ -96,6 +96,12 @@ class CatalogLease:
         A later DDL transaction must commit above that timestamp (rule D4).
         """
 
+    def pin(self, read_ts: Timestamp) -> None:
+        """Record that the transaction has become a snapshot at `read_ts`, which lies within the lease (rule K10).
+
+        The lease then never moves to a later version, and DDL no longer waits for it.
+        """
+
 
 class CatalogLeases(Protocol):
     """A node's source of catalog leases."""

@@ -141,6 +141,9 @@ class RunningTransaction(Protocol):
     explicit: bool
     reads_committed: bool
 
+    @property
+    def has_yielded(self) -> bool: ...
+    def forbid_yield(self) -> None: ...
     def export_snapshot(self, process_id: int) -> str: ...
 
 

@@ -47,6 +47,7 @@ async def lock_tables(
         raise sql_error(
             SqlState.NO_ACTIVE_SQL_TRANSACTION, "LOCK TABLE can only be used in transaction blocks"
         )
+    block.forbid_yield()
     context = session.context
     st = BindContext(await block.tracking_catalog(), context.info, session.services.virtual, [], context.env)
     tables = [table for name in node.names for table in _tables_of(st, name, node)]

@@ -120,6 +120,7 @@ def _writable(context: CatalogContext, oid: int, function: str) -> SequenceDesc:
                 SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {function}() in a read-only transaction"
             )
     if info.running is not None:
+        info.running.forbid_yield()
         info.running.uses_sequences = True
     return sequence
 

@@ -76,6 +76,7 @@ class Block:
        lease may replace it if every object used so far is the same in both versions (rule D9).
     2. Once the transaction is `dead` (it has lost a lock), every statement but ROLLBACK fails with 40001 or 25P02 (rule
        K7).
+    3. Once its `Txn` has yielded, it sees the catalog as of that snapshot, and can neither write nor lock (rule K10).
     """
 
     __slots__ = (
@@ -88,6 +89,7 @@ class Block:
         "explicit",
         "failed",
         "garbage",
+        "has_only_read",
         "isolation",
         "lease",
         "lock_wait_us",
@@ -109,6 +111,7 @@ class Block:
         "uses_sequences",
         "view",
         "writes_refused",
+        "yield_after_us",
     )
 
     def __init__(
@@ -175,6 +178,9 @@ class Block:
         then.
         """
         self.lock_wait_us = 0
+        self.has_only_read = False
+        """Whether this is a session's read-write transaction that has begun no statement that writes or locks."""
+        self.yield_after_us = 0
         if read_only:
             self.snapshot = services.kv.snapshot(at)
             self.view: ReadView = self.snapshot
@@ -190,6 +196,27 @@ class Block:
         if self.txn is not None:
             self.txn.waits.timeout_us = lock_wait_us or self.services.kv.limits.lock_wait_us
             self.txn.waits.grace_us = grace_us
+
+    def allow_yield(self) -> None:
+        """Let a serializable transaction that has only read yield its locks, with its current delay (rule K10)."""
+        if (
+            self.has_only_read
+            and not self.reads_committed
+            and self.txn is not None
+            and self.lease is not None
+        ):
+            self.txn.allow_yield(self.lease, self.yield_after_us)
+
+    def forbid_yield(self) -> None:
+        """Begin a statement that writes or locks. Raise `RetryError` if the transaction has yielded (rule K10)."""
+        if self.has_only_read and self.txn is not None:
+            self.txn.forbid_yield()
+            self.has_only_read = False
+
+    @property
+    def has_yielded(self) -> bool:
+        """Whether the transaction has released its locks, and continues as a snapshot."""
+        return self.txn is not None and self.txn.has_yielded
 
     @property
     def is_sealed(self) -> bool:
@@ -281,6 +308,7 @@ class Block:
             raise sql_error(
                 SqlState.READ_ONLY_SQL_TRANSACTION, f"cannot execute {command} in a read-only transaction"
             )
+        self.forbid_yield()
         return self.txn
 
     def export_snapshot(self, process_id: int) -> str:
@@ -345,6 +373,7 @@ class Block:
                 )
             self.lease = lease
             self.catalog = self.base = lease.catalog
+            self.allow_yield()
             if self.must_be_newest and not lease.is_newest():
                 await self.renew()
         elif self.lease is not None and self.lease.catalog is not self.base:
@@ -394,7 +423,7 @@ class Block:
         leases = self.services.leases
         if lease.catalog is not self.base:
             new_lease = lease  # the lease was already carried over
-        elif self.snapshot is not None and self.snapshot.timestamp is not None:
+        elif self.has_yielded or (self.snapshot is not None and self.snapshot.timestamp is not None):
             self.check_lease()
             new_lease = await leases.acquire_at(
                 self.view
@@ -403,6 +432,9 @@ class Block:
             new_lease.planned = lease.planned
         else:
             new_lease = await self._wait_for_lease(leases.renew(lease))
+            if self.has_yielded:  # It yielded during the wait, so its lease has not moved.
+                await self.renew()
+                return
         self.lease = new_lease
         if new_lease.catalog is not self.base:
             self._rebase(new_lease.catalog)
@@ -510,6 +542,7 @@ class Block:
 
     def release(self) -> None:
         """Release the catalog lease and the transaction's advisory locks."""
+        self.has_only_read = False
         if self.table_events:
             self.services.statistics.cache.discard(self.table_events)
         if self.lease is not None:

@@ -1,7 +1,8 @@
 """One execution of a plan in a transaction. Simple queries, portals, cursors and routines all share these steps.
 
 Invariants:
-1. A statement that locks or writes is refused in a read-only transaction before it runs.
+1. A statement that locks or writes is refused in a read-only transaction before it runs, and in one that has
+   yielded (rule K10).
 2. A statement that reads a table which its transaction has altered locks all its reads (rule D11).
 3. When a statement restarts, as after a conflict under READ COMMITTED, all of it runs again. It keeps its row locks.
    Everything else that ROLLBACK TO would undo is undone, as are notices and session-level advisory locks. No row is
@@ -65,7 +66,7 @@ class Execution:
     ) -> None:
         plan = executable.plan
         # A volatile function is refused only if it does write.
-        if plan.locks and executes and (block.txn is None or block.writes_refused):
+        if plan.locks and executes and (block.txn is None or block.writes_refused or block.has_only_read):
             block.write_txn("SELECT FOR UPDATE" if plan.kind == StatementKind.SELECT else plan.kind)
         exec_context.work.locks_all_reads = block.own_ddl and block.must_lock_reads(plan)
         if exec_context.work.locks_all_reads and read_committed_view(exec_context.view):

@@ -30,6 +30,9 @@ from txndb.sql.session.timeouts import RetryDeadline
 
 T = TypeVar("T")
 ATTEMPTS_MAX: Final = 50
+YIELD_DELAY_FACTOR: Final = 4
+"""Each retry waits this many times longer before it yields, so that a slow transaction gets to write (rule K10)."""
+YIELD_DELAY_STEPS_MAX: Final = 16
 UNNAMED: Final = ""
 """The name of the savepoints that the server opens internally. It is empty, so no client can refer to them."""
 
@@ -49,6 +52,8 @@ class Transactions:
         """The age (wound-wait priority) for the next autocommit transaction, such as the age that its statement had in
         a batch.
         """
+        self._retry_count = 0
+        """How many attempts have preceded the latest read-write transaction."""
         self._stream_block: Block | None = None
         """The autocommit transaction of the latest COPY or streamed result. It is kept so that it can be rolled back if
         the session ends first.
@@ -109,7 +114,14 @@ class Transactions:
         block.writes_refused = needs_snapshot_per_statement
         block.set_isolation(level)
         block.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
+        if not read_only:
+            self._retry_count = 0 if age is None else min(self._retry_count + 1, YIELD_DELAY_STEPS_MAX)
+            block.has_only_read = True
+            self._set_yield_delay(block)
         return block
+
+    def _set_yield_delay(self, block: Block) -> None:
+        block.yield_after_us = self.context.timeouts.reader_yield_us * YIELD_DELAY_FACTOR**self._retry_count
 
     def take_age(self, read_only: bool) -> Age | None:
         """Return and clear the age (wound-wait priority) that was saved for a retry. A read-only transaction needs no
@@ -279,6 +291,8 @@ class Transactions:
         self.context.apply_settings()
         if self.current is not None:
             self.current.limit_waits(self.context.timeouts.lock_us, self.context.timeouts.deadlock_us)
+            self._set_yield_delay(self.current)
+            self.current.allow_yield()
 
     def _restore_settings(self, block: Block) -> None:
         self._end_local()

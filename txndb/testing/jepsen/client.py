@@ -182,6 +182,8 @@ class WireClient(RecordingClient):
         self._gateway = await WireConnection.open(
             self.rng.choice(gateways), self.rng, self._timeout_s, tls=self._tls
         )
+        if self.locking:  # A transaction that yields reads without locks.
+            await self._gateway.execute("SET txndb.reader_yield_after = -1")
         return self._gateway
 
     def _now_us(self) -> int:

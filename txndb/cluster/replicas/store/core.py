@@ -21,7 +21,7 @@ from txndb.cluster.replicas.store.owner import StoreNode
 from txndb.cluster.replicas.store.slots import ReplicaTable, Slot
 from txndb.cluster.replicas.store.splits import RightHalves
 from txndb.cluster.replicas.store.writer import EngineWriter
-from txndb.cluster.wire.messages import RaftEnvelope
+from txndb.cluster.wire.messages import RaftEnvelope, YieldRequest
 from txndb.errors import InternalError
 from txndb.ids import AttemptId, NodeId, RangeId, ReplicaId
 from txndb.raft.types import (
@@ -36,6 +36,7 @@ from txndb.ranges.command import Command
 from txndb.ranges.descriptor import RangeDescriptor, node_of
 from txndb.ranges.leaseholder import Matcher
 from txndb.ranges.outputs import (
+    AskToYield,
     Collected,
     ComputeChecksum,
     DescriptorChanged,
@@ -150,6 +151,7 @@ class Store:
         self._output_handlers: dict[type[Output], Callable[..., None]] = {
             SendResponse: self._answer,
             NotifyWounded: self._notify_wounded,
+            AskToYield: self._ask_to_yield,
             SendProbe: self._send_probe,
             WakeIn: self._wake_in,
             RaftReady: self.flush_loop.mark,
@@ -274,6 +276,10 @@ class Store:
 
     def _notify_wounded(self, slot: Slot, output: NotifyWounded) -> None:
         self._owner.wound_notice(output.entry, output.why)
+
+    def _ask_to_yield(self, slot: Slot, output: AskToYield) -> None:
+        request = YieldRequest(slot.replica.range_id, output.reader.attempt, output.key, output.is_urgent)
+        self._owner.ask_to_yield(output.reader.gateway, request)
 
     def _send_probe(self, slot: Slot, output: SendProbe) -> None:
         self._owner.send_probe(output.probe)

@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from typing import Any, Protocol
 
 from txndb.cluster.wire.calls import RemoteHandle
-from txndb.cluster.wire.messages import Item
+from txndb.cluster.wire.messages import Item, YieldRequest
 from txndb.ids import NodeId, RangeId, ReplicaId
 from txndb.ranges import api
 from txndb.ranges.descriptor import RangeDescriptor
@@ -32,6 +32,9 @@ class StoreNode(Protocol):
 
     def wound_notice(self, entry: LockEntry, why: api.Wounded) -> None:
         """Tell a transaction's gateway that it was aborted because an older transaction needed its lock."""
+
+    def ask_to_yield(self, gateway: NodeId, request: YieldRequest) -> None:
+        """Tell a reader's gateway that the reader is in another transaction's way."""
 
     def send_probe(self, probe: api.Probe) -> None:
         """Send a probe for deadlocks to its target's gateway."""

@@ -15,7 +15,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from txndb.errors import LockTimeoutError, SessionTimeoutError, SqlError, sql_error
+from txndb.errors import LockTimeoutError, RetryError, SessionTimeoutError, SqlError, sql_error
 from txndb.sql.catalog.virtual import LockRequest, SessionInfo
 from txndb.sql.session.advisory.table import AdvisoryLockTable, Holder, SessionId, SessionLease
 from txndb.sql.session.notifications import NO_DATABASE, Notification, Notifications
@@ -101,7 +101,14 @@ class AdvisoryLocks:
 
     # --- acquiring
 
+    def _check_not_yielded(self) -> None:
+        """Raise `RetryError` if the transaction has yielded: it would miss the last holder's writes (rule K10)."""
+        block = self._info.running
+        if block is not None and block.has_yielded:
+            block.forbid_yield()
+
     async def _take(self, request: LockRequest) -> bool:
+        self._check_not_yielded()
         lock = request.name, request.shared
         if lock not in self._session_locks and lock not in self._transaction_locks:
             if len(self._session_locks) + len(self._transaction_locks) >= HELD_MAX:
@@ -134,6 +141,7 @@ class AdvisoryLocks:
             if waits and not acquired:
                 await self._wait(request, holder, lock_wait_us)
             if waits or acquired:
+                self._check_not_yielded()
                 self._acquisition_numbers[request.name, request.shared] = number
                 return True
             self._release_lease()
@@ -144,7 +152,7 @@ class AdvisoryLocks:
                 table.host.spawn(table.forget_wait(session_id), "advisory locks")
             self._release_lease()
             # The session leaves the queue before the client sees the error.
-            if isinstance(error, LockTimeoutError | SqlError):
+            if isinstance(error, LockTimeoutError | RetryError | SqlError):
                 await asyncio.shield(releasing)
             raise
 
@@ -173,6 +181,7 @@ class AdvisoryLocks:
                 except TimeoutError:
                     if await table.is_deadlock_victim(holder.session, blockers):
                         raise sql_error(SqlState.DEADLOCK_DETECTED, "deadlock detected") from None
+                self._check_not_yielded()
                 txn = self._info.running.txn if self._info.running is not None else None
                 if txn is not None:
                     await txn.check()

@@ -1,0 +1,269 @@
+"""A transaction that has only read gives up its locks and continues as a snapshot (rule K10)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.cluster.lease_world import LEASE_US, LeaseWorld, dispose_worlds
+from txndb.errors import LockTimeoutError, RetryError, SqlError
+from txndb.sim.clients import SimConnection
+from txndb.txn import yielding
+from txndb.versions import BINARY_VERSION, Since
+
+DELAY = "SET txndb.reader_yield_after = '100ms'"
+READ_A = "SELECT v FROM a WHERE k = 1"
+READ_B = "SELECT v FROM b WHERE k = 1"
+WRITE_A = "UPDATE a SET v = v + 1 WHERE k = 1"
+WRITE_B = "UPDATE b SET v = v + 1 WHERE k = 1"
+REWRITE_B = "ALTER TABLE b ALTER v TYPE text USING 'new'"
+
+
+@pytest.fixture(autouse=True)
+def _disposed() -> Iterator[None]:
+    yield
+    dispose_worlds()
+
+
+def two_tables(version: int = BINARY_VERSION) -> LeaseWorld:
+    """Return a cluster with the tables a and b, whose one row each lies in a different range of node 1."""
+    world = LeaseWorld(binary_version=version)
+    for table in "ab":
+        world.at(1, f"CREATE TABLE {table} (k INT PRIMARY KEY, v INT)", f"INSERT INTO {table} VALUES (1, 0)")
+    world.at(1, "ALTER TABLE b SPLIT AT VALUES (0)")
+    return world
+
+
+def session(world: LeaseWorld, node: int, *statements: str) -> SimConnection:
+    connection = world.connect(node)
+    world.execute(connection, *statements)
+    return connection
+
+
+def seconds_for(world: LeaseWorld, connection: SimConnection, *statements: str) -> float:
+    start_us = world.loop.now_us
+    world.execute(connection, *statements)
+    return (world.loop.now_us - start_us) / 1e6
+
+
+def test_reader_continues_at_its_snapshot_instead_of_being_wounded() -> None:
+    world = two_tables()
+    for value, node in enumerate((1, 2)):
+        writer = session(world, 3, "BEGIN")
+        reader = session(world, node, "BEGIN", READ_A)
+        assert 1 <= seconds_for(world, writer, WRITE_A, WRITE_B, "COMMIT") < 1.1
+        assert world.execute(reader, "SELECT a.v, b.v FROM a JOIN b USING (k)") == [(value, value)]
+        world.execute(reader, "COMMIT")
+
+
+def test_deadlocked_reader_repeats_its_waiting_request_at_the_snapshot() -> None:
+    world = two_tables()
+    for value, query in enumerate((READ_B, "SELECT sum(v) FROM b")):
+        writer = session(world, 3, "BEGIN", WRITE_B)
+        reader = session(world, 2, "BEGIN", READ_A)
+        waiting = world.start(reader.execute(query))
+        assert seconds_for(world, writer, WRITE_A, "COMMIT") < 0.1
+        assert world.finish(waiting).rows == [(value,)]
+        assert world.at(1, "SELECT count(*) FROM pg_locks") == [(0,)]
+        world.execute(reader, "COMMIT")
+
+
+def test_oldest_reader_keeps_its_locks_by_default() -> None:
+    world = two_tables()
+    reader = session(world, 2, "BEGIN", READ_A)
+    with pytest.raises(LockTimeoutError):
+        world.at(3, "SET lock_timeout = '2s'", WRITE_A)
+    world.execute(reader, WRITE_A, "COMMIT")
+
+
+@pytest.mark.parametrize(("version", "setting"), [(Since.READERS_YIELD - 1, 100), (BINARY_VERSION, -1)])
+def test_reader_is_wounded_in_an_old_cluster_or_if_yielding_is_switched_off(
+    version: int, setting: int
+) -> None:
+    world = two_tables(version=version)
+    writer = session(world, 3, "BEGIN")
+    reader = session(world, 2, f"SET txndb.reader_yield_after = {setting}", "BEGIN", READ_A)
+    assert 1 <= seconds_for(world, writer, WRITE_A) < 1.1
+    with pytest.raises(RetryError):
+        world.execute(reader, "COMMIT")
+
+
+def test_delay_starts_at_the_first_obstruction_and_is_four_times_longer_for_each_retry() -> None:
+    world = two_tables()
+    reader = session(world, 2, DELAY)
+    writer = world.connect(3)
+    for delay_s in (0.1, 0.4, 1.6):
+        world.execute(reader, "BEGIN", READ_A)
+        world.wait(0.2)
+        assert delay_s <= seconds_for(world, writer, WRITE_A) < delay_s + 0.05
+        with pytest.raises(RetryError) as failure:
+            world.execute(reader, WRITE_B)
+        assert 'yielded its locks to another transaction. Conflict on table "a"' in failure.value.detail
+        world.execute(reader, "ROLLBACK")
+    world.execute(reader, "BEGIN", WRITE_B, "COMMIT", "BEGIN", READ_A)
+    assert seconds_for(world, writer, WRITE_A) < 0.15
+
+
+def test_request_that_skips_the_row_or_gives_up_starts_the_delay() -> None:
+    world = two_tables()
+    worker = session(world, 3, "SET lock_timeout = '5ms'")
+    for option in ("SKIP LOCKED", "NOWAIT", ""):
+        session(world, 2, DELAY, "BEGIN", "SELECT * FROM a")
+        claim = f"{READ_A} FOR UPDATE {option}"
+        if option == "SKIP LOCKED":
+            assert world.execute(worker, claim) == []
+        else:
+            with pytest.raises(LockTimeoutError):
+                world.execute(worker, claim)
+        world.wait(0.11)
+        assert world.execute(worker, claim) == [(0,)]
+
+
+KEEP_LOCKS = (
+    "UPDATE b SET v = 1 WHERE false",
+    "WITH gone AS (DELETE FROM b) SELECT 1",
+    "SELECT (SELECT v FROM b FOR KEY SHARE)",
+    "LOCK b IN ACCESS SHARE MODE",
+    "CREATE TABLE c ()",
+    "DO $$ BEGIN INSERT INTO b VALUES (2); EXCEPTION WHEN OTHERS THEN NULL; END $$",
+    "DO $$ BEGIN IF (SELECT v FROM b FOR SHARE) = 1 THEN NULL; END IF; END $$",
+    "SELECT nextval('numbers')",
+)
+
+
+def test_transaction_that_has_begun_to_write_or_lock_does_not_yield() -> None:
+    world = two_tables()
+    writer = session(world, 3, "CREATE SEQUENCE numbers", "SET lock_timeout = '150ms'")
+    for statement in KEEP_LOCKS:
+        holder = session(world, 2, DELAY, "BEGIN", READ_A, "SAVEPOINT s", statement, "ROLLBACK TO s")
+        with pytest.raises(LockTimeoutError):
+            world.execute(writer, WRITE_A)
+        world.execute(holder, "COMMIT")
+
+
+def test_transaction_that_has_yielded_can_neither_write_nor_lock() -> None:
+    world = two_tables()
+    world.at(1, "CREATE SEQUENCE numbers")
+    statements = (*KEEP_LOCKS, "SELECT pg_advisory_xact_lock(1)", "SELECT pg_try_advisory_lock(1)")
+    readers = [session(world, 2, DELAY, "BEGIN", READ_A) for _ in statements]
+    world.at(3, WRITE_A)
+    for reader, statement in zip(readers, statements, strict=True):
+        with pytest.raises(RetryError):
+            world.execute(reader, statement)
+
+
+def test_reader_that_yields_while_it_waits_for_an_advisory_lock_does_not_get_it() -> None:
+    world = two_tables()
+    holder = session(world, 3, "SELECT pg_advisory_lock(1)")
+    waiting = world.start(session(world, 2, DELAY, "BEGIN", READ_A).execute("SELECT pg_advisory_lock(1)"))
+    world.execute(holder, WRITE_A, "SELECT pg_advisory_unlock(1)")
+    with pytest.raises(RetryError):
+        world.finish(waiting)
+    assert world.at(1, "SELECT pg_try_advisory_lock(1)") == [(True,)]
+
+
+def test_holder_that_has_written_in_another_range_is_wounded_without_delay() -> None:
+    world = two_tables()
+    writer = session(world, 3, "SET deadlock_timeout = '1ms'", "BEGIN")
+    holder = session(world, 2, "BEGIN", READ_A, WRITE_B)
+    assert seconds_for(world, writer, WRITE_A) < 0.05
+    with pytest.raises(RetryError):
+        world.execute(holder, "COMMIT")
+
+
+def test_reader_whose_gateway_does_not_answer_is_wounded() -> None:
+    world = two_tables()
+    writer = session(world, 3, "SET deadlock_timeout = '1ms'", "BEGIN")
+    reader = session(world, 2, "BEGIN", READ_A)
+    world.pause(2)
+    assert 0.5 <= seconds_for(world, writer, WRITE_A, WRITE_B, "COMMIT") < 0.7
+    world.resume(2)
+    with pytest.raises(RetryError):
+        world.execute(reader, READ_B)
+
+
+def test_reader_that_has_lost_a_lock_releases_the_others_and_fails() -> None:
+    world = two_tables()
+    reader = session(world, 2, DELAY, "BEGIN", READ_A)
+    world.restart(1)
+    world.at(3, WRITE_A)
+    world.execute(reader, READ_B)
+    assert seconds_for(world, world.connect(3), WRITE_B) < 0.3
+    with pytest.raises(RetryError):
+        world.execute(reader, "COMMIT")
+
+
+def test_cursor_and_savepoints_continue_at_the_snapshot() -> None:
+    world = two_tables()
+    world.at(1, "INSERT INTO a VALUES (2, 0), (3, 0)", "ALTER TABLE a SPLIT AT VALUES (2), (3)")
+    reader = session(
+        world, 2, DELAY, "BEGIN", "DECLARE c CURSOR FOR TABLE a", "FETCH 1 FROM c", "SAVEPOINT s"
+    )
+    world.at(3, "DELETE FROM a")
+    with pytest.raises(SqlError, match="division by zero"):
+        world.execute(reader, "SELECT 1 / v FROM a")
+    assert world.execute(reader, "ROLLBACK TO s", "FETCH ALL FROM c") == [(2, 0), (3, 0)]
+    world.execute(reader, "COMMIT")
+
+
+def test_snapshot_keeps_its_catalog_after_later_ddl_and_commits_after_its_lease_has_expired() -> None:
+    world = two_tables()
+    reader = session(world, 2, DELAY, "BEGIN", READ_A)
+    world.at(3, WRITE_A, REWRITE_B, "DROP TABLE a", "CREATE TABLE c ()")
+    world.wait(0.5)
+    assert world.execute(reader, "SELECT a.v, b.v, to_regclass('c') FROM a, b") == [(0, 0, None)]
+    world.wait(LEASE_US / 1e6)
+    world.execute(reader, "COMMIT")
+
+
+def test_reader_yields_to_older_ddl_at_once_and_to_younger_ddl_after_its_delay() -> None:
+    world = two_tables()
+    migration = session(world, 3, "BEGIN")
+    reader = session(world, 2, "BEGIN", READ_A)
+    assert seconds_for(world, migration, "ALTER TABLE a RENAME v TO w", "COMMIT") < 0.1
+    assert world.execute(reader, READ_A) == [(0,)]
+    world.execute(reader, "COMMIT", DELAY, "BEGIN", READ_B)
+    assert 0.1 <= seconds_for(world, migration, "DROP TABLE b") < 0.4
+    assert world.execute(reader, READ_B) == [(0,)]
+    world.execute(reader, "COMMIT")
+
+
+def test_snapshot_sees_ddl_that_committed_before_its_node_got_the_new_catalog() -> None:
+    world = two_tables()
+    reader = session(world, 2, DELAY, "BEGIN", READ_A)
+    gateway = world.node(2)
+    (attempt,) = gateway.transactions.values()
+    old_catalog = gateway.sql.leases.current_catalog()
+
+    async def yield_after_ddl(_: object) -> None:
+        ddl = await gateway.new_session("root", "defaultdb")
+        await ddl.execute(REWRITE_B)
+        assert gateway.sql.leases.current_catalog() is old_catalog
+        assert yielding.try_yield(gateway, attempt)
+
+    world.run(world.connect(2).run(yield_after_ddl))
+    world.at(3, "TRUNCATE b")
+    assert world.execute(reader, READ_B) == [("new",)]
+    world.execute(reader, "COMMIT")
+
+
+def test_reader_still_yields_after_a_split_and_a_lease_transfer() -> None:
+    world = two_tables()
+    reader = session(world, 2, DELAY, "BEGIN", READ_B)
+    world.at(1, "ALTER TABLE b SPLIT AT VALUES (1)")
+    world.wait(0.5)
+    world.run(world.connect(1).run(lambda _: world.node(1).background_tasks.hand_over_leases()))
+    assert 0.1 <= seconds_for(world, world.connect(3), WRITE_B) < 0.3
+    world.execute(reader, "COMMIT")
+
+
+def test_read_after_the_snapshot_was_collected_can_be_retried() -> None:
+    world = two_tables()
+    reader = session(world, 2, DELAY, "BEGIN", READ_A)
+    world.at(3, WRITE_A)
+    with pytest.raises(RetryError) as failure:
+        for _ in range(20):
+            world.wait(5)
+            assert world.execute(reader, READ_A) == [(0,)]
+    assert "have been collected" in failure.value.detail
