@@ -33,7 +33,8 @@ from txndb.sql.functions.lookup import missing, resolve_set
 from txndb.sql.functions.refused import REFUSED
 from txndb.sql.functions.registry import PARAMETERS, SET_FUNCTIONS
 from txndb.sql.parse import ast
-from txndb.sql.plan.expr import Aggregate, Call, Const, Expr, InList, Untyped, columns_of
+from txndb.sql.parse.lists import UNPADDED_ITEMS_MAX
+from txndb.sql.plan.expr import Aggregate, Call, Const, Expr, InList, Param, Untyped, columns_of
 from txndb.sql.types import bits
 from txndb.sql.types.casts import Coercion
 from txndb.sql.types.context import EvalContext
@@ -54,6 +55,7 @@ from txndb.sql.types.core import (
     TIMESTAMP,
     TIMESTAMPTZ,
     UNKNOWN,
+    VARCHAR,
     XID,
     SqlType,
     array_of,
@@ -222,7 +224,14 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
         except TxndbError:
             return (), items  # "=" will report which types do not compare
     others = [item for item in items if columns_of(item)]
-    constants = [coerce(st, item, target, Coercion.IMPLICIT) for item in constants]
+    # Integers of all widths have one representation, and a cast for each item would make a long list slow to compile.
+    skips_casts = len(constants) > UNPADDED_ITEMS_MAX and target.oid in INTEGER_OIDS
+    constants = [
+        Param(target, item.index)
+        if skips_casts and isinstance(item, Param) and item.type.oid in INTEGER_OIDS
+        else coerce(st, item, target, Coercion.IMPLICIT)
+        for item in constants
+    ]
     sides = make_operator(st, "=", arg, Const(target, None)).children()
     if plain_equality(target) and all(_is_alike(side.type, target) for side in sides):
         return (InList(BOOL, coerce(st, arg, target, Coercion.IMPLICIT), tuple(constants)),), others
@@ -231,7 +240,8 @@ def in_list(st: BindContext, arg: Expr, items: list[Expr]) -> tuple[tuple[Expr, 
 
 def _is_alike(one: SqlType, other: SqlType) -> bool:
     """Whether values of the two types compare without a cast, as integers of any width do."""
-    return one.oid == other.oid or {one.oid, other.oid} <= INTEGER_OIDS
+    oids = {one.oid, other.oid}
+    return len(oids) == 1 or oids <= INTEGER_OIDS or oids == {TEXT.oid, VARCHAR.oid}
 
 
 # --- functions

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import copy
+from types import MappingProxyType
 from typing import Any, Protocol, cast
 
 import msgspec
@@ -22,6 +23,7 @@ from txndb.sql.catalog.snapshot import Catalog, Relation
 from txndb.sql.catalog.virtual import CatalogContext, SessionInfo, VirtualSchemas, VirtualTable
 from txndb.sql.functions.extensions import EXTENSIONS
 from txndb.sql.parse import ast
+from txndb.sql.parse.lists import RowList
 from txndb.sql.plan.expr import OUTER_PARAM, Col, Expr, Param
 from txndb.sql.plan.logical import ApplyKind, FromItem, Logical
 from txndb.sql.plan.physical import OutputColumn
@@ -165,6 +167,10 @@ class BindContext:
 
     Like a literal, such a parameter starts out untyped at each use.
     """
+    row_lists: Mapping[int, RowList] = MappingProxyType({})
+    """The statement's folded VALUES lists (see `parse.lists`), by the `id` of their syntax nodes."""
+    bound_lists: frozenset[RowList] = frozenset()
+    """Those of `row_lists` that have been bound."""
 
     def __init__(
         self,
@@ -305,6 +311,13 @@ class BindContext:
         while len(self.param_types) < index:
             self.param_types.append(None)
         return Param(self.inferred_type(index - 1) or UNKNOWN, index - 1)
+
+    def take_row_list(self, node: ast.Values) -> RowList | None:
+        """Return the folded list whose patterns are the rows of `node`, if any, and record that it is bound."""
+        row_list = self.row_lists.get(id(node))
+        if row_list is not None:
+            self.bound_lists |= {row_list}
+        return row_list
 
     def inferred_type(self, index: int) -> SqlType | None:
         """Return the type that has been inferred for a parameter so far, or None.

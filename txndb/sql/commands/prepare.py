@@ -49,9 +49,8 @@ async def prepare(
             if domain is not None or type_.oid >= ROW_TYPES:
                 constrained.append((number, type_owner(type_.oid) if domain is None else domain.id, name))
     inner = _with_parameters(f"PREPARED {source.text}", node.statement, given)
-    made = await session.describe(PreparedStatement(node.name, inner))
+    made = await session.describe(PreparedStatement(node.name, inner, source.text))
     made.constrained = constrained
-    made.text = source.text
     session.prepared.by_statement[node.name] = made
     return Result("PREPARE")
 

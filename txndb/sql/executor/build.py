@@ -13,6 +13,7 @@ from txndb.sql.binder.functions import CATALOG_ROWS
 from txndb.sql.bridge import require_yield_points
 from txndb.sql.catalog.snapshot import Catalog
 from txndb.sql.executor.build_scans import ScanBuilder
+from txndb.sql.executor.by_key import ROWS_MAX
 from txndb.sql.executor.codegen import (
     Batch,
     Codegen,
@@ -47,7 +48,7 @@ from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
 from txndb.sql.executor.operators.scan import VirtualScan
 from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
-from txndb.sql.executor.operators.values import plain_rows
+from txndb.sql.executor.operators.values import FoldedRows, plain_rows
 from txndb.sql.executor.operators.window import Function, Window
 from txndb.sql.executor.pushdown import Groups, can_aggregate_partially, state_reader
 from txndb.sql.executor.read_committed import KeysOf
@@ -150,7 +151,13 @@ class Builder:
         return ops.Generated(function_rows(parts, args, types, node.ordinality), is_wide)
 
     def _constant(self, node: ph.ConstantRows) -> ops.Operator:
-        if self.effects.note(expr for row in node.exprs for expr in row) and len(node.exprs) > 1:
+        is_on_demand = self.effects.note(expr for row in node.exprs for expr in row)
+        if node.folded is not None:
+            if node.folded.rows_max > ROWS_MAX:
+                require_yield_points()
+            rows = FoldedRows([row_tuple(self.gen(), row) for row in node.exprs], node.folded.slot)
+            return rows if is_on_demand else ops.Constant(rows.make_all)
+        if is_on_demand and len(node.exprs) > 1:
             return ops.OneRowPerBatch([ops.Constant(self.constant((row,))) for row in node.exprs])
         return ops.Constant(self.constant(node.exprs))
 

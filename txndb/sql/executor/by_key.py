@@ -31,7 +31,7 @@ def _reads_by_key(node: ph.Physical) -> bool:
         case ph.IndexScan():
             return node.point and not node.wait_policy
         case ph.ConstantRows():
-            return len(node.exprs) <= ROWS_MAX
+            return (len(node.exprs) if node.folded is None else node.folded.rows_max) <= ROWS_MAX
         case ph.ProjectRows() | ph.FilterRows() | ph.LimitRows():
             return all(map(_reads_by_key, node.inputs()))
     return False

@@ -100,8 +100,8 @@ class AccessPaths:
         best = min(ordered or paths, key=lambda path: cost_with_sort(self._context, path, wanted))
         if wanted.nearest and not self._single_row_matches:
             best = self._nearest_neighbor_path(best, wanted.nearest)
-        if self._scan.expressions and wants_constants(self._scan):
-            best = replace(best, wants_constants=True)
+        if self._scan.expressions and (indexes := wants_constants(self._scan)):
+            best = replace(best, wants_constants=indexes)
         return replace(best, stops_early=True) if wanted.fraction < 0.5 else best
 
     def _nearest_neighbor_path(self, best: IndexScan, search: NearestSearch) -> IndexScan:

@@ -8,17 +8,21 @@ from txndb.sql.catalog.descriptors import IndexDesc
 from txndb.sql.optimizer.conditions import rejects_null
 from txndb.sql.optimizer.properties import by_position, ids_of
 from txndb.sql.optimizer.restrictions import RestrictionFinder
+from txndb.sql.parse.lists import UNPADDED_ITEMS_MAX
 from txndb.sql.plan.expr import (
     OUTER_PARAM,
     Call,
     Col,
     Const,
     Expr,
+    InList,
     IsTest,
+    Or,
     Param,
     columns_of,
     conjuncts,
     is_volatile,
+    walk,
 )
 from txndb.sql.plan.logical import Scan
 from txndb.sql.plan.physical import InvertedSearch
@@ -84,15 +88,18 @@ def _operator_forms(condition: Expr) -> Iterator[tuple[Expr, str, Expr]]:
             )
 
 
-def wants_constants(scan: Scan) -> bool:
-    """Whether an expression index or partial index might match once the parameters are replaced by their values."""
+def wants_constants(scan: Scan) -> frozenset[int]:
+    """Return the indexes of the parameters with whose values an expression index or a partial index might match."""
     filters = conjuncts(*scan.filters)
     sides = [arg for condition in filters for arg in condition.children()]
     index_exprs = [part for _, expr in scan.expressions for part in (expr, *conjuncts(expr))]
-    return any(
-        part != expr and _matches_with_params(part, expr)
+    return frozenset(
+        node.index
         for part in index_exprs
         for expr in (*filters, *sides)
+        if part != expr and _matches_with_params(part, expr)
+        for node in walk(expr)
+        if isinstance(node, Param)
     )
 
 
@@ -102,6 +109,8 @@ def _matches_with_params(index_expr: Expr, expr: Expr) -> bool:
         return index_expr == expr or (isinstance(expr, Param) and expr.index < OUTER_PARAM)
     index_args = index_expr.children()
     args = expr.children()
+    if isinstance(expr, InList | Or) and len(index_args) > UNPADDED_ITEMS_MAX:
+        args = args[: len(index_args)]  # The list may have been padded.
     return (
         type(index_expr) is type(expr)
         and len(index_args) == len(args)

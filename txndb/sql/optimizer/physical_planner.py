@@ -243,7 +243,8 @@ class PhysicalPlanner:
                 }
                 return ph.FunctionRows(**call, **leaf(self._function_rows(node)))
             case lo.ValuesRows():
-                return ph.ConstantRows(exprs=node.rows, **leaf(len(node.rows)))
+                count = len(node.rows) if node.folded is None else max(2, node.folded.rows_max // 2)
+                return ph.ConstantRows(exprs=node.rows, folded=node.folded, **leaf(count))
             case lo.WorkingRows():
                 return ph.WorkingTable(
                     number=node.number, **leaf(self._working_rows.get(node.number, FUNCTION_ROWS))

@@ -129,7 +129,7 @@ def plan_statement(bind_context: BindContext, node: ast.Statement, *, to_run: bo
         skips_locked="SKIP LOCKED" in bind_context.wait_policies,
         param_types=types,
         outer_count=bind_context.outer_count,
-        wants_constants=any(map(_wants_constants, roots)),
+        wants_constants=frozenset().union(*map(_wants_constants, roots)),
     )
     if not context.has_choices:
         return plan
@@ -175,15 +175,15 @@ def _choose_operators(
     }
 
 
-def _wants_constants(node: Root) -> bool:
+def _wants_constants(node: Root) -> frozenset[int]:
     match node:
         case InsertPlan():
             return _wants_constants(node.source)
         case UpdatePlan() | DeletePlan():
             return _wants_constants(node.input)
-        case IndexScan(wants_constants=True):
-            return True
-    return any(map(_wants_constants, node.inputs()))
+        case IndexScan():
+            return node.wants_constants
+    return frozenset().union(*map(_wants_constants, node.inputs()))
 
 
 def _bind_modification(bind_context: BindContext, node: ast.Statement) -> Rewritten:

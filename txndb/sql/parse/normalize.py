@@ -17,7 +17,7 @@ Invariants
       constant in it, because the binder matches the expressions of those clauses against each other;
     - type modifiers, and strings after a type name (`date '…'`);
     - NULL, TRUE and FALSE;
-    - constants in statements other than SELECT, INSERT, UPDATE, DELETE and VALUES.
+    - constants in statements other than SELECT, INSERT, UPDATE, DELETE and VALUES, which may begin with WITH.
  2. Lifted constants continue the numbering of the statement's own parameters.
  3. `kind` is the constant's type: int4, int8 or numeric for a number, depending on its size, and unknown for a string.
     It is part of the cache key, because the same text may be planned differently for another type.
@@ -33,6 +33,8 @@ from __future__ import annotations
 import re
 from decimal import Decimal, InvalidOperation
 from typing import Final, NamedTuple
+
+import msgspec
 
 from txndb import limits
 from txndb.lexical import (
@@ -52,7 +54,7 @@ from txndb.sql.parse.tokens import check_length
 from txndb.sql.types.numeric.decimals import normalize as normalize_numeric
 
 
-class Lifted(NamedTuple):
+class Lifted(msgspec.Struct, frozen=True, gc=False):
     """A constant that normalization replaces with a parameter.
 
     `kind` is its type: int4, int8, numeric, or unknown for a string. `pos` is its 1-based position in the original
@@ -75,7 +77,7 @@ class Normalized(NamedTuple):
 
     @property
     def kinds(self) -> tuple[str, ...]:
-        return tuple(literal.kind for literal in self.literals)
+        return tuple([literal.kind for literal in self.literals])
 
     @property
     def values(self) -> tuple[int | Decimal | str, ...]:
@@ -110,7 +112,7 @@ _TOKEN: Final = re.compile(
     )""",
     re.VERBOSE | re.DOTALL,
 )
-_STARTS: Final = words("select insert update delete values")
+_STARTS: Final = words("select insert update delete values with")
 _SECTIONS: Final = words(
     """select from where group having order limit offset values set on returning union except intersect for fetch
     window system do conflict"""
@@ -139,6 +141,7 @@ _TYPE_WORDS: Final = words(
 )
 """A parenthesis after one of these words holds type modifiers or the field of EXTRACT."""
 _KNOWN: Final = _STARTS | _SECTIONS | _BEFORE_CONSTANT | _COMPARED | _TYPE_WORDS | {"as", "into"}
+_NEXT_ITEM: Final = re.compile(r", ?([0-9]{1,9}|'[^']*+')(?=[,)])")
 _JOINED_TO_STRING: Final = re.compile(f"{CONTINUATION}|{IN_WORD}")
 
 
@@ -176,7 +179,7 @@ class _Scan:
             at = found.end()
             count += 1
             if not count % limits.STATEMENT_TURN_STEPS:
-                if len(self.lifted) > limits.PARAMETERS_MAX or count > limits.STATEMENT_TOKENS_MAX:
+                if count > limits.STATEMENT_TOKENS_MAX:
                     return False
                 yield_point(limits.STATEMENT_TURN_STEPS)
             group = found.lastindex
@@ -195,7 +198,9 @@ class _Scan:
                 elif not self._word(word):
                     return False
             elif group == 2 or group == 3:
-                self._constant(found, group)
+                at = self._constant(found, group)
+                if len(self.lifted) > limits.PARAMETERS_MAX:
+                    return False
             elif group == 4:
                 if not self._punctuation(found[4]):
                     return False
@@ -221,7 +226,7 @@ class _Scan:
             if word not in _STARTS:
                 return False
             self.command = word
-        elif word == "into" and self.command != "insert":
+        elif word == "into" and self.command != "insert" and (before != "insert" or self.section):
             return False  # SELECT INTO keeps its constants, because it is DDL.
         elif before == ".":
             # a part of a dotted name never starts a clause
@@ -268,7 +273,9 @@ class _Scan:
             self.in_type = False
         return True
 
-    def _constant(self, found: re.Match[str], group: int) -> None:
+    def _constant(self, found: re.Match[str], group: int) -> int:
+        """Lift a constant if that is safe. Return the offset at which the scan continues."""
+        start, end = found.span(group)
         before = self.before
         self.before = "constant"
         self.in_type = False
@@ -276,20 +283,30 @@ class _Scan:
             position = self.section == "order" and before in ("by", ",")
             if not position and "order" in (self.section, *self.stack):
                 self.compared = True
-            return
-        start, end = found.span(group)
+            return end
         if group == 2:
             if _JOINED_TO_STRING.match(self.sql, end):
-                return  # the string continues, or the next word would merge with the parameter: 'a'1, $11
+                return end  # the string continues, or the next word would merge with the parameter: 'a'1, $11
             text = found[2][1:-1]
             literal = Lifted("unknown", text.replace("''", "'") if "''" in text else text, start + 1, end)
         else:
             kind, numeric = _number(found[3])
             if not kind or (before == "limit" and found[3] == "1"):
-                return  # rewrite rules rely on knowing that a subquery has at most one row
+                return end  # rewrite rules rely on knowing that a subquery has at most one row
             literal = Lifted(kind, numeric, start + 1, end)
         always_safe = self.section in _OPEN_WHEN_COMPARED and _SELECT_LIST.isdisjoint(self.stack)
         self.lifted.append((always_safe, literal))
+        # The following items of a list are in the same context, so they need none of these checks.
+        while len(self.lifted) % limits.STATEMENT_TURN_STEPS and (item := _NEXT_ITEM.match(self.sql, end)):
+            start, end = item.span(1)
+            text = item[1]
+            if text[0] == "'":
+                self.lifted.append((always_safe, Lifted("unknown", text[1:-1], start + 1, end)))
+            else:
+                self.lifted.append((always_safe, Lifted("int4", int(text), start + 1, end)))
+        if not len(self.lifted) % limits.STATEMENT_TURN_STEPS:
+            yield_point(limits.STATEMENT_TURN_STEPS)
+        return end
 
 
 def _number(text: str) -> tuple[str, int | Decimal]:
@@ -321,6 +338,8 @@ def normalize(sql: str) -> Normalized:
     if len(sql) > TEMPLATE_CHARS_MAX:
         return _normalize(sql)
     pieces = _CONSTANT.split(sql)
+    if len(pieces) > 2 * TEMPLATE_CONSTANTS_MAX:
+        return _normalize(sql)
     form = tuple(pieces[::2])
     literals = _constants(pieces)
     known = _TEMPLATES.get(form)
@@ -336,6 +355,8 @@ def normalize(sql: str) -> Normalized:
 
 _CONSTANT: Final = re.compile(rf"(?=['0-9])({STRING_PART}|(?<![\w$.])[0-9]+(?:\.[0-9]+)?(?![\w$.]))")
 TEMPLATE_CHARS_MAX: Final = 2048
+TEMPLATE_CONSTANTS_MAX: Final = 32
+"""A statement with more constants probably has a list, whose length differs the next time."""
 TEMPLATES_MAX: Final = 512
 
 
@@ -399,6 +420,11 @@ def _normalize(sql: str) -> Normalized:
     first = scan.parameter_max + 1
     if not literals or first + len(literals) > limits.PARAMETERS_MAX:
         return Normalized(sql, 1, ())
+    return with_parameters(sql, first, literals)
+
+
+def with_parameters(sql: str, first: int, literals: list[Lifted]) -> Normalized:
+    """Replace these constants of `sql` with parameters, which are numbered from `first`."""
     pieces: list[str] = []
     at = 0
     for index, literal in enumerate(literals, first):

@@ -16,6 +16,7 @@ from txndb.sql.bridge import yield_point
 from txndb.sql.catalog.descriptors import TableDesc
 from txndb.sql.catalog.partition_bounds import PartitionBounds
 from txndb.sql.catalog.virtual import VirtualTable
+from txndb.sql.parse.lists import RowList
 from txndb.sql.plan.expr import OUTER_PARAM, Aggregate, Col, Expr, Param, WindowCall, is_volatile, walk
 from txndb.txn.api import Lock
 
@@ -150,6 +151,8 @@ class ValuesRows(Logical, frozen=True, eq=False):
     """Constant rows. One row without columns is a SELECT without FROM."""
 
     rows: tuple[tuple[Expr, ...], ...]
+    folded: RowList | None = None
+    """If set, `rows` are the patterns of this folded list, and a parameter has the values of the actual rows."""
 
 
 class Filter(_Passing, frozen=True, eq=False):

@@ -17,6 +17,7 @@ from txndb.sql.catalog.columnar import CopiedTable
 from txndb.sql.catalog.descriptors import IndexDesc, TableDesc
 from txndb.sql.catalog.virtual import SessionInfo, VirtualTable
 from txndb.sql.parse import ast
+from txndb.sql.parse.lists import RowList
 from txndb.sql.plan.expr import Aggregate, Col, Expr, WindowCall
 from txndb.sql.plan.logical import (
     ApplyKind,
@@ -203,8 +204,8 @@ class IndexScan(Physical, frozen=True, eq=False, kw_only=True):
     """A nearest-neighbor search, which lets the scan omit rows that `ORDER BY distance LIMIT n` would discard."""
     stops_early: bool = False
     """Whether a consumer is expected to stop after a few rows, so that the scan begins with small requests."""
-    wants_constants: bool = False
-    """Whether another index might be better if the statement were planned with its literals instead of parameters."""
+    wants_constants: frozenset[int] = frozenset()
+    """The parameters whose literals might allow a better index, if the statement were planned with them."""
 
     @property
     def orders_buckets(self) -> bool:
@@ -268,6 +269,8 @@ class ConstantRows(Physical, frozen=True, eq=False, kw_only=True):
     """Rows that are listed as expressions that read no column, as in VALUES."""
 
     exprs: tuple[tuple[Expr, ...], ...]
+    folded: RowList | None = None
+    """If set, `exprs` are the patterns of this folded list, and a parameter has the values of the actual rows."""
 
 
 class FilterRows(_Unary, frozen=True, eq=False, kw_only=True):
@@ -681,8 +684,8 @@ class Plan(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     """The procedure of a CALL. The root computes its arguments."""
     changes_read: int = 0
     """How many data-modifying CTEs, from the start of `changes`, produce rows that the main statement reads."""
-    wants_constants: bool = False
-    """Whether planning with the statement's literals, instead of the parameters that replaced them, may be better.
+    wants_constants: frozenset[int] = frozenset()
+    """The indexes of the parameters that may give a worse plan than the literals that they replaced.
 
     A literal may match the predicate of a partial index or an index expression, which a parameter cannot.
     """

@@ -18,6 +18,7 @@ from txndb.sql.executor.sequence_cache import SequenceCache
 from txndb.sql.executor.sequences import sequence_functions
 from txndb.sql.jobs.claims import JobRegistry
 from txndb.sql.parse import ast, parse
+from txndb.sql.parse.lists import Folded
 from txndb.sql.parse.normalize import Normalized
 from txndb.sql.session.advisory.functions import advisory_functions, sleep_functions
 from txndb.sql.session.advisory.table import AdvisoryLockTable, SessionHost
@@ -46,7 +47,11 @@ parameters is about 100 times as large as its text.
 PLAN_TEXT_LIGHT: Final = 1024
 """Statements up to this length do not count toward `PLANS_TEXT_MAX`. Only `PLANS_CACHED` limits them."""
 SYNTAX_CACHE_SIZE: Final = 512
-SYNTAX_TEXT_MAX: Final = 2048
+SYNTAX_TEXT_MAX: Final = 16 * 1024
+"""The longest text whose syntax tree is cached. An ORM's query lists every column, and can have several kilobytes."""
+SYNTAX_TOTAL_MAX: Final = 1024 * 1024
+"""The limit on the total length of the texts whose syntax trees are cached."""
+FOLDED_CACHE_SIZE: Final = 128
 
 
 class Admin(Protocol):
@@ -175,10 +180,12 @@ class SqlServices:
         self.sequences = SequenceCache(kv, lambda: self.host.node, monotonic_us)
         self.plans: Cache[Executable | bool] = Cache(PLANS_CACHED, PLANS_TEXT_MAX)
         """Maps (text, parameter types, role, …) to an Executable, and a text alone to whether it is read-only."""
-        self.syntax: Cache[list[ast.Statement]] = Cache(SYNTAX_CACHE_SIZE)
+        self.syntax: Cache[list[ast.Statement]] = Cache(SYNTAX_CACHE_SIZE, SYNTAX_TOTAL_MAX)
         """The parsed statements of each text."""
         self.normalized: Cache[Normalized] = Cache(SYNTAX_CACHE_SIZE)
         """The normalized form of each text."""
+        self.folded: Cache[Folded] = Cache(FOLDED_CACHE_SIZE)
+        """The folded form of each (text, parameter types) that has lists."""
         self.host = host
         self.locks = AdvisoryLockTable(kv, self.host, self._wake_lock_waiters)
         self.jobs = JobRegistry(kv, self.host, wall_us)
@@ -214,5 +221,5 @@ class SqlServices:
         if statements is None:
             statements = parse(sql)
             if len(sql) <= SYNTAX_TEXT_MAX:
-                self.syntax.put(sql, statements)
+                self.syntax.put(sql, statements, len(sql))
         return statements

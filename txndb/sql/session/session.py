@@ -42,12 +42,13 @@ from txndb.sql.session.destinations import ToResult
 from txndb.sql.session.guard import Guard
 from txndb.sql.session.parameters import FunctionParameters
 from txndb.sql.session.planning.planner import Planner, check_same_columns, columns_of, single_statement
-from txndb.sql.session.planning.source import NORMALIZED_CHARS, Source, make_source
+from txndb.sql.session.planning.source import NORMALIZED_CHARS, Source, make_source, prepared_source
 from txndb.sql.session.queries.cursors import Cursor, run_execute
 from txndb.sql.session.queries.portal_registry import OpenQueries
 from txndb.sql.session.queries.portals import Portal
 from txndb.sql.session.queries.prepared import PreparedStatement, PreparedStatements
 from txndb.sql.session.runner import QueryRunner, inner_source
+from txndb.sql.session.services import SYNTAX_TEXT_MAX
 from txndb.sql.session.settings import MESSAGE_LEVELS
 from txndb.sql.session.statement_kinds import PLANNED, opens_no_implicit_block
 from txndb.sql.session.streaming import StoredResult
@@ -57,6 +58,8 @@ from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.core import type_by_oid
 from txndb.sqlstate import SqlState
 
+_STEPS_OF_BLOCK: Final = (ast.Commit, ast.Savepoint, ast.Release, ast.SetParameter)
+"""The utility statements that take the fast path inside a transaction block."""
 _ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"
 
 
@@ -221,7 +224,7 @@ class Session:
         prepared = self.prepared.by_message.get(prepared_name)
         if prepared is None:
             return False
-        self.backend_status.query = prepared.source.text
+        self.backend_status.query = prepared.text
         return self._submitter.accepts(prepared.source)
 
     def can_batch_query(self, sql: str) -> bool:
@@ -244,32 +247,35 @@ class Session:
         return self._submitter.submit(params, on_done)
 
     def can_run_in_block(self, prepared_name: str) -> bool:
-        """Whether a prepared statement qualifies for the fast path `run_in_block`: BEGIN, or a COMMIT or a statement
-        with a cached plan inside a transaction block.
+        """Whether a prepared statement qualifies for the fast path `run_in_block`: BEGIN, or inside a transaction block
+        one of `_STEPS_OF_BLOCK` or a statement with a cached plan.
         """
         prepared = self.prepared.by_message.get(prepared_name)
         return prepared is not None and self._is_step_of_block(prepared.source)
 
     def _is_step_of_block(self, source: Source) -> bool:
-        """Whether a statement begins a transaction block, continues it with a cached plan, or commits it."""
+        """Whether a statement begins a transaction block, continues it without planning, or commits it."""
         block = self.transactions.current
         if not self.context.may_batch:
             return False
         if block is None:
-            return self._is_cached_as(source, ast.Begin) and not self.queries.portals
+            return self._parsed_as(source) is ast.Begin and not self.queries.portals
         if block.failed or not block.explicit:
             return False
-        return self.services.plans.get(source.text) is not None or self._is_cached_as(source, ast.Commit)
+        return self.services.plans.get(source.text) is not None or self._parsed_as(source) in _STEPS_OF_BLOCK
 
-    def _is_cached_as(self, source: Source, kind: type[ast.Statement]) -> bool:
+    def _parsed_as(self, source: Source) -> type[ast.Statement] | None:
+        """Return the class of a statement's syntax tree, if that is known without parsing."""
+        if source.node is not None:
+            return type(source.node)
         statements = self.services.syntax.get(source.text)
-        return statements is not None and len(statements) == 1 and type(statements[0]) is kind
+        return type(statements[0]) if statements is not None and len(statements) == 1 else None
 
     async def run_in_block(self, prepared_name: str, params: Sequence[Datum]) -> Result:
         """Do the work of Bind, Execute and Sync in one step, without creating the unnamed portal."""
         prepared = self.prepared.by_message[prepared_name]
         queries = self.queries
-        self.backend_status.query = prepared.source.text
+        self.backend_status.query = prepared.text
         queries.close_portal("")
         result = None
         try:
@@ -427,6 +433,9 @@ class Session:
         statement's time counts from `since_s`, as for `Guard.run`."""
         for node in statements:
             source = Source(sql[node.pos - 1 : node.end], node=node)
+            if isinstance(node, PLANNED) and len(source.text) <= NORMALIZED_CHARS:
+                source = make_source(self.services, source.text, lift=True)
+                source.offset = node.pos - 1
             is_transaction_control = isinstance(node, ast.Begin | ast.Commit | ast.Rollback)
             if self.transactions.current is None and not is_transaction_control:
                 self.transactions.open_implicit()
@@ -459,14 +468,17 @@ class Session:
     def prepare_cached(self, sql: str, param_oids: Sequence[int]) -> PreparedStatement | None:
         """Prepare the unnamed statement at once if its syntax and plan are cached, and otherwise return None."""
         block = self.transactions.current
-        statements = self.services.syntax.get(sql)
-        if not statements or self.guard.is_ending or (block is not None and block.failed):
+        if len(sql) > SYNTAX_TEXT_MAX or self.guard.is_ending or (block is not None and block.failed):
             return None
-        source = Source(sql, statements[0], kinds=tuple(param_oids), client_params=True)
+        source = prepared_source(self.services, sql, tuple(param_oids))
+        statements = self.services.syntax.get(source.text)
+        if not statements:
+            return None
+        source.node = statements[0]
         executable = self.planner.describable_plan(source, block)
         if executable is None:
             return None
-        prepared = self.prepared.by_message[""] = PreparedStatement("", source)
+        prepared = self.prepared.by_message[""] = PreparedStatement("", source, sql)
         prepared.created_us = self.env.now_us()
         prepared.describe(executable.param_types, columns_of(executable))
         return prepared
@@ -476,14 +488,18 @@ class Session:
             raise sql_error(
                 SqlState.DUPLICATE_PREPARED_STATEMENT, f'prepared statement "{name}" already exists'
             )
-        source = Source(sql, kinds=tuple(param_oids), client_params=True)
+        source = await interruptible(partial(prepared_source, self.services, sql, tuple(param_oids)))
         source.param_types = tuple(type_by_oid(oid) if oid else None for oid in param_oids)
-        statements = await interruptible(partial(self.services.parsed, sql))
+        statements = await interruptible(partial(self.planner.parse, source))
         if not statements:
             source.empty = True
-            return PreparedStatement(name, source)
+            return PreparedStatement(name, source, sql)
         single_statement(source, statements)
-        return await self.describe(PreparedStatement(name, source))
+        try:
+            return await self.describe(PreparedStatement(name, source, sql))
+        except TxndbError as error:
+            self.planner.locate(source, error)
+            raise
 
     async def describe(self, prepared: PreparedStatement) -> PreparedStatement:
         """Find a prepared statement's parameter types and result columns."""
@@ -565,7 +581,7 @@ class Session:
             return await self.guard.run(self._run_cursor(portal, max_rows))
         if open_portal is None:
             raise sql_error(SqlState.INVALID_CURSOR_NAME, f'portal "{portal}" does not exist')
-        self.backend_status.query = open_portal.prepared.source.text
+        self.backend_status.query = open_portal.prepared.text
         work = self._run_portal(open_portal, max_rows, final=final)
         return await (
             self.guard.run(work)

@@ -1,16 +1,16 @@
-"""A fast way to compile long VALUES lists.
-
-If every value is a parameter or a constant, no code is generated: the values are picked from a list by position.
-"""
+"""Evaluates long VALUES lists without generating code for each row."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
 from txndb.datum import Datum
 from txndb.sql.bridge import yield_point
+from txndb.sql.executor.codegen import Row
+from txndb.sql.executor.context import ExecContext
+from txndb.sql.executor.operators.base import Operator
 from txndb.sql.plan.expr import OUTER_PARAM, Const, Expr, Param
 from txndb.sql.types import EvalContext
 
@@ -19,6 +19,29 @@ PICKED_CELLS_MIN: Final = 32
 Rows = list[tuple[Datum, ...]]
 Make = Callable[[Any, Sequence[Datum], EvalContext], Rows]
 """A function `(_, parameters, env) -> rows` that computes the rows of a VALUES list."""
+
+
+class FoldedRows(Operator):
+    """Emits the rows of a folded VALUES list (see `parse.lists`), one in each batch, as side effects require."""
+
+    patterns: list[Callable[[Row, Sequence[Datum], EvalContext], Row]]
+    slot: int
+    """The parameter that lists the rows, each as (number of its pattern, the pattern's slots, their values)."""
+
+    def _evaluate(self, parameters: Sequence[Datum], env: EvalContext) -> Iterator[Row]:
+        filled = list(parameters)
+        for pattern, slots, values in parameters[self.slot]:
+            yield_point()
+            filled[slots] = values
+            yield self.patterns[pattern]((), filled, env)
+
+    def make_all(self, _: Row, parameters: Sequence[Datum], env: EvalContext) -> Rows:
+        """Return all rows at once."""
+        return list(self._evaluate(parameters, env))
+
+    async def batches(self, x: ExecContext) -> AsyncIterator[Rows]:
+        for row in self._evaluate(x.params, x.env):
+            yield [row]
 
 
 def plain_rows(rows: Sequence[Sequence[Expr]], param_count: int) -> Make | None:

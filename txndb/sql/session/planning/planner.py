@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Hashable
 from functools import partial
 
-from txndb.errors import PLAN_CHANGED, RetryError, TxndbError, sql_error
+from txndb.errors import PLAN_CHANGED, FeatureNotSupportedError, RetryError, SqlError, TxndbError, sql_error
+from txndb.limits import PARAMETERS_MAX
 from txndb.sql.binder.coerce import LiteralNeededError
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.bridge import interruptible
@@ -21,6 +22,7 @@ from txndb.sql.catalog.snapshot import CacheInputs, Catalog
 from txndb.sql.executor.executable import Executable
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
+from txndb.sql.parse.walk import nodes_in
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.api import ColumnInfo, column_infos
 from txndb.sql.session.block import Block
@@ -28,7 +30,7 @@ from txndb.sql.session.context import SessionContext
 from txndb.sql.session.planning.conflicts import describe_conflict
 from txndb.sql.session.planning.source import Source
 from txndb.sql.session.services import PLAN_TEXT_LIGHT
-from txndb.sql.types.core import names_objects
+from txndb.sql.types.core import names_objects, type_by_oid
 from txndb.sqlstate import SqlState
 
 
@@ -83,6 +85,28 @@ def may_run(executable: Executable, block: Block) -> bool:
     return block.may_use(executable.uses) and (not executable.reads_catalog or block.may_read_catalog())
 
 
+def _declare_parameters(bind_context: BindContext, source: Source, node: ast.Statement) -> None:
+    """Tell the binder the types of a statement's parameters, and which of them stand for literals or for rows."""
+    folded = source.folded
+    if folded is None:
+        bind_context.param_types = list(source.param_types)
+    else:
+        bind_context.param_types = [type_by_oid(oid) if oid else None for oid in folded.oids]
+        by_position = {row_list.position: row_list for row_list in folded.row_lists}
+        bind_context.row_lists = {
+            id(part): by_position[part.pos]
+            for part in nodes_in(node if by_position else ())
+            if isinstance(part, ast.Values) and part.pos in by_position
+        }
+    if source.literals:
+        bind_context.lifted_strings = frozenset(
+            index for index, type_ in enumerate(bind_context.param_types) if type_ is None
+        )
+    bind_context.absent_params = source.absent_params
+    bind_context.all_typed = source.client_params
+    bind_context.variables = source.variables
+
+
 class Planner:
     """Plans the statements of one session. Plans depend on the session's role and search path."""
 
@@ -98,7 +122,7 @@ class Planner:
         if source.node is not None:
             return [source.node]
         try:
-            statements = self._services.parsed(source.text)
+            statements = source.parse(self._services)
         except TxndbError as error:
             self.locate(source, error)
             raise
@@ -111,9 +135,7 @@ class Planner:
         one statement.
         """
         return (
-            source.node
-            if source.node is not None
-            else single_statement(source, self._services.parsed(source.text))
+            source.node if source.node is not None else single_statement(source, source.parse(self._services))
         )
 
     def locate(self, source: Source, error: TxndbError) -> None:
@@ -127,9 +149,10 @@ class Planner:
 
     def _cache_key(self, source: Source) -> Hashable:
         info = self._context.info
+        folded = source.folded
         return (
             source.text,
-            source.kinds,
+            source.kinds if folded is None else (folded.oids, folded.row_lists, source.client_params),
             info.database_id,
             info.database,
             info.search_path,
@@ -157,7 +180,7 @@ class Planner:
         if (
             catalog is None
             or executable is None
-            or executable.plan.wants_constants
+            or (executable.plan.wants_constants and source.literals)
             or not may_run(executable, block)
         ):
             return None
@@ -213,8 +236,8 @@ class Planner:
                 or any(map(names_objects, plan.param_types))
             )
             self.cache_plan(source, executable)
-        if executable.plan.wants_constants and source.literals and source.sql:
-            source.restore_literals(self._services)
+        if executable.plan.wants_constants and source.literals:
+            source.restore_literals(self._services, executable.plan.wants_constants)
             return self.executable(catalog, source, block)
         block.use(executable.uses)
         # A cached plan needs the catalog too, because its literals may name relations.
@@ -248,24 +271,24 @@ class Planner:
         uses: set[LookupKey] = set()
         self._functions.catalog = tracking = catalog.recording(uses)
         catalog.name_types()
-        bind_context = BindContext(
-            tracking, context.info, self._services.virtual, list(source.param_types), context.env
-        )
-        bind_context.absent_params = source.absent_params
-        bind_context.lifted_strings = frozenset(
-            index
-            for index, literal in enumerate(source.literals, source.absent_params)
-            if literal.kind == "unknown"
-        )
-        bind_context.all_typed = source.client_params
-        bind_context.variables = source.variables
+        bind_context = BindContext(tracking, context.info, self._services.virtual, [], context.env)
         try:
-            plan = plan_statement(bind_context, self.node(source), to_run=to_run)
+            node = self.node(source)
+            _declare_parameters(bind_context, source, node)
+            plan = plan_statement(bind_context, node, to_run=to_run)
+            if source.folded is not None and len(bind_context.bound_lists) < len(source.folded.row_lists):
+                raise LiteralNeededError
             return plan, frozenset(uses), bind_context
         except LiteralNeededError:
-            source.restore_literals(self._services)
+            if source.folded is not None:
+                source.unfold()
+            else:
+                source.restore_literals(self._services, range(PARAMETERS_MAX))
             return self._plan(catalog, source, block, to_run=to_run)
-        except TxndbError:
+        except TxndbError as error:
             # The error may stem from an outdated catalog. In that case this raises, and the caller plans again.
             block.use(frozenset(uses))
+            if source.folded is not None and isinstance(error, SqlError | FeatureNotSupportedError):
+                source.unfold()  # The error must name the client's positions, types and parameters.
+                return self._plan(catalog, source, block, to_run=to_run)
             raise

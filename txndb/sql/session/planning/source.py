@@ -1,18 +1,24 @@
-"""A statement's text, normalized for the plan cache by turning its literals into parameters.
+"""A statement's text, normalized so that similar statements share a plan. There are three steps:
 
-For example, `SELECT * FROM t WHERE id = 7` becomes `SELECT * FROM t WHERE id = $1`. The code calls this lifting the
-literals.
+1. Comments are removed (`parse.comments`).
+2. In the simple query protocol, literals are lifted: `WHERE id = 7` becomes `WHERE id = $1` (`parse.normalize`).
+3. IN and VALUES lists are folded, so that their exact lengths do not matter (`parse.lists`).
+
+The planner undoes the last two steps if it needs the statement as it was written.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Container, Hashable, Sequence
+from contextlib import suppress
+from itertools import count, zip_longest
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from txndb.datum import Datum
-from txndb.errors import TxndbError, sql_error
+from txndb.errors import FeatureNotSupportedError, SqlError, TxndbError, sql_error
 from txndb.limits import PARAMETERS_MAX
 from txndb.sql import types
 from txndb.sql.binder.variables import Variables
@@ -22,15 +28,21 @@ from txndb.sql.large_values import (
     must_be_interruptible,
 )
 from txndb.sql.parse import ast
-from txndb.sql.parse.normalize import Lifted, Normalized, normalize
+from txndb.sql.parse.comments import Removals, position_with_comments, remove_comments
+from txndb.sql.parse.lists import Folded, fold_lists, may_have_lists
+from txndb.sql.parse.normalize import Lifted, Normalized, normalize, with_parameters
+from txndb.sql.parse.shortcuts import parse_shortcut
 from txndb.sql.plan.physical import Plan
 from txndb.sql.session.api import ColumnInfo
 from txndb.sql.session.services import SqlServices
-from txndb.sql.types.core import INT4, INT8, NUMERIC, TEXT, UNKNOWN, VARCHAR, SqlType
+from txndb.sql.session.statement_kinds import PLANNED
+from txndb.sql.types.core import INT2, INT4, INT8, NUMERIC, TEXT, UNKNOWN, VARCHAR, SqlType
 from txndb.sql.types.representations import ValueKind
 from txndb.sqlstate import SqlState
 
 _LITERAL_TYPES = {"int4": INT4, "int8": INT8, "numeric": NUMERIC, "unknown": None}
+_INTEGER_TYPES: Final[dict[Hashable, SqlType]] = {type_.oid: type_ for type_ in (INT2, INT4, INT8)}
+_LITERAL_OIDS = {kind: type_.oid if type_ else 0 for kind, type_ in _LITERAL_TYPES.items()}
 
 
 NORMALIZED_CHARS: Final = 2048
@@ -66,7 +78,12 @@ class Source(msgspec.Struct, eq=False):
     node's plan cache is not used.
     """
     sql: str = ""
-    """The client's original text, if literals in it were replaced by parameters."""
+    """The text before its literals were lifted, if any were."""
+    comments: Removals = ()
+    folded: Folded | None = None
+    """The statement's folded lists. The plan then takes its slots instead of the parameters, which `literals`, `kinds`
+    and `param_types` still describe.
+    """
     described_columns: tuple[ColumnInfo, ...] | None = None
     """The result columns that were described to the client, if any."""
     batch_plan: tuple[object, int, Executable] | None = None
@@ -81,7 +98,10 @@ class Source(msgspec.Struct, eq=False):
         String literals are parsed as the types that planning inferred. The statement's execution context must already
         exist, because a literal such as 'now' needs the statement's time.
         """
+        folded = self.folded
         if not self.literals:
+            if folded is not None:
+                return folded.arrange(params)
             if len(params) < len(executable.param_types):
                 raise sql_error(
                     SqlState.PROTOCOL_VIOLATION,
@@ -94,7 +114,7 @@ class Source(msgspec.Struct, eq=False):
         for i, literal in enumerate(self.literals):
             value: Datum = literal.value
             if literal.kind == "unknown":
-                type_ = executable.param_types[first + i]
+                type_ = executable.param_types[first + i if folded is None else folded.slots[i]]
                 if (
                     type_.kind != ValueKind.STR
                     or type_.typmod >= 0
@@ -105,36 +125,104 @@ class Source(msgspec.Struct, eq=False):
                     try:
                         value = types.parse_text(type_, value, env)
                     except TxndbError as error:
+                        self.unfold()
                         error.position = self.placeholder_position(i)
                         raise
             values.append(value)
-        return values
+        return values if folded is None else folded.arrange(values)
+
+    def parse(self, services: SqlServices) -> list[ast.Statement]:
+        """Return the syntax trees of the text. Only a single query or DML statement stays folded."""
+        if self.folded is not None:
+            with suppress(SqlError, FeatureNotSupportedError):
+                statements = services.parsed(self.text)
+                if len(statements) == 1 and isinstance(statements[0], PLANNED):
+                    return statements
+            self.unfold()
+        return services.parsed(self.text)
+
+    def fold(self, services: SqlServices, oids: tuple[int, ...]) -> None:
+        """Fold the statement's lists, if possible. `oids` has the types of its parameters."""
+        key = self.text, oids
+        self.folded = services.folded.get(key) or fold_lists(*key)
+        if self.folded is not None:
+            if len(self.text) <= NORMALIZED_CHARS:
+                services.folded.put(key, self.folded)
+            self.text = self.folded.text
+
+    def unfold(self) -> None:
+        """Go back to the lists as they were written."""
+        if self.folded is not None:
+            self.text = self.folded.unfolded_text
+            self.folded = None
+            self.node = None
+            self.batch_plan = None
+
+    def fix_types(self, planned_types: tuple[SqlType, ...]) -> tuple[SqlType, ...]:
+        """Keep the parameter types of the statement's first plan for all later ones, and return those of the client's
+        parameters.
+        """
+        client_types = planned_types
+        if self.folded is not None:
+            # A slot may be wider than the integer that the client has declared.
+            client_types = tuple(
+                [
+                    _INTEGER_TYPES.get(oid) or planned_types[slot]
+                    for slot, oid in zip_longest(self.folded.slots, self.kinds)
+                ]
+            )
+            self.folded = replace(self.folded, oids=tuple([type_.oid for type_ in planned_types]))
+        self.param_types = client_types
+        self.kinds = tuple([type_.oid for type_ in client_types])
+        return client_types
 
     def fits(self, columns: tuple[ColumnInfo, ...] | None) -> bool:
         """Whether `columns` match the result columns that were described to the client. True if none were described."""
         described = self.described_columns
         return described is None or described is columns or described == columns
 
-    def restore_literals(self, services: SqlServices) -> None:
-        """Undo the replacement of literals by parameters, for this and later executions, because the planner needs
-        their values.
+    def lift(self, services: SqlServices, sql: str, normalized: Normalized) -> None:
+        """Take on the normalized form of the text `sql`, and fold its lists."""
+        self.text = normalized.text
+        self.normalized = normalized
+        self.literals = normalized.literals
+        if self.literals:
+            self.sql = sql
+            self.absent_params = normalized.first - 1
+            self.kinds = kinds = normalized.kinds
+            self.param_types = (None,) * self.absent_params + tuple([_LITERAL_TYPES[kind] for kind in kinds])
+        else:
+            self.absent_params = PARAMETERS_MAX if "$" in sql else 0
+            self.kinds = ()
+            self.param_types = ()
+        if self.absent_params:
+            self.kinds = ("absent", *self.kinds)
+        elif len(self.literals) > 1 and may_have_lists(self.text):
+            self.fold(services, tuple([_LITERAL_OIDS[literal.kind] for literal in self.literals]))
+
+    def restore_literals(self, services: SqlServices, indexes: Container[int]) -> None:
+        """Put back the literals that the plan's parameters `indexes` stand for, because the planner needs their values.
+
+        Later executions of the same text start with these literals in place.
         """
-        with_literals = make_source(services, self.sql, lift=False)
+        places = count(self.absent_params) if self.folded is None else self.folded.slots
+        kept = [
+            literal for literal, index in zip(self.literals, places, strict=False) if index not in indexes
+        ]
+        normalized = with_parameters(self.sql, self.absent_params + 1, kept)
         if len(self.sql) <= NORMALIZED_CHARS:
-            services.normalized.put(self.sql, Normalized(self.sql, 0, ()))
-        self.text = with_literals.text
+            services.normalized.put(self.sql, normalized)
+        self.unfold()
         self.node = None
-        self.normalized = None
-        self.literals = ()
-        self.absent_params = PARAMETERS_MAX
-        self.kinds = ("absent",)
-        self.param_types = ()
+        self.lift(services, self.sql, normalized)
 
     def original_position(self, position: int) -> int:
         """Map a position in `text` to the position in the client's original text."""
+        if self.folded is not None:
+            position = self.folded.unfolded_position(position)
         if self.normalized is not None:
             position = self.normalized.original_position(position)
-        return position + self.offset
+        return position_with_comments(position, self.comments) + self.offset
 
     def placeholder_position(self, index: int) -> int:
         """Return the position in `text` of the `$n` that replaced literal number `index`, for use in an error."""
@@ -154,25 +242,35 @@ def make_source(services: SqlServices, sql: str, *, lift: bool) -> Source:
     """Return a `Source` for SQL text. With `lift`, its literals become parameters, so that statements that differ only
     in their constants share a plan.
     """
+    source = _without_comments(sql)
     if not lift:
-        return Source(sql)
+        return source
+    sql = source.text
     normalized: Normalized | None = services.normalized.get(sql)
     if normalized is None:
+        if shortcut := parse_shortcut(sql):
+            return Source(*shortcut)
         normalized = normalize(sql)
         if len(sql) <= NORMALIZED_CHARS:
             services.normalized.put(sql, normalized)
-    source = Source(normalized.text)
-    if normalized.literals:
-        source.normalized = normalized
-        source.literals = normalized.literals
-        source.sql = sql
-        source.absent_params = normalized.first - 1
-        source.kinds = normalized.kinds
-        source.param_types = (None,) * source.absent_params + tuple(
-            [_LITERAL_TYPES[kind] for kind in source.kinds]
-        )
-    elif "$" in sql:
-        source.absent_params = PARAMETERS_MAX
-    if source.absent_params:
-        source.kinds = ("absent", *source.kinds)
+    source.lift(services, sql, normalized)
     return source
+
+
+def prepared_source(services: SqlServices, sql: str, param_oids: tuple[int, ...]) -> Source:
+    """Return a `Source` for the text of a Parse message."""
+    source = _without_comments(sql)
+    source.kinds = param_oids
+    source.client_params = True
+    if "$2" in sql and may_have_lists(source.text):
+        source.fold(services, param_oids)
+    elif not param_oids and (shortcut := parse_shortcut(source.text)):
+        source.text, source.node = shortcut
+    return source
+
+
+def _without_comments(sql: str) -> Source:
+    if "/*" not in sql and "--" not in sql:
+        return Source(sql)
+    text, comments = remove_comments(sql)
+    return Source(text, comments=comments)

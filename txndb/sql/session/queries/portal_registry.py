@@ -59,7 +59,7 @@ class OpenQueries:
         for name, cursor in self.cursors.items():
             yield name, cursor.text, cursor.hold, cursor.binary, cursor.scroll, cursor.created_us
         for name, portal in self.portals.items():
-            yield name, portal.prepared.source.text, False, False, False, portal.prepared.created_us
+            yield name, portal.prepared.text, False, False, False, portal.prepared.created_us
 
     def end(self) -> None:
         """Drop the portals and cursors that end with the transaction."""

@@ -26,9 +26,9 @@ class PreparedStatement:
         "text",
     )
 
-    def __init__(self, name: str, source: Source) -> None:
+    def __init__(self, name: str, source: Source, text: str) -> None:
         self.name = name
-        self.text = source.text
+        self.text = text
         """The text as the client sent it."""
         self.created_us = 0
         self.source = source
@@ -41,9 +41,8 @@ class PreparedStatement:
 
     def describe(self, param_types: tuple[SqlType, ...], columns: tuple[ColumnInfo, ...] | None) -> None:
         """Record the parameter types and result columns that planning found."""
-        self.param_types = self.source.param_types = param_types
-        self.param_oids = tuple(type_.oid for type_ in param_types)
-        self.source.kinds = self.param_oids
+        self.param_types = self.source.fix_types(param_types)
+        self.param_oids = tuple([type_.oid for type_ in self.param_types])
         self.set_described(columns)
 
     def set_described(self, columns: tuple[ColumnInfo, ...] | None) -> None:
