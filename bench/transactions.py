@@ -1,4 +1,4 @@
-"""The pgbench and sysbench workloads that `ratios.py` and `ledger.py` run."""
+"""The pgbench, sysbench and TPC-C workloads that `ratios.py` and `ledger.py` run."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,13 +16,20 @@ import psycopg
 from peer import program
 from psycopg.conninfo import conninfo_to_dict
 
+from txndb.tools.bench import measure
+from txndb.tools.bench_client import Client, open_connection
+from txndb.tools.tpcc.inputs import Scale
+from txndb.tools.tpcc.population import Population
+from txndb.tools.tpcc.workload import Tpcc
+
 SCALE = 2
 SPLIT = "ALTER TABLE pgbench_accounts SPLIT AT VALUES (100000)"
 SYSBENCH_ROWS = 100_000
+TPCC_SCALE = Scale(warehouses=2, items=10_000)
 
 
 class Workload(NamedTuple):
-    """A pgbench script, one of pgbench's built-in scripts, or a sysbench test."""
+    """A pgbench script, one of pgbench's built-in scripts, a sysbench test, or TPC-C."""
 
     title: str
     script: str = ""
@@ -33,6 +41,7 @@ class Workload(NamedTuple):
     """
     isolation: str = ""
     """The isolation level for both systems. If empty, each system uses its default."""
+    is_tpcc: bool = False
 
 
 def add(amount: int, aid: str) -> str:
@@ -62,7 +71,11 @@ SYSBENCH |= {
     )
     for level in ("read committed", "serializable")
 }
-WORKLOADS = PGBENCH | SYSBENCH
+TPCC = {
+    f"tpcc-{level.split()[-1]}": Workload(f"TPC-C, {level.upper()}", isolation=level, is_tpcc=True)
+    for level in ("read committed", "serializable")
+}
+WORKLOADS = PGBENCH | SYSBENCH | TPCC
 
 
 class Outcome(NamedTuple):
@@ -78,11 +91,29 @@ def execute(url: str, *statements: str) -> None:
 
 def load(url: str, workloads: Sequence[Workload]) -> None:
     """Create and fill the tables that these workloads use."""
-    if not all(workload.sysbench for workload in workloads):
+    if any(workload.script or workload.builtin for workload in workloads):
         finish(start([str(program("pgbench")), "-i", "-q", "-s", str(SCALE), url]))
         execute(url, "CREATE TABLE notes (k bigint PRIMARY KEY, v text)")
     if any(workload.sysbench for workload in workloads):
         finish(start([*sysbench("oltp_read_write", url), "prepare"]))
+    if any(workload.is_tpcc for workload in workloads):
+        with closing(open_connection(url)) as connection:
+            Population(connection, TPCC_SCALE).load()
+
+
+def run_tpcc(isolation: str, urls: Sequence[str], clients: int, seconds: int) -> Outcome:
+    terminals = [Client(urls[number % len(urls)], number, isolation) for number in range(clients)]
+    for terminal in terminals:
+        terminal.rand.seed()
+    result = measure("tpcc", Tpcc(TPCC_SCALE), terminals, seconds)
+    if result.errors:
+        raise SystemExit(f"TPC-C failed: {result.first_error}")
+    return Outcome(sum(terminal.completed for terminal in terminals), result.tps)
+
+
+def check_tpcc(url: str) -> None:
+    with closing(open_connection(url)) as connection:
+        Tpcc(TPCC_SCALE).check(connection)
 
 
 def sysbench(test: str, url: str) -> list[str]:
@@ -94,6 +125,8 @@ def sysbench(test: str, url: str) -> list[str]:
 
 def run(workload: Workload, urls: Sequence[str], clients: int, seconds: int) -> Outcome:
     """Run a workload with prepared statements, its clients spread evenly over the URLs."""
+    if workload.is_tpcc:
+        return run_tpcc(workload.isolation, urls, clients, seconds)
     shares = [(url, len(range(i, clients, len(urls)))) for i, url in enumerate(urls[:clients])]
     with tempfile.NamedTemporaryFile("w", suffix=".sql") as script:
         script.write(workload.script)

@@ -8,19 +8,19 @@ statements once, and does not decode results. It uses libpq if psycopg is instal
     select  one row chosen at random, by primary key
     bank    BEGIN, two UPDATEs, COMMIT: one account from each half of the table, which on txndb are two ranges
     tpcb    pgbench's transaction, five statements
+    tpcc    the five transactions of TPC-C, followed by its consistency checks (`txndb.tools.tpcc`)
 
-A transaction that fails with 40001 is retried, and its latency counts from the first try, as an application would
-experience it. Other errors are counted, and the next transaction begins. The first `WARM_UP_S` seconds are not
+A transaction that fails with 40001 or 40P01 is retried, and its latency counts from the first try, as an application
+would experience it. Other errors are counted, and the next transaction begins. The first `WARM_UP_S` seconds are not
 measured.
 """
 
 from __future__ import annotations
 
-import random
 import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from typing import Final, Protocol
 
 import msgspec
@@ -28,13 +28,15 @@ import msgspec
 from txndb.client import Error
 from txndb.errors import SqlError
 from txndb.sqlstate import SqlState
-from txndb.tools.connections import BenchConnection, DriverConnection
+from txndb.tools.bench_client import Client, StatementError, create, fill, open_connection
+from txndb.tools.connections import BenchConnection
+from txndb.tools.tpcc.inputs import Scale
+from txndb.tools.tpcc.workload import Tpcc
 
 WARM_UP_S: Final = 0.5
-LOAD_BATCH_ROWS: Final = 1000
-WORKLOADS: Final = ("insert", "update", "select", "bank", "tpcb")
+WORKLOADS: Final = ("insert", "update", "select", "bank", "tpcb", "tpcc")
 ROWS_PER_BRANCH: Final = 1000
-_RETRY: Final = b"40001"
+_RETRIED: Final = (b"40001", b"40P01")
 
 
 class BenchResult(msgspec.Struct, frozen=True):
@@ -52,74 +54,6 @@ class BenchResult(msgspec.Struct, frozen=True):
     first_error: str = ""
 
 
-class StatementError(Exception):
-    """A statement failed, or the connection is gone."""
-
-    def __init__(self, sqlstate: bytes, message: str) -> None:
-        super().__init__(message)
-        self.sqlstate = sqlstate
-
-
-def open_connection(url: str) -> BenchConnection:
-    """Open a connection through libpq if psycopg is installed, or else through txndb's driver."""
-    try:
-        from txndb.tools.libpq import LibpqConnection
-    except ImportError:
-        return DriverConnection(url)
-    return LibpqConnection(url)
-
-
-class Client:
-    """One benchmark client: its connection, its prepared statements, and the latencies and errors that it
-    has measured.
-    """
-
-    def __init__(self, url: str, number: int) -> None:
-        self.number = number
-        self.rand = random.Random(number)
-        self.latencies_s: list[float] = []
-        self.errors = 0
-        self.retries = 0
-        self.first_error = ""
-        self._url = url
-        self._statements: list[tuple[bytes, bytes]] = []
-        self._connection = open_connection(url)
-
-    def prepare(self, name: str, sql: str) -> bytes:
-        """Prepare a statement, and return the name to run it by."""
-        key = name.encode()
-        self._statements.append((key, sql.encode()))
-        self._connection.prepare(key, sql.encode())
-        return key
-
-    def run(self, statement: bytes, *params: int | str) -> int:
-        """Run a prepared statement and return the number of rows in its result. Raise `StatementError` if it fails."""
-        try:
-            return self._connection.run(statement, [str(param).encode() for param in params])
-        except Error as error:
-            raise StatementError(error.sqlstate.encode(), error.message) from error
-
-    def simple(self, sql: bytes) -> None:
-        """Run BEGIN, COMMIT or ROLLBACK."""
-        try:
-            self._connection.execute(sql)
-        except Error as error:
-            raise StatementError(error.sqlstate.encode(), error.message) from error
-
-    def reset(self) -> None:
-        """After a failure, roll back the transaction, or reconnect if the connection is broken."""
-        if self._connection.broken:
-            self._connection.close()
-            self._connection = open_connection(self._url)
-            for name, sql in self._statements:
-                self._connection.prepare(name, sql)
-        elif not self._connection.idle:
-            self.simple(b"ROLLBACK")
-
-    def close(self) -> None:
-        self._connection.close()
-
-
 class Workload(Protocol):
     """A benchmark workload, which defines its tables and one transaction."""
 
@@ -133,19 +67,6 @@ class Workload(Protocol):
 def is_txndb(connection: BenchConnection) -> bool:
     """Whether the server is txndb, by the version it reports."""
     return "txndb" in connection.version
-
-
-def create(connection: BenchConnection, table: str, columns: str) -> None:
-    """Create a table, dropping an existing one."""
-    connection.execute(f"DROP TABLE IF EXISTS {table}".encode())
-    connection.execute(f"CREATE TABLE {table} ({columns})".encode())
-
-
-def fill(connection: BenchConnection, table: str, rows: Sequence[tuple[object, ...]]) -> None:
-    """Load rows in several transactions, so that no one of them grows large."""
-    for begin in range(0, len(rows), LOAD_BATCH_ROWS):
-        lines = ["\t".join(map(str, row)) + "\n" for row in rows[begin : begin + LOAD_BATCH_ROWS]]
-        connection.copy(f"COPY {table} FROM STDIN", "".join(lines).encode())
 
 
 class Insert:
@@ -274,7 +195,7 @@ class Tpcb:
         return once
 
 
-def make_workload(name: str) -> Workload:
+def make_workload(name: str, warehouses: int = 1) -> Workload:
     """Create the workload called `name`, which must be in `WORKLOADS`."""
     workloads: dict[str, Callable[[], Workload]] = {
         "insert": Insert,
@@ -282,25 +203,52 @@ def make_workload(name: str) -> Workload:
         "select": Select,
         "bank": Bank,
         "tpcb": Tpcb,
+        "tpcc": lambda: Tpcc(Scale(warehouses)),
     }
     return workloads[name]()
 
 
-def run_bench(name: str, urls: Sequence[str], clients: int, seconds: float, rows: int) -> BenchResult:
+def run_bench(
+    name: str,
+    urls: Sequence[str],
+    clients: int,
+    seconds: float,
+    rows: int,
+    *,
+    warehouses: int = 1,
+    isolation: str = "",
+) -> BenchResult:
     """Load the tables, warm up, and measure a workload. Clients are spread over the URLs."""
-    workload = make_workload(name)
-    try:
+    workload = make_workload(name, warehouses)
+    with _explaining("cannot prepare the benchmark"):
         with closing(open_connection(urls[0])) as connection:
             workload.load(connection, rows)
-        workers = [Client(urls[i % len(urls)], i) for i in range(clients)]
-    except Error as e:
+        workers = [Client(urls[i % len(urls)], i, isolation) for i in range(clients)]
+    result = measure(name, workload, workers, seconds)
+    if isinstance(workload, Tpcc):
+        with _explaining("cannot check the database"), closing(open_connection(urls[0])) as connection:
+            workload.check(connection)
+    return result
+
+
+@contextmanager
+def _explaining(failure: str) -> Iterator[None]:
+    try:
+        yield
+    except Error as error:
         raise SqlError(
-            e.sqlstate or SqlState.CONNECTION_FAILURE, f"cannot prepare the benchmark: {str(e).strip()}"
+            error.sqlstate or SqlState.CONNECTION_FAILURE, f"{failure}: {str(error).strip()}"
         ) from None
-    gate = threading.Barrier(clients + 1)
+
+
+def measure(name: str, workload: Workload, workers: Sequence[Client], seconds: float) -> BenchResult:
+    """Run a workload whose tables are loaded, and close the clients."""
+    with _explaining("cannot prepare the benchmark"):
+        transactions = list(map(workload.transaction, workers))
+    gate = threading.Barrier(len(workers) + 1)
     threads = [
-        threading.Thread(target=_drive, args=(client, workload, gate, seconds), daemon=True)
-        for client in workers
+        threading.Thread(target=_drive, args=(client, once, gate, seconds), daemon=True)
+        for client, once in zip(workers, transactions, strict=True)
     ]
     for thread in threads:
         thread.start()
@@ -312,22 +260,22 @@ def run_bench(name: str, urls: Sequence[str], clients: int, seconds: float, rows
     return _summary(name, workers, seconds)
 
 
-def _drive(client: Client, workload: Workload, gate: threading.Barrier, seconds: float) -> None:
+def _drive(client: Client, once: Callable[[], None], gate: threading.Barrier, seconds: float) -> None:
     """Run one client's transactions, in its own thread."""
-    once = workload.transaction(client)
     gate.wait()
     clock = time.perf_counter
     measure_from_s = clock() + WARM_UP_S
     end_s = measure_from_s + seconds
     while (began_s := clock()) < end_s:
         done = _one(client, once, end_s)
+        client.completed += done
         now_s = clock()
         if done and measure_from_s <= now_s < end_s:
             client.latencies_s.append(now_s - began_s)
 
 
 def _one(client: Client, once: Callable[[], None], end_s: float) -> bool:
-    """Run one transaction, retrying on 40001, and return whether it committed."""
+    """Run one transaction, retrying after conflicts, and return whether it committed."""
     while True:
         try:
             once()
@@ -339,7 +287,7 @@ def _one(client: Client, once: Callable[[], None], end_s: float) -> bool:
         except (StatementError, Error) as e:
             error = StatementError(b"08006", str(e))
             time.sleep(0.1)  # The server is down; do not dial it in a tight loop.
-        if error.sqlstate != _RETRY:
+        if error.sqlstate not in _RETRIED:
             client.errors += 1
             client.first_error = client.first_error or f"{error.sqlstate.decode()} {error}"
             return False

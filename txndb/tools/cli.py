@@ -80,7 +80,7 @@ def demo(
 
 
 @click.command()
-@click.argument("workload", type=click.Choice(["insert", "update", "select", "bank", "tpcb"]))
+@click.argument("workload", type=click.Choice(["insert", "update", "select", "bank", "tpcb", "tpcc"]))
 @click.option(
     "--url",
     "urls",
@@ -92,14 +92,25 @@ def demo(
 @click.option("--seconds", default=10.0, show_default=True, type=click.FloatRange(0.1))
 @click.option(
     "--rows",
-    default=10_000,
-    show_default=True,
     type=click.IntRange(2),
-    help="The number of rows to load first.",
+    help="The number of rows to load first, by default 10000. For tpcc it is the number of items, by default 100000.",
+)
+@click.option("--warehouses", type=click.IntRange(1), help="The number of warehouses for tpcc, by default 1.")
+@click.option(
+    "--isolation",
+    type=click.Choice(["read-committed", "repeatable-read", "serializable"]),
+    help="The isolation level, by default the server's.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def bench(
-    workload: str, urls: tuple[str, ...], clients: int, seconds: float, rows: int, as_json: bool
+    workload: str,
+    urls: tuple[str, ...],
+    clients: int,
+    seconds: float,
+    rows: int | None,
+    as_json: bool,
+    warehouses: int | None = None,
+    isolation: str | None = None,
 ) -> None:
     """Measure a workload on txndb or PostgreSQL. Creates and replaces tables named bench_…"""
     import msgspec
@@ -107,9 +118,16 @@ def bench(
     from txndb.errors import TxndbError
     from txndb.server.main import explain
     from txndb.tools.bench import run_bench
+    from txndb.tools.tpcc.inputs import ITEMS
 
+    if warehouses is not None and workload != "tpcc":
+        raise click.UsageError("--warehouses applies only to the workload tpcc")
+    rows = rows or (ITEMS if workload == "tpcc" else 10_000)
+    level = (isolation or "").replace("-", " ")
     try:
-        result = run_bench(workload, urls, clients, seconds, rows)
+        result = run_bench(
+            workload, urls, clients, seconds, rows, warehouses=warehouses or 1, isolation=level
+        )
     except TxndbError as e:
         fail(explain(e), 1)
     if as_json:
@@ -119,3 +137,5 @@ def bench(
     click.echo(f"  latency p50 {result.p50_ms:.2f} ms, p99 {result.p99_ms:.2f} ms")
     first = f" (first: {result.first_error})" if result.first_error else ""
     click.echo(f"  {result.retries} retries, {result.errors} errors{first}")
+    if workload == "tpcc":
+        click.echo("  all consistency conditions hold")

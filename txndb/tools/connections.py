@@ -15,7 +15,7 @@ from txndb.client import InterfaceError
 from txndb.client.dial import TcpDialer
 from txndb.client.target import parse_target
 from txndb.client.waiting import BLOCKING, finish
-from txndb.client.wire import chunks_of
+from txndb.client.wire import RawResult, chunks_of
 from txndb.pgwire import frontend
 
 _RUN: Final = frontend.execute("") + frontend.SYNC
@@ -48,6 +48,7 @@ class BenchConnection(Protocol):
     def idle(self) -> bool: ...
     def prepare(self, name: bytes, sql: bytes) -> None: ...
     def run(self, name: bytes, values: list[bytes]) -> int: ...
+    def fetch_column(self, name: bytes, values: list[bytes]) -> list[bytes | None]: ...
     def execute(self, sql: bytes) -> None: ...
     def copy(self, sql: str, data: bytes) -> None: ...
     def close(self) -> None: ...
@@ -95,9 +96,13 @@ class DriverConnection:
         finish(self._wire.roundtrip(frontend.parse(name.decode(), sql.decode(), ()) + frontend.SYNC))
 
     def run(self, name: bytes, values: list[bytes]) -> int:
-        return len(
-            finish(self._wire.roundtrip(frontend.bind("", name.decode(), [*values], ()) + _RUN))[0].rows
-        )
+        return len(self._run(name, values).rows)
+
+    def fetch_column(self, name: bytes, values: list[bytes]) -> list[bytes | None]:
+        return [row[0] for row in self._run(name, values).rows]
+
+    def _run(self, name: bytes, values: list[bytes]) -> RawResult:
+        return finish(self._wire.roundtrip(frontend.bind("", name.decode(), [*values], ()) + _RUN))[0]
 
     def execute(self, sql: bytes) -> None:
         finish(self._wire.roundtrip(frontend.query(sql.decode())))

@@ -53,6 +53,13 @@ class LibpqConnection:
         except psycopg.Error as error:
             raise as_our_error(error) from error
 
+    def fetch_column(self, name: bytes, values: list[bytes]) -> list[bytes | None]:
+        try:
+            result = self._pg.exec_prepared(name, values)
+        except psycopg.Error as error:
+            raise as_our_error(error) from error
+        return [result.get_value(row, 0) for row in range(_check(result))]
+
     def execute(self, sql: bytes) -> None:
         try:
             _check(self._pg.exec_(sql))
