@@ -143,3 +143,5 @@ class Since:
 
     READERS_YIELD: Final = 13
     """Leaseholders ask a transaction that has only read to yield before they wound it (rule K10)."""
+    PREFETCH: Final = 13
+    """A statement by key takes its locks in one round of requests, also at READ COMMITTED (rule K12)."""

@@ -125,6 +125,11 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag=1):
     12.
     """
     yield_policy: int = YieldPolicy.NEVER
+    at: Timestamp = Timestamp(0)
+    """If this is set, the keys are locked only if the first has a value at this snapshot that passes `program`.
+    Otherwise the answer is that of a `SnapshotGet`, without a token. Since cluster version 13.
+    """
+    program: bytes = b""
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -514,6 +519,19 @@ class Escalate(msgspec.Struct, frozen=True, array_like=True, tag=31):
     mode: int
 
 
+class Prefetch(msgspec.Struct, frozen=True, array_like=True, tag=40):
+    """Lock `keys` exclusively and read them, and lock `existence_keys` shared (rule K12).
+
+    If a lock is not free, nothing is locked, and the answer is `Declined`. Since cluster version 13.
+    """
+
+    txn: TxnMeta
+    token: bytes
+    keys: list[bytes]
+    existence_keys: list[bytes]
+    no_wound: bool
+
+
 Request = (
     Get
     | Scan
@@ -546,9 +564,10 @@ Request = (
     | ReadIndex
     | FindInDoubt
     | Escalate
+    | Prefetch
 )
 LockingRequest = Get | Scan | LockSpan
-SnapshotRequest = SnapshotGet | SnapshotScan | ReadIndex
+SnapshotRequest = Get | SnapshotGet | SnapshotScan | ReadIndex
 CommitRequest = OnePhase | Prepare
 
 
@@ -567,6 +586,8 @@ class Values(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """The attempt has had to wait for a lock in this range."""
     is_escalated: bool = False
     """The span that `Get.escalate` asked for is locked."""
+    present: tuple[bytes, ...] = ()
+    """For a `Prefetch`: the keys that belong to its existence keys, and certainly have a value."""
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -710,7 +731,7 @@ class BoundFixed(msgspec.Struct, frozen=True, array_like=True, tag=13):
 
 
 class Declined(msgspec.Struct, frozen=True, array_like=True, tag=14):
-    """Answers a `OnePhase` or `Prepare` that could not lock its `unlocked` keys at once.
+    """Answers a `OnePhase` or `Prepare` that could not lock its `unlocked` keys at once, or such a `Prefetch`.
 
     If `exists` is set, the reason is instead that one of its `absent` keys has a value. Nothing was changed, but a
     delayed duplicate of the request may still succeed.

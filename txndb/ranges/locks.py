@@ -389,11 +389,11 @@ class LockTable:
             return False
         return not (self.queue and self._by_key.may_want(keys))
 
-    def can_take(self, entry: LockEntry, keys: list[bytes]) -> bool:
-        """Whether the entry can lock these keys EXCLUSIVE without waiting for another or wounding it."""
-        if self.are_unwanted(keys, EXCLUSIVE):
+    def can_take(self, entry: LockEntry, keys: list[bytes], mode: int = EXCLUSIVE) -> bool:
+        """Whether the entry can lock these keys without waiting for another or wounding it."""
+        if self.are_unwanted(keys, mode):
             return True
-        request = LockRequest(entry, self._missing(entry, [(key, None, EXCLUSIVE) for key in keys]))
+        request = LockRequest(entry, self._missing(entry, [(key, None, mode) for key in keys]))
         return not self.holders(request) and not self._older_waits(request)
 
     def take(self, entry: LockEntry, keys: list[bytes], mode: int) -> None:

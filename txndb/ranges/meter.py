@@ -128,6 +128,8 @@ def _is_batch(request: api.Request) -> bool:
 def _keys_of(request: api.Request) -> list[bytes]:
     if isinstance(request, api.Get | api.SnapshotGet):
         return request.keys
+    if isinstance(request, api.Prefetch):
+        return request.keys + request.existence_keys
     if isinstance(request, api.Scan | api.SnapshotScan):
         return list(api.bounding_span(request))
     if isinstance(request, api.OnePhase | api.Prepare):

@@ -12,6 +12,7 @@ import msgspec
 
 from txndb.clock import Clock
 from txndb.encoding.columns import DecodedColumns
+from txndb.errors import SqlError
 from txndb.ids import Timestamp
 from txndb.limits import ANSWER_BYTES_MAX, SCAN_PAGE_BYTES_MAX, SCAN_PAGE_ROWS_MAX, SCAN_PAGE_US_MAX
 from txndb.ranges import api
@@ -41,6 +42,16 @@ class ReplicaReader:
         """
         gathered = mvcc.get_all(self.state.engine, keys, at, ANSWER_BYTES_MAX)
         return gathered and (gathered[0], Timestamp(gathered[1]))
+
+    def matches(self, value: bytes | None, program: bytes) -> bool:
+        """Return whether a row exists and passes a filter. If the filter fails, its gateway will report the error."""
+        if value is None or not program:
+            return value is not None
+        predicate = self._compile(program)
+        try:
+            return not isinstance(predicate, mvcc.ScanReducer) and predicate(value)
+        except SqlError:
+            return False
 
     def page(self, request: api.Scan | api.SnapshotScan, at: Timestamp) -> api.Rows:
         """Return one page of a scan as of `at`, plus the first pages of its additional spans (`more`) while

@@ -10,7 +10,7 @@ Errors: `RetryError` (40001) when the attempt lost, `UnavailableError`, `LockTim
 from __future__ import annotations
 
 import enum
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
@@ -19,7 +19,7 @@ from txndb.clock import Clock
 from txndb.ids import Timestamp
 from txndb.limits import DEADLOCK_TIMEOUT_US, NodeLimits
 from txndb.memory import MemoryBudget
-from txndb.ranges.api import WaitPolicy, YieldPolicy
+from txndb.ranges.api import Values, WaitPolicy, YieldPolicy
 from txndb.ranges.lockitems import existence_key_of as existence_key_of
 from txndb.storage.history import Period
 from txndb.storage.mvcc import ScanReducer
@@ -284,6 +284,27 @@ class Txn(ReadView, Protocol):
     async def get_free(self, keys: Sequence[bytes], lock: Lock) -> dict[bytes, bytes | None]:
         """Lock those keys on which no running transaction has a conflicting lock, and return their stored values. This
         ignores the write buffer, and needs cluster version 4."""
+
+    async def prefetch(self, keys: Sequence[bytes], parents: Sequence[bytes] = ()) -> bool:
+        """Try to lock `keys` EXCLUSIVE and the existence keys of `parents` SHARED, in one round that never waits.
+
+        Return whether that has worked. `get` and `lock_parents` then normally need no request for them (rule K12).
+        """
+
+    async def lock_parents(self, keys: Sequence[bytes]) -> Container[bytes]:
+        """Prefetch these parents, and return those that are known to have a stored value whose existence is locked.
+
+        The others may exist too. This ignores the write buffer.
+        """
+
+    def has_locked_row(self, key: bytes) -> bool:
+        """Whether `key` is known to be locked, and to have a stored value. This ignores the write buffer."""
+
+    async def lock_if_matching(self, key: bytes, lock: Lock, at: Timestamp, program: bytes) -> Values | None:
+        """Read a row at the snapshot `at` and, if it passes `program`, lock it with the same request (`api.Get.at`).
+
+        Return None, and do nothing, if that is not possible or the row can be read without a request.
+        """
 
     def expect_absent(self, keys: Sequence[bytes]) -> None:
         """Commit only if these keys have no stored value. `commit` locks them EXCLUSIVE and checks that, and raises

@@ -141,6 +141,7 @@ class Attempt:
         """Give the attempt's memory and scratch files back to the node, after it has ended."""
         self.buffer.close()
         self.stop_yield_timer()
+        self.footprint.cache.clear()
         if self.lock_memory is not None:
             self.lock_memory.close()
 

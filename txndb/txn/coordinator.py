@@ -15,7 +15,7 @@ Only one task uses a transaction at a time.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Container, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -40,6 +40,7 @@ from txndb.txn.commit.committer import commit
 from txndb.txn.gateway import Gateway, new_attempt_id
 from txndb.txn.ingest import ingest
 from txndb.txn.locking import Locker, StoredValues
+from txndb.txn.prefetch import prefetch
 from txndb.txn.scanning import LockingReader
 from txndb.txn.snapshots import UnlockedRead
 from txndb.txn.state import Phase
@@ -125,6 +126,23 @@ class Transaction:
 
     async def lock(self, keys: Sequence[bytes]) -> None:
         await self._locker.lock_for_write(keys)
+
+    def prefetch(self, keys: Sequence[bytes], parents: Sequence[bytes] = ()) -> Coroutine[Any, Any, bool]:
+        return prefetch(self._locker, keys, parents)
+
+    async def lock_parents(self, keys: Sequence[bytes]) -> Container[bytes]:
+        known_parents = self.attempt.footprint.cache.parents
+        if not known_parents.issuperset(keys):
+            await prefetch(self._locker, (), keys)
+        return known_parents.intersection(keys)
+
+    def has_locked_row(self, key: bytes) -> bool:
+        return self.attempt.footprint.cache.values.get(key) is not None
+
+    def lock_if_matching(
+        self, key: bytes, lock: Lock, at: Timestamp, program: bytes
+    ) -> Coroutine[Any, Any, api.Values | None]:
+        return self._locker.lock_if_matching(key, lock, at, program)
 
     async def try_lock(self, keys: Sequence[bytes]) -> bool:
         try:

@@ -22,6 +22,7 @@ from txndb.ranges.descriptor import RangeDescriptor
 from txndb.ranges.lockitems import EXCLUSIVE
 from txndb.ranges.spans import HeldSpans
 from txndb.txn.api import LockMark, Span
+from txndb.txn.locked_values import LockedValues
 
 LockedSpan = tuple[bytes, bytes | None, Token]
 """A locked span as (start, end, token). The end is None for a single key. The token identifies the transaction's entry
@@ -66,6 +67,7 @@ class LockFootprint:
         """The exclusive locks, which need not be requested again."""
         self.shared: Locks = {}
         """The shared locks. Only READ COMMITTED records them, because only it releases them at a savepoint."""
+        self.cache = LockedValues()
         self.optimistic_pages: list[OptimisticPage] = []
         self.stray_keys: dict[bytes, None] = {}
         """Keys in ranges where the transaction may have a lock-table entry although `spans` lists no lock there.
@@ -148,6 +150,7 @@ class LockFootprint:
         """
         locks, count = (self.exclusive, mark.exclusive) if mode == EXCLUSIVE else (self.shared, mark.shared)
         undone = [locks.popitem()[0] for _ in range(len(locks) - count)]
+        self.cache.clear()
         if escalated := [
             lock for lock in undone if isinstance(lock, tuple) and (*lock, mode) in self._escalated
         ]:

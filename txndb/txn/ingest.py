@@ -22,6 +22,7 @@ async def ingest(
     """
     attempt.check_not_wounded()
     must_be_bounded(gateway)
+    attempt.footprint.cache.clear()
     sender = gateway.sender
     write_ts = at or compat.ingest_timestamp(gateway)
     deadline_us = sender.deadline_us()

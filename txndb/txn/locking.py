@@ -1,6 +1,6 @@
 """Acquires locks for an attempt (one try of a transaction), and records them in its `LockFootprint`.
 
-An attempt has only one lock request in flight at a time, because deadlock detection follows that request (rule K9).
+An attempt has only one request in flight that may wait, because deadlock detection follows that request (rule K9).
 """
 
 from __future__ import annotations
@@ -21,9 +21,11 @@ from txndb.txn import compat, yielding
 from txndb.txn.api import Lock, Span
 from txndb.txn.attempt import Attempt
 from txndb.txn.buffer.memtable import bytes_of
-from txndb.txn.dispatch import send_to_first_range, split_and_send, split_keys
+from txndb.txn.dispatch import RangeMoved, send_to_first_range, split_and_send, split_keys
 from txndb.txn.escalation import limit_locks, uncounted_records
 from txndb.txn.gateway import Gateway
+from txndb.txn.locked_values import READ_KEYS_MAX
+from txndb.versions import Since
 
 MANY_KEYS_WAIT_US: Final = 20_000
 """How long a READ COMMITTED transaction waits to lock several keys in one request, before it tries each half
@@ -83,6 +85,8 @@ class Locker:
             keys.sort()  # Most pages then lie in one index, and can be locked as a span.
         if lock is Lock.UPDATE:
             keys = with_existence_keys(keys)
+        if read_into is not None and footprint.cache.values and self._read_cached(keys, lock, read_into):
+            return
         sender = self.gateway.sender
         deadline_us = sender.deadline_us()
         send = partial(self._lock_in_range, lock, read_into, deadline_us)
@@ -92,6 +96,53 @@ class Locker:
             page = keys[first : first + GET_KEYS_MAX]
             await split_and_send(sender, page, split_keys, send, deadline_us=deadline_us)
             await self.limit_locks()
+
+    def _read_cached(self, keys: Sequence[bytes], lock: Lock, read_into: StoredValues) -> bool:
+        """Read keys without a request if all are locked strongly enough and cached, and return whether they are."""
+        footprint = self.attempt.footprint
+        cached = footprint.cache.values
+        if not all(map(cached.__contains__, keys)) or (
+            lock >= Lock.EXCLUSIVE and footprint.not_exclusive(keys)
+        ):
+            return False
+        read_into.update(zip(keys, map(cached.__getitem__, keys), strict=True))
+        self.record_version(footprint.cache.newest)
+        return True
+
+    async def lock_if_matching(
+        self, key: bytes, lock: Lock, at: Timestamp, program: bytes
+    ) -> api.Values | None:
+        """Implement `Txn.lock_if_matching`."""
+        attempt = self.attempt
+        footprint = attempt.footprint
+        waits = attempt.waits
+        sender = self.gateway.sender
+        attempt.check_not_wounded()
+        keys = [key, existence_key_of(key)] if lock is Lock.UPDATE else [key]
+        if key in footprint.cache.values or attempt.buffer.values_at(None, (key,)):
+            return None
+        if self.gateway.version_in_use < Since.PREFETCH or (descriptor := sender.sole_range(keys)) is None:
+            return None
+        request = api.Get(
+            txn=attempt.meta,
+            token=footprint.token_for(descriptor),
+            keys=keys,
+            mode=lock_mode(lock),
+            wait_us=waits.timeout_us,
+            no_wound=waits.no_wound,
+            wait_policy=waits.policy,
+            grace_us=waits.grace_us,
+            at=at,
+            program=program,
+        )
+        try:
+            response = attempt.expect(await self.send(key, request, sender.deadline_us()), api.Values)
+        except RangeMoved:
+            return None
+        if response.token:
+            self._record_grant(descriptor, request, response, [key])
+            await self.limit_locks()
+        return response
 
     async def limit_locks(self) -> None:
         """Escalate the attempt's locks if it has too many (rule W2). No lock request may be in flight."""
@@ -140,18 +191,29 @@ class Locker:
                     self.gateway.memory.admit(attempt.meta.attempt, bytes_of(read_into))
                     await asyncio.sleep(0)
             return
+        self._record_grant(descriptor, request, response, row_keys)
+        if read_into is not None:
+            read_into.update(zip(keys, response.values, strict=True))
+
+    def _record_grant(
+        self, descriptor: RangeDescriptor, request: api.Get, response: api.Values, row_keys: Sequence[bytes]
+    ) -> None:
+        footprint = self.attempt.footprint
+        keys = request.keys
+        mode = request.mode
         if response.is_escalated:
             self.record_escalated(descriptor, response.token, (min(keys), max(keys) + b"\0"), mode)
         else:
             # The prepare checks the keys that are only written, so the first and the last suffice to locate the locks.
-            recorded_keys = row_keys if read_into is not None else dict.fromkeys((keys[0], keys[-1]))
+            recorded_keys = row_keys if request.want_values else dict.fromkeys((keys[0], keys[-1]))
             self.record_spans(descriptor, response.token, zip(recorded_keys, repeat(None)))
             self.record_mode(keys, mode)
         if response.waited:
-            attempt.footprint.contended_key = keys[0]
-        if read_into is not None:
+            footprint.contended_key = keys[0]
+        if request.want_values:
             self.record_version(response.newest)
-            read_into.update(zip(keys, response.values, strict=True))
+            if len(keys) <= READ_KEYS_MAX:
+                footprint.cache.add(zip(keys, response.values, strict=True), response.newest)
 
     async def lock_span(self, start: bytes, end: bytes) -> None:
         """Lock [start, end) exclusively, range by range."""

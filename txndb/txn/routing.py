@@ -262,6 +262,11 @@ class Sender:
         """Return whether the range has a replica on another node, so that its leaseholder may be remote."""
         return any(node_of(replica) != self.client.node for replica in descriptor.replicas)
 
+    def is_remote(self, descriptor: RangeDescriptor) -> bool:
+        """Return whether the next request for the range would go to another node."""
+        route = self.cache.find(descriptor.start)
+        return route is None or node_of(route.leader) != self.client.node
+
     async def send(
         self, key: bytes, request: api.Request, deadline_us: int, transmissions: Transmissions | None = None
     ) -> api.Response:

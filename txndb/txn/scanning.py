@@ -18,6 +18,7 @@ from txndb.txn.api import KeyValue, Lock, ScanOptions, Span, SpanBatch
 from txndb.txn.buffer.overlay import scan_with_writes
 from txndb.txn.dispatch import send_to_first_range
 from txndb.txn.footprint import OptimisticPage
+from txndb.txn.locked_values import READ_KEYS_MAX
 from txndb.txn.locking import Locker, StoredValues, lock_mode, with_existence_keys
 from txndb.txn.multispan import MultiSpanScan, one_by_one
 from txndb.txn.refilter import compile_filter, is_expression_error, refiltered
@@ -234,6 +235,8 @@ class LockingReader:
             return
         if request.mode == EXCLUSIVE:  # The row locks have the span's token, and are lost only with it (K1).
             locker.record_mode([key for key, _ in page.rows], EXCLUSIVE)
+            if len(page.rows) <= READ_KEYS_MAX:
+                footprint.cache.add(page.rows, page.newest)
         if not page.is_optimistic:
             locker.record_spans(descriptor, page.token, [covered])
             locker.record_mode([covered], SHARED)

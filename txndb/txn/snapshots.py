@@ -70,7 +70,7 @@ class SnapshotReads:
             _split_in_key_order,
             send,
             deadline_us=deadline_us,
-            concurrent_if=sender.may_be_remote,
+            concurrent_if=sender.is_remote,
         )
         return list(map(values.__getitem__, keys))
 
@@ -224,7 +224,12 @@ class UnlockedRead(SnapshotReads):
 
     async def get(self, keys: Sequence[bytes], lock: Lock = Lock.NONE) -> list[bytes | None]:
         writes = self._attempt.buffer.values_at(self.savepoint, keys)
-        return list(map(writes.get, keys, await super().get(keys)))
+        cache = self._attempt.footprint.cache
+        locked = cache.values if cache.newest <= self.fix() else {}
+        for key in keys:
+            if key not in writes and key not in locked:
+                return list(map(writes.get, keys, await super().get(keys)))
+        return list(map(writes.get, keys, map(locked.get, keys)))
 
     async def scan(
         self,

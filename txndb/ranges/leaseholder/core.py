@@ -35,6 +35,7 @@ from txndb.ranges.leaseholder.locking import Locking
 from txndb.ranges.leaseholder.locking_reads import LockingReads
 from txndb.ranges.leaseholder.merges import Merges
 from txndb.ranges.leaseholder.outcomes import Outcomes
+from txndb.ranges.leaseholder.prefetching import Prefetching
 from txndb.ranges.leaseholder.proposals import Leadership, Proposal, Proposals
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply, respond
 from txndb.ranges.leaseholder.resolution import Resolution
@@ -190,7 +191,21 @@ class Leaseholder:
         self._route(api.Ingest, ingestion.on_ingest)
 
     def _create_read_handlers(self) -> None:
+        snapshot_reads = SnapshotReads(
+            state=self.state,
+            reader=self._reader,
+            locks=self.locks,
+            boundaries=self._boundaries,
+            timestamps=self._timestamps,
+            waits=self._waits,
+            resolution=self._resolution,
+        )
+        self._route(api.SnapshotGet, snapshot_reads.on_get)
+        self._route(api.SnapshotScan, snapshot_reads.on_scan)
+        self._route(api.ReadIndex, snapshot_reads.on_read_index)
+
         locking_reads = LockingReads(
+            snapshot_reads=snapshot_reads,
             state=self.state,
             reader=self._reader,
             locks=self.locks,
@@ -207,18 +222,14 @@ class Leaseholder:
         self._route(api.DowngradeLocks, self._locking.on_downgrade_locks)
         self._route(api.TransferLocks, self._locking.on_transfer_locks)
 
-        snapshot_reads = SnapshotReads(
-            state=self.state,
+        prefetching = Prefetching(
             reader=self._reader,
             locks=self.locks,
+            locking=self._locking,
             boundaries=self._boundaries,
             timestamps=self._timestamps,
-            waits=self._waits,
-            resolution=self._resolution,
         )
-        self._route(api.SnapshotGet, snapshot_reads.on_get)
-        self._route(api.SnapshotScan, snapshot_reads.on_scan)
-        self._route(api.ReadIndex, snapshot_reads.on_read_index)
+        self._route(api.Prefetch, prefetching.on_prefetch)
 
     def _create_range_handlers(self) -> None:
         merges = Merges(

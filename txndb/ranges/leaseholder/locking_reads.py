@@ -11,6 +11,7 @@ from txndb.ranges.escalation import escalate
 from txndb.ranges.leaseholder.boundaries import Boundaries
 from txndb.ranges.leaseholder.locking import Locking
 from txndb.ranges.leaseholder.replies import DEFERRED, Reply
+from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
 from txndb.ranges.leaseholder.timestamps import Timestamps
 from txndb.ranges.lockitems import (
     EXCLUSIVE,
@@ -32,6 +33,7 @@ class LockingReads:
     def __init__(
         self,
         *,
+        snapshot_reads: SnapshotReads,
         state: RangeState,
         reader: ReplicaReader,
         locks: LockTable,
@@ -39,6 +41,7 @@ class LockingReads:
         boundaries: Boundaries,
         timestamps: Timestamps,
     ) -> None:
+        self._snapshot_reads = snapshot_reads
         self._state = state
         self._reader = reader
         self._locks = locks
@@ -51,6 +54,8 @@ class LockingReads:
         mode = request.mode
         if (moved := self._boundaries.check_keys(keys)) is not None:
             return moved
+        if request.at and (reply := self._reply_unless_row_matches(request, handle)) is not None:
+            return reply
         entry = self._locking.open(
             request.txn, request.token, no_wound=request.no_wound, yield_policy=request.yield_policy
         )
@@ -67,6 +72,16 @@ class LockingReads:
         elif not self._locking.acquire(entry, items_of_keys(keys, mode), handle, request):
             return DEFERRED
         return self._read_locked(request, entry, is_escalated=False)
+
+    def _reply_unless_row_matches(self, request: api.Get, handle: Handle) -> Reply | None:
+        """Read a row at a READ COMMITTED statement's snapshot, and return None if the statement has to lock it."""
+        entry = self._locks.entries.get(request.txn.attempt)
+        if entry is not None and entry.waited and entry.holds_all_exclusive(request.keys):
+            return None  # The request has waited for the lock, and its snapshot may be too old by now.
+        reply = self._snapshot_reads.on_get(request, handle)
+        if isinstance(reply, api.Values) and self._reader.matches(reply.values[0], request.program):
+            return None
+        return reply
 
     def _read_locked(self, request: api.Get, entry: LockEntry, *, is_escalated: bool) -> Reply:
         if not request.want_values:

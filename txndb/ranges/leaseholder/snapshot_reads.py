@@ -43,7 +43,7 @@ class SnapshotReads:
         self._waits = waits
         self._resolution = resolution
 
-    def on_get(self, request: api.SnapshotGet, handle: Handle) -> Reply:
+    def on_get(self, request: api.SnapshotGet | api.Get, handle: Handle) -> Reply:
         if (moved := self._boundaries.check_keys(request.keys)) is not None:
             return moved
         if (reply := self._timestamps.admit_snapshot(request, handle)) is not None:

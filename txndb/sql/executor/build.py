@@ -40,12 +40,13 @@ from txndb.sql.executor.operators.function_scan import function_rows
 from txndb.sql.executor.operators.join import BatchedJoin, HashJoin, LoopJoin
 from txndb.sql.executor.operators.lock_and_recheck import LockAndRecheck
 from txndb.sql.executor.operators.lock_rows import LockedTable, LockRows
+from txndb.sql.executor.operators.locked_point import LockedPoint
 from txndb.sql.executor.operators.locking_scan import LockingScan, ScanLocking
 from txndb.sql.executor.operators.lookup_join import LookupJoin
 from txndb.sql.executor.operators.merge_join import MergeJoin
 from txndb.sql.executor.operators.pairing import Pairing
 from txndb.sql.executor.operators.recursion import Recursive, WorkingTable
-from txndb.sql.executor.operators.scan import VirtualScan
+from txndb.sql.executor.operators.scan import PointScan, VirtualScan
 from txndb.sql.executor.operators.setop import SetOperation
 from txndb.sql.executor.operators.sort import IncrementalSort, Order, Sort
 from txndb.sql.executor.operators.values import FoldedRows, plain_rows
@@ -54,12 +55,14 @@ from txndb.sql.executor.pushdown import Groups, can_aggregate_partially, state_r
 from txndb.sql.executor.read_committed import KeysOf
 from txndb.sql.executor.sizes import short_key
 from txndb.sql.executor.table import table_codec
+from txndb.sql.executor.writer import ParentsOf
 from txndb.sql.optimizer.nearest import is_distance
 from txndb.sql.plan import physical as ph
 from txndb.sql.plan.expr import OUTER_PARAM, Call, Case, Col, Const, Expr, ExprIndex, columns_of, is_volatile
 from txndb.sql.plan.logical import ApplyKind, JoinKind
 from txndb.sql.types import EvalContext, group_key, sort_key
 from txndb.sql.types.core import BOOL, SqlType
+from txndb.txn.api import Lock
 
 
 class Builder:
@@ -77,8 +80,12 @@ class Builder:
         """Whether an operator keeps the rows of a CTE in the statement's context."""
         self.claims_rows = False
         """Whether the plan has a `LockRows` operator, which may restart the statement."""
+        self.parents_of: ParentsOf | None = None
+        """The function with which the plan's writers prefetch the rows that foreign keys refer to."""
         self._locking = 0
-        """How many of the scans built so far lock their rows."""
+        """How many of the scans built so far lock their rows, and need `LockAndRecheck`."""
+        self._source: ph.Physical | None = None
+        """The node whose rows the current root returns or modifies, without a further filter or join."""
 
     def gen(self, node: ph.Physical | None = None) -> Codegen:
         """Return a code generator for the rows of `node`."""
@@ -109,6 +116,9 @@ class Builder:
         `keys_of` gives the keys of the rows to modify.
         """
         before = self._locking
+        self._source = node
+        while isinstance(self._source, ph.ProjectRows | ph.LimitRows):
+            self._source = self._source.input
         built = self.build(node)
         if self._locking == before:
             return built
@@ -127,7 +137,18 @@ class Builder:
 
     def _scan(self, node: ph.IndexScan) -> ops.Operator:
         locking = self._row_locking(node)
-        scan = ScanBuilder(table_codec(self.catalog, node.table), node, self.param_count).build()
+        builder = ScanBuilder(table_codec(self.catalog, node.table), node, self.param_count)
+        scan = builder.build()
+        if (
+            node is self._source
+            and node.lock >= Lock.SHARED
+            and locking is None
+            and isinstance(scan, PointScan)
+        ):
+            program = builder.filter_program()
+            if program is not None or not node.filters:
+                self._locking -= 1
+                return LockedPoint(scan, program)
         return scan if locking is None else LockingScan(scan, locking)
 
     def _append(self, node: ph.AppendRows) -> ops.Operator:

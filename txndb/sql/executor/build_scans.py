@@ -134,6 +134,13 @@ class ScanBuilder:
         by_column = self.reads_all and not (node.stops_early or self.has_short_spans)
         return (self._column_scan() if by_column else None) or self.span_scan()
 
+    def filter_program(self) -> Program | None:
+        """Return the scan's filters as a program for the leaseholders, or None if there are none or that fails."""
+        node = self.node
+        if not node.filters:
+            return None
+        return make_program(self.table, self.index, node.layout, node.filters, self.gen(None))
+
     def _nearest(self, search: ph.NearestSearch) -> Operator:
         table = self.table
         node = self.node

@@ -24,6 +24,7 @@ from txndb.sql.executor.codegen import FUNCTION_NODES, Row
 from txndb.sql.executor.constraint_queue import run_after_checks
 from txndb.sql.executor.context import ExecContext
 from txndb.sql.executor.effects import Effects
+from txndb.sql.executor.foreign_keys import parents_to_prefetch
 from txndb.sql.executor.modify.modify_table import ModifyTable
 from txndb.sql.executor.operators.base import Limit, Operator, Rows, rebatched
 from txndb.sql.executor.routine_runtime import routines_of, watching_writes
@@ -95,6 +96,7 @@ class Executable:
         self._variants = PlanVariants(self, plan.choices) if plan.choices is not None else None
         builder = builder or Builder(catalog, len(plan.param_types))
         builder.effects = Effects(plan)
+        builder.parents_of = parents_to_prefetch
         steps_before = steps_taken()
         requirements_before = requirement_count()
         root = plan.root

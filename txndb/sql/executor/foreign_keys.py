@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final, cast
 
@@ -27,6 +28,7 @@ import msgspec
 from txndb.datum import Datum
 from txndb.encoding.keys import keys_encoder, prefix_end
 from txndb.errors import InternalError, LockTimeoutError, SqlError, sql_error
+from txndb.limits import KEY_BYTES_MAX
 from txndb.sql import types
 from txndb.sql.binder.scope import BindContext
 from txndb.sql.catalog.descriptors import (
@@ -53,7 +55,7 @@ from txndb.sql.executor.sizes import rows_bytes
 from txndb.sql.executor.spool import Spool
 from txndb.sql.executor.table import IndexCodec, TableCodec, has_nulls, table_codec
 from txndb.sql.executor.transactions import PointTxn, full_txn
-from txndb.sql.executor.writer import RowWriter, in_turns, txn_of, value_text
+from txndb.sql.executor.writer import PREFETCHED_ROWS_MAX, RowWriter, in_turns, txn_of, value_text
 from txndb.sql.optimizer.planner import plan_statement
 from txndb.sql.parse import ast
 from txndb.sql.plan.expr import Col, InList, Param
@@ -63,10 +65,11 @@ from txndb.sql.types.core import BOOL, CITEXT, MONEY
 from txndb.sql.types.ordering import key_form
 from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, ScanOptions, Txn, existence_key_of
+from txndb.txn.coordinator import Transaction
 
 KEYS_AT_ONCE = 2048
 FILTERED_KEYS_MAX: Final = 1024
-REMEMBERED_ROWS_MIN = 64
+REMEMBERED_ROWS_MIN = PREFETCHED_ROWS_MAX + 1
 """A check of this many rows remembers their parents, because the statement probably has further batches."""
 REMEMBERED_KEY_BYTES: Final = 128
 PROBED_PREFIXES_MIN: Final = 16
@@ -194,6 +197,23 @@ class Reference:
         if not self.parent.table.strategy:
             return list(rows_by_key)
         return [self.place_of(key, row, catalog, of_child=True).key for key, row in rows_by_key.items()]
+
+    def unprotected(self, keys: list[bytes], places: list[bytes], txn: PointTxn) -> dict[bytes, bytes]:
+        """Return the parent keys that need a check, with their places.
+
+        A row that the transaction has written or locked needs none, because no other can remove it or lock it FOR
+        UPDATE. That lock is older than the child, so no rollback to a savepoint releases it and keeps the child.
+        """
+        own_writes = txn.buffered(places)
+        unprotected = {}
+        for key, place in zip(keys, places, strict=True):
+            if place in own_writes:
+                is_protected = own_writes[place] is not None
+            else:
+                is_protected = key == place and self.key.primary and txn.has_locked_row(place)
+            if not is_protected:
+                unprotected[key] = place
+        return unprotected
 
     # --- errors
 
@@ -655,6 +675,32 @@ def references_to(catalog: Catalog, table: TableDesc) -> list[Reference]:
     return sorted(found, key=lambda reference: reference.desc.id)
 
 
+def parents_to_prefetch(table: TableDesc, rows: Rows, x: ExecContext) -> list[bytes]:
+    """Return the parents that the end of the statement will check for these new rows."""
+    parents: list[bytes] = []
+    if x.env.is_replica or not isinstance(x.txn, Transaction):
+        return parents
+    for desc in table.foreign_keys:
+        is_checked = desc.id not in table.disabled_key_ids and not x.deferred.is_deferred(
+            desc.id, desc.deferral
+        )
+        if is_checked and not x.work.block.is_uncommitted(table, desc):
+            reference = reference_of(x.catalog, table, desc)
+            if not reference.parent.table.strategy:
+                with suppress(SqlError):  # The check itself reports it, in its turn.
+                    keys = reference.keys_of(reference.rows_to_check([], rows))
+                    parents += reference.unprotected(keys, keys, x.txn)
+    return [key for key in parents if len(key) <= KEY_BYTES_MAX]
+
+
+async def _doubtful_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[bytes, bytes]:
+    """Try to lock and find the parents in one round, and return those that this has not shown to exist."""
+    deleted = txn.buffered(list(places))
+    keys = [key for key, place in places.items() if key == place and key not in deleted]
+    present = await txn.lock_parents(keys) if keys else ()
+    return {key: place for key, place in places.items() if key not in present}
+
+
 async def _read_parents(places: dict[bytes, bytes], txn: PointTxn) -> dict[bytes, bytes | None]:
     """Lock the existence keys of referenced keys shared, and then read the parents without locking them.
 
@@ -708,14 +754,19 @@ async def check_children(
     """
     txn = txn_of(x)
     locks_keys = catalog is not None
+    for reference in references:
+        locks_keys = locks_keys or x.work.block.is_uncommitted(reference.child.table, reference.desc)
     places: dict[bytes, bytes] = {}
     children: list[dict[bytes, Row]] = []
     for reference in references:
         rows = reference.rows_to_check(old, new)
         rows_by_key = dict(zip(reference.keys_of(rows), rows, strict=True))
         children.append(rows_by_key)
-        places.update(zip(rows_by_key, reference.places_of(rows_by_key, catalog or x.catalog), strict=True))
-        locks_keys = locks_keys or x.work.block.is_uncommitted(reference.child.table, reference.desc)
+        own_places = reference.places_of(rows_by_key, catalog or x.catalog)
+        if locks_keys or len(new) >= REMEMBERED_ROWS_MIN:
+            places.update(zip(rows_by_key, own_places, strict=True))
+        else:
+            places.update(reference.unprotected(list(rows_by_key), own_places, txn))
     if not places:
         return
     if locks_keys:
@@ -723,7 +774,8 @@ async def check_children(
     elif len(new) >= REMEMBERED_ROWS_MIN:
         parents = await _read_unknown_parents(places, x)
     else:
-        parents = await _read_parents(places, txn)
+        places = await _doubtful_parents(places, txn)
+        parents = await _read_parents(places, txn) if places else {}
     if None in parents.values():
         raise _first_violation(references, old, new, {key for key, value in parents.items() if value is None})
     if locks_keys and catalog is None:

@@ -4,6 +4,8 @@ Those rows are chosen at the snapshot and then locked. If one has changed in bet
 at a later snapshot, and keeps its locks (rule K11). So it acts as if it had begun then. Unique keys and foreign keys
 are checked under locks at every isolation level.
 
+A statement that chooses one row by its primary key reads and locks it with one request (`read_and_lock`).
+
 A large statement locks its rows in portions while it reads them. It goes on after it has found a changed row, so that
 it holds all its rows when it starts again.
 """
@@ -95,6 +97,28 @@ class StatementView:
 
     def snapshot_of(self, start: bytes, end: bytes) -> Timestamp | None:
         return self.snapshot.snapshot_of(start, end)
+
+    async def read_and_lock(self, key: bytes, lock: Lock, program: bytes) -> tuple[bytes | None, bool]:
+        """Return a row at the snapshot, and whether the same request has locked it because it passes `program`.
+
+        Raise `RestartStatementError` if the locked row is newer than the snapshot.
+        """
+        snapshot_ts = self.snapshot.fix()
+        response = await self.txn.lock_if_matching(key, lock, snapshot_ts, program)
+        if response is None:
+            (value,) = await self.snapshot.get([key])
+            return value, False
+        if response.newest > snapshot_ts:
+            raise RestartStatementError
+        return response.values[0], bool(response.token)
+
+    async def lock_unchanged(self, key: bytes, value: bytes, lock: Lock) -> None:
+        """Lock a row that has `value` at the snapshot. Raise `RestartStatementError` if it has changed since."""
+        txn = self.txn
+        txn.newest_locked = Timestamp(0)
+        differs = await txn.get([key], lock) != [value] and not txn.buffered([key])
+        if differs or txn.newest_locked > self.snapshot.fix():
+            raise RestartStatementError
 
     def want_existence_keys(self, keys: list[bytes]) -> None:
         """Make `choose` lock these keys after the rows. A transaction that holds a row's lock may still need them."""

@@ -16,7 +16,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from itertools import groupby
 from operator import is_not, itemgetter
 
@@ -38,7 +38,10 @@ from txndb.sqlstate import SqlState
 from txndb.txn.api import Lock, ReadView, existence_key_of
 
 Write = tuple[bytes, bytes]
+ParentsOf = Callable[[TableDesc, Rows, ExecContext], list[bytes]]
 
+PREFETCHED_ROWS_MAX = 128
+"""A larger batch does not prefetch its keys, because it has few requests for each row anyway."""
 CHANGED_AT_ONCE = 512
 """The number of rows that a statement writes before it yields to the event loop."""
 INVERTED_AT_ONCE = 32
@@ -217,8 +220,16 @@ def is_assigned(columns: Collection[int], old: Rows, new: Rows) -> bool:
 class RowWriter:
     """Writes the rows of one table. The caller has computed their generated columns and checked `Constraints`."""
 
-    def __init__(self, catalog: Catalog, codec: TableCodec, generated: Collection[int] = ()) -> None:
+    def __init__(
+        self,
+        catalog: Catalog,
+        codec: TableCodec,
+        generated: Collection[int] = (),
+        parents_of: ParentsOf | None = None,
+    ) -> None:
+        """`parents_of` returns the referenced keys of new rows, which are then locked together with their own keys."""
         self.codec = codec
+        self._parents_of = parents_of if codec.table.foreign_keys else None
         self._unchanged = [
             c.position for c in codec.table.columns if c.virtual and c.position not in generated
         ]
@@ -250,7 +261,7 @@ class RowWriter:
         txn = txn_of(x)
         codec = self.codec
         keys = codec.primary.unique_keys(rows)
-        await self._check_absent(txn, rows, keys)
+        await self._check_absent(x, rows, keys)
         if after is not None:
             raise after
         await self._put_rows(txn, rows, keys)
@@ -278,7 +289,7 @@ class RowWriter:
                 await asyncio.sleep(0)
         put_checked(txn, writes)
 
-    async def _check_absent(self, txn: PointTxn, rows: Rows, row_keys: list[bytes]) -> None:
+    async def _check_absent(self, x: ExecContext, rows: Rows, row_keys: list[bytes]) -> None:
         """Lock all unique keys of new rows with one get. Raise 23505 for a key that exists or occurs twice."""
         has_primary_key = self.codec.table.has_primary_key
         keys = row_keys if has_primary_key else []
@@ -286,6 +297,11 @@ class RowWriter:
             keys = keys + self._unique_entry_keys(rows)
         if not keys:
             return
+        txn = txn_of(x)
+        if len(rows) <= PREFETCHED_ROWS_MAX:
+            parents = () if self._parents_of is None else self._parents_of(self.codec.table, rows, x)
+            if parents or self.unique:
+                await txn.prefetch(keys, parents)
         values = await txn.get(keys, Lock.EXCLUSIVE)
         if values.count(None) == len(keys) == len(set(keys)):
             return
@@ -511,8 +527,10 @@ async def _check_moves(codec: TableCodec, txn: PointTxn, old: Rows, new: Rows, m
     # As in PostgreSQL, a change of any key that a foreign key could refer to conflicts with FOR KEY SHARE.
     existence_keys = [existence_key_of(codec.key_of(old[i])) for _, _, i, index in steps if index.where < 0]
     freed = [had for had, _, i, index in steps if not index.primary and index.is_alone(old[i])]
-    await txn.lock(existence_keys + freed)
     keys = [wanted for _, wanted, _, _ in steps if wanted is not None]
+    if keys and len(new) <= PREFETCHED_ROWS_MAX:
+        await txn.prefetch(existence_keys + freed + keys)
+    await txn.lock(existence_keys + freed)
     if not keys:
         return
     taken = {

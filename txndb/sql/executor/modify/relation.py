@@ -44,7 +44,9 @@ class ResultRelation:
         self.is_view = isinstance(builder.catalog.descriptors.get(plan.table.id), ViewDesc)
         checks, generated = ((), ()) if isinstance(plan, DeletePlan) else (plan.checks, plan.generated)
         self.constraints = Constraints(self.codec, plan.layout, checks, builder.param_count, generated)
-        self.writer = RowWriter(builder.catalog, self.codec, [position for position, _ in generated])
+        self.writer = RowWriter(
+            builder.catalog, self.codec, [position for position, _ in generated], builder.parents_of
+        )
         if row_at_a_time:
             self.writer.queues_after_checks = False  # `ModifyState` queues the checks of all rows together
         self._unique = [self.codec.primary] if self.table.has_primary_key else []

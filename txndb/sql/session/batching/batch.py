@@ -254,7 +254,7 @@ class WriteBatch(Batch):
             member.resume(unlocked)
         while (keys := member.wanted) is not None:
             mode = member.mode
-            if not mode:
+            if mode < Lock.SHARED:
                 return True
             for key in keys:
                 if locks.get(key, 0) < mode and not self._assume_absent(member, keys):
@@ -320,6 +320,11 @@ class WriteBatch(Batch):
                     locks[key] = mode
                 if len(locked_values) < len(keys):
                     busy.update(key for key in keys if key not in locked_values)
+        if Lock.KEY_SHARE in wanted:  # No member removes a referenced key (`by_key`), so stored parents stay.
+            parents = await self._txn.lock_parents(list(wanted[Lock.KEY_SHARE]))
+            for member in waiting:
+                if member.mode is Lock.KEY_SHARE:
+                    self._unlocked[member] = [key for key in member.wanted or () if key in parents]
         if Lock.NONE in wanted:
             await self._read_unlocked(
                 list(wanted[Lock.NONE]), [member for member in waiting if not member.mode]
@@ -334,6 +339,8 @@ class WriteBatch(Batch):
 
     def _may_stay(self, member: Member, busy: set[bytes]) -> bool:
         """Return whether a member stays in the batch. It is removed if another transaction holds one of its keys."""
+        if member.mode is Lock.KEY_SHARE:
+            return True
         for key in member.wanted or ():
             if key in busy and self._locks.get(key, 0) < member.mode:
                 if self._queue.busy_key or member.mode is not Lock.EXCLUSIVE:

@@ -7,7 +7,7 @@ stay in its own buffer until it has succeeded, so a member that fails writes not
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Coroutine, Generator, Mapping, Sequence
 from contextlib import suppress
 from types import coroutine
 from typing import Any, Final, ParamSpec, Protocol
@@ -121,7 +121,7 @@ class Member:
         self.wanted: Sequence[bytes] | None = None
         self.mode = Lock.NONE
         """The lock mode for the `wanted` keys. In a statement that writes, NONE means to read the latest values without
-        a lock.
+        a lock. KEY_SHARE asks for `Txn.lock_parents`, and is answered with the keys that exist.
         """
         self._coroutine: Coroutine[Any, Any, tuple[int, Rows]] | None = None
         self._notice_count = len(context.notices)
@@ -212,6 +212,24 @@ class Member:
     async def lock(self, keys: Sequence[bytes]) -> None:
         if keys:
             await self.get(keys, Lock.EXCLUSIVE)
+
+    async def prefetch(self, keys: Sequence[bytes], parents: Sequence[bytes] = ()) -> bool:
+        """Return False, because the batch decides which keys share a request."""
+        return False
+
+    async def lock_parents(self, keys: Sequence[bytes]) -> Container[bytes]:
+        if len(keys) > KEYS_MAX:
+            raise MustRunAloneError
+        return set(filter(None, await self._wait_for_parents(keys)))
+
+    @_awaitable
+    def _wait_for_parents(self, keys: Sequence[bytes]) -> Generator[Member, Values, Values]:
+        self.wanted = keys
+        self.mode = Lock.KEY_SHARE
+        return (yield self)
+
+    def has_locked_row(self, key: bytes) -> bool:
+        return self.reads.get(key) is not None
 
     def lock_mark(self) -> LockMark:
         """Return an empty mark, because the locks belong to the batch."""
