@@ -6,6 +6,7 @@ termination), and leaves SQL to the session.
     socket --data_received--> FrontendParser --> queue --> task --> handlers --> out --write--> socket
 
 A statement whose plan is cached skips the per-message handlers, and in autocommit mode the task too (see `fastpath`).
+Consecutive executions of one statement are handled together (see `pipelines`).
 
 Invariants:
 1. Messages are answered in order. Responses collect in `_out`, and are written together at ReadyForQuery, at Flush,
@@ -48,6 +49,7 @@ from txndb.pgwire.framing import Malformed
 from txndb.server.pg.contract import HandOver, NewSession, WireTimeout
 from txndb.server.pg.fastpath import FastPath
 from txndb.server.pg.login import Handshake
+from txndb.server.pg.pipelines import Executions, take_executions
 from txndb.server.pg.shapes import CodecCache, Shape
 from txndb.server.pg.startup import (
     error_response,
@@ -62,6 +64,7 @@ from txndb.server.pg.stream import ClientMessage, GoneError, PgStream
 from txndb.sql.bridge import CannotWaitError, bridged
 from txndb.sql.executor.operators.columnar import ArrowRows
 from txndb.sql.executor.sizes import rows_bytes
+from txndb.sql.session import pipelines
 from txndb.sql.session.api import CopyIn, CopyOut, Notice, Result
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
@@ -401,6 +404,8 @@ class PgConnection:
             self._was_declined = False
             if not self._skipping and (running := fast_path.start_in_block()) is not None:
                 await self._answer_in_block(running, fast_path)
+            elif not self._skipping and (executions := take_executions(queue, self._statements, session)):
+                await self._answer_executions(executions)
             else:
                 message = queue.popleft()
                 kind = type(message)
@@ -440,6 +445,31 @@ class PgConnection:
         self._send_ready()
 
     # extended protocol
+
+    async def _answer_executions(self, executions: Executions) -> None:
+        """Run consecutive executions of one statement, and answer them up to the first error."""
+        assert self._session is not None
+        stream = self.stream
+        bind, shape, parameters, confirmations = executions
+        self._request_pending = True
+        self._portals[""] = (self._statements[bind.statement], bind.result_formats)
+        confirmation = iter(confirmations)
+        self._out.append(next(confirmation))
+        try:
+            async with contextlib.aclosing(
+                pipelines.run(self._session, bind.statement, parameters)
+            ) as batches:
+                async for results in batches:
+                    for result in results:
+                        await self._send(result, shape)
+                        self._out.append(next(confirmation, b""))
+                    await asyncio.sleep(0)
+                    if stream.writing_paused or stream.gone:
+                        await stream.drain()
+        except GoneError:
+            raise
+        except Exception as error:  # noqa: BLE001 - see invariant 6
+            await self._extended_error(self._statement_error(error))
 
     async def _extended_error(self, error: TxndbError) -> None:
         """Handle an error in the extended query protocol: fail the transaction, and skip all messages up to the next
@@ -487,7 +517,7 @@ class PgConnection:
         self._add_statement(message, prepared)
 
     def _add_statement(self, message: frontend.Parse, prepared: PreparedStatement) -> None:
-        self._statements[message.name] = Statement(message.sql, prepared, self._server.codecs)
+        self._statements[message.name] = Statement(message, prepared, self._server.codecs)
         self._out.append(backend.PARSE_COMPLETE)
 
     def _on_bind(self, message: frontend.Bind) -> Awaitable[None] | None:

@@ -29,13 +29,15 @@ class Statement:
         "_decoders_key",
         "_shape",
         "_shape_key",
+        "parse",
         "prepared",
         "reads_names",
         "sql",
     )
 
-    def __init__(self, sql: str, prepared: PreparedStatement, codecs: CodecCache) -> None:
-        self.sql = sql
+    def __init__(self, parse: frontend.Parse, prepared: PreparedStatement, codecs: CodecCache) -> None:
+        self.parse = parse
+        self.sql = parse.sql
         self.prepared = prepared
         self.reads_names = codecs.any_reads_names(prepared.param_oids)
         """Whether decoding a parameter needs the catalog, as an enum does."""

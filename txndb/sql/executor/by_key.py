@@ -22,7 +22,7 @@ def is_by_key(plan: ph.Plan, catalog: Catalog) -> bool:
         return False
     root = plan.root
     if isinstance(root, ph.Physical):
-        return not (plan.locks or plan.has_effects) and _reads_by_key(root) and _reads_table(root)
+        return not (plan.locks or plan.has_effects) and _reads_by_key(root) and reads_table(root)
     return _writes_by_key(root, catalog) and _reads_by_key(ph.rows_of(root))
 
 
@@ -37,8 +37,8 @@ def _reads_by_key(node: ph.Physical) -> bool:
     return False
 
 
-def _reads_table(node: ph.Physical) -> bool:
-    return isinstance(node, ph.IndexScan) or any(map(_reads_table, node.inputs()))
+def reads_table(node: ph.Physical) -> bool:
+    return isinstance(node, ph.IndexScan) or any(map(reads_table, node.inputs()))
 
 
 def _writes_by_key(plan: ph.ModifyPlan, catalog: Catalog) -> bool:

@@ -235,13 +235,21 @@ class SessionContext:
         tracking.noted = read_set
         self.info.running = block
 
-    def end_statement(self, text: str, plan: Plan | None, spent_us: int, *, failed: bool) -> StatementCounts:
+    def end_statement(
+        self, text: str, plan: Plan | None, spent_us: int, *, failed: bool, calls: int = 1
+    ) -> StatementCounts:
         """Record a statement in the node's statistics, and return the counts to which its rows are to be added."""
         self._reused_context.clear()  # An idle session must not keep its last rows in memory.
         info = self.info
         statements = self.services.statements
         return statements.count(
-            info.role_id, info.database_id, text, plan, spent_us if spent_us > 0 else 0, failed=failed
+            info.role_id,
+            info.database_id,
+            text,
+            plan,
+            spent_us if spent_us > 0 else 0,
+            failed=failed,
+            calls=calls,
         )
 
     def _nested_exec_context(self, block: Block, catalog: Catalog, params: Sequence[Datum]) -> ExecContext:

@@ -74,9 +74,17 @@ class Statements:
         self._reset_us = wall_us()
 
     def count(
-        self, role_id: int, database_id: int, text: str, plan: Plan | None, spent_us: int, *, failed: bool
+        self,
+        role_id: int,
+        database_id: int,
+        text: str,
+        plan: Plan | None,
+        spent_us: int,
+        *,
+        failed: bool,
+        calls: int = 1,
     ) -> StatementCounts:
-        """Record a finished statement, and return the counts to which its rows are to be added."""
+        """Record `calls` executions of a statement, and return the counts to which their rows are to be added."""
         if len(text) > TEXT_CHARS:
             text = with_short_lists(text)
             plan = None
@@ -85,15 +93,15 @@ class Statements:
         stats = self._by_raw_text.get(raw_key) or self._add_entry(raw_key)
         stats.plan = plan
         counts = stats.failed if failed else stats.succeeded
-        counts.calls += 1
-        counts.total_us += spent_us
-        counts.squares += spent_us * spent_us
+        counts.calls += calls
+        counts.total_us += calls * spent_us
+        counts.squares += calls * spent_us * spent_us
         if spent_us > counts.longest_us:
             counts.longest_us = spent_us
         if spent_us < counts.shortest_us:
             counts.shortest_us = spent_us
-        self._total_us += spent_us
-        self.durations[bisect(BOUNDS_US, spent_us)] += 1
+        self._total_us += calls * spent_us
+        self.durations[bisect(BOUNDS_US, spent_us)] += calls
         if failed:
             self._failures += 1
         if spent_us > self._slow_us:

@@ -43,12 +43,12 @@ class ModifyTable:
         self._is_insert = isinstance(plan, InsertPlan)
         source = plan.source if isinstance(plan, InsertPlan) else plan.input
         if self._is_insert or dml.is_merge or self.target.is_view:
-            self._input = builder.root(source)
+            self.input = builder.root(source)
         else:
             keys_of = self.target.codec.primary.unique_keys if dml.router is None else dml.router.primary_keys
-            self._input = builder.root(source, keys_of)
+            self.input = builder.root(source, keys_of)
         self._may_restart = builder.claims_rows
-        self._streams = self._input.streams
+        self._streams = self.input.streams
         self._joined = source.width > dml.width
         self._in_place = (
             isinstance(plan, UpdatePlan)
@@ -56,12 +56,15 @@ class ModifyTable:
             and not self.target.is_indexed(dml.assigned | {position for position, _ in plan.generated})
         )
 
+    def new_result(self, x: ExecContext) -> DmlResult:
+        return DmlResult(self._dml, x)
+
     async def run(self, x: ExecContext) -> tuple[int, Sequence[Row]]:
         """Run the statement over all rows of its input."""
         if self.row_at_a_time:
             state = self._begin(x)
             if self._is_insert:
-                async for rows in self._input.batches(x):
+                async for rows in self.input.batches(x):
                     await state.insert_rows(rows)
             else:
                 async for rows in self._input_batches(x):
@@ -71,15 +74,15 @@ class ModifyTable:
         if self._streams and isinstance(x.txn, Transaction):
             with hiding_writes(x):
                 async for rows in self._input_batches(x):
-                    await self._write(rows, x, result)
+                    await self.write(rows, x, result)
         else:
-            await self._write(await self._input.collect(x), x, result)
+            await self.write(await self.input.collect(x), x, result)
         return result.count, result.rows
 
     async def _input_batches(self, x: ExecContext) -> AsyncIterator[Rows]:
         """Yield the input in large batches, but none while SKIP LOCKED or NOWAIT can restart the statement (K11)."""
         held_back: Spool[Rows] = Spool(rows_bytes)
-        async for rows in rebatched(self._input.batches(x)):
+        async for rows in rebatched(self.input.batches(x)):
             if self._may_restart:
                 held_back.append(rows, x.budget)
             else:
@@ -87,7 +90,7 @@ class ModifyTable:
         for rows in held_back:
             yield rows
 
-    async def _write(self, rows: Rows, x: ExecContext, result: DmlResult) -> None:
+    async def write(self, rows: Rows, x: ExecContext, result: DmlResult) -> None:
         """Insert, update or delete the rows of a batch of the input."""
         dml = self._dml
         for first in range(0, len(rows), WRITTEN_ROWS_MAX):

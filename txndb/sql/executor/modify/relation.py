@@ -129,6 +129,10 @@ class ResultRelation:
         await self.writer.replace(old, new, x, in_place=in_place)
         return new
 
+    def unique_keys(self, rows: Rows) -> list[bytes]:
+        """Return the unique keys that new rows will probably have."""
+        return [key for row in rows for _, key in _keys(row, self._unique) if len(key) <= KEY_BYTES_MAX]
+
     async def lock_new_keys(self, rows: Rows, x: ExecContext, conflict: OnConflict | None) -> None:
         """Lock in advance the unique keys that new rows will probably have.
 

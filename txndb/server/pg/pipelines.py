@@ -1,0 +1,74 @@
+"""Finds consecutive executions of one statement among a connection's queued messages (`sql.session.pipelines`).
+
+An execution is Bind, an optional Describe and Execute, for the unnamed portal and without a row limit. Some drivers
+also parse the same unnamed statement again before each one.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from txndb.datum import Datum
+from txndb.pgwire import backend, frontend
+from txndb.server.pg.shapes import Shape
+from txndb.server.pg.statements import Statement
+from txndb.server.pg.stream import ClientMessage
+from txndb.sql.executor.writer import PREFETCHED_ROWS_MAX
+from txndb.sql.session import pipelines
+from txndb.sql.session.session import Session
+
+_DESCRIBE: Final = frontend.Describe("P", "")
+_EXECUTE: Final = frontend.Execute("", 0)
+
+
+class Executions(NamedTuple):
+    """Two or more executions of one prepared statement."""
+
+    first_bind: frontend.Bind
+    shape: Shape | None
+    parameters: list[list[Datum]]
+    confirmations: list[bytes]
+    """For each execution, the responses that come before its rows."""
+
+
+def take_executions(
+    queue: deque[ClientMessage], statements: Mapping[str, Statement], session: Session
+) -> Executions | None:
+    """Remove and return the executions at the head of the queue, if there are several that may run as a set."""
+    first = queue[0]
+    if type(first) is not frontend.Bind or (statement := statements.get(first.statement)) is None:
+        return None
+    if statement.reads_names or not pipelines.accepts(session, first.statement):
+        return None
+    parameters: list[list[Datum]] = []
+    confirmations: list[bytes] = []
+    message_count = 0
+    messages = enumerate(queue, 1)
+    with suppress(Exception):  # The queue has ended, or the handler of a Bind will report its error.
+        shape = statement.shape(first.result_formats, session)
+        description = backend.NO_DATA if shape is None else shape.description
+        while len(parameters) < PREFETCHED_ROWS_MAX:
+            confirmation = backend.BIND_COMPLETE
+            _, bind = next(messages)
+            if type(bind) is frontend.Parse and not first.statement and bind == statement.parse:
+                confirmation = backend.PARSE_COMPLETE + confirmation
+                _, bind = next(messages)
+            position, message = next(messages)
+            if message == _DESCRIBE:
+                confirmation += description
+                position, message = next(messages)
+            if type(bind) is not frontend.Bind or bind.portal or message != _EXECUTE:
+                break
+            if bind.statement != first.statement or bind.result_formats != first.result_formats:
+                break
+            parameters.append(statement.parameters(bind, session))
+            confirmations.append(confirmation)
+            message_count = position
+    if len(parameters) < 2:
+        return None
+    for _ in range(message_count):
+        queue.popleft()
+    return Executions(first, shape, parameters, confirmations)

@@ -1,0 +1,118 @@
+"""Runs the executions of a prepared statement that a client has sent in a row, as `executemany` does (rule B7)."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from functools import partial
+from typing import Final
+
+from txndb.datum import Datum
+from txndb.errors import TxndbError
+from txndb.sql.executor.execution_sets import ExecutionSet, NotASetError, may_run_as_set
+from txndb.sql.executor.read_committed import RestartStatementError
+from txndb.sql.session.api import Result, command_tag
+from txndb.sql.session.block import ERRORS_WITHOUT_DATA
+from txndb.sql.session.execution import Destination, Execution
+from txndb.sql.session.planning.source import Source
+from txndb.sql.session.queries.prepared import PreparedStatement
+from txndb.sql.session.session import Session
+from txndb.sql.session.transactions import UNNAMED
+from txndb.versions import Since
+
+TIMEOUT_MIN_S: Final = 1.0
+"""A set has one statement timeout for all its executions. With a shorter timeout, they run one by one."""
+
+Parameters = Sequence[Sequence[Datum]]
+
+
+def accepts(session: Session, name: str) -> bool:
+    """Return whether the next executions of a prepared statement should go through `run`."""
+    services = session.services
+    context = session.context
+    block = session.transactions.current
+    prepared = session.prepared.by_message.get(name)
+    if prepared is None or not context.may_batch or services.kv.version_in_use < Since.PREFETCH:
+        return False
+    if (block is not None and block.failed) or 0 < context.timeouts.statement_s < TIMEOUT_MIN_S:
+        return False
+    catalog = block.catalog if block is not None and block.started else services.leases.current_catalog()
+    executable = None if catalog is None else session.planner.valid_plan(catalog, prepared.source)
+    return executable is not None and may_run_as_set(executable)
+
+
+async def run(session: Session, name: str, parameters: Parameters) -> AsyncGenerator[list[Result], None]:
+    """Yield the results of the executions in order, up to the first error. They join the pipeline's transaction."""
+    prepared = session.prepared.by_message[name]
+    sequences = session.context.sequences
+    if session.transactions.current is None:
+        session.transactions.open_implicit()
+    session.backend_status.query = prepared.source.text
+    session.queries.close_portal("")
+    sequences.record()
+    try:
+        if results := await session.guard.run(
+            _run_as_set(session, prepared, parameters), new=prepared.source
+        ):
+            session.queries.finished = prepared, results[-1]
+            yield results
+            return
+        sequences.rewind()
+        for params in parameters:
+            yield [await session.run_in_block(name, params)]
+    finally:
+        sequences.stop_recording()
+
+
+async def _run_as_set(session: Session, prepared: PreparedStatement, parameters: Parameters) -> list[Result]:
+    """Return all results, or none if the executions have to run one by one."""
+    source = prepared.source
+    context = session.context
+    wall_us = session.services.wall_us
+    began_us = wall_us()
+    destination = _ToResults(source, parameters)
+    try:
+        results = await session.runner.run(source, parameters[0], session.transactions.current, destination)
+    except TxndbError as error:
+        session.planner.locate(source, error)
+        context.end_statement(source.text, source.plan, wall_us() - began_us, failed=True)
+        raise await session.transactions.failed(error) from None
+    if results:
+        mean_us = (wall_us() - began_us) // len(results)
+        counts = context.end_statement(source.text, source.plan, mean_us, failed=False, calls=len(results))
+        counts.rows += destination.row_count
+    return results
+
+
+class _ToResults(Destination[list[Result]]):
+    """Runs a set under a savepoint, to which it returns if anything goes wrong or would have to wait."""
+
+    def __init__(self, source: Source, parameters: Parameters) -> None:
+        self._source = source
+        self._parameters = parameters
+        self.row_count = 0
+
+    async def receive(self, execution: Execution) -> list[Result]:
+        executable = execution.executable
+        transactions = execution.transactions
+        block = execution.block
+        x = execution.exec_context
+        notices = transactions.context.notices
+        notice_count = len(notices)
+        if not may_run_as_set(executable):  # The plan has changed.
+            return []
+        values_of = partial(self._source.values, executable)
+        with transactions.subtransaction(block):
+            try:
+                values = [executable.parameters(values_of(params, x.env)) for params in self._parameters]
+                with block.write_txn(executable.kind).nowait_scope():
+                    outcomes = await executable.enter(x, ExecutionSet(executable, x, values).run)
+            except ERRORS_WITHOUT_DATA:
+                raise
+            except (TxndbError, NotASetError, RestartStatementError, RecursionError):
+                del notices[notice_count:]
+                await transactions.rollback_to(block, UNNAMED)
+                return []
+        counts = [count for count, _ in outcomes]
+        self.row_count = sum(counts)
+        tags = {count: command_tag(executable.kind, count) for count in dict.fromkeys(counts)}
+        return [Result(tags[count], execution.columns, rows) for count, rows in outcomes]
