@@ -1,4 +1,4 @@
-"""Runs a node with extra instrumentation for `ledger.py`: it counts the messages and frames sent, and Python calls.
+"""Runs a node with extra instrumentation for `ledger.py`: it counts what the node sends, and its Python calls.
 
 `counted_node.py FILE python -m txndb.server start …` runs that command in this process. SIGUSR1 writes the counters to
 FILE. SIGUSR2 switches the profiler on or off, and also writes the counters. The profile goes to FILE.prof.
@@ -15,12 +15,13 @@ from typing import Any
 
 from txndb.cluster.wire import calls
 from txndb.server.cli import main
+from txndb.txn.routing import Sender
 
 
 class Counters:
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._counts = {"messages": 0, "frames": 0, "calls": 0}
+        self._counts = {"messages": 0, "frames": 0, "calls": 0, "requests": 0}
         self._profile: cProfile.Profile | None = None
         self._encode_frame = calls.encode_frame
 
@@ -28,6 +29,15 @@ class Counters:
         self._counts["messages"] += len(items)
         self._counts["frames"] += 1
         return self._encode_frame(items)
+
+    def count_requests(self) -> None:
+        send = Sender.send
+
+        def counted_send(*arguments: Any) -> Any:
+            self._counts["requests"] += 1
+            return send(*arguments)
+
+        Sender.send = counted_send
 
     def write(self, *_: object) -> None:
         partial = self._path.with_suffix(".partial")
@@ -51,6 +61,7 @@ class Counters:
 if __name__ == "__main__":
     counters = Counters(Path(sys.argv[1]))
     calls.encode_frame = counters.encode_frame
+    counters.count_requests()
     signal.signal(signal.SIGUSR1, counters.write)
     signal.signal(signal.SIGUSR2, counters.switch_profiler)
     sys.argv[1:] = sys.argv[5:]

@@ -35,6 +35,7 @@ COLUMNS = {
     "syncs": "txndb_raft_log_flushes_total",
     "wake-ups": "wakeups",
 }
+STATEMENTS = "txndb_statements_total"
 TIMEOUT_S = 60
 
 
@@ -73,7 +74,9 @@ def read_counters(node: LocalNode, request: signal.Signals = signal.SIGUSR1) -> 
         time.sleep(0.005)
     counts = json.loads(path.read_text())
     with urlopen(f"http://{node.info.http}/metrics") as page:
-        lines = (line.decode().split() for line in page if line.startswith(b"txndb_raft"))
+        lines = (
+            line.decode().split() for line in page if line.startswith((b"txndb_raft", STATEMENTS.encode()))
+        )
         counts |= {name: float(value) for name, value in lines}
     threads = Path(f"/proc/{pid}/task").glob("*/status")
     wakeups = sum(
@@ -84,14 +87,15 @@ def read_counters(node: LocalNode, request: signal.Signals = signal.SIGUSR1) -> 
 
 def measure(nodes: list[LocalNode], name: str, clients: int, options: argparse.Namespace) -> str:
     """Run a workload, and return its line of the table."""
-    urls = [node.url for node in (nodes if options.spread else nodes[1:2])]
+    urls = [node.url for node in (nodes if options.spread else [nodes[0 if options.local else 1]])]
 
     def costs(seconds: int, request: signal.Signals) -> tuple[float, list[dict[str, float]]]:
         before = [read_counters(node, request) for node in nodes]
         outcome = run(WORKLOADS[name], urls, clients, seconds)
         used = [read_counters(node, request) - old for node, old in zip(nodes, before, strict=True)]
         return outcome.per_second, [
-            {key: counters[key] / outcome.count for key in COLUMNS.values()} for counters in used
+            {key: counters[key] / outcome.count for key in (*COLUMNS.values(), "requests", STATEMENTS)}
+            for counters in used
         ]
 
     rate, plain = costs(options.seconds, signal.SIGUSR1)
@@ -105,7 +109,10 @@ def measure(nodes: list[LocalNode], name: str, clients: int, options: argparse.N
         for key in COLUMNS.values()
     ]
     total = figure(sum(counters["processor_us"] for counters in plain))
-    return f"| {name} | {clients} | {rate:,.0f} | {total} | {' | '.join(cells)} |"
+    requests, statements = (sum(counters[key] for counters in plain) for key in ("requests", STATEMENTS))
+    return (
+        f"| {name} | {clients} | {rate:,.0f} | {total} | {requests / statements:.2f} | {' | '.join(cells)} |"
+    )
 
 
 def figure(value: float) -> str:
@@ -118,6 +125,7 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=18, help="for workloads given without :CLIENTS")
     parser.add_argument("--seconds", type=int, default=3)
     parser.add_argument("--spread", action="store_true", help="connect clients to all three nodes")
+    parser.add_argument("--local", action="store_true", help="connect clients to the leaseholder")
     parser.add_argument("--source", type=Path, default=BENCH.parent, help="run the nodes from this checkout")
     parser.add_argument("--profiles", type=Path, help="keep each node's profile here, for pstats")
     options = parser.parse_args()
@@ -129,8 +137,10 @@ def main() -> None:
     with counted_cluster(options.source.resolve()) as nodes:
         load(nodes[0].url, [WORKLOADS[name] for name, _ in cases])
         print(f"Per transaction; triples are {' / '.join(ROLES)}.\n")
-        print(f"| workload | clients | per second | all nodes, µs | {' | '.join(COLUMNS)} |")
-        print("|---" * (len(COLUMNS) + 4) + "|")
+        print(
+            f"| workload | clients | per second | all nodes, µs | range requests a statement | {' | '.join(COLUMNS)} |"
+        )
+        print("|---" * (len(COLUMNS) + 5) + "|")
         for name, clients in sorted(cases, key=lambda case: WORKLOADS[case[0]].split):
             if WORKLOADS[name].split:
                 execute(nodes[0].url, SPLIT)

@@ -243,6 +243,13 @@ class Scheduler:
         """Whether a recent scheduling round ended with jobs still in the queue."""
         return self.now_us() < self._overloaded_until_us
 
+    @property
+    def has_long_queue(self) -> bool:
+        """Whether statements wait long for the processor, and not just for their tenant's limit."""
+        return self.is_overloaded and any(
+            tenant.has_long_queue for tenant in self._waiting if tenant is not self.background
+        )
+
     def charge(self, tenant: Tenant, began_us: int) -> None:
         """Charge a tenant for a step that ends now."""
         now_us = self._charged_us = self.now_us()

@@ -422,7 +422,7 @@ _BEGIN: Final = frontend.query("BEGIN")
 _COMMIT: Final = frontend.query("COMMIT")
 _ROLLBACK: Final = frontend.query("ROLLBACK")
 _RUN: Final = frontend.describe("P", "") + frontend.execute("") + frontend.SYNC
-_RUN_MANY: Final = frontend.describe("P", "") + frontend.execute("")
+_RUN_MANY: Final = frontend.execute("")
 
 
 def _has_commit(sql: str) -> bool:

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from txndb.ranges import api
 from txndb.ranges.compat import FREE_ONLY
+from txndb.ranges.demand import Demand
 
 SAMPLES_MAX: Final = 1024
 SAMPLES_MIN: Final = 32
@@ -33,6 +34,7 @@ class Meter:
         "_divides_batches",
         "_every",
         "_read_us",
+        "demand",
         "load",
         "requests",
         "samples",
@@ -45,6 +47,7 @@ class Meter:
         self.warm_us = now_us
         """When the range was last too busy to be merged."""
         self.requests = 0
+        self.demand = Demand()
         self.load = 0
         """Requests per second, averaged over the last few seconds."""
         self.samples: list[Sample] | None = None
@@ -57,6 +60,7 @@ class Meter:
         if self.requests or self.load:
             rate = self.requests * 1_000_000 // max(now_us - self._read_us, 500_000)
             self.load = (2 * self.load + rate) // 3
+        self.demand.end_period(self.requests, now_us)
         self.requests = 0
         self._read_us = now_us
         return self.load

@@ -240,6 +240,9 @@ class Replica:
             return self._on_add_replica(leaseholder, request)
         meter = leaseholder.meter
         meter.requests += 1
+        # A pushed-down scan gains more from running on many nodes than from saving a round trip.
+        if type(request) is not api.SnapshotScan or not request.program:
+            meter.demand.requests[handle[0] if type(handle) is tuple else node_of(self.replica_id)] += 1
         if meter.samples is not None:
             meter.sample(request)
         return leaseholder.handle(request, handle)

@@ -41,6 +41,7 @@ class NodeView(msgspec.Struct):
     leaving: bool = False
     is_eligible: bool = False
     """Whether it may be given replicas and leases."""
+    has_spare_capacity: bool = False
     receiving: bool = False
     replicas: int = 0
     leases: int = 0
@@ -212,9 +213,18 @@ def change_towards(
 
 
 def choose_leader(
-    me: NodeView, others: Sequence[NodeView], zone: Zone, load: int, *, balance: bool
+    me: NodeView,
+    others: Sequence[NodeView],
+    zone: Zone,
+    load: int,
+    *,
+    balance: bool,
+    main_gateway: NodeId | None = None,
 ) -> NodeView | None:
-    """Choose the voter that should take over the lease of a range with this load, if any."""
+    """Choose the voter that should take over the lease of a range with this load, if any.
+
+    The zone's preferences come first, then the gateway that sends most of the requests, and then balance.
+    """
 
     def rank(view: NodeView) -> int:
         preferred = (
@@ -227,7 +237,12 @@ def choose_leader(
     )
     if candidates and (not me.is_eligible or rank(candidates[0]) < rank(me)):
         return candidates[0]
-    for view in candidates if balance else ():
+    if not balance:
+        return None
+    for view in (me, *candidates):
+        if view.node == main_gateway and view.has_spare_capacity and rank(view) == rank(me):
+            return None if view is me else view
+    for view in candidates:
         if rank(view) == rank(me):
             if is_uneven(me.leases, view.leases) and not _should_shed(view.load + load, me.load - load, load):
                 return view

@@ -1,4 +1,6 @@
-"""Transfers leases: away from a node that drains or leaves, to where a zone prefers them, and for balance."""
+"""Transfers leases: away from a node that drains or leaves, to where a zone prefers them, to their clients,
+and for balance.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +15,7 @@ from txndb.ranges import api
 from txndb.ranges.replica import Replica
 
 SETTLED_US: Final = 10_000_000
-"""A lease moves for balance only after it has stayed this long."""
+"""A lease moves for its clients or for balance only after it has stayed this long."""
 TRANSFERS_MAX: Final = 50
 SHARE: Final = 20
 """Per round, about 1/20 of a node's leases may move for balance, because other nodes pick the same targets
@@ -34,11 +36,14 @@ def spread_leases(node: NodeRole, leaders: list[Replica], views: dict[NodeId, No
         load = holder.meter.load
         settled = now_us - holder.meter.since_us > SETTLED_US
         balance = policy.settings.rebalance and settled and moved_count <= len(leases) // SHARE
-        situation = (descriptor.replicas, zone := policy.zone_at(descriptor.start), load, balance)
+        gateway = holder.meter.demand.main_gateway
+        situation = (descriptor.replicas, zone := policy.zone_at(descriptor.start), load, balance, gateway)
         if situation in well_placed or descriptor.is_changing or not holder.may_change():
             continue
         others = [voter for voter in descriptor.nodes() if voter != me.node]
-        successor = choose_leader(me, views_of(others, views), zone, load, balance=balance)
+        successor = choose_leader(
+            me, views_of(others, views), zone, load, balance=balance, main_gateway=gateway
+        )
         if successor is None:
             well_placed.add(situation)
         elif (not me.is_eligible or not holder.has_long_transaction()) and _transfer_lease(

@@ -27,6 +27,11 @@ from txndb.versions import Since
 
 AWAY_US: Final = 3_500_000
 TURN_US_MAX: Final = 1_500_000
+CONGESTED_ROUNDS: Final = 5
+RECOVERY_US: Final = 300_000_000
+"""A node whose admission queue was long for `CONGESTED_ROUNDS` rounds in a row reports no spare capacity for this long.
+Otherwise the leases that it sheds would come back at once.
+"""
 
 
 class StorePool:
@@ -49,6 +54,8 @@ class StorePool:
         That list stays fixed, so that a newly joined node cannot overturn the majority.
         """
         self._counts = (False, 0, 0, 0)
+        self._congested_rounds = 0
+        self._recovered_us = self._last_round_us
         self.stopping = False
 
     def on_report(self, sender: NodeId, report: Report) -> bool:
@@ -76,6 +83,9 @@ class StorePool:
         now_us = self._node.env.time.monotonic_us()
         elapsed_us = min(now_us - self._last_round_us, TURN_US_MAX)
         self._last_round_us = now_us
+        self._congested_rounds = self._congested_rounds + 1 if node.scheduler.has_long_queue else 0
+        if self._congested_rounds >= CONGESTED_ROUNDS:
+            self._recovered_us = now_us + RECOVERY_US
         others = node.other_members()
         detector = self.detector
         if compat.polls_all_members(node.version_in_use):
@@ -136,7 +146,14 @@ class StorePool:
             for member, silent_us in suspects.items()
             if silent_us >= node.policy.settings.node_dead_after
         )
-        report = Report(self._keeper.synced_version, is_available, *self._counts, silent, aligning)
+        report = Report(
+            self._keeper.synced_version,
+            is_available,
+            *self._counts,
+            silent,
+            aligning,
+            has_spare_capacity=self._last_round_us >= self._recovered_us,
+        )
         if node.version_in_use >= Since.DISK_BALANCE:
             capacity = node.store.capacity
             free_bytes = capacity.unreserved_bytes(slot.replica for slot in node.store.slots.values())
@@ -225,6 +242,7 @@ class StorePool:
         if (report := self.reports.get(node_id)) is not None:
             drained = policy.drained.get(node_id) == member.incarnation
             view.is_eligible = view.live and report.available and not (view.leaving or view.dead or drained)
+            view.has_spare_capacity = report.has_spare_capacity
             view.receiving = report.receiving
             view.replicas = report.replicas
             view.leases = report.leases

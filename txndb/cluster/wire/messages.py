@@ -145,6 +145,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=13, gc=False):
     stored_bytes: int = 0
     free_bytes: int = 0
     """The disk space that its data takes, and that is left for more. Both are 0 before cluster version 12."""
+    has_spare_capacity: bool = False
+    """Whether leases may follow their clients to it. Releases before cluster version 13 never set this."""
 
 
 class PolicyNews(msgspec.Struct, frozen=True, array_like=True, tag=14, gc=False):
