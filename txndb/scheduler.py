@@ -56,6 +56,7 @@ not starve.
 """
 CONGESTED_JOBS: Final = 8
 """Once this many of a tenant's scans wait at a leaseholder, it tells the gateway that further scans are queued."""
+LONG_WAIT_US: Final = 50_000
 WEIGHT: Final = 100
 TENANTS_KEPT: Final = 100
 
@@ -246,9 +247,10 @@ class Scheduler:
     @property
     def has_long_queue(self) -> bool:
         """Whether statements wait long for the processor, and not just for their tenant's limit."""
-        return self.is_overloaded and any(
-            tenant.has_long_queue for tenant in self._waiting if tenant is not self.background
-        )
+        long_ago_us = self.now_us() - LONG_WAIT_US
+        tenants = (tenant for tenant in self._waiting if tenant is not self.background)
+        queues = (queue for tenant in tenants for queue in (tenant.lock_holders, tenant.others))
+        return self.is_overloaded and any(queue and queue[0].since_us < long_ago_us for queue in queues)
 
     def charge(self, tenant: Tenant, began_us: int) -> None:
         """Charge a tenant for a step that ends now."""

@@ -9,6 +9,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import cast
 
@@ -16,7 +17,10 @@ import pytest
 
 from txndb.errors import SqlError
 from txndb.tools.bench import WORKLOADS, Client, StatementError, _one, percentile, run_bench
+from txndb.tools.bench_client import open_connection
 from txndb.tools.localcluster import LocalCluster
+from txndb.tools.tpcc.consistency import violated_conditions
+from txndb.tools.tpcc.inputs import Scale
 
 
 class FakeClient:
@@ -79,12 +83,29 @@ def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("workload", WORKLOADS)
+@pytest.mark.parametrize("workload", [name for name in WORKLOADS if name != "tpcc"])
 def test_each_benchmark_workload_runs_without_an_error(workload: str, urls: list[str]) -> None:
     result = run_bench(workload, urls, 3, 0.3, 100)
     assert (result.workload, result.clients, result.errors, result.first_error) == (workload, 3, 0, "")
     assert result.transactions > 0
     assert 0 < result.p50_ms <= result.p99_ms
+
+
+@pytest.mark.process
+def test_tpcc_stays_consistent_at_read_committed_and_its_checks_notice_damage(urls: list[str]) -> None:
+    assert run_bench("tpcc", urls, 4, 0.5, 100, warehouses=2, isolation="read committed").errors == 0
+    damages = {
+        "UPDATE bench_warehouse SET w_ytd = 0": [1, 8],
+        "UPDATE bench_district SET d_next_o_id = 0, d_ytd = 0": [1, 2, 9],
+        "UPDATE bench_order SET o_ol_cnt = 0, o_carrier_id = NULL": [4, 5, 6, 7],
+        "UPDATE bench_customer SET c_balance = c_balance + 1, c_delivery_cnt = 99": [10, 11, 12],
+        "DELETE FROM bench_new_order; INSERT INTO bench_new_order VALUES (1, 1, 1), (1, 1, 3)": [3],
+    }
+    with closing(open_connection(urls[0])) as connection:
+        for damage, conditions in damages.items():
+            connection.execute(f"BEGIN; {damage}".encode())
+            assert set(conditions) <= set(violated_conditions(connection, Scale(2, 100)))
+            connection.execute(b"ROLLBACK")
 
 
 @pytest.mark.process

@@ -111,6 +111,7 @@ CANARIES: Final = tuple(
         ("K10-catalog", "a reader moves to a newer catalog after it has yielded", (), ("readers",)),
         ("K10-write", "a transaction may write after it has yielded", (), (*LOCKING, "readers")),
         ("K11", "a changed row restarts only part of the statement", (), ("migrations",)),
+        ("K12", "a prefetch reports a parent without reading it", (), ("ddl", "batches")),
         ("D11", "a migration at READ COMMITTED reads its table without locks", (), ("migrations",)),
         ("D11-parent", "an uncommitted foreign key does not lock the referenced key", (), ("migrations",)),
         ("M3", "a prepare's timestamp bound is not above earlier reads", (), READING),

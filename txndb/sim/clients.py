@@ -9,7 +9,7 @@ process dies, the client sees its connection reset; when it hangs, the client gi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
 from random import Random
 from typing import Any, Final, TypeVar, cast
@@ -21,6 +21,7 @@ from txndb.errors import QueryCanceledError, TxndbError
 from txndb.sim.machine.host import QueryResult, SimHost, SqlSession
 from txndb.sim.machine.loop import VirtualLoop, settle, stack_of
 from txndb.sim.messages import ExtendedSession
+from txndb.sql.session import pipelines
 from txndb.sql.session.session import Session
 from txndb.workloads.api import ConnectionLostError as ConnectionLostError
 from txndb.workloads.api import GaveUpError as GaveUpError
@@ -112,6 +113,7 @@ class SimConnection:
         self._timeout_us = timeout_us
         self._behavior = behavior
         self._session: SqlSession | None = None
+        self._node_session: Session | None = None
         self._running: asyncio.Task[Any] | None = None
         """The node's task for this connection."""
         self._gone = False
@@ -134,6 +136,7 @@ class SimConnection:
             return session
 
         session = await self._remote(log_in)
+        self._node_session = cast(Session, session)
         self._session = session if self._behavior is None else self._behavior.wrap_protocol(session)
 
     async def execute(self, sql: str, params: tuple[Any, ...] = ()) -> QueryResult:
@@ -152,6 +155,22 @@ class SimConnection:
                 raise ConnectionLostError("the connection was reset while the client idled")
         hang_up_us = behavior.hang_up_after_us(sql)
         return await self._remote(lambda: session.execute(sql, params), hang_up_us)
+
+    async def pipeline(self, sql: str, parameters: Sequence[tuple[Any, ...]]) -> list[QueryResult]:
+        """Run a statement once for each tuple of parameters, as the wire server does when they arrive together."""
+        session = self._node_session
+
+        async def as_set() -> list[QueryResult]:
+            assert session is not None
+            await session.prepare("", sql)
+            if self._gone or not session.can_run_as_set(""):
+                return []
+            return [result async for results in pipelines.run(session, "", parameters) for result in results]
+
+        if not self.broken and session is not None and session.status == "T":
+            if results := await self._remote(as_set):
+                return results
+        return [await self.execute(sql, params) for params in parameters]
 
     async def run(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Run an operation other than a plain statement, such as COPY, on this connection's session at the node.
@@ -269,6 +288,11 @@ class Client(RecordingClient):
         self._timeout_us = timeout_us
         self.behavior = behavior
         self._loop = hosts[0].shared.loop
+
+    async def pipeline(self, sql: str, parameters: Sequence[tuple[Any, ...]]) -> list[QueryResult]:
+        if not isinstance(self._connection, SimConnection):
+            raise ConnectionLostError("the connection was lost during the transaction")
+        return await self._connection.pipeline(sql, parameters)
 
     async def _open(self) -> SimConnection:
         hosts = [host for host in self._hosts if not host.lost]

@@ -31,7 +31,7 @@ Rules for how a client records outcomes (tested in `tests/sim/test_clients.py`):
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Any, Final, Protocol, TypeVar
 
@@ -103,6 +103,9 @@ class SqlClient(Protocol):
 
         Raises `TxndbError` for the node's errors, `ConnectionLostError`.
         """
+
+    async def pipeline(self, sql: str, parameters: Sequence[tuple[Any, ...]]) -> list[QueryResult]:
+        """Like a `statement` for each tuple of parameters, but sent together if the client can do that."""
 
     async def leave(self) -> None:
         """Disconnect between transactions, so that the next one may run on any gateway.

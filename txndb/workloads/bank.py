@@ -4,7 +4,8 @@ history.
 The seed determines the number of accounts and ranges, and the contention. A transfer changes a balance in one of three
 ways: with UPDATE … RETURNING, with SELECT FOR UPDATE and then UPDATE, or with a plain SELECT and then UPDATE. Some
 transfers find their accounts without an index, and some first make a change and roll it back to a savepoint. In a third
-of the seeds, transfers that lock the rows they read run under READ COMMITTED.
+of the seeds, transfers that lock the rows they read run under READ COMMITTED. A quarter of the transfers send
+both updates in one pipeline.
 
 A read fetches all accounts in a single statement, a read-only transaction or a read-write transaction.
 """
@@ -16,6 +17,8 @@ from typing import Any
 
 from txndb.checkers.bank import check_bank
 from txndb.checkers.history import History
+from txndb.errors import TxndbError
+from txndb.sqlstate import SqlState
 from txndb.workloads.api import SqlClient, wander
 
 Row = tuple[int, int, int]
@@ -124,6 +127,8 @@ class Bank:
             return account, balance, version
 
         async def both() -> Any:
+            if turn in (4, 5):
+                return await _in_one_pipeline(client, [(source, -amount), (target, amount)])
             if turn == 3:
                 await client.statement("SAVEPOINT s")
                 await update(target, amount)
@@ -138,3 +143,20 @@ class Bank:
         await client.operation(
             "transfer", None, (source, target, amount), lambda: client.transaction(both, begin)
         )
+
+
+async def _in_one_pipeline(client: SqlClient, changes: list[tuple[int, int]]) -> tuple[Row, ...] | None:
+    """Add amounts to accounts and return the new rows, or None if a balance would become negative."""
+    await client.statement("SAVEPOINT s")
+    try:
+        results = await client.pipeline(
+            "UPDATE accounts SET balance = balance + $2, version = version + 1 WHERE id = $1 "
+            "RETURNING id, balance, version",
+            changes,
+        )
+    except TxndbError as error:
+        if error.code != SqlState.CHECK_VIOLATION:
+            raise
+        await client.statement("ROLLBACK TO s")
+        return None
+    return tuple(result.rows[0] for result in results)

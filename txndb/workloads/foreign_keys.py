@@ -15,7 +15,7 @@ from typing import Final
 
 from txndb.errors import TxndbError
 from txndb.sqlstate import SqlState
-from txndb.workloads.api import SqlClient
+from txndb.workloads.api import READ_COMMITTED, SqlClient
 
 _PARENTS: Final = 4
 _VIOLATED: Final = SqlState.FOREIGN_KEY_VIOLATION
@@ -84,7 +84,10 @@ class ForeignKeyTables:
         pause_s = self.rng.random() * _PAUSE_S if self.rng.random() < _SLOW else 0.0
 
         async def slowly() -> None:
-            await client.statement(sql, values)
+            if child % 2 and len(values) == 2:
+                await client.pipeline(sql, [values, ((parent + 1) % _PARENTS, -child)])
+            else:
+                await client.statement(sql, values)
             await asyncio.sleep(pause_s)  # meanwhile other clients contend for the other table
 
         unchecked: tuple[str, ...] = ()
@@ -101,7 +104,7 @@ class ForeignKeyTables:
                 if unchecked:
                     await client.transaction(load)
                 elif pause_s:
-                    await client.transaction(slowly)
+                    await client.transaction(slowly, "BEGIN" if child % 3 else READ_COMMITTED)
                 else:
                     await client.single(sql, values, writes=True)
             except TxndbError as error:

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Any, Final, Protocol, TypeVar
 
@@ -170,6 +170,9 @@ class RecordingClient(ABC):
         if self._connection is None:
             raise ConnectionLostError("the connection was lost during the transaction")
         return await self._connection.execute(sql, params)
+
+    async def pipeline(self, sql: str, parameters: Sequence[tuple[Any, ...]]) -> list[QueryResult]:
+        return [await self.statement(sql, params) for params in parameters]
 
     async def leave(self) -> None:
         """Disconnect; the next transaction goes to any gateway."""

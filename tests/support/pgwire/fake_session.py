@@ -126,6 +126,9 @@ class FakeSession:
 
     in_transaction = True  # so nothing takes the fast path
 
+    def can_run_as_set(self, name) -> bool:
+        return False
+
     def can_run_in_block(self, name) -> bool:
         return False
 

@@ -17,7 +17,6 @@ from txndb.server.pg.shapes import Shape
 from txndb.server.pg.statements import Statement
 from txndb.server.pg.stream import ClientMessage
 from txndb.sql.executor.writer import PREFETCHED_ROWS_MAX
-from txndb.sql.session import pipelines
 from txndb.sql.session.session import Session
 
 _DESCRIBE: Final = frontend.Describe("P", "")
@@ -41,7 +40,7 @@ def take_executions(
     first = queue[0]
     if type(first) is not frontend.Bind or (statement := statements.get(first.statement)) is None:
         return None
-    if statement.reads_names or not pipelines.accepts(session, first.statement):
+    if statement.reads_names or not session.can_run_as_set(first.statement):
         return None
     parameters: list[list[Datum]] = []
     confirmations: list[bytes] = []

@@ -22,6 +22,7 @@ from txndb.ranges.leaseholder.commits import Commits
 from txndb.ranges.leaseholder.locking import Locking
 from txndb.ranges.leaseholder.locking_reads import LockingReads
 from txndb.ranges.leaseholder.outcomes import Outcomes
+from txndb.ranges.leaseholder.prefetching import Prefetching
 from txndb.ranges.leaseholder.replies import Reply
 from txndb.ranges.leaseholder.snapshot_reads import SnapshotReads
 from txndb.ranges.leaseholder.timestamps import Timestamps
@@ -51,6 +52,11 @@ def _snapshot_leaves_no_trace(self: Timestamps, request: api.SnapshotRequest, ha
     answer = _admit_snapshot(self, request, handle)
     self.read_ts = before
     return answer
+
+
+def _parents_taken_for_granted(self: Prefetching, keys: list[bytes]) -> tuple[tuple[bytes, ...], Timestamp]:
+    """Break rule K12: report a parent as present whenever its existence key could be locked."""
+    return tuple(key[:-1] for key in keys), Timestamp(0)
 
 
 def _shows_at_once(self: SnapshotReads, entry: LockEntry, start: bytes, end: bytes) -> bytes | None:
@@ -219,6 +225,7 @@ VARIANTS: Final[dict[str, list[Variant]]] = {
     "R4": [Variant(LockTable, "_outlives_split", lambda self, half: True)],
     "W2": [Variant(LockTable, "is_free", lambda self, entry, start, end, mode: True)],
     "W3": [Variant(LockTable, "adopt_prepared", _adopt_without_staged_parts)],
+    "K12": [Variant(Prefetching, "_present_parents", _parents_taken_for_granted)],
     "staged": [Variant(SnapshotReads, "_first_pending_key", _shows_at_once)],
     "phantom": [
         Variant(locking_reads, "_items_of_page", _lock_rows_only),

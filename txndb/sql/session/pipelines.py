@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
 from functools import partial
-from typing import Final
 
 from txndb.datum import Datum
 from txndb.errors import TxndbError
@@ -17,36 +16,20 @@ from txndb.sql.session.planning.source import Source
 from txndb.sql.session.queries.prepared import PreparedStatement
 from txndb.sql.session.session import Session
 from txndb.sql.session.transactions import UNNAMED
-from txndb.versions import Since
-
-TIMEOUT_MIN_S: Final = 1.0
-"""A set has one statement timeout for all its executions. With a shorter timeout, they run one by one."""
 
 Parameters = Sequence[Sequence[Datum]]
 
 
-def accepts(session: Session, name: str) -> bool:
-    """Return whether the next executions of a prepared statement should go through `run`."""
-    services = session.services
-    context = session.context
-    block = session.transactions.current
-    prepared = session.prepared.by_message.get(name)
-    if prepared is None or not context.may_batch or services.kv.version_in_use < Since.PREFETCH:
-        return False
-    if (block is not None and block.failed) or 0 < context.timeouts.statement_s < TIMEOUT_MIN_S:
-        return False
-    catalog = block.catalog if block is not None and block.started else services.leases.current_catalog()
-    executable = None if catalog is None else session.planner.valid_plan(catalog, prepared.source)
-    return executable is not None and may_run_as_set(executable)
-
-
 async def run(session: Session, name: str, parameters: Parameters) -> AsyncGenerator[list[Result], None]:
-    """Yield the results of the executions in order, up to the first error. They join the pipeline's transaction."""
+    """Yield the results of the executions in order, up to the first error. They join the pipeline's transaction.
+
+    `Session.can_run_as_set` must have accepted the statement.
+    """
     prepared = session.prepared.by_message[name]
     sequences = session.context.sequences
     if session.transactions.current is None:
         session.transactions.open_implicit()
-    session.backend_status.query = prepared.source.text
+    session.backend_status.query = prepared.text
     session.queries.close_portal("")
     sequences.record()
     try:
@@ -100,17 +83,20 @@ class _ToResults(Destination[list[Result]]):
         notice_count = len(notices)
         if not may_run_as_set(executable):  # The plan has changed.
             return []
+        txn = block.write_txn(executable.kind)
         values_of = partial(self._source.values, executable)
         with transactions.subtransaction(block):
             try:
                 values = [executable.parameters(values_of(params, x.env)) for params in self._parameters]
-                with block.write_txn(executable.kind).nowait_scope():
+                with txn.nowait_scope():
                     outcomes = await executable.enter(x, ExecutionSet(executable, x, values).run)
             except ERRORS_WITHOUT_DATA:
                 raise
             except (TxndbError, NotASetError, RestartStatementError, RecursionError):
                 del notices[notice_count:]
-                await transactions.rollback_to(block, UNNAMED)
+                savepoint = await transactions.rollback_to(block, UNNAMED)
+                if block.reads_committed:
+                    await txn.downgrade_locks(savepoint.locks)
                 return []
         counts = [count for count, _ in outcomes]
         self.row_count = sum(counts)

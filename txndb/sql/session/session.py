@@ -31,6 +31,7 @@ from txndb.errors import InFailedTransactionError, TxndbError, sql_error
 from txndb.limits import STATEMENT_TURN_STEPS
 from txndb.sql.bridge import interruptible
 from txndb.sql.catalog.activity import Connection
+from txndb.sql.executor.execution_sets import may_run_as_set
 from txndb.sql.parse import ast
 from txndb.sql.parse.ast.routines import CallProcedure
 from txndb.sql.session.api import ColumnInfo, Notice, Outcome, Result
@@ -57,9 +58,12 @@ from txndb.sql.session.timeouts import Bound
 from txndb.sql.session.transactions import Transactions
 from txndb.sql.types.core import type_by_oid
 from txndb.sqlstate import SqlState
+from txndb.versions import Since
 
 _STEPS_OF_BLOCK: Final = (ast.Commit, ast.Savepoint, ast.Release, ast.SetParameter)
 """The utility statements that take the fast path inside a transaction block."""
+SET_TIMEOUT_MIN_S: Final = 1.0
+"""A set has one statement timeout for all its executions. With a shorter timeout, they run one by one."""
 _ABORTED: Final = "current transaction is aborted, commands ignored until end of transaction block"
 
 
@@ -245,6 +249,19 @@ class Session:
         to run it in the ordinary way.
         """
         return self._submitter.submit(params, on_done)
+
+    def can_run_as_set(self, prepared_name: str) -> bool:
+        """Whether consecutive executions of a prepared statement may go through `pipelines.run`."""
+        services = self.services
+        block = self.transactions.current
+        prepared = self.prepared.by_message.get(prepared_name)
+        if prepared is None or not self.context.may_batch or services.kv.version_in_use < Since.PREFETCH:
+            return False
+        if (block is not None and block.failed) or 0 < self.context.timeouts.statement_s < SET_TIMEOUT_MIN_S:
+            return False
+        catalog = block.catalog if block is not None and block.started else services.leases.current_catalog()
+        executable = None if catalog is None else self.planner.valid_plan(catalog, prepared.source)
+        return executable is not None and may_run_as_set(executable)
 
     def can_run_in_block(self, prepared_name: str) -> bool:
         """Whether a prepared statement qualifies for the fast path `run_in_block`: BEGIN, or inside a transaction block

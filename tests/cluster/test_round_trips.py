@@ -1,0 +1,187 @@
+"""A statement by key makes one round of requests or none, and locks no more than it would key by key (rule K12)."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.cluster.lease_world import LeaseWorld
+from txndb.encoding.keys import TABLES
+from txndb.errors import TxndbError
+from txndb.ranges import api
+from txndb.txn.routing import Sender
+from txndb.versions import BINARY_VERSION, Since
+
+READ_COMMITTED = "BEGIN ISOLATION LEVEL READ COMMITTED"
+both_levels = pytest.mark.parametrize("begin", ["BEGIN", READ_COMMITTED])
+
+
+def shop(binary_version=BINARY_VERSION):
+    """Return a cluster whose tables span four ranges, and two sessions on nodes that hold no lease."""
+    world = LeaseWorld(binary_version=binary_version)
+    world.at(
+        1,
+        "CREATE TABLE parents (k int PRIMARY KEY, v int)",
+        "CREATE TABLE children (k int PRIMARY KEY, u int UNIQUE, a int REFERENCES parents, b int REFERENCES parents)",
+        "INSERT INTO parents SELECT generate_series(1, 20), 0",
+        "ALTER TABLE parents SPLIT AT VALUES (11)",
+        "ALTER TABLE children SPLIT AT VALUES (0), (1000)",
+    )
+    sessions = world.connect(2), world.connect(3)
+    for session in sessions:
+        world.execute(session, "TABLE parents", "TABLE children")
+    return world, *sessions
+
+
+def sqlstate_of(world, session, *statements):
+    with pytest.raises(TxndbError) as raised:
+        world.execute(session, *statements)
+    return raised.value.code
+
+
+@pytest.fixture
+def count_rounds(monkeypatch):
+    """Return a function that runs a coroutine, and counts the requests for rows that node 2 sends one after another."""
+    send = Sender.send
+    in_flight = []
+    rounds = []
+
+    async def counted_send(self, key, request, *arguments):
+        # Scans and descriptions come from automatic ANALYZE.
+        if self.client.node != 2 or key < TABLES or isinstance(request, api.SnapshotScan | api.Describe):
+            return await send(self, key, request, *arguments)
+        if not in_flight:
+            rounds.append(request)
+        in_flight.append(request)
+        try:
+            return await send(self, key, request, *arguments)
+        finally:
+            in_flight.pop()
+
+    def count(world, work):
+        rounds.clear()
+        world.run(work)
+        return len(rounds)
+
+    monkeypatch.setattr(Sender, "send", counted_send)
+    return count
+
+
+@both_levels
+def test_statement_by_key_makes_one_round_or_none(begin, count_rounds):
+    world, session, _ = shop()
+    world.execute(session, begin)
+    expected = {
+        "UPDATE parents SET v = 1 WHERE k = 1": 1,
+        "UPDATE parents SET v = 2 WHERE k = 1": 0,
+        "SELECT v FROM parents WHERE k = 1": 0,
+        "UPDATE parents SET v = 1 WHERE k = 2 AND v = 0": 1,
+        "UPDATE parents SET v = 1 WHERE k = 3 AND v = 9": 1,
+        "UPDATE parents SET v = 1 WHERE k = 99": 1,
+        "SELECT v FROM parents WHERE k = 4 LIMIT 21 FOR UPDATE": 1,
+        "SELECT v FROM parents WHERE k = 4": 0,
+        "INSERT INTO children VALUES (1, 1, 5, 15)": 1,
+        "UPDATE children SET a = 15, b = 5 WHERE k = 1": 0,
+        "UPDATE children SET a = 1, b = 4 WHERE k = 1": 0,
+        "UPDATE children SET a = 6, b = 16 WHERE k = 1": 1,
+        "UPDATE parents SET v = 1 WHERE k = 4": 0,
+    }
+    assert {sql: count_rounds(world, session.execute(sql)) for sql in expected} == expected
+    assert world.execute(session, "COMMIT", "SELECT sum(v) FROM parents") == [(4,)]
+
+
+@both_levels
+def test_pipeline_makes_one_round(begin, count_rounds):
+    world, session, _ = shop()
+    world.execute(session, begin)
+    keys = [(key,) for key in range(1, 21)]
+    for sql in (
+        "INSERT INTO children VALUES ($1, $1, $1, 1)",
+        "UPDATE parents SET v = v + 1 WHERE k = $1",
+        "INSERT INTO parents VALUES ($1 + 10, 1) ON CONFLICT DO NOTHING",
+    ):
+        assert count_rounds(world, session.pipeline(sql, keys)) == 1
+    assert world.execute(session, "COMMIT", "SELECT sum(v) FROM parents") == [(30,)]
+
+
+@pytest.mark.parametrize("version", [Since.PREFETCH - 1, BINARY_VERSION])
+def test_read_committed_neither_locks_nor_waits_for_a_row_that_does_not_match(version):
+    world, first, second = shop(version)
+    misses = ("UPDATE parents SET v = 1 WHERE k = 1 AND v = 9", "UPDATE parents SET v = 1 WHERE k = 99")
+    world.execute(first, READ_COMMITTED, *misses)
+    world.run(first.pipeline("UPDATE parents SET v = 1 WHERE k = $1", [(2,), (99,)]))
+    world.execute(
+        second, READ_COMMITTED, "UPDATE parents SET v = 9 WHERE k = 1", "INSERT INTO parents VALUES (99, 9)"
+    )
+    world.execute(first, *misses, "COMMIT")
+    assert world.execute(second, "COMMIT", "SELECT sum(v) FROM parents") == [(19,)]
+
+
+@pytest.mark.parametrize(("condition", "rows"), [("v < 9", [(6,)]), ("v = 0", [])])
+def test_read_committed_rechecks_a_row_for_which_it_has_waited(condition, rows):
+    world, first, second = shop()
+    world.execute(first, READ_COMMITTED, "UPDATE parents SET v = 5 WHERE k = 1")
+    world.execute(second, READ_COMMITTED)
+    waiting = world.start(
+        second.execute(f"UPDATE parents SET v = v + 1 WHERE k = 1 AND {condition} RETURNING v")
+    )
+    world.wait(0.1)
+    world.execute(first, "COMMIT")
+    assert world.finish(waiting).rows == rows
+
+
+@both_levels
+def test_K12_waiting_insert_does_not_keep_the_parents_that_it_has_prefetched(begin):
+    world, first, second = shop()
+    world.execute(first, begin, "INSERT INTO children VALUES (1, 1, NULL, NULL)")
+    world.execute(second, begin)
+    waiting = world.start(second.execute("INSERT INTO children VALUES (1, 2, 5, 15)"))
+    world.wait(0.1)
+    world.execute(first, "SELECT FROM parents WHERE k IN (5, 15) FOR UPDATE NOWAIT", "ROLLBACK")
+    world.finish(waiting)
+    assert sqlstate_of(world, first, "SELECT FROM parents WHERE k = 15 FOR UPDATE NOWAIT") == "55P03"
+
+
+@both_levels
+def test_B7_waiting_pipeline_holds_only_the_rows_before_the_one_that_it_waits_for(begin):
+    world, first, second = shop()
+    world.execute(first, begin, "UPDATE parents SET v = 1 WHERE k = 2")
+    world.execute(second, begin, "SELECT FROM parents WHERE k = 16 FOR SHARE")
+    waiting = world.start(
+        second.pipeline("UPDATE parents SET v = v + 1 WHERE k = $1", [(1,), (2,), (15,), (16,)])
+    )
+    world.wait(0.1)
+    world.execute(first, "SELECT FROM parents WHERE k = 15 FOR UPDATE NOWAIT", "SAVEPOINT s")
+    for key in (1, 16):
+        assert sqlstate_of(world, first, f"SELECT FROM parents WHERE k = {key} FOR UPDATE NOWAIT") == "55P03"
+        world.execute(first, "ROLLBACK TO s")
+    world.execute(first, "COMMIT")
+    world.finish(waiting)
+    assert world.execute(second, "COMMIT", "SELECT sum(v) FROM parents") == [(5,)]
+
+
+def test_rollback_to_a_savepoint_forgets_the_values_and_parents_that_it_unlocks():
+    world, first, second = shop()
+    insert = "INSERT INTO children VALUES (1, 1, 5, NULL)"
+    world.execute(
+        first, READ_COMMITTED, "SAVEPOINT s", "UPDATE parents SET v = 1 WHERE k = 1", insert, "ROLLBACK TO s"
+    )
+    world.execute(second, "UPDATE parents SET v = 7 WHERE k = 1", "DELETE FROM parents WHERE k = 5")
+    assert world.execute(first, "SELECT v FROM parents WHERE k = 1") == [(7,)]
+    assert sqlstate_of(world, first, insert) == "23503"
+
+
+@both_levels
+def test_parent_that_the_transaction_has_deleted_is_missing_although_it_was_found_before(begin):
+    world, session, _ = shop()
+    insert = "INSERT INTO children VALUES (1, 1, 5, NULL)"
+    world.execute(session, begin, insert, "DELETE FROM children", "DELETE FROM parents WHERE k = 5")
+    assert sqlstate_of(world, session, insert) == "23503"
+
+
+@both_levels
+def test_transaction_cannot_commit_on_a_remembered_parent_whose_lock_was_lost(begin):
+    world, first, second = shop()
+    world.execute(first, begin, "SELECT FROM parents WHERE k = 5 FOR UPDATE")
+    world.restart(1)
+    world.execute(second, "DELETE FROM parents WHERE k = 5")
+    assert sqlstate_of(world, first, "INSERT INTO children VALUES (1, 1, 5, NULL)", "COMMIT") == "40001"
