@@ -5,17 +5,23 @@ from __future__ import annotations
 import math
 from array import array
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from itertools import combinations, pairwise, product
 from typing import Final, NamedTuple
 
 from txndb.datum import Datum
 from txndb.errors import sql_error
+from txndb.sql.large_values import text_cache
 from txndb.sql.types.search import queries, vectors
 from txndb.sql.types.search.queries import Joined, Lexeme, Query
 from txndb.sql.types.search.vectors import POSITION_MAX, Places, Vector
 from txndb.sqlstate import SqlState
 
 USUAL_WEIGHTS: Final = (0.1, 0.2, 0.4, 1.0)
+SEARCHED_LEXEMES_MAX: Final = 16
+"""For a query with more lexemes, parsing a whole document is preferred to searching it for each."""
+_BY_LENGTH: Final = 1 | 2 | 8 | 16
+"""The normalization methods that need the whole document."""
 
 
 def _named(vector: Vector, lexeme: Lexeme) -> list[str]:
@@ -89,8 +95,25 @@ def meets(vector: Vector, query: Query) -> bool:
     return query is not None and bool(_ends(vector, query))
 
 
+@text_cache(16)
+def _beginnings(query: str) -> list[str] | None:
+    """Return the argument of `vectors.load_part` for a query's lexemes, or None if it cannot find them quickly."""
+    lexemes = _lexemes(queries.load(query))
+    if not 0 < len(lexemes) <= SEARCHED_LEXEMES_MAX or not all(one.text[:1].isalnum() for one in lexemes):
+        return None
+    # A prefix comes before the lexemes that it includes, so that they keep their order.
+    lexemes.sort(key=lambda lexeme: (lexeme.text, not lexeme.prefix))
+    return [vectors.quoted(one.text)[: -1 if one.prefix else None] for one in lexemes]
+
+
+def _relevant(value: str, query: str) -> Vector:
+    """Parse at least those entries of a document that a query names. Parsing all of them takes much longer."""
+    beginnings = _beginnings(query)
+    return vectors.load(value) if beginnings is None else vectors.load_part(value, beginnings)
+
+
 def matches(vector: str, query: str) -> bool:
-    return meets(vectors.load(vector), queries.load(query))
+    return meets(_relevant(vector, query), queries.load(query))
 
 
 def needed(query: Query) -> list[list[str]]:
@@ -113,7 +136,12 @@ def _real(value: float) -> float:
     return array("f", (value,))[0]
 
 
+_USUAL_REALS: Final = list(map(_real, USUAL_WEIGHTS))
+
+
 def _checked(weights: Sequence[Datum]) -> list[float]:
+    if weights is USUAL_WEIGHTS:
+        return _USUAL_REALS
     if len(weights) < 4 or isinstance(weights[0], list):
         raise sql_error(
             SqlState.ARRAY_SUBSCRIPT_ERROR, "array of weight must have one dimension, and four elements"
@@ -131,31 +159,42 @@ def _lexemes(query: Query) -> list[Lexeme]:
     return [one for one in queries.nodes(query) if isinstance(one, Lexeme)]
 
 
-def _normalized(rank: float, vector: Vector, method: int, base: float) -> float:
-    length = sum(len(places) or 1 for places in vector.values())
-    for bit, by in (
-        (1, math.log(length + 1, base)),
-        (2, length),
-        (8, len(vector)),
-        (16, math.log2(len(vector) + 1)),
-    ):
-        rank /= by if method & bit and by else 1
+@text_cache(16)
+def _distinct_lexemes(query: str) -> list[Lexeme]:
+    return sorted({one.text: one for one in reversed(_lexemes(queries.load(query)))}.values())
+
+
+def _normalized(rank: float, value: str, method: int, base: float) -> float:
+    if method & _BY_LENGTH:
+        vector = vectors.load(value)
+        length = sum(len(places) or 1 for places in vector.values())
+        for bit, by in (
+            (1, math.log(length + 1, base)),
+            (2, length),
+            (8, len(vector)),
+            (16, math.log2(len(vector) + 1)),
+        ):
+            rank /= by if method & bit and by else 1
     return _real(rank / (rank + 1) if method & 32 else rank)
 
 
 def _by_frequency(found: list[list[Places]], weights: list[float]) -> float:
     """Rank by frequency: the n-th occurrence counts 1/n², and the one with the highest weight counts fully."""
     total = 0.0
-    for places in (places for entries in found for places in entries):
-        each = [weights[weight] for weight in places.values() or (0,)]
-        part = 0.0
-        for number, weight in enumerate(each, 1):
-            part = _real(part + _real(weight / number**2))
-        most = max(each)
-        total = _real(
-            total + _real(_real(most + part) - _real(most / (each.index(most) + 1) ** 2)) / (math.pi**2 / 6)
-        )
+    for entries in found:
+        for places in entries:
+            total = _real(total + _frequency_share(*[weights[weight] for weight in places.values() or (0,)]))
     return _real(total / len(found))
+
+
+@lru_cache(maxsize=256)
+def _frequency_share(*weights: float) -> float:
+    """Return what one lexeme adds to the rank, given the weight of each of its occurrences."""
+    part = 0.0
+    for number, weight in enumerate(weights, 1):
+        part = _real(part + _real(weight / number**2))
+    most = max(weights)
+    return _real(_real(most + part) - _real(most / (weights.index(most) + 1) ** 2)) / (math.pi**2 / 6)
 
 
 def _by_distance(found: list[list[Places]], weights: list[float]) -> float:
@@ -180,15 +219,14 @@ def _by_distance(found: list[list[Places]], weights: list[float]) -> float:
 
 def rank(weights: Sequence[Datum], value: str, wanted: str, method: int = 0) -> float:
     """Implement `ts_rank`."""
-    vector = vectors.load(value)
+    vector = _relevant(value, wanted)
     query = queries.load(wanted)
     checked = _checked(weights)
-    if not vector or query is None:
+    if not value or query is None:
         return 0.0
-    lexemes = sorted({one.text: one for one in reversed(_lexemes(query))}.values())
-    found = [[vector[text] for text in _named(vector, one)] for one in lexemes]
+    found = [[vector[text] for text in _named(vector, one)] for one in _distinct_lexemes(wanted)]
     paired = isinstance(query, Joined) and query.sign in "&<" and len(found) > 1
-    return _normalized((_by_distance if paired else _by_frequency)(found, checked), vector, method, 2)
+    return _normalized((_by_distance if paired else _by_frequency)(found, checked), value, method, 2)
 
 
 Hit = tuple[int, int, str]
@@ -222,7 +260,7 @@ def rank_by_covers(weights: Sequence[Datum], value: str, wanted: str, method: in
 
     See Clarke, Cormack and Tudhope, "Relevance Ranking for One to Three Term Queries" (1999).
     """
-    vector = vectors.load(value)
+    vector = _relevant(value, wanted)
     query = queries.load(wanted)
     checked = _checked(weights)
     named = ((text, one) for one in _lexemes(query) for text in _named(vector, one))
@@ -240,4 +278,4 @@ def rank_by_covers(weights: Sequence[Datum], value: str, wanted: str, method: in
         middles.append((cover[-1][0] + cover[0][0]) / 2)
     if method & 4 and (nearness := sum(1 / (b - a) for a, b in pairwise(middles) if b > a)):
         total /= len(middles) / nearness
-    return _normalized(total, vector, method, math.e)
+    return _normalized(total, value, method, math.e)

@@ -37,6 +37,8 @@ _ENTRY: Final = re.compile(
     rf"\s*+({QUOTED}|(?!'):?(?>[^\s:\\]++|\\.)*+)(?::({_PLACE}(?>,{_PLACE})*+)(?=\s|\Z)|(?![:\\]))\s*+",
     re.DOTALL,
 )
+_STORED_ENTRY: Final = re.compile(rf"({QUOTED}):?([^ ]*+) ?")
+"""An entry as `make` writes it."""
 
 
 def quoted(lexeme: str) -> str:
@@ -74,6 +76,28 @@ def _entries(text: str) -> Iterator[tuple[str, Places]]:
 def load(value: str) -> Vector:
     """Parse a TSVECTOR value. Callers must not change the result."""
     return dict(_entries(value))
+
+
+def load_part(value: str, beginnings: Iterable[str]) -> Vector:
+    """Parse only those entries of a value that begin in one of these ways.
+
+    Each beginning is a quote and a letter or digit, and possibly more. After a space, such a quote can only open a
+    lexeme: an inner quote is doubled, and a closing one is followed by a colon or a space.
+    """
+    spaced = f" {value}"
+    vector: Vector = {}
+    for beginning in beginnings:
+        at = spaced.find(f" {beginning}")
+        while at >= 0 and value.startswith(beginning, at) and (entry := _STORED_ENTRY.match(value, at)):
+            pause()
+            places = vector[unquoted(entry[1])] = {}
+            for place in entry[2].split(",") if entry[2] else ():
+                if place.isdigit():
+                    places[int(place)] = 0
+                else:
+                    places[int(place[:-1])] = WEIGHTS.index(place[-1])
+            at = entry.end()
+    return vector
 
 
 def make(entries: Iterable[tuple[str, Places]], places_max: int = _PLACES_MAX) -> str:

@@ -1,0 +1,33 @@
+"""Matching and ranking parse only part of a document, and give the results that parsing all of it gives."""
+
+from __future__ import annotations
+
+from random import Random
+from unittest.mock import patch
+
+from txndb.sql.types.search import matching, queries, vectors
+
+LEXEMES = ("a", "ab", "abc", "a b", "a ", "a'", "b 'a", "b 'a':1 ", "a\\", ":1 ", "'a", "1", "é", "b\n")
+
+
+def _results(vector: str, query: str, method: int) -> tuple[bool, float, float]:
+    arguments = matching.USUAL_WEIGHTS, vector, query, method
+    return matching.matches(vector, query), matching.rank(*arguments), matching.rank_by_covers(*arguments)
+
+
+def test_partly_parsed_document_matches_and_ranks_like_the_whole() -> None:
+    rng = Random(1)
+    for _ in range(500):
+        vector = vectors.make(
+            (lexeme, {rng.randint(1, 9): rng.randrange(4) for _ in range(rng.randrange(3))})
+            for lexeme in rng.sample(LEXEMES, rng.randrange(len(LEXEMES)))
+        )
+        terms = [
+            rng.choice(("", "", "!")) + vectors.quoted(lexeme) + rng.choice(("", ":*", ":AB"))
+            for lexeme in rng.choices(LEXEMES, k=rng.randint(1, 3))
+        ]
+        query = queries.make(queries.load(rng.choice((" & ", " | ", " <-> ")).join(terms)))
+        method = rng.choice((0, 1, 4, 8, 32))
+        with patch.object(matching, "_beginnings", lambda _: None):
+            expected = _results(vector, query, method)
+        assert _results(vector, query, method) == expected, (vector, query)
